@@ -17,7 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time-out for an answer; the NameNode probes its members for some of them.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the NameNode may be away while a verb follows a drain or a rebalance.
+/// How long the NameNode may be down while a verb follows a drain or a rebalance.
 const SILENCE_MS_MAX: u64 = 30_000;
 /// Pause between two attempts to connect again.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
@@ -108,7 +108,7 @@ impl NameNode {
     /// restart of the NameNode. `what` names what the verb follows.
     ///
     /// # Errors
-    /// The last error, when the NameNode was away for too long.
+    /// The last error, when the NameNode was down for too long.
     pub(crate) async fn insist<T>(
         &mut self,
         args: &AdminArgs,

@@ -114,14 +114,15 @@ impl Client {
         }
     }
 
-    /// Checks that a plain port is known, if the target needs one.
+    /// Checks that a sharded port is known, if the target needs one.
     pub(crate) fn check_target(&self, target: Target) -> Result<(), Error> {
-        if target != Target::Any(Port::Plain) || self.shared.route(|router| router.has_plain()) {
+        if target != Target::Any(Port::Sharded) || self.shared.route(|router| router.has_sharded())
+        {
             return Ok(());
         }
         Err(Error::Refused {
             command: "a command on the whole cluster".to_owned(),
-            reason: "no plain port of a DataNode is known; connect by a NameNode or a plain port",
+            reason: "no sharded port of a DataNode is known; connect by a NameNode or a sharded port",
         })
     }
 

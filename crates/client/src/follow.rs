@@ -19,7 +19,7 @@ enum Found {
     /// A NameNode, with its topology.
     NameNode(Topology),
     /// A DataNode, with its knowledge of the cluster and the NameNode that it names.
-    DataNode { topology: Topology, is_plain: bool, namenode: Option<NameNode> },
+    DataNode { topology: Topology, is_sharded: bool, namenode: Option<NameNode> },
 }
 
 /// The address of a NameNode.
@@ -49,8 +49,8 @@ pub(crate) struct Sources {
     pub(crate) namenodes: Vec<NameNode>,
     /// DataNodes that were given by the user.
     pub(crate) datanodes: Vec<String>,
-    /// DataNode addresses that are plain ports.
-    pub(crate) plain: Vec<String>,
+    /// DataNode addresses that are sharded ports.
+    pub(crate) sharded: Vec<String>,
 }
 
 /// Asks each address until one belongs to a cluster; the others are kept for later.
@@ -77,16 +77,16 @@ pub(crate) async fn find(shared: &Arc<Shared>, addresses: Vec<String>) -> Result
                 sources.namenodes.insert(0, NameNode::at(address));
                 accept(shared, topology);
             }
-            Found::DataNode { topology, is_plain, namenode } => {
-                if is_plain {
-                    sources.plain.push(address.clone());
+            Found::DataNode { topology, is_sharded, namenode } => {
+                if is_sharded {
+                    sources.sharded.push(address.clone());
                 }
                 sources.datanodes.insert(0, address);
                 match ask_namenode(namenode.as_ref(), &shared.options).await {
                     Some(topology) => accept(shared, topology),
-                    None => amend(shared, topology, 0, &sources.plain),
+                    None => amend(shared, topology, 0, &sources.sharded),
                 }
-                // The NameNode may be away for now.
+                // The NameNode may be down for now.
                 sources.namenodes.splice(0..0, namenode);
             }
         }
@@ -148,8 +148,8 @@ fn accept(shared: &Arc<Shared>, topology: Topology) {
 }
 
 /// Applies what DataNodes report: to the routes as a hint, and to the topology only until a NameNode has answered.
-fn amend(shared: &Arc<Shared>, topology: Topology, asked_at: u64, plain: &[String]) {
-    shared.route(|router: &mut Router| router.apply_hints(&topology, asked_at, plain));
+fn amend(shared: &Arc<Shared>, topology: Topology, asked_at: u64, sharded: &[String]) {
+    shared.route(|router: &mut Router| router.apply_hints(&topology, asked_at, sharded));
     shared.topology.send_if_modified(|known| {
         let is_new = known.generation() == 0
             && (known.members != topology.members || known.slots != topology.slots);

@@ -199,7 +199,7 @@ impl Router {
     pub(crate) fn apply(&mut self, topology: &Topology) {
         let clusters = topology.members().iter().map(|member| member.cluster.as_str());
         let nodes: Vec<NodeIndex> = self.nodes.set_members(clusters);
-        self.nodes.set_plain(topology.members().iter().map(|member| member.client.as_str()));
+        self.nodes.set_sharded(topology.members().iter().map(|member| member.client.as_str()));
         let owner_of = |owner: u16| nodes.get(usize::from(owner)).copied();
         let is_member = |node: NodeIndex| self.nodes.is_member(node);
         let changed = self.routes.apply(topology, owner_of, is_member);
@@ -208,11 +208,11 @@ impl Router {
 
     /// Applies the owners that DataNodes have reported, in answer to a question sent at `asked_at` (see
     /// [`Self::hints`]).
-    pub(crate) fn apply_hints(&mut self, topology: &Topology, asked_at: u64, plain: &[String]) {
+    pub(crate) fn apply_hints(&mut self, topology: &Topology, asked_at: u64, sharded: &[String]) {
         let clusters = topology.members().iter().map(|member| member.cluster.as_str());
         let nodes = self.nodes.set_members(clusters);
-        if !plain.is_empty() {
-            self.nodes.set_plain(plain.iter().map(String::as_str));
+        if !sharded.is_empty() {
+            self.nodes.set_sharded(sharded.iter().map(String::as_str));
         }
         let owner_of = |owner: u16| nodes.get(usize::from(owner)).copied();
         let changed = self.routes.apply_hints(topology, owner_of, asked_at);
@@ -258,9 +258,9 @@ impl Router {
         !self.routes.name(node) && self.nodes.retire(node)
     }
 
-    /// Whether a plain port is known, for commands on the whole cluster.
-    pub(crate) fn has_plain(&self) -> bool {
-        self.nodes.has_plain()
+    /// Whether a sharded port is known, for commands on the whole cluster.
+    pub(crate) fn has_sharded(&self) -> bool {
+        self.nodes.has_sharded()
     }
 
     /// Returns addresses for cluster clients, those of connected nodes first.

@@ -22,7 +22,7 @@ pub struct Member {
     /// A random number of each start of its process; if it differs, the process has started again, empty.
     #[serde(default)]
     pub incarnation: String,
-    /// The node's plain port ("host:port"), which accepts every key; empty when only its cluster port is known.
+    /// The node's sharded port ("host:port"), which accepts every key; empty when only its cluster port is known.
     #[serde(default)]
     pub client: String,
     /// The node's cluster port ("host:port"), which accepts its own keys.

@@ -9,7 +9,7 @@ use crate::topology::{Change, Topology};
 /// Reports every change of the topology to one reader; made by [`Client::watch`](crate::Client::watch).
 ///
 /// A change is the difference between the topology that this reader saw last and the present one. So there are no gaps:
-/// a slow reader gets fewer, larger changes, and memory does not grow. While the NameNode is away there are no changes;
+/// a slow reader gets fewer, larger changes, and memory does not grow. While the NameNode is down there are no changes;
 /// afterwards they are reported as one.
 #[derive(Debug, Clone)]
 pub struct Watch {

@@ -36,7 +36,7 @@ impl fmt::Display for Attempt {
 /// The addresses of a DataNode, each as `host:port` and never empty.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Addresses {
-    /// Plain clients (default port 7001).
+    /// The sharded port (default 7001).
     pub client: String,
     /// Cluster clients (client port + 100).
     pub cluster: String,

@@ -32,7 +32,7 @@ pub(crate) const MOVE_RATE_MIN: u64 = 1024 * 1024;
 pub struct Config {
     /// Name of the node in the cluster; by default the announced address of its client port.
     pub id: Option<String>,
-    /// `host:port` for plain clients.
+    /// `host:port` of the sharded port.
     pub listen: String,
     /// `host:port` for cluster clients; by default the client port + 100.
     pub cluster_listen: Option<String>,
@@ -240,7 +240,7 @@ pub struct Resolved {
 /// The addresses on which a node listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ports {
-    /// The address for plain clients.
+    /// The address of the sharded port.
     pub client: String,
     /// The address for cluster clients.
     pub cluster: String,

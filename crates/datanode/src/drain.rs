@@ -188,7 +188,7 @@ async fn follow(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
     if *node.standing.borrow() != Standing::Linked {
         let namenode = &node.config.namenode;
         let reason = "and only it can place this node's slots; try again when it is back";
-        say(stream, &format!("refused: the NameNode at {namenode} is away, {reason}")).await?;
+        say(stream, &format!("refused: the NameNode at {namenode} is down, {reason}")).await?;
         return Ok(false);
     }
     ask(node, false).await;

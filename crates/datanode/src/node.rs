@@ -92,7 +92,7 @@ pub(crate) struct Node {
     /// Batches of slots that are leaving this node.
     pub(crate) attempts: Mutex<BTreeSet<Attempt>>,
     /// Held by the one batch that may freeze its slots and commit them: so few slots are closed for writes at any
-    /// moment, also while the NameNode is away (R2).
+    /// moment, also while the NameNode is down (R2).
     pub(crate) turn_to_freeze: tokio::sync::Mutex<()>,
     /// Slots of the batch that holds `turn_to_freeze`.
     pub(crate) slots_in_doubt: AtomicU64,

@@ -1,7 +1,7 @@
 //! The settings that can change while the node runs: one table for CONFIG GET, CONFIG SET, and the settings that the
 //! NameNode distributes.
 //!
-//! A change on a plain port holds for the whole cluster: this node checks it and sends it to the NameNode, which stores
+//! A change on a sharded port holds for the whole cluster: this node checks it and sends it to the NameNode, which stores
 //! it and distributes it to every node, also to those that start later. A change on a cluster port holds for this node
 //! only, until it stops. The latest change wins, and any change wins over the settings file.
 
@@ -180,7 +180,7 @@ pub(crate) fn obey(node: &Node, settings: &[(&str, &str)]) {
         match (row.parse)(node, value) {
             Ok(parsed) => {
                 (row.set)(node, parsed);
-                tracing::info!(setting, value, "a setting of the cluster holds on this node");
+                tracing::info!(setting, value, "applied cluster setting");
             }
             Err(reason) => {
                 let kept = (row.read)(node);

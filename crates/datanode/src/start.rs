@@ -31,7 +31,7 @@ const FAREWELL_INTERVAL: Duration = Duration::from_millis(5);
 static NOT_ACCEPTED: LogLimit = LogLimit::new();
 /// A client that has sent a request within this time may be about to send the next one.
 const ACTIVE_WITHIN: Duration = Duration::from_millis(300);
-/// How long a drain before the end of the process waits for a NameNode that is away. It may be restarting, but when the
+/// How long a drain before the end of the process waits for a NameNode that is down. It may be restarting, but when the
 /// whole cluster is being stopped no node is left to drain to.
 const NAMENODE_AWAY_MAX: Duration = Duration::from_millis(500);
 
@@ -61,7 +61,7 @@ pub enum DrainError {
     #[error("{0}")]
     Refused(String),
     /// There is no link to the NameNode, which alone can give the slots to others.
-    #[error("the NameNode at {namenode} is away, and only it can place this node's slots")]
+    #[error("the NameNode at {namenode} is down, and only it can place this node's slots")]
     NameNodeAway {
         /// The NameNode's address.
         namenode: String,
@@ -174,7 +174,7 @@ impl DataNode {
     /// Moves all slots to other nodes before the process ends. Waits until none is left, for `timeout` at most.
     ///
     /// # Errors
-    /// When the NameNode refuses or is away, or the timeout is reached; the node continues to serve.
+    /// When the NameNode refuses or is down, or the timeout is reached; the node continues to serve.
     pub async fn drain(&self, stay: bool, timeout: Duration) -> Result<(), DrainError> {
         let mut state = self.node.drain.subscribe();
         let ended = async {
@@ -229,7 +229,7 @@ impl DataNode {
         self.node.halt();
     }
 
-    /// The announced address for plain clients.
+    /// The announced address of the sharded port.
     pub fn client_address(&self) -> &str {
         &self.node.resolved.announce.client
     }

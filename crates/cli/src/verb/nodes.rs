@@ -30,7 +30,7 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
         ("CLIENTS", Align::Right),
         ("HEARD", Align::Right),
         ("PID", Align::Right),
-        ("PLAIN", Align::Left),
+        ("SHARDED", Align::Left),
         ("CLUSTER", Align::Left),
         ("PEER", Align::Left),
         ("DRAIN", Align::Left),

@@ -216,7 +216,7 @@ fn sigterm_while_the_namenode_is_away_stops_at_once_and_says_so() {
     process.signal(Signal::TERM);
     let exit = process.wait_for_exit(Duration::from_secs(5));
     assert_eq!(exit.code(), Some(1), "{}", process.log());
-    assert!(process.log().contains("is away"), "{}", process.log());
+    assert!(process.log().contains("is down"), "{}", process.log());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Transactions on the plain port.
+//! Transactions on the sharded port.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::support::cluster::{CLUSTER, address, info, key_of_each};
 use crate::support::{Client, Cluster, Value, wait};
 
 #[test]
-fn a_transaction_on_the_plain_port_takes_commands_on_keys_of_many_nodes() {
+fn a_transaction_on_the_sharded_port_takes_commands_on_keys_of_many_nodes() {
     let cluster = Cluster::start(3);
     let mut client = Client::connect(cluster.ports()[0]);
     client.call(&["MULTI"]);

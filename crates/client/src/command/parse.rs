@@ -50,7 +50,7 @@ impl Command {
         match known.route {
             Route::Waiting => refused(BLOCKS),
             Route::Connection => refused(CHANGES_CONNECTION),
-            Route::Whole => one(Target::Any(Port::Plain), self),
+            Route::Whole => one(Target::Any(Port::Sharded), self),
             Route::Anywhere => one(Target::Any(Port::Cluster), self),
             Route::Owner if self.waits_for_streams(known.keys) => refused(BLOCKS),
             Route::Owner | Route::Owners(_) => {

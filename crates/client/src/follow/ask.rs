@@ -34,7 +34,7 @@ pub(crate) async fn ask_when_stale(shared: Arc<Shared>, sources: Sources) {
             None => ask_any(&shared, &sources).await,
         };
         if let Some((open, topology)) = asked {
-            amend(&shared, topology, asked_at, &sources.plain);
+            amend(&shared, topology, asked_at, &sources.sharded);
             connection = Some(open);
         }
         tokio::time::sleep(PAUSE).await;
@@ -74,10 +74,10 @@ pub(super) async fn identify_datanode(connection: &mut Connection) -> Result<Fou
         let mut fields = info.lines().filter_map(|line| line.split_once(':'));
         fields.find(|(key, _)| *key == name).map(|(_, value)| value.trim().to_owned())
     };
-    let is_plain = field("redis_mode").is_none_or(|mode| mode == "standalone");
+    let is_sharded = field("redis_mode").is_none_or(|mode| mode == "standalone");
     let namenode = field("annulet_namenode").zip(field("annulet_cluster_id"));
     let namenode = namenode.map(|(address, id)| NameNode { address, cluster_id: Some(id) });
-    Ok(Found::DataNode { topology, is_plain, namenode })
+    Ok(Found::DataNode { topology, is_sharded, namenode })
 }
 
 /// Parses the reply to CLUSTER SLOTS; `None` when it is not valid.

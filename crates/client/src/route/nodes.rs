@@ -19,8 +19,8 @@ pub(crate) struct NodeIndex(u32);
 pub(crate) enum Port {
     /// For cluster clients: accepts keys that the node owns.
     Cluster,
-    /// For plain clients: accepts every key.
-    Plain,
+    /// The sharded port: accepts every key.
+    Sharded,
 }
 
 /// A new node, for which a task has to keep a connection.
@@ -50,8 +50,8 @@ pub(crate) struct Nodes {
     nodes: Vec<Option<Node>>,
     by_address: HashMap<Arc<str>, NodeIndex>,
     new: Vec<NewNode>,
-    /// The plain ports of members.
-    plain: Vec<String>,
+    /// The sharded ports of members.
+    sharded: Vec<String>,
     /// Requests for any node while there is none.
     stranded: Vec<(Port, Request)>,
     turn: usize,
@@ -66,14 +66,14 @@ impl Nodes {
         self.set_port(Port::Cluster, addresses)
     }
 
-    /// Sets the members' plain ports. They are connected to when there is something to send.
-    pub(crate) fn set_plain<'a>(&mut self, addresses: impl Iterator<Item = &'a str>) {
-        self.plain = addresses.filter(|address| !address.is_empty()).map(str::to_owned).collect();
-        let plain = std::mem::take(&mut self.plain);
-        let known = plain.iter().filter(|address| self.by_address.contains_key(address.as_str()));
+    /// Sets the members' sharded ports. They are connected to when there is something to send.
+    pub(crate) fn set_sharded<'a>(&mut self, addresses: impl Iterator<Item = &'a str>) {
+        self.sharded = addresses.filter(|address| !address.is_empty()).map(str::to_owned).collect();
+        let sharded = std::mem::take(&mut self.sharded);
+        let known = sharded.iter().filter(|address| self.by_address.contains_key(address.as_str()));
         let known: Vec<&str> = known.map(String::as_str).collect();
-        self.set_port(Port::Plain, known.into_iter());
-        self.plain = plain;
+        self.set_port(Port::Sharded, known.into_iter());
+        self.sharded = sharded;
     }
 
     fn set_port<'a>(
@@ -95,8 +95,8 @@ impl Nodes {
         indexes
     }
 
-    pub(crate) fn has_plain(&self) -> bool {
-        !self.plain.is_empty()
+    pub(crate) fn has_sharded(&self) -> bool {
+        !self.sharded.is_empty()
     }
 
     /// Returns the node that a MOVED names; without a host it is that of the node that has replied.
@@ -169,9 +169,9 @@ impl Nodes {
             count => Some(candidates[self.turn % count].0),
         };
         let untried = match (chosen.is_none_or(|index| !self.is_connected(index)), port) {
-            (true, Port::Plain) if !self.plain.is_empty() => {
-                let address = self.plain[self.turn % self.plain.len()].clone();
-                self.ensure(&address, Port::Plain)
+            (true, Port::Sharded) if !self.sharded.is_empty() => {
+                let address = self.sharded[self.turn % self.sharded.len()].clone();
+                self.ensure(&address, Port::Sharded)
             }
             _ => None,
         };

@@ -14,7 +14,7 @@ fn topology(addresses: &[&str], owner: u16, epoch: u64) -> Topology {
     let member = |address: &&str| Member {
         id: (*address).to_owned(),
         incarnation: "1".to_owned(),
-        client: format!("plain.{address}"),
+        client: format!("sharded.{address}"),
         cluster: (*address).to_owned(),
         state: MemberState::Active,
         weight: 100,
@@ -375,9 +375,9 @@ fn a_write_on_the_whole_cluster_that_some_nodes_did_not_answer_may_have_run() {
     for (access, may_have_run) in [(Access::Write, true), (Access::Read, false)] {
         let mut story = Story::new();
         let (ticket, promise) = call::pair();
-        let target = Target::Any(Port::Plain);
+        let target = Target::Any(Port::Sharded);
         story.router.submit(Request::new(target, access, Bytes::new(), promise, None));
-        let node = story.router.drain().1.pop().expect("a plain port").index;
+        let node = story.router.drain().1.pop().expect("a sharded port").index;
         let mut taken = Vec::new();
         story.router.take(node, usize::MAX, &mut taken);
         let said = error("TRYAGAIN 7 slots did not answer in time; the others did");

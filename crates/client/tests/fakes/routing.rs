@@ -213,7 +213,7 @@ async fn without_a_namenode_datanodes_are_asked_and_a_redirect_makes_the_client_
     assert_eq!(client.topology().members()[0].cluster, owner.address);
     client.set(HIGH, "1").await.expect("the owner");
     assert_eq!(client.stats().moved, 1, "the second slot was known by then");
-    let error = client.dbsize().await.expect_err("no plain port");
+    let error = client.dbsize().await.expect_err("no sharded port");
     assert!(matches!(error, Error::Refused { .. }), "{error}");
 }
 
@@ -258,7 +258,7 @@ async fn a_namenode_of_another_cluster_is_not_followed_though_a_datanode_named_i
 }
 
 #[tokio::test]
-async fn commands_on_all_keys_go_to_a_plain_port() {
+async fn commands_on_all_keys_go_to_a_sharded_port() {
     let node = FakeNode::start(|asked| match asked.text().as_str() {
         "DBSIZE" => send(":42\r\n"),
         "KEYS *" => send("*2\r\n$1\r\na\r\n$1\r\nb\r\n"),

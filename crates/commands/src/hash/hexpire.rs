@@ -45,14 +45,14 @@ pub(crate) const HPEXPIRE: Spec = Spec {
 
 pub(crate) const HEXPIREAT: Spec = Spec {
     name: "hexpireat",
-    summary: "Sets the deadlines of fields of a hash, in seconds since the epoch.",
+    summary: "Sets the expiry times of fields of a hash, in seconds since the epoch.",
     run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::AtSeconds, "hexpireat", reply)),
     ..HEXPIRE
 };
 
 pub(crate) const HPEXPIREAT: Spec = Spec {
     name: "hpexpireat",
-    summary: "Sets the deadlines of fields of a hash, in milliseconds since the epoch.",
+    summary: "Sets the expiry times of fields of a hash, in milliseconds since the epoch.",
     run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::AtMillis, "hpexpireat", reply)),
     ..HEXPIRE
 };

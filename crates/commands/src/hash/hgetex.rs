@@ -25,7 +25,7 @@ use crate::prelude::*;
 
 pub(crate) const HGETEX: Spec = Spec {
     name: "hgetex",
-    summary: "Returns the values of fields of a hash and changes their deadlines.",
+    summary: "Returns the values of fields of a hash and changes their expiry times.",
     since: "8.0.0",
     group: Group::Hash,
     arity: Arity::AtLeast(5),

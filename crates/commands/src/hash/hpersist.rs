@@ -21,7 +21,7 @@ use crate::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "hpersist",
-    summary: "Removes the deadlines of fields of a hash.",
+    summary: "Removes the expiry times of fields of a hash.",
     since: "7.4.0",
     group: Group::Hash,
     arity: Arity::AtLeast(5),

@@ -25,7 +25,7 @@ use crate::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "hsetex",
-    summary: "Sets fields of a hash and their deadlines.",
+    summary: "Sets fields of a hash and their expiry times.",
     since: "8.0.0",
     group: Group::Hash,
     arity: Arity::AtLeast(6),

@@ -47,14 +47,14 @@ pub(crate) const HPTTL: Spec = Spec {
 
 pub(crate) const HEXPIRETIME: Spec = Spec {
     name: "hexpiretime",
-    summary: "The deadlines of fields of a hash, in seconds since the epoch.",
+    summary: "The expiry times of fields of a hash, in seconds since the epoch.",
     run: Run::Keys(|cx, args, reply| each(cx, args, reply, |deadline| seconds(deadline.0))),
     ..HTTL
 };
 
 pub(crate) const HPEXPIRETIME: Spec = Spec {
     name: "hpexpiretime",
-    summary: "The deadlines of fields of a hash, in milliseconds since the epoch.",
+    summary: "The expiry times of fields of a hash, in milliseconds since the epoch.",
     run: Run::Keys(|cx, args, reply| each(cx, args, reply, |deadline| deadline.0)),
     ..HTTL
 };

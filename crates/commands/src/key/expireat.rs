@@ -17,7 +17,7 @@ use crate::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "expireat",
-    summary: "Sets the deadline of a key, in seconds since the epoch.",
+    summary: "Sets the expiry time of a key, in seconds since the epoch.",
     since: "1.2.0",
     group: Group::Generic,
     arity: Arity::AtLeast(3),

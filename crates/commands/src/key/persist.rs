@@ -15,7 +15,7 @@ use crate::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "persist",
-    summary: "Removes the deadline of a key.",
+    summary: "Removes the expiry time of a key.",
     since: "2.2.0",
     group: Group::Generic,
     arity: Arity::Exactly(2),

@@ -15,7 +15,7 @@ use crate::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "pexpireat",
-    summary: "Sets the deadline of a key, in milliseconds since the epoch.",
+    summary: "Sets the expiry time of a key, in milliseconds since the epoch.",
     since: "2.6.0",
     group: Group::Generic,
     arity: Arity::AtLeast(3),

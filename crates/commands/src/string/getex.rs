@@ -23,7 +23,7 @@ use crate::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "getex",
-    summary: "Returns the string value of a key and changes its deadline.",
+    summary: "Returns the string value of a key and changes its expiry time.",
     since: "6.2.0",
     group: Group::String,
     arity: Arity::AtLeast(2),

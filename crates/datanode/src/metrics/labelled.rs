@@ -29,7 +29,7 @@ pub(super) fn write_samples(figures: &Figures, exposition: &mut Exposition) {
     for (db, Database { keys, .. }) in databases(figures) {
         exposition.sample("redis_db_keys", &[("db", &db)], keys as f64);
     }
-    exposition.family("redis_db_keys_expiring", Kind::Gauge, "Keys with a deadline");
+    exposition.family("redis_db_keys_expiring", Kind::Gauge, "Keys with an expiry time");
     for (db, Database { expires, .. }) in databases(figures) {
         exposition.sample("redis_db_keys_expiring", &[("db", &db)], expires as f64);
     }

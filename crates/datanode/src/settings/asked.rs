@@ -1,6 +1,6 @@
 //! Changes of the cluster's settings: this node sends them to the NameNode and waits until they hold here.
 //!
-//! When the client has been told that the NameNode is away, its change is not sent any more.
+//! When the client has been told that the NameNode is down, its change is not sent any more.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,7 +96,7 @@ impl Drop for Place<'_> {
 /// Changes settings of the whole cluster through the NameNode. They hold on this node when this returns.
 ///
 /// # Errors
-/// When the NameNode is away or refuses, and nothing was changed; or when the outcome is unknown.
+/// When the NameNode is down or refuses, and nothing was changed; or when the outcome is unknown.
 pub(crate) async fn change_cluster(node: &Node, change: Change) -> Result<(), Error> {
     let refused = |reason| Error::Other(format!("ERR nothing was changed: {reason}"));
     let settings = change.into_texts();
@@ -113,7 +113,7 @@ pub(crate) async fn change_cluster(node: &Node, change: Change) -> Result<(), Er
         Ok(answer) => answer,
         Err(_) if place.take_back() => {
             let reason = format!(
-                "the NameNode at {} is away, which keeps the settings of the cluster; nothing was changed (a cluster port changes them for one node)",
+                "the NameNode at {} is down, which keeps the settings of the cluster; nothing was changed (a cluster port changes them for one node)",
                 node.config.namenode
             );
             return Err(Error::TryAgain { reason });

@@ -33,7 +33,7 @@ pub(crate) async fn by_library(world: Rc<World>, host: u32) -> turmoil::Result {
     Ok(())
 }
 
-/// Sends pipelines to the plain port of one node after another.
+/// Sends pipelines to the sharded port of one node after another.
 pub(crate) async fn by_pipeline(world: Rc<World>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));

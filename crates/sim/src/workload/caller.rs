@@ -6,7 +6,7 @@ use crate::history::Outcome;
 use crate::wire::{Answer, Wire};
 use crate::world::{World, node_name};
 
-/// A client's connection to a plain port.
+/// A client's connection to a sharded port.
 pub(super) struct Caller<'a> {
     world: &'a World,
     wire: Wire,

@@ -22,7 +22,7 @@ pub(crate) fn counter_key(number: u64) -> String {
     format!("count:{number}")
 }
 
-/// Sends one request at a time, alternating between the plain ports of two nodes.
+/// Sends one request at a time, alternating between the sharded ports of two nodes.
 pub(crate) async fn by_wire(world: Rc<World>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut client = Client { random: Random::new(world.seed, u64::from(host)), host, count: 0 };

@@ -24,7 +24,7 @@ pub(crate) fn stay_key(number: u64) -> String {
     format!("{STAY_PREFIX}{number}")
 }
 
-/// Sets the keys, then scans: mostly through plain ports, and sometimes the keys of one cluster port.
+/// Sets the keys, then scans: mostly through sharded ports, and sometimes the keys of one cluster port.
 pub(crate) async fn stay(world: Rc<World>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
@@ -56,7 +56,7 @@ async fn walk(world: &World, random: &mut Random) {
     let mut seen: BTreeMap<String, u32> = BTreeMap::new();
     let mut cursor = "0".to_owned();
     loop {
-        // A cursor is valid on every plain port.
+        // A cursor is valid on every sharded port.
         let node = node_name(random.below(world.founders as u64) as usize);
         let Ok(mut wire) = Wire::connect(&format!("{node}:7001")).await else {
             if world.stop.get() {

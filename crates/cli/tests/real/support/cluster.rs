@@ -249,7 +249,7 @@ impl Cluster {
         assert!(most <= least.map(|least| least + 1).as_ref(), "{shares:?}");
     }
 
-    /// Checks that the plain ports count and list no keys.
+    /// Checks that the sharded ports count and list no keys.
     #[track_caller]
     pub(crate) fn assert_no_keys(&self) {
         for port in self.ports() {
@@ -259,7 +259,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that every plain port counts `keys` keys and lists each once, that the counts of the cluster ports add up
+    /// Checks that every sharded port counts `keys` keys and lists each once, that the counts of the cluster ports add up
     /// to them, and that no node has a key of a slot that it does not own. For database 0.
     #[track_caller]
     pub(crate) fn assert_keys(&self, keys: usize) {
