@@ -6,7 +6,7 @@ import socket
 import subprocess
 from time import monotonic, sleep
 
-from benchlib import machine, peers
+from benchlib import peers
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TARGET = os.environ.get("CARGO_TARGET_DIR") or os.path.join(ROOT, "target")
@@ -25,24 +25,19 @@ class Servers:
     def __init__(self, options):
         self.nodes = options.nodes
         self.unsharded = options.unsharded
-        self.annulet = options.annulet or os.environ.get("ANNULET_BIN") or os.path.join(TARGET, "release", "annulet")
-        if not os.access(self.annulet, os.X_OK):
-            raise CannotStart(f"{self.annulet} is missing; build it with: cargo build --release")
+        self.control = options.control
         self.oracle = find_oracle(options.oracle)
+        self.annulet = options.annulet or os.environ.get("ANNULET_BIN") or os.path.join(TARGET, "release", "annulet")
+        if not self.control and not os.access(self.annulet, os.X_OK):
+            raise CannotStart(f"{self.annulet} is missing; build it with: cargo build --release")
         self.processes = []
 
     def __enter__(self):
         work = os.path.join(TARGET, "diff", "run")
         os.makedirs(work, exist_ok=True)
         try:
-            base = free_ports(self.nodes)
-            self.annulet_ports = [base + node for node in range(self.nodes)]
-            self.start(work, "annulet", [self.annulet, "dev", "--nodes", str(self.nodes), "--port", str(base)])
-            if self.unsharded:
-                self.annulet_ports = [port + UNSHARDED_PORT_OFFSET for port in self.annulet_ports]
-            port = free_ports(1)
-            self.oracle_port = port
-            self.start(work, "oracle", [self.oracle, "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--hz", "500"])
+            self.annulet_ports = [self.start_oracle(work, "control")] if self.control else self.start_annulet(work)
+            self.oracle_port = self.start_oracle(work, "oracle")
             for port in [*self.annulet_ports, self.oracle_port]:
                 self.wait_for(port)
             self.oracle_name = self.name_of_oracle()
@@ -62,12 +57,26 @@ class Servers:
 
     def __str__(self):
         nodes = "one node" if self.nodes == 1 else f"{self.nodes} nodes"
-        return f"annulet ({nodes}) and {self.oracle_name}"
+        return f"{self.oracle_name} twice" if self.control else f"annulet ({nodes}) and {self.oracle_name}"
+
+    def start_annulet(self, work):
+        """Starts a cluster and returns the port of each node."""
+        base = free_ports(self.nodes)
+        self.start(work, "annulet", [self.annulet, "dev", "--nodes", str(self.nodes), "--port", str(base)])
+        return [base + node + (UNSHARDED_PORT_OFFSET if self.unsharded else 0) for node in range(self.nodes)]
+
+    def start_oracle(self, work, name):
+        """Starts a real server and returns its port."""
+        port = free_ports(1)
+        self.start(work, name, [str(self.oracle), "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--hz", "500"])
+        return port
 
     def start(self, work, name, command):
         self.log = os.path.join(work, f"{name}.log")
+        # Redis orders strings in SORT and in Lua by its locale.
+        environment = {**os.environ, "LC_ALL": "C"}
         with open(self.log, "wb") as log:
-            self.processes.append(subprocess.Popen(command, stdout=log, stderr=log, cwd=work))
+            self.processes.append(subprocess.Popen(command, stdout=log, stderr=log, cwd=work, env=environment))
 
     def wait_for(self, port):
         end = monotonic() + START_SECONDS_MAX
@@ -95,12 +104,9 @@ class Servers:
 
 
 def find_oracle(name):
-    """Path of the real server: of `valkey` or `redis`, or of another program."""
-    if name in peers.PACKAGES:
-        try:
-            return peers.find(name)
-        except machine.Unsuitable as error:
-            raise CannotStart(f"{error}; or name a server with --oracle PATH") from None
+    """Path of the real server: of `valkey`, `redis` or `redis7`, or of another program."""
+    if name in peers.VERSIONS:
+        return peers.reference(name)
     program = shutil.which(name)
     if not program:
         raise CannotStart(f"{name} is not a program")
@@ -111,7 +117,7 @@ def free_ports(count):
     """The first of `count` ports whose neighbours, which the other listeners of a node take, are free too."""
     for _ in range(1000):
         base = random.SystemRandom().randrange(11000, 29000)
-        wanted = [base - 1, base + 79, *(base + node + step for node in range(count) for step in (0, 100, 200, 300))]
+        wanted = [base - 1, base + 79, *(base + node + step for node in range(count) for step in (0, 100, 200, 300, 400))]
         if all(map(is_free, wanted)):
             return base
     raise CannotStart("no free ports between 11000 and 29000")
