@@ -45,7 +45,7 @@ class Application:
             try:
                 why = self._watch(process, folder, cluster, deadline)
             finally:
-                _kill_group(process)
+                kill_group(process)
             said = (folder / "output").read_text(errors="replace").rstrip()
         why = why or cluster.complaints()
         if why:
@@ -75,7 +75,7 @@ class Application:
 def command(path):
     """How a program is started."""
     if path.suffix == ".py":
-        return [packages.PYTHON, path]
+        return [packages.ARQ_PYTHON if path.stem.startswith("arq") else packages.PYTHON, path]
     # Node looks for packages beside the file.
     for file in FOLDER.rglob("*.mjs"):
         shutil.copy(file, packages.NODE)
@@ -95,7 +95,7 @@ def found():
     return {application.name: application for application in map(Application, files)}
 
 
-def _kill_group(process):
+def kill_group(process):
     """Ends the application with all processes that it has started."""
     try:
         os.killpg(process.pid, signal.SIGKILL)

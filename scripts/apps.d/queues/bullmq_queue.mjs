@@ -1,0 +1,41 @@
+// BullMQ: a producer (`produce`) or a worker (`work`). Notes its jobs in the same files as ledger.py.
+import fs from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Queue, Worker } from "bullmq";
+import { changing, host, unsharded } from "./during.mjs";
+
+const connection = { host, port: unsharded };
+const LINE_BYTES = 9;
+const file = (name) => `${process.env.APP_FOLDER}/${name}`;
+const note = (name, number) => fs.appendFileSync(file(name), `${String(number).padStart(8, "0")}\n`);
+const count = (name) => fs.statSync(file(name)).size / LINE_BYTES;
+
+async function work(job) {
+  note("workers", process.pid);
+  while (fs.existsSync(file("hold"))) await sleep(20);
+  // A retry moves the job between keys with a script, and frees no memory.
+  if (job.attemptsMade === 0) throw new Error("the first attempt fails");
+  note("done", job.data.number);
+}
+
+async function produce() {
+  const queue = new Queue("jobs", { connection }).on("error", console.error);
+  const payload = "x".repeat(Number(process.env.JOB_BYTES));
+  for (let number = Number(process.env.FIRST_JOB); changing(); number += 1) {
+    while (changing() && count("accepted") - count("done") >= Number(process.env.BACKLOG_MAX)) await sleep(10);
+    try {
+      await queue.add("job", { number, payload }, { attempts: 2, backoff: 50, removeOnComplete: true });
+    } catch (error) {
+      if (error.message.includes("maxmemory")) break;
+      throw error;
+    }
+    note("accepted", number);
+  }
+  process.exit(0);
+}
+
+if (process.argv[2] === "work") {
+  new Worker("jobs", work, { connection, concurrency: 4, lockDuration: 10000, stalledInterval: 5000 }).on("error", console.error);
+} else {
+  await produce();
+}

@@ -1,0 +1,56 @@
+"""What the queues in Python share. Accepted and finished jobs are noted in files, which no fault of the server can change."""
+import base64
+import contextlib
+import itertools
+import os
+import pathlib
+import time
+
+import redis
+from during import HOST, UNSHARDED, changing
+
+URL = f"redis://{HOST}:{UNSHARDED}/0"
+_FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
+_JOB_BYTES = int(os.environ["JOB_BYTES"])
+# A producer waits while so many more jobs are accepted than done.
+_BACKLOG_MAX = int(os.environ["BACKLOG_MAX"])
+_LINE_BYTES = 9
+# Taken before a worker forks.
+_WORKER = os.getpid()
+
+
+def jobs():
+    """Yields the number and the payload of each job, for as long as the runner wants jobs."""
+    numbers = itertools.count(int(os.environ["FIRST_JOB"]))
+    while changing():
+        if (_FOLDER / "accepted").stat().st_size - (_FOLDER / "done").stat().st_size >= _BACKLOG_MAX * _LINE_BYTES:
+            time.sleep(0.01)
+        else:
+            yield next(numbers), base64.b64encode(os.urandom(_JOB_BYTES * 3 // 4)).decode()
+
+
+@contextlib.contextmanager
+def submitting(number, *connection_errors):
+    """Notes the job as accepted unless the connection closes meanwhile. Ends the producer when the server is full."""
+    try:
+        yield
+    except Exception as error:
+        if "maxmemory" in str(error):
+            raise SystemExit(0) from None
+        if not isinstance(error, (redis.ConnectionError, *connection_errors)):
+            raise
+    else:
+        _note("accepted", number)
+
+
+def work(number, _payload):
+    """A job. Waits while the runner holds the workers back."""
+    _note("workers", _WORKER)
+    while (_FOLDER / "hold").exists():
+        time.sleep(0.02)
+    _note("done", number)
+
+
+def _note(name, number):
+    with open(_FOLDER / name, "a") as file:
+        file.write(f"{number:08}\n")

@@ -1,0 +1,149 @@
+"""Job queues whose connections are closed or whose server is full: every accepted job is done, and no worker exits."""
+import os
+import pathlib
+import re
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import applications
+from applications import Result
+from benchlib.load import Client
+from benchlib.processes import Failed
+
+WORKERS = 2
+# Time for a worker to record its last job and block again.
+IDLE_AFTER_S = 2
+MAXMEMORY = b"32mb"
+# Errors that a healthy cluster never sends, even if the library survives them.
+CLUSTER_ERRORS = re.compile("INDETERMINATE|TRYAGAIN|CLUSTERDOWN")
+# Workers that also exit on Valkey (scripts/apps --valkey shows it). They are restarted, as by a service manager.
+EXITS_ON_VALKEY = {("haproxy", "arq")}
+
+
+class Queue:
+    """A program in scripts/apps.d/queues, in the scenario `haproxy`, `idle` (behind HAProxy, without jobs meanwhile) or `full`."""
+
+    def __init__(self, path, scenario):
+        self.path, self.scenario = path, scenario
+        self.name = path.stem.removesuffix("_queue") + ("-idle" if scenario == "idle" else "")
+        self.summary = "a producer and two workers"
+
+    def run(self, cluster, timeout_s):
+        """Runs the scenario. Each of its steps may take `timeout_s` seconds."""
+        with tempfile.TemporaryDirectory(prefix="annulet-apps-") as folder:
+            trial = Trial(self, pathlib.Path(folder), cluster, timeout_s)
+            try:
+                trial.run()
+                why = cluster.complaints() or " ".join(set(CLUSTER_ERRORS.findall(trial.output())))
+            except Failed as error:
+                why = str(error)
+            finally:
+                trial.stop()
+            if why:
+                return Result(False, f"{why}; {trial}\n{trial.output()[-applications.SHOWN_BYTES_MAX:]}")
+            return Result(True, str(trial))
+
+
+class Trial:
+    """The processes of one run of a queue, and the files in which they note their jobs."""
+
+    def __init__(self, queue, folder, cluster, timeout_s):
+        self._queue, self._folder, self._cluster, self._timeout_s = queue, folder, cluster, timeout_s
+        self._command, self._ports = applications.command(queue.path), cluster.connect()
+        self._processes, self._workers, self._restarts = [], [], 0
+        for name in ("accepted", "workers", "done", "output"):
+            (folder / name).touch()
+
+    def __str__(self):
+        restarts = f"{self._restarts} workers restarted (they exit on Valkey too)" if self._restarts else "no worker restarted"
+        return f"{len(self._noted('accepted'))} jobs accepted, {len(self._undone())} not done, {restarts}"
+
+    def run(self):
+        """Raises `Failed` unless every accepted job is done and each worker still takes jobs afterwards."""
+        self._workers = [self._start("work") for _ in range(WORKERS)]
+        self._produce_during(self._every_worker_works)
+        if self._queue.scenario == "full":
+            self._fill()
+        elif self._queue.scenario == "idle":
+            time.sleep(IDLE_AFTER_S)
+            self._change()
+        else:
+            self._produce_during(self._every_worker_works, self._change)
+        self._wait("every accepted job is done", lambda: not self._undone())
+        self._produce_during(self._every_worker_works)
+
+    def output(self):
+        return (self._folder / "output").read_text(errors="replace")
+
+    def stop(self):
+        for process in self._processes:
+            applications.kill_group(process)
+
+    def _every_worker_works(self):
+        (self._folder / "workers").write_text("")
+        self._wait("every worker takes jobs", lambda: {worker.pid for worker in self._workers} <= self._noted("workers"))
+
+    def _change(self):
+        with ThreadPoolExecutor(1) as pool:
+            change = pool.submit(self._cluster.change)
+            self._wait("the nodes are replaced", change.done)
+            change.result()
+
+    def _fill(self):
+        """Holds the workers back until the server refuses a job for lack of memory."""
+        Client(self._ports["UNSHARDED_PORT"]).ask(b"CONFIG SET maxmemory %b\r\n" % MAXMEMORY, b"+OK\r\n")
+        (self._folder / "hold").touch()
+        self._wait_for_producer(self._start("produce", job_bytes=100_000, backlog_max=10_000))
+        (self._folder / "hold").unlink()
+
+    def _produce_during(self, *actions):
+        producer = self._start("produce")
+        for action in actions:
+            action()
+        (self._folder / "changed").touch()
+        self._wait_for_producer(producer)
+        (self._folder / "changed").unlink()
+        self._wait("every accepted job is done", lambda: not self._undone())
+
+    def _wait_for_producer(self, producer):
+        self._wait("the producer ends", lambda: producer.poll() is not None)
+        if producer.returncode != 0:
+            raise Failed(f"the producer ended with {producer.returncode}")
+
+    def _wait(self, what, holds):
+        """Waits for a state and watches the workers meanwhile."""
+        deadline = time.monotonic() + self._timeout_s
+        while not holds():
+            for index, worker in enumerate(self._workers):
+                if worker.poll() is None:
+                    continue
+                if (self._queue.scenario, self._queue.name) not in EXITS_ON_VALKEY:
+                    raise Failed(f"a worker exited with {worker.returncode}")
+                self._workers[index] = self._start("work")
+                self._restarts += 1
+            if time.monotonic() > deadline:
+                raise Failed(f"not within {self._timeout_s:.0f} s: {what}")
+            time.sleep(0.1)
+
+    def _start(self, role, job_bytes=100, backlog_max=30):
+        environment = {**os.environ, **applications.environment(self._folder, self._ports), "JOB_BYTES": str(job_bytes),
+                       "BACKLOG_MAX": str(backlog_max), "FIRST_JOB": str(len(self._processes) * 1_000_000),
+                       "SCENARIO": self._queue.scenario}
+        with open(self._folder / "output", "ab") as output:
+            self._processes.append(subprocess.Popen([*self._command, role], cwd=self._folder, stdin=subprocess.DEVNULL, stdout=output,
+                                                    stderr=subprocess.STDOUT, start_new_session=True, env=environment))
+        return self._processes[-1]
+
+    def _noted(self, name):
+        return set(map(int, (self._folder / name).read_text().split()))
+
+    def _undone(self):
+        return self._noted("accepted") - self._noted("done")
+
+
+def found(scenario):
+    """Every queue by its name."""
+    queues = [Queue(path, scenario) for path in sorted((applications.FOLDER / "queues").glob("*_queue.*"))]
+    return {queue.name: queue for queue in queues}
