@@ -193,6 +193,8 @@ pub struct Load {
     pub evicted_keys: u64,
     /// Client connections.
     pub connections: u64,
+    /// Whether the node may still owe replies to clients. Until then it does not leave after a drain.
+    pub serves_clients: bool,
     /// Recent number of commands per second from clients and other nodes.
     pub commands_per_second: u64,
     /// Slots that the node is sending now.

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 
-use annulet_commands::{ClientSnapshot, Session, Unblocked};
+use annulet_commands::{ClientSnapshot, Session};
 use annulet_net::{LogLimit, clock, process};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use crate::stats;
 
-pub(crate) use unblock::BlockingCommand;
+use unblock::BlockState;
 
 /// The buffers of all clients may take 1/16 of the memory limit of the process.
 const BUFFERS_SHARE: u64 = 16;
@@ -49,8 +49,7 @@ pub(crate) struct Client {
     closing: AtomicBool,
     waker: Mutex<Option<Waker>>,
     buffers: Mutex<Buffers>,
-    /// Ends the client's blocking command, if one is under way.
-    unblock: Mutex<Option<oneshot::Sender<Unblocked>>>,
+    unblock: Mutex<BlockState>,
 }
 
 /// The memory of one connection's buffers.
@@ -90,9 +89,10 @@ impl Client {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// Ends the connection when the requests under way are answered.
+    /// Ends the connection when the requests under way are answered. A blocking command is cancelled without a reply.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Release);
+        self.unblock(None);
         self.wake();
     }
 
@@ -374,7 +374,7 @@ impl Clients {
                 is_stranger: !session.authenticated,
                 ..Buffers::default()
             }),
-            unblock: Mutex::new(None),
+            unblock: Mutex::default(),
         });
         open.clients.insert(session.id, Arc::clone(&client));
         Some(client)
@@ -389,11 +389,10 @@ impl Clients {
         }
     }
 
-    /// Closes the connection with this id, if it is open. A blocking command of it ends as at its timeout.
+    /// Closes the connection with this id, if it is open.
     pub(crate) fn close(&self, id: u64) {
         if let Some(client) = self.open.lock().clients.get(&id) {
             client.close();
-            client.unblock(Unblocked::AsTimeout);
         }
     }
 

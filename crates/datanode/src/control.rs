@@ -18,7 +18,7 @@ use annulet_store::Detached;
 use tokio::io::AsyncWrite;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::drain::DrainState;
+use crate::drain::{DrainState, shutdown};
 use crate::garbage::free;
 use crate::handoff;
 use crate::memory;
@@ -315,6 +315,7 @@ impl Link<'_> {
             memory_bytes_max: node.memory.max(),
             evicted_keys: stats::get(&node.memory.evicted),
             connections: node.clients.count() as u64,
+            serves_clients: shutdown::serves_clients(node),
             commands_per_second: pace,
             slots_leaving: stats::get(&node.slots_leaving) as u32,
             slots_arriving: stats::get(&node.slots_arriving) as u32,

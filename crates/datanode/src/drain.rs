@@ -1,5 +1,7 @@
 //! Leaving the cluster: the state of a drain, and the telnet port that starts one.
 
+pub(crate) mod shutdown;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -23,6 +23,7 @@ use crate::clients::{self, Clients};
 use crate::config::{Config, Resolved};
 use crate::control::Standing;
 use crate::drain::DrainState;
+use crate::drain::shutdown::ClientService;
 use crate::given_away::GivenAway;
 use crate::handoff::{Rate, Reservations, ScriptsSent, Sockets};
 use crate::held::Held;
@@ -76,6 +77,8 @@ pub(crate) struct Node {
     pub(crate) control: mpsc::Sender<ToNameNode>,
     /// The state of a drain.
     pub(crate) drain: watch::Sender<DrainState>,
+    /// Whether the node still serves clients.
+    pub(crate) client_service: watch::Sender<ClientService>,
     /// Set once, when the node stops: all tasks end.
     pub(crate) stop: watch::Sender<bool>,
     /// The state of the link to the NameNode.
@@ -165,6 +168,7 @@ impl Node {
             started_at_millis: clock::unix_millis(),
             control,
             drain: watch::Sender::new(DrainState::default()),
+            client_service: watch::Sender::default(),
             stop: watch::Sender::new(false),
             standing: watch::Sender::new(Standing::New),
             peers_inbound: AtomicUsize::new(0),

@@ -12,7 +12,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use annulet_net::tcp::{Parked, TcpStream};
+use annulet_net::tcp::{self, Parked, TcpStream};
 use annulet_resp::{Attached, LargeArg, Reply, Version};
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -31,6 +31,10 @@ const LENT_BUFFER_BYTES_MAX: usize = 256 * 1024;
 const COPIED_REST_BYTES_MAX: usize = 8 * 1024;
 /// How long a connection that this side closes may take to accept its last replies.
 const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a lingering close waits for the kernel to send the last replies.
+const LINGER_SEND_TIMEOUT: Duration = Duration::from_secs(8);
+/// A lingering close ends when the peer has sent nothing for this long.
+const LINGER_QUIET: Duration = Duration::from_millis(100);
 
 /// A non-blocking connection and its buffers.
 pub(crate) struct Socket {
@@ -293,6 +297,27 @@ impl Socket {
             let _ = self.stream.shutdown().await;
         };
         let _ = tokio::time::timeout(LAST_WORDS_TIMEOUT, last_words).await;
+    }
+
+    /// Closes a connection whose output is written and whose peer may still send, and discards what arrives meanwhile.
+    /// Input for a closed socket would reset the connection, which destroys the replies that the kernel has not sent.
+    pub(crate) async fn linger(&mut self) {
+        let sent = tokio::time::timeout(LINGER_SEND_TIMEOUT, tcp::all_sent(&self.stream));
+        tokio::select! {
+            biased;
+            _ = sent => {}
+            () = self.discard(LINGER_SEND_TIMEOUT) => {}
+        }
+        let _ = self.stream.shutdown().await;
+        let _ = tokio::time::timeout(LAST_WORDS_TIMEOUT, self.discard(LINGER_QUIET)).await;
+    }
+
+    /// Reads and drops input until the peer closes its sending side or sends nothing for `quiet`.
+    async fn discard(&mut self, quiet: Duration) {
+        while let Ok(Ok(Turn::Moved)) = tokio::time::timeout(quiet, self.turn(true, 0)).await {
+            self.input.clear();
+            tokio::task::yield_now().await;
+        }
     }
 }
 

@@ -4,17 +4,17 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_commands::Mode;
 use annulet_net::tcp::{self, Parked, Reserved, TcpListener, TcpStream};
-use annulet_net::{LogLimit, clock, http, task};
+use annulet_net::{LogLimit, http, task};
 use tokio::sync::{mpsc, watch};
 
 use crate::channels;
 use crate::config::{Config, ConfigError};
 use crate::control::{self, Standing};
+use crate::drain::shutdown::{self, ClientService};
 use crate::drain::{self, DrainState};
 use crate::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
 use crate::session;
@@ -24,13 +24,9 @@ use crate::{housekeeping, key_events, link, memory, metrics};
 
 /// After a failed accept (no file descriptors left) the listener waits before it tries again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long a drained node waits for other nodes to close their connections to it.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a drained node checks whether other nodes have closed their connections.
-const FAREWELL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long clients may take to read their last replies when the node stops without a complete drain.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 static NOT_ACCEPTED: LogLimit = LogLimit::new();
-/// A client that has sent a request within this time may be about to send the next one.
-const ACTIVE_WITHIN: Duration = Duration::from_millis(300);
 /// How long a drain before the end of the process waits for a NameNode that is down. It may be restarting, but when the
 /// whole cluster is being stopped no node is left to drain to.
 const NAMENODE_AWAY_MAX: Duration = Duration::from_millis(500);
@@ -144,7 +140,7 @@ impl DataNode {
             opened,
         ));
         let (ended, ended_seen) = watch::channel(false);
-        tokio::spawn(leave_when_drained(Arc::clone(&node), ended));
+        tokio::spawn(shutdown::run(Arc::clone(&node), ended));
         Ok(Self { node, opened: opened_seen, ended: ended_seen })
     }
 
@@ -189,6 +185,10 @@ impl DataNode {
             }
         };
         let Ok(ended) = ended else {
+            if self.node.slots_owned() == 0 {
+                // Only clients are left.
+                return Ok(());
+            }
             let (left, seconds) = (drain::status(&self.node), timeout.as_secs());
             return Err(DrainError::Timeout { left, seconds });
         };
@@ -222,6 +222,11 @@ impl DataNode {
         // An error means that the runtime has ended.
         let _ = self.ended.clone().wait_for(|ended| *ended).await;
         drain::farewell(&self.node)
+    }
+
+    /// Closes the connections of clients after the replies that are under way, within half a second.
+    pub async fn close_clients(&self) {
+        shutdown::close_clients(&self.node, CLOSE_TIMEOUT).await;
     }
 
     /// Stops the node at once; its keys are lost.
@@ -286,14 +291,15 @@ async fn open(
     opened.send_replace(Some(outcome));
 }
 
-/// Accepts connections until the node stops, and gives them to the workers in turn.
+/// Accepts connections while the node serves clients, and gives them to the workers in turn.
 pub(crate) fn accept<S, F>(node: &Arc<Node>, listener: TcpListener, serve: S)
 where
     S: Fn(Arc<Node>, std::rc::Rc<crate::workers::Worker>, TcpStream) -> F + Copy + Send + 'static,
     F: Future<Output = ()> + 'static,
 {
     let node = Arc::clone(node);
-    tokio::spawn(async move {
+    let mut service = node.client_service.subscribe();
+    let accept = async move {
         while let Some(stream) = next_connection(&node, &listener).await {
             let Ok(stream) = Parked::new(stream) else { continue };
             let served = Arc::clone(&node);
@@ -304,6 +310,14 @@ where
                 }
             };
             node.workers.spawn(serve).await;
+        }
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            // A load balancer tries another node when a connection is refused.
+            _ = service.wait_for(|service| *service != ClientService::Open) => {}
+            () = accept => {}
         }
     });
 }
@@ -328,46 +342,4 @@ pub(crate) async fn next_connection(node: &Node, listener: &TcpListener) -> Opti
             }
         }
     }
-}
-
-/// Stops a drained node when the others have closed their links to it, so that forwarded commands are answered, and
-/// when the last line has been sent on drain connections. Its own clients then get the replies that are under way.
-async fn leave_when_drained(node: Arc<Node>, ended: watch::Sender<bool>) {
-    let mut state = node.drain.subscribe();
-    let mut stop = node.stop.subscribe();
-    let drained = state.wait_for(|state| *state == DrainState::Drained { stay: false });
-    tokio::select! {
-        _ = drained => {}
-        _ = stop.wait_for(|stop| *stop) => {}
-    }
-    node.handoff_sockets.retain(|_| false);
-    let others =
-        || node.peers_inbound.load(Ordering::Relaxed) + node.farewells_due.load(Ordering::Relaxed);
-    if !*node.stop.borrow() {
-        until_none(others).await;
-        // Clients that follow the topology close their connections when they hear of the change. To close one in the
-        // middle of a command would leave its outcome unknown.
-        until_none(|| node.clients.count_active_since(micros_ago(ACTIVE_WITHIN))).await;
-        if node.config.shares_process {
-            tracing::info!("{}", drain::farewell(&node));
-        }
-        node.halt();
-    }
-    until_none(|| node.clients.count()).await;
-    ended.send_replace(true);
-}
-
-/// Returns the wall time of `ago` before now, in microseconds.
-fn micros_ago(ago: Duration) -> u64 {
-    clock::unix_micros().saturating_sub(ago.as_micros() as u64)
-}
-
-/// Waits until the count is zero, for [`FAREWELL_TIMEOUT`] at most.
-async fn until_none(count: impl Fn() -> usize) {
-    let gone = async {
-        while count() > 0 {
-            tokio::time::sleep(FAREWELL_INTERVAL).await;
-        }
-    };
-    let _ = tokio::time::timeout(FAREWELL_TIMEOUT, gone).await;
 }

@@ -22,6 +22,31 @@ pub(crate) fn until(deadline: u64) -> Duration {
     Duration::from_millis(deadline.saturating_sub(clock::boot_millis()))
 }
 
+/// Says that a request was cancelled. Every thread sees that at once, before the request's task has run.
+#[derive(Clone, Debug)]
+pub(crate) struct Cancellation(watch::Receiver<()>);
+
+/// Cancels a request when it is dropped.
+pub(crate) type CancelGuard = watch::Sender<()>;
+
+impl Cancellation {
+    /// Returns a guard, and the cancellation that dropping it causes.
+    pub(crate) fn new() -> (CancelGuard, Self) {
+        let (guard, receiver) = watch::channel(());
+        (guard, Self(receiver))
+    }
+
+    /// Returns whether the guard was dropped.
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.0.has_changed().is_err()
+    }
+
+    /// Waits until the guard is dropped. Cancel safe.
+    pub(crate) async fn cancelled(&self) {
+        let _ = self.0.clone().changed().await;
+    }
+}
+
 /// Wakes the one task that waits for it. It stays raised until that task has seen it; raising it again changes nothing.
 /// For one thread: without locks or atomic operations except those of the waker.
 #[derive(Default)]

@@ -17,7 +17,7 @@ use std::time::Duration;
 use annulet_commands::{Blocking, Run, Spec};
 use annulet_net::clock;
 use annulet_resp::{OwnedArgs, Reply, Version};
-use annulet_ring::Slot;
+use annulet_ring::{NodeRef, Slot};
 use annulet_store::{Db, KeyChange, UnixMillis};
 use bytes::BytesMut;
 use parking_lot::Mutex;
@@ -26,6 +26,7 @@ use tokio::sync::{oneshot, watch};
 use crate::execute::KeysCommand;
 use crate::node::Node;
 use crate::unit::{self, Lock, Unit};
+use crate::wait::Cancellation;
 
 pub(crate) use queues::Queues;
 
@@ -47,6 +48,11 @@ pub(crate) struct Blocked {
     pub(crate) since: Since,
     /// Whether the client has waited already, here or at another node.
     pub(crate) has_waited: bool,
+    /// The member of the cluster that has forwarded the request. No element is taken once it is no member any more:
+    /// a machine that is gone does not close its connections.
+    pub(crate) origin: Option<NodeRef>,
+    /// Ends the wait. From then on no element is taken for the request.
+    pub(crate) cancellation: Cancellation,
 }
 
 impl fmt::Debug for Blocked {
@@ -76,6 +82,11 @@ pub(crate) struct Waiter {
 }
 
 impl Blocked {
+    /// Returns whether the node of the client has left the cluster or was declared dead.
+    fn is_orphaned(&self, node: &Node) -> bool {
+        self.origin.as_ref().is_some_and(|origin| !node.view().knows(origin))
+    }
+
     /// Returns the keys for which the request waits.
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let args = self.args.as_args();
@@ -100,7 +111,8 @@ impl Waiter {
     /// Tries to serve the request. Adds the changes that it makes to `changed`.
     fn try_now(&self, node: &Node, changed: &mut Vec<KeyChange>) -> Tried {
         let mut sender = self.reply.lock();
-        if sender.as_ref().is_none_or(oneshot::Sender::is_closed) {
+        if sender.as_ref().is_none_or(oneshot::Sender::is_closed) || self.blocked.is_orphaned(node)
+        {
             return Tried::Over;
         }
         let blocked = &self.blocked;
@@ -146,8 +158,11 @@ fn run(unit: &mut Unit<'_>, blocked: &Blocked) -> Option<Vec<u8>> {
     (!is_null).then(|| out.to_vec())
 }
 
-/// Runs a request whose client has waited; `None`: there is still nothing for it.
+/// Runs a request whose client has waited; `None`: there is still nothing for it, or it is cancelled.
 fn run_again(unit: &mut Unit<'_>, blocked: &Blocked) -> Option<Vec<u8>> {
+    if blocked.cancellation.is_cancelled() {
+        return None;
+    }
     let at = (blocked.db, UnixMillis(clock::unix_millis()));
     let args = blocked.args.as_args();
     let ends = unit.with_context(at, |context| blocked.spec.ends_wait(context, args));
@@ -155,20 +170,12 @@ fn run_again(unit: &mut Unit<'_>, blocked: &Blocked) -> Option<Vec<u8>> {
 }
 
 /// Runs a request whose keys are all in `slot`. If its reply is null, waits for another one, for `budget_ms` at most and
-/// until `ended` is ready.
-pub(crate) async fn wait(
-    node: &Node,
-    slot: Slot,
-    mut blocked: Blocked,
-    budget_ms: u64,
-    ended: impl Future<Output = ()>,
-) -> Waited {
+/// until it is cancelled.
+pub(crate) async fn wait(node: &Node, slot: Slot, mut blocked: Blocked, budget_ms: u64) -> Waited {
     let (sender, mut receiver) = oneshot::channel();
     let mut changes = node.changes();
     let waiter = {
-        let Lock::Ready(mut unit) = lock(node, slot, blocked.spec.is_write()).await else {
-            return Waited::NotNow;
-        };
+        let Lock::Ready(mut unit) = lock(node, slot, &blocked).await else { return Waited::NotNow };
         if let Run::Blocking(Blocking { pin: Some(pin), .. }) = blocked.spec.run {
             let at = (blocked.db, UnixMillis(clock::unix_millis()));
             blocked.args = unit.with_context(at, |context| pin(context, blocked.args.as_args()));
@@ -196,9 +203,9 @@ pub(crate) async fn wait(
     let mut over = pin!(async {
         tokio::select! {
             biased;
-            () = moved_away(node, slot, &mut changes) => {}
+            () = moved_away(node, &waiter, &mut changes) => {}
             () = tokio::time::sleep(Duration::from_millis(budget_ms)) => {}
-            () = ended => {}
+            () = waiter.blocked.cancellation.cancelled() => {}
         }
     });
     let served = loop {
@@ -230,7 +237,8 @@ fn is_behind_others(node: &Node, unit: &mut Unit<'_>, blocked: &Blocked) -> bool
 
 /// Locks the slot for a request. One that writes waits while a long command holds the slot, as other writes do: else that command
 /// would run again and again, and the others would wait for it.
-async fn lock(node: &Node, slot: Slot, write: bool) -> Lock<'_> {
+async fn lock<'n>(node: &'n Node, slot: Slot, blocked: &Blocked) -> Lock<'n> {
+    let write = blocked.spec.is_write();
     let mut changes = node.changes();
     loop {
         match unit::lock(node, &[slot], write) {
@@ -240,15 +248,17 @@ async fn lock(node: &Node, slot: Slot, write: bool) -> Lock<'_> {
             Lock::Occupied => {}
             lock => return lock,
         }
-        if changes.changed().await.is_err() {
-            return Lock::Wait;
+        tokio::select! {
+            biased;
+            () = blocked.cancellation.cancelled() => return Lock::Wait,
+            Ok(()) = changes.changed() => {}
         }
     }
 }
 
-/// Waits until another node owns the slot. Cancel safe.
-async fn moved_away(node: &Node, slot: Slot, changes: &mut watch::Receiver<u64>) {
-    while node.view().owner(slot) == Some(&node.me()) {
+/// Waits until another node owns the request's slot, or the node of its client is gone. Cancel safe.
+async fn moved_away(node: &Node, waiter: &Waiter, changes: &mut watch::Receiver<u64>) {
+    while node.view().owner(waiter.slot) == Some(&node.me()) && !waiter.blocked.is_orphaned(node) {
         if changes.changed().await.is_err() {
             // The node has stopped, and nothing changes any more.
             std::future::pending::<()>().await;

@@ -14,7 +14,7 @@ use self::real as system;
 use self::sim as system;
 
 pub use self::system::{
-    OwnedReadHalf, OwnedWriteHalf, Parked, Reserved, TcpListener, TcpStream, is_loopback,
+    OwnedReadHalf, OwnedWriteHalf, Parked, Reserved, TcpListener, TcpStream, all_sent, is_loopback,
     limit_unsent, number, reserve, tune,
 };
 

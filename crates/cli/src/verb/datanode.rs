@@ -40,7 +40,10 @@ pub(crate) async fn run(args: &DatanodeArgs) -> Outcome {
             let seconds = drain_timeout.as_secs();
             tracing::info!("{signal}: draining for at most {seconds} s; once more stops at once");
             tokio::select! {
-                outcome = leave(&node, drain_timeout) => outcome,
+                outcome = leave(&node, drain_timeout) => {
+                    node.close_clients().await;
+                    outcome
+                }
                 signal = signals.next() => {
                     Err(Failure::Failed(format!("{signal} again: stopped at once, and what was left here is gone")))
                 }

@@ -1,9 +1,13 @@
 //! Blocking commands that end early, at the node of the client and at the owner of the key: by CLIENT UNBLOCK, or because
 //! the client has gone.
 
+use std::io::Read;
+use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{info, key_of_each};
+use rustix::process::Signal;
+
+use crate::support::cluster::{CLUSTER, info, key_of_each};
 use crate::support::{Client, Cluster, Value, resp, wait};
 
 /// Less than the time for which a request waits at the owner of its slot before it is repeated.
@@ -71,6 +75,58 @@ fn a_client_that_has_gone_or_was_killed_takes_no_element() {
         assert_eq!(client.call(&["RPUSH", key, "element"]).integer(), 1);
         assert_eq!(client.call(&["DEL", key]).integer(), 1, "nobody has taken it");
     }
+}
+
+/// Returns a client that has sent `BLPOP key 0` and then `behind`, and waits.
+fn block(port: u16, key: &str, behind: &[u8]) -> Client {
+    let mut client = Client::connect(port);
+    client.send(&[&resp::request(&["BLPOP", key, "0"]), behind].concat()).expect("it is sent");
+    wait::until("the client waits", AT_ONCE, || info(port, "blocked_clients") == 1);
+    client
+}
+
+#[test]
+fn a_push_right_behind_client_kill_stays_in_its_list() {
+    let cluster = Cluster::start(2);
+    let port = cluster.ports()[0];
+    for key in key_of_each(&cluster).values() {
+        let mut killed = block(port, key, b"");
+        let kill = vec!["CLIENT", "KILL", "TYPE", "normal"];
+        let replies =
+            Client::connect(port).pipeline(&[kill, vec!["RPUSH", key, "job"], vec!["LLEN", key]]);
+        assert_eq!(replies[2].integer(), 1);
+        assert!(killed.read().is_err(), "it is closed without a reply");
+    }
+}
+
+#[test]
+fn a_blocked_client_that_closes_its_sending_side_behind_a_long_pipeline_runs_none_of_it() {
+    let cluster = Cluster::start(2);
+    let port = cluster.ports()[0];
+    for key in key_of_each(&cluster).values() {
+        let gone = block(port, key, &resp::request(&["LPOP", key]).repeat(60_000));
+        gone.socket().shutdown(Shutdown::Write).expect("a connection");
+        assert_eq!(gone.socket().read(&mut [0]).expect("the end"), 0);
+    }
+}
+
+#[test]
+fn a_client_of_a_node_that_was_declared_dead_takes_no_element() {
+    let mut cluster = Cluster::start(3);
+    let (silent, owner) = (cluster.ports()[0], cluster.ports()[1]);
+    let key = &key_of_each(&cluster)[&owner];
+    let _gone = block(silent, key, b"");
+    let (mut client, timeout) = (Client::connect(owner), Duration::from_secs(30));
+    wait::until("it waits at the owner", timeout, || {
+        client.call(&["INFO", "commandstats"]).text().contains("cmdstat_blpop")
+    });
+    cluster.node(silent).signal(Signal::STOP);
+    let mut observer = Client::connect(owner + CLUSTER);
+    wait::until("the owner knows that the node is dead", timeout, || {
+        observer.call(&["CLUSTER", "NODES"]).text().lines().count() == 2
+    });
+    assert_eq!(client.call(&["RPUSH", key, "job"]).integer(), 1);
+    assert_eq!(client.call(&["LLEN", key]).integer(), 1);
 }
 
 #[test]

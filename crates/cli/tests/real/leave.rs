@@ -112,8 +112,7 @@ fn a_client_of_the_leaver_gets_every_reply_before_the_node_goes() {
     assert_eq!(process.wait_for_exit(DRAIN_TIMEOUT).code(), Some(0), "{}", process.log());
     let kept = Client::connect(stays).call(&["GET", "counter"]).text();
     let kept: i64 = kept.parse().expect("a number");
-    // The write under way when the connection closed may have been done.
-    assert!((acknowledged..=acknowledged + 1).contains(&kept), "{acknowledged} {kept}");
+    assert_eq!(kept, acknowledged, "a write that has run is answered");
 }
 
 #[test]
@@ -132,8 +131,8 @@ fn a_client_that_goes_on_asking_is_not_hung_up_on_the_moment_the_leaver_has_noth
             after += i32::from(told.load(Ordering::Relaxed));
         }
     });
-    let output = cluster.annulet(&["drain", &address(leaver)]);
-    assert!(output.status.success(), "{}", text(&output));
+    cluster.node(leaver).signal(Signal::TERM);
+    wait::until("it has no slots", DRAIN_TIMEOUT, || !cluster.owners().contains(&Some(leaver)));
     has_left.store(true, Ordering::Relaxed);
     asking.join().expect("every command was answered");
     let exit = cluster.take_node(leaver).wait_for_exit(Duration::from_secs(10));

@@ -27,6 +27,7 @@ mod input;
 mod join;
 mod keyspace;
 mod leave;
+mod leave_clients;
 mod limits;
 mod messages;
 mod metrics;

@@ -107,6 +107,10 @@ impl Naming {
         let Some(member) = self.members.get_mut(id) else { return };
         // Without a link it gets no message; it returns, or is declared dead.
         let Some(link) = member.link else { return };
+        if !member.stay && member.load.serves_clients {
+            // It needs the topology to answer their last commands.
+            return;
+        }
         let node = member.node().clone();
         if member.stay {
             member.info.state = MemberState::Drained;

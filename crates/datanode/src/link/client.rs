@@ -204,10 +204,14 @@ impl Link {
     /// Asks the other node to end the wait of a blocking command, and to answer at once.
     pub(crate) fn end_wait(&self, id: u64) {
         let mut state = self.state.borrow_mut();
-        if state.pending.get_mut(id).is_some() && !state.output.is_sending(id) {
+        let is_unsent = state.output.cancel(id);
+        if !is_unsent {
             state.output.drop_request(id);
-            drop(state);
-            self.wake.raise();
+        }
+        drop(state);
+        self.wake.raise();
+        if is_unsent {
+            self.answer(id, Answer::Unsent("it was cancelled"));
         }
     }
 

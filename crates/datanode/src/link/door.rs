@@ -73,7 +73,7 @@ impl From<String> for Ended {
 
 async fn serve(node: Arc<Node>, stream: TcpStream, (caller, seat): (IpAddr, Seat)) {
     let ended = match greet(&node, stream, seat).await {
-        Ok(Some((socket, purpose))) => pass_on(&node, socket, purpose).await.map_err(Ended::from),
+        Ok(Some((socket, greeting))) => pass_on(&node, socket, greeting).await.map_err(Ended::from),
         Ok(None) => Ok(()),
         Err(ended) => Err(ended),
     };
@@ -89,16 +89,16 @@ async fn serve(node: Arc<Node>, stream: TcpStream, (caller, seat): (IpAddr, Seat
 }
 
 /// Gives a connection of another node to a worker or to a thread for hand-offs.
-async fn pass_on(node: &Arc<Node>, socket: Socket, purpose: Purpose) -> Result<(), String> {
+async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: Greeting) -> Result<(), String> {
     let inbound = Inbound::new(node);
-    match purpose {
+    match greeting.purpose {
         Purpose::Handoff => handoff::target::start(node, socket).await,
         Purpose::Link => {
             let socket = socket.park().map_err(|error| error.to_string())?;
             let serve = move |_| async move {
                 // Fails only if the connection has broken on its way to the worker.
                 if let Ok(socket) = socket.wake() {
-                    serve_link(&inbound.0, socket).await;
+                    serve_link(&inbound.0, socket, greeting.node).await;
                 }
             };
             node.workers.spawn(serve).await;
@@ -128,7 +128,7 @@ async fn greet(
     node: &Node,
     stream: TcpStream,
     mut seat: Seat,
-) -> Result<Option<(Socket, Purpose)>, Ended> {
+) -> Result<Option<(Socket, Greeting)>, Ended> {
     let mut stop = node.stop.subscribe();
     tokio::select! {
         greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, Socket::new(stream))) => {
@@ -139,7 +139,7 @@ async fn greet(
     }
 }
 
-async fn greeting(node: &Node, mut socket: Socket) -> Result<Option<(Socket, Purpose)>, Ended> {
+async fn greeting(node: &Node, mut socket: Socket) -> Result<Option<(Socket, Greeting)>, Ended> {
     let mut parser = RequestParser::new(GREETING_LIMITS);
     let mut door = Doorkeeper::new(node.secret.clone());
     let mut frames = 0;
@@ -159,8 +159,8 @@ async fn greeting(node: &Node, mut socket: Socket) -> Result<Option<(Socket, Pur
                 let answered = answer(node, &mut door, args, &mut socket.output);
                 socket.input.advance(length);
                 socket.write_ready().map_err(|error| error.to_string())?;
-                if let Some(purpose) = answered.map_err(Ended::Refused)? {
-                    return Ok(Some((socket, purpose)));
+                if let Some(greeting) = answered.map_err(Ended::Refused)? {
+                    return Ok(Some((socket, greeting)));
                 }
             }
             Progress::Incomplete { .. } => {
@@ -187,14 +187,14 @@ pub(super) fn answer_probe(node: &Node, out: &mut BytesMut) {
     write_request(out, [b"ALIVE", me.id.as_str().as_bytes(), me.inc.to_string().as_bytes()]);
 }
 
-/// Answers one frame of the greeting. Returns the purpose after PEER, and `None` after a probe and between the parts of
+/// Answers one frame of the greeting. Returns the greeting after PEER, and `None` after a probe and between the parts of
 /// the handshake.
 fn answer(
     node: &Node,
     door: &mut Doorkeeper,
     args: Args<'_>,
     out: &mut BytesMut,
-) -> Result<Option<Purpose>, String> {
+) -> Result<Option<Greeting>, String> {
     if let Some(heard) = door.hear(args, out) {
         return heard.map(|()| None);
     }
@@ -218,7 +218,7 @@ fn answer(
                 out,
                 [b"PEER", b"ok".as_slice(), me.id.as_str().as_bytes(), inc.as_bytes()],
             );
-            Ok(Some(greeting.purpose))
+            Ok(Some(greeting))
         }
         (_, objection) => {
             let reason = objection.unwrap_or_default();

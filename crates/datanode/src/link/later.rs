@@ -1,22 +1,23 @@
 //! Answers on a node link that come later than their frame, because they wait for a slot or for room in the output.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use annulet_net::clock;
+use annulet_ring::NodeRef;
 use bytes::BytesMut;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use super::forwarded::{Frame, Rest};
 use super::pieces::Outgoing;
 use crate::long::Until;
 use crate::node::Node;
 use crate::stats;
-use crate::wait::{self, Signal};
+use crate::wait::{self, CancelGuard, Cancellation, Signal};
 
 /// Unsent bytes of answers on one link, above which the link is not read and waiting requests do not run.
 pub(super) const OUTPUT_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -37,13 +38,25 @@ pub(super) struct Later {
     wants_room: Cell<bool>,
     /// Notified when there is room, or when the connection has ended.
     relief: Notify,
-    /// Running cluster-wide commands by the caller's ids. Dropping a sender ends its command.
-    at_work: RefCell<HashMap<u64, oneshot::Sender<()>>>,
+    /// Running cluster-wide and blocking commands by the caller's ids.
+    at_work: RefCell<BTreeMap<u64, CancelGuard>>,
+    /// The node that has opened the link.
+    caller: Option<NodeRef>,
     /// The connection has ended: waiting requests do not run any more.
     closed: Cell<bool>,
 }
 
 impl Later {
+    /// Returns the state of a new link from `caller`.
+    pub(super) fn new(caller: NodeRef) -> Self {
+        Self { caller: Some(caller), ..Self::default() }
+    }
+
+    /// Returns the node that has opened the link.
+    pub(super) fn caller(&self) -> Option<&NodeRef> {
+        self.caller.as_ref()
+    }
+
     fn has_room(&self) -> bool {
         self.unsent_bytes.get() + self.ready.borrow().len() < OUTPUT_BYTES_MAX
     }
@@ -51,6 +64,7 @@ impl Later {
     /// Notes that the connection has ended.
     pub(super) fn close(&self) {
         self.closed.set(true);
+        self.at_work.borrow_mut().clear();
         self.relief.notify_waiters();
     }
 
@@ -89,9 +103,9 @@ impl Later {
         self.at_work.borrow_mut().remove(&id);
     }
 
-    /// Returns a receiver that is ready when the other node sends a DROP for request `id`.
-    pub(super) fn dropped(&self, id: u64) -> oneshot::Receiver<()> {
-        let (wanted, dropped) = oneshot::channel();
+    /// Returns the cancellation of request `id`: by a DROP, or by the end of the connection.
+    pub(super) fn dropped(&self, id: u64) -> Cancellation {
+        let (wanted, dropped) = Cancellation::new();
         self.at_work.borrow_mut().insert(id, wanted);
         dropped
     }
@@ -106,7 +120,7 @@ impl Later {
         let until_dropped = async {
             tokio::select! {
                 biased;
-                _ = dropped => None,
+                () = dropped.cancelled() => None,
                 done = work => Some(done),
             }
         };

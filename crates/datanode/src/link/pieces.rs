@@ -80,11 +80,6 @@ impl Outgoing {
         true
     }
 
-    /// Whether a long frame for this request has not been sent completely.
-    pub(super) fn is_sending(&self, id: u64) -> bool {
-        self.long.iter().any(|long| long.id == id)
-    }
-
     /// Tells the other side that the answer to a request is not needed any more.
     pub(super) fn drop_request(&mut self, id: u64) {
         let mut digits = [0; DIGITS_MAX];

@@ -8,7 +8,7 @@ use std::time::Duration;
 use annulet_commands::{Gather, Message, PubSub, Run, Scan, Scanned, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, OwnedArgs, Progress, RequestParser};
-use annulet_ring::SlotSet;
+use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::Db;
 use bytes::Buf;
 
@@ -38,8 +38,8 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
 const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
 
 /// Serves the link of another node until it ends.
-pub(super) async fn serve_link(node: &Arc<Node>, socket: Socket) {
-    let later = Rc::new(Later::default());
+pub(super) async fn serve_link(node: &Arc<Node>, socket: Socket, caller: NodeRef) {
+    let later = Rc::new(Later::new(caller));
     let ended = answer_link(node, socket, &later).await;
     later.close();
     if let Err(reason) = ended {
@@ -206,13 +206,13 @@ fn block(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<()> {
     let slots = execute::slots_of(spec, db, args.as_args());
     let &[slot] = &slots[..] else { return None };
     let (node, budget_ms) = (Arc::clone(node), budget_ms.min(TURN_MS));
+    let origin = later.caller().filter(|caller| node.view().knows(caller)).cloned();
     // A DROP ends the wait, and is answered: an element may have been taken just before.
-    let dropped = later.dropped(id);
+    let cancellation = later.dropped(id);
     spawn(later, async move |later| {
-        let blocked = Blocked { spec, db, version, args, since, has_waited };
+        let blocked = Blocked { spec, db, version, args, since, has_waited, origin, cancellation };
         let wait = async {
-            let ended = async { drop(dropped.await) };
-            let mut wait = pin!(waiting::wait(&node, slot, blocked, budget_ms, ended));
+            let mut wait = pin!(waiting::wait(&node, slot, blocked, budget_ms));
             loop {
                 tokio::select! {
                     biased;

@@ -13,16 +13,22 @@ use super::alone::{self, Alone};
 use super::forward;
 use super::frame::Head;
 use super::shared::{Request, Shared};
-use crate::clients::BlockingCommand;
 use crate::link::wire_waiting::{BlockRequest, BlockResult};
-use crate::link::{Word, exchange};
-use crate::wait;
+use crate::link::{Link, Word, exchange};
+use crate::wait::{self, Cancellation};
 use crate::waiting::{self, Blocked, CHECK_INTERVAL, Since, TURN_MS, Waited};
 
 /// Pause before a request is repeated that could not run, in milliseconds.
 const RETRY_PAUSE_MS: u64 = 5;
 /// Memory of a waiting request for each of its keys, here or at the owner of the slot, in bytes.
 const WAITING_KEY_BYTES: usize = 512;
+
+/// A blocking command that waits at another node.
+pub(super) struct RemoteWait {
+    pub(super) link: Rc<Link>,
+    /// The id of the request on the link.
+    pub(super) id: u64,
+}
 
 /// Returns the client's timeout in milliseconds: 0 for no limit, `None` if the command does not block.
 pub(super) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
@@ -52,11 +58,14 @@ async fn run(
 ) -> Result<(), Error> {
     let since = (clock::unix_micros(), random::u64());
     let deadline = match timeout_ms {
-        _ if shared.has_hung_up() => clock::boot_millis(),
         0 => u64::MAX,
         _ => clock::boot_millis().saturating_add(timeout_ms),
     };
-    let mut blocking = shared.node.clients.begin_to_block(&shared.client);
+    let blocking = shared.node.clients.begin_to_block(&shared.client);
+    if shared.has_hung_up() {
+        // As in Redis, the command gets an element that is there already, and waits for none.
+        shared.cancel_wait();
+    }
     let mut args = command.args.clone();
     let mut changes = shared.node.changes();
     let mut reached_ms = clock::boot_millis();
@@ -65,6 +74,11 @@ async fn run(
     loop {
         changes.mark_unchanged();
         let now = clock::boot_millis();
+        // Checked after `begin_to_block`, so that a later close cancels the wait.
+        if shared.client.is_closing() {
+            // No reply: a null would say that the timeout is over, which cannot be for a command without one.
+            return Ok(());
+        }
         match blocking.unblocked() {
             Some(Unblocked::WithError) => return Err(Error::Unblocked),
             None if !has_run || now < deadline => {}
@@ -75,11 +89,13 @@ async fn run(
         }
         let budget_ms = deadline.saturating_sub(now).min(TURN_MS);
         let turn = Turn { slot, since, has_waited: has_run, budget_ms };
-        match ask(shared, command, turn, args.clone(), &mut blocking).await? {
+        match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
             Waited::Reply(reply) => {
                 out.extend_from_slice(&reply);
                 return Ok(());
             }
+            Waited::Again(_) | Waited::NotNow if shared.has_hung_up() => shared.client.close(),
+            Waited::NotNow if blocking.cancellation.is_cancelled() => {}
             Waited::Again(pinned) => {
                 has_run = true;
                 args = pinned;
@@ -117,13 +133,15 @@ async fn ask(
     command: &Alone,
     Turn { slot, since, has_waited, budget_ms }: Turn,
     args: OwnedArgs,
-    blocking: &mut BlockingCommand<'_>,
+    cancellation: &Cancellation,
 ) -> Result<Waited, Error> {
     let (head, view) = (command.head, shared.node.view());
     if view.owner(slot) == Some(&shared.node.me()) {
         let Head { spec, db, version } = head;
-        let blocked = Blocked { spec, db, version, args, since, has_waited };
-        return Ok(waiting::wait(&shared.node, slot, blocked, budget_ms, blocking.ended()).await);
+        let cancellation = cancellation.clone();
+        let blocked =
+            Blocked { spec, db, version, args, since, has_waited, origin: None, cancellation };
+        return Ok(waiting::wait(&shared.node, slot, blocked, budget_ms).await);
     }
     let Some(route) = forward::route(shared, &view, slot) else { return Ok(Waited::NotNow) };
     let mut request = BytesMut::new();
@@ -138,16 +156,21 @@ async fn ask(
         BlockRequest { id, db, version, since, has_waited, budget_ms, request: &request }
             .encode(out);
     });
+    shared.remote_wait.set(Some(Box::new(RemoteWait { link: route.owner, id: request_id })));
     let mut word = pin!(answer.word());
     let word = tokio::select! {
         biased;
         word = &mut word => word,
-        () = blocking.ended() => {
+        () = cancellation.cancelled() => {
             // The owner answers at once: it may have taken an element meanwhile.
-            route.owner.end_wait(request_id);
+            shared.cancel_wait();
             word.await
         }
     };
+    if let (Some(wait), Word::Unknown(..)) = (shared.remote_wait.take(), &word) {
+        // The owner is late, and must take no element when it goes on.
+        wait.link.end_wait(wait.id);
+    }
     match word {
         Word::Gathered(parts) => {
             let result = parts.first().and_then(|(_, result)| BlockResult::decode(result));

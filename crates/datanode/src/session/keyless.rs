@@ -8,7 +8,7 @@ use annulet_resp::{Error, Reply};
 use bytes::BytesMut;
 
 use super::shared::Request;
-use super::{Connection, everywhere, scripts, transaction};
+use super::{Connection, alone, everywhere, scripts, transaction};
 use crate::node::Node;
 use crate::server_info::ServerView;
 
@@ -34,6 +34,16 @@ impl Connection {
         if spec.name == "script|kill" {
             node.stats.calls.count(annulet_commands::number(spec), 1);
             return scripts::kill(&self.shared, request);
+        }
+        if matches!(spec.name, "client|kill" | "client|unblock") && node.clients.count_blocked() > 0
+        {
+            node.stats.calls.count(annulet_commands::number(spec), 1);
+            let reply = self.run_in_session(node, spec, &request.args.to_owned(), now_micros);
+            return alone::spawn(&self.shared, request, async move |shared, _, out| {
+                shared.node.clients.cancellations_confirmed().await;
+                out.extend_from_slice(&reply);
+                Ok(())
+            });
         }
         let (number, may_be_long) = (annulet_commands::number(spec), !spec.is_short());
         let began = node.stats.calls.begin(number, may_be_long);

@@ -41,6 +41,7 @@ use self::shared::Shared;
 use self::subscriptions::Subscriptions;
 use self::transaction::Queue;
 use crate::clients::Client;
+use crate::drain::shutdown::ClientService;
 use crate::node::Node;
 use crate::socket::{Read, Socket, Traffic, Turn};
 use crate::stats::Tally;
@@ -200,7 +201,8 @@ impl Connection {
                 break;
             }
             self.shared.rest();
-            let read = !ending && !self.shared.has_hung_up() && self.may_read(has_room);
+            let read = !self.shared.has_hung_up()
+                && if ending { self.discard_input() } else { self.may_read(has_room) };
             let limit = match self.shared.has_hung_up() || ending && self.shared.is_idle() {
                 // A client that does not read its last replies is gone. So is, most likely, one that has closed its
                 // sending side while a command runs for long.
@@ -222,8 +224,24 @@ impl Connection {
                 Err(_) => return,
             }
         }
-        self.socket.finish().await;
+        match self.is_node_closing() {
+            true => Box::pin(self.socket.linger()).await,
+            false => self.socket.finish().await,
+        }
         self.count();
+    }
+
+    /// Returns whether the node closes all its clients, which do not expect that and may go on sending.
+    fn is_node_closing(&self) -> bool {
+        *self.shared.node.client_service.borrow() != ClientService::Open
+    }
+
+    /// Drops the requests of a closing connection that will not run. Returns whether to read on: some clients read
+    /// replies only after they have sent all of their requests.
+    fn discard_input(&mut self) -> bool {
+        self.socket.input.clear();
+        self.parser = RequestParser::new(limits(&self.session));
+        self.is_node_closing()
     }
 
     /// Returns how long the connection may still stay without authentication; `None` for an authenticated one.
@@ -291,6 +309,10 @@ impl Connection {
         if has_room && !self.blocked {
             return true;
         }
+        if self.shared.is_blocked.get() && !self.shared.node.clients.is_memory_short() {
+            // The end of the connection is seen only behind all of its requests.
+            return true;
+        }
         // Some clients read replies only after they have sent all of their requests.
         self.session.authenticated
             && (!self.has_room_for_replies() || self.socket.input.len() < READ_AHEAD_BYTES_MAX)
@@ -329,6 +351,8 @@ impl Connection {
     /// Runs the requests in the input, batch by batch, and writes the replies. True: there is more to do at once.
     fn work(&mut self, bench: &mut Workbench) -> io::Result<bool> {
         self.blocked = false;
+        // No request may run behind a blocking command that was cancelled without a reply.
+        self.session.closing |= self.record.is_closing();
         let mut began_micros = None;
         // The socket may have more once the input is used up.
         while self.batches < BATCHES_PER_TURN {

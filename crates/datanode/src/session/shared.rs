@@ -5,7 +5,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{Mode, Spec, Unblocked};
+use annulet_commands::{Mode, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply, Version, write_request};
 use annulet_ring::Slot;
@@ -13,6 +13,7 @@ use annulet_store::Db;
 use bytes::BytesMut;
 use tokio::sync::{Notify, Semaphore};
 
+use super::blocking::RemoteWait;
 use super::forward;
 use super::frame::Head;
 use super::long;
@@ -76,6 +77,8 @@ pub(super) struct Shared {
     pub(super) everywhere: Cell<bool>,
     /// Whether the client waits in a blocking command. Messages for it do not wait for the reply.
     pub(super) is_blocked: Cell<bool>,
+    /// The blocking command that waits at another node.
+    pub(super) remote_wait: Cell<Option<Box<RemoteWait>>>,
     pub(super) order: RefCell<Order<Rc<Link>>>,
     /// Whether a task retries blocked lanes.
     pub(super) retrying: Cell<bool>,
@@ -122,6 +125,7 @@ impl Shared {
             wake: Signal::default(),
             everywhere: Cell::new(false),
             is_blocked: Cell::new(false),
+            remote_wait: Cell::new(None),
             order: RefCell::default(),
             retrying: Cell::new(false),
             blocked: Signal::default(),
@@ -140,10 +144,18 @@ impl Shared {
         }
     }
 
-    /// Notes that the client has closed its sending side. A blocking command ends as at its timeout.
+    /// Notes that the client has closed its sending side. A blocking command is cancelled.
     pub(super) fn hang_up(&self) {
         self.has_hung_up.set(true);
-        self.client.unblock(Unblocked::AsTimeout);
+        self.cancel_wait();
+    }
+
+    /// Cancels the blocking command, before any other command of this thread can bring an element for it.
+    pub(super) fn cancel_wait(&self) {
+        self.client.unblock(None);
+        if let Some(wait) = self.remote_wait.take() {
+            wait.link.end_wait(wait.id);
+        }
     }
 
     /// Returns whether the client has closed its sending side.
@@ -153,6 +165,7 @@ impl Shared {
 
     /// Notes that the connection has ended.
     pub(super) fn abandon(&self) {
+        self.cancel_wait();
         self.is_abandoned.set(true);
         self.abandoned.notify_waiters();
     }

@@ -4,7 +4,7 @@ mod listener;
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
@@ -129,6 +129,22 @@ pub fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES)?;
     Ok(())
+}
+
+/// Waits until the kernel has sent everything that was written to a connection that is about to be closed. On other
+/// systems than Linux it waits only until the connection is writable.
+///
+/// # Errors
+/// When the connection is broken, or the process may open no more files.
+pub fn all_sent(stream: &TcpStream) -> impl Future<Output = io::Result<()>> + use<> {
+    // A second descriptor, because the runtime remembers that the first one was writable.
+    let socket = stream.as_fd().try_clone_to_owned().map(Socket::from);
+    async move {
+        let socket = socket?;
+        #[cfg(target_os = "linux")]
+        socket.set_tcp_notsent_lowat(1)?;
+        TcpStream::from_std(socket.into())?.writable().await
+    }
 }
 
 /// Returns the connection's number in this process: its file descriptor.

@@ -65,6 +65,14 @@ pub fn limit_unsent(_stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Is ready at once: a simulated host sends what is written without delay.
+///
+/// # Errors
+/// None.
+pub fn all_sent(_stream: &TcpStream) -> impl Future<Output = io::Result<()>> + use<> {
+    std::future::ready(Ok(()))
+}
+
 /// Returns a number of the connection that is the same in every run: the peer's port.
 pub fn number(stream: &TcpStream) -> i32 {
     stream.peer_addr().map_or(0, |address| i32::from(address.port()))
