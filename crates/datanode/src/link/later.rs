@@ -186,10 +186,9 @@ pub(super) async fn run_rest(
             later.ready.borrow_mut().add(id, |out| frame.give_up(&rest, out));
             break;
         }
-        let mut has_run = false;
         if rest.takes_long() {
             let time = (&mut deadline, patience_ms);
-            has_run = run_long(node, (id, frame), &mut rest, time, later).await;
+            run_long(node, (id, frame), &mut rest, time, later).await;
             if later.closed.get() {
                 break;
             }
@@ -213,13 +212,17 @@ pub(super) async fn run_rest(
         if rest.is_empty() {
             break;
         }
-        if has_run && rest.takes_long() {
+        if rest.takes_long() {
+            // Its slot is open, so no change is to come that would end a wait.
+            tokio::task::yield_now().await;
             continue;
         }
+        // Also asked before the wait: the long command may end just at the deadline.
+        let waits_for_long = rest.waits_for_long(node);
         if wait::for_change(&mut changes, deadline).await {
             continue;
         }
-        if !rest.waits_for_long(node) {
+        if !waits_for_long && !rest.waits_for_long(node) {
             later.ready.borrow_mut().add(id, |out| frame.give_up(&rest, out));
             break;
         }
@@ -229,15 +232,15 @@ pub(super) async fn run_rest(
     node.stats.waiting.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// Runs the first request that takes long, and answers it. Meanwhile the sender gets empty answers, so that it waits on. Returns
-/// whether the request has run. Each answer extends the deadline by `patience_ms`, here and at the sender.
+/// Runs the first request that takes long, and answers it. Meanwhile the sender gets empty answers, so that it waits on.
+/// Each answer extends the deadline by `patience_ms`, here and at the sender.
 async fn run_long(
     node: &Arc<Node>,
     (id, frame): (u64, Frame),
     rest: &mut Rest,
     (deadline, patience_ms): (&mut u64, u64),
     later: &Later,
-) -> bool {
+) {
     let until = Until::new(*deadline);
     let mut work = pin!(frame.run_long(node, rest, &until));
     loop {
@@ -246,7 +249,7 @@ async fn run_long(
             () = later.closed() => {
                 // The sender has given the request up.
                 until.end();
-                return false;
+                return;
             }
             done = &mut work => {
                 let answer = |out: &mut BytesMut| match &done {
@@ -256,7 +259,7 @@ async fn run_long(
                 *deadline = clock::boot_millis() + patience_ms;
                 later.ready.borrow_mut().add(id, answer);
                 later.wake.raise();
-                return done.is_some();
+                return;
             }
             () = tokio::time::sleep(wait::until(*deadline) / 2) => {
                 *deadline = later.ask_for_patience((id, frame), patience_ms);
