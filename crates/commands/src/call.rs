@@ -10,7 +10,6 @@ use crate::gather::Gather;
 use crate::glob::Glob;
 use crate::group::Group;
 use crate::key::scan::{Scan, ScanCursor, Scanned};
-use crate::scripting::script;
 use crate::server::time;
 use crate::spec::{Blocking, Outcome, PubSub, Run, Spec};
 use crate::string::lcs::Lcs;
@@ -47,11 +46,11 @@ fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>)
     if !cx.has_time_for(spec) {
         return Err(Error::Other(format!("ERR not run: {TOO_LONG}")));
     }
-    if spec.flags.contains(Flags::DENY_OOM) && !cx.may_grow() {
-        return Err(Error::OutOfMemory);
-    }
     if spec.keys.positions(args).any(|position| !cx.holds(args.at(position))) {
         return Err(Error::CrossSlot);
+    }
+    if spec.flags.contains(Flags::WRITE) {
+        cx.begin_write(spec)?;
     }
     // A script does so itself before its first change.
     if !spec.flags.contains(Flags::READ) && spec.group != Group::Scripting {
@@ -113,9 +112,6 @@ fn without_session(
         "ping" => ping::write(args, reply)?,
         "echo" => reply.bulk(args.at(1)),
         "time" => time::write(cx.now_micros(), reply),
-        // In a transaction, so that the commands behind them find the scripts that are left.
-        "script|flush" => script::flush(args, reply)?,
-        "script|load" => script::load(args, reply)?,
         _ => return Err(needs_connection(spec)),
     }
     Ok(())

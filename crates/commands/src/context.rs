@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use annulet_resp::{Args, Attached, Error, Reply};
 use annulet_store::value::{AnyCollection, Collection};
-use annulet_store::{Db, Editing, Entries, EntryRef, OtherType, UnixMillis, Value};
+use annulet_store::{Db, Editing, Entries, EntryRef, OtherType, UnixMillis, Value, Watcher};
 use smallvec::SmallVec;
 
 use crate::events::Events;
@@ -35,7 +35,7 @@ pub struct Context<'a> {
     misses: u32,
     patience: Patience,
     /// State that only scripts and transactions need.
-    inner: Option<Box<Inner>>,
+    inner: Option<Box<Inner<'a>>>,
     /// Collects events, while keyspace notifications are on.
     events: Option<Box<Events>>,
 }
@@ -121,16 +121,22 @@ impl<'a> Context<'a> {
         Some(SlotContext { now, db, random, position, entries })
     }
 
-    /// Returns a token by which [`has_changed`](Self::has_changed) detects later changes of the key.
-    pub(crate) fn watch(&mut self, key: &[u8]) -> u64 {
+    /// Registers a watcher of the key.
+    pub(crate) fn watch(&mut self, key: &[u8], watcher: Watcher) {
         let (now, db, slot) = (self.now, self.db, self.index(key));
-        self.locked[slot].watch(now, db, key)
+        self.locked[slot].watch(now, db, key, watcher);
     }
 
-    /// Returns whether the key may have changed since [`watch`](Self::watch) gave this token.
-    pub(crate) fn has_changed(&mut self, key: &[u8], token: u64) -> bool {
+    /// Returns whether the key is unchanged since [`watch`](Self::watch) registered the watcher.
+    pub(crate) fn is_unchanged(&mut self, key: &[u8], watcher: Watcher) -> bool {
         let (now, db, slot) = (self.now, self.db, self.index(key));
-        self.locked[slot].has_changed(now, db, key, token)
+        self.locked[slot].is_unchanged(now, db, key, watcher)
+    }
+
+    /// Removes a watcher of the key.
+    pub(crate) fn unwatch(&mut self, key: &[u8], watcher: Watcher) {
+        let (db, slot) = (self.db, self.index(key));
+        self.locked[slot].unwatch(db, key, watcher);
     }
 
     /// Returns how many lookups found their key, for the statistics of reading commands.

@@ -50,6 +50,7 @@ mod spec;
 mod table;
 
 pub use annulet_catalogue::{Flags, Keys, Merge, Positions};
+pub use annulet_scripting::Sha1;
 pub use awaited::Awaited;
 pub use call::{call, check_in_transaction, reply_too_large};
 pub use context::{Allowance, Cloned, Context, InnerCalls, Message, SlotContext};
@@ -62,8 +63,8 @@ pub use group::Group;
 pub use key::scan::{Scan, ScanCursor, Scanned};
 pub use key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, Transfer, VALUE};
 pub use scripting::{
-    Killed, forget_scripts, is_new_script, is_script_flush, kill_scripts, lua_bytes,
-    remember_script, scripts_count, scripts_stored_after, scripts_text_bytes,
+    CachedScript, Killed, RunningScripts, ScriptCache, ScriptSource, is_script_flush, lua_bytes,
+    no_script,
 };
 pub use server::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Server,
@@ -76,7 +77,9 @@ pub use spec::{
 };
 pub use string::lcs::{Comparison, Lcs};
 pub use table::{TABLE, find, number, resolve};
-pub use transactions::{EXEC_FREEING, EXEC_PARTS, Part, WATCH_KEYS, find_internal};
+pub use transactions::{
+    EXEC_PARTS, Part, UNWATCH_KEYS, WATCH_KEYS, exec_abort, find_internal, scripts_named_by,
+};
 
 /// The Redis version whose behaviour this crate reproduces, as `INFO` and `HELLO` report it.
 pub const REDIS_VERSION: &str = "7.2.4";

@@ -21,6 +21,7 @@ use annulet_store::Db;
 #[cfg(doc)]
 use annulet_resp::Error;
 
+use crate::scripting::ScriptCache;
 use crate::spec::{Outcome, Spec};
 
 pub use latency::{LatencyEvent, LatencyHistogram};
@@ -78,6 +79,9 @@ pub trait Server {
     /// Returns the text of `INFO` with the sections for which `is_wanted` returns true. Its arguments are the heading of a
     /// section, and whether the section is shown by default.
     fn info(&self, is_wanted: &dyn Fn(&str, bool) -> bool) -> String;
+
+    /// Returns the script cache of this node.
+    fn scripts(&self) -> &ScriptCache;
 
     /// Returns every client connection of this node.
     fn clients(&self) -> Vec<ClientSnapshot>;

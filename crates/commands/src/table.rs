@@ -56,6 +56,7 @@ pub fn number(spec: &Spec) -> usize {
 fn number_of_whole(spec: &Spec) -> usize {
     let whole: &[u8] = match spec.name {
         "*watch" => b"watch",
+        "*unwatch" => b"unwatch",
         "*strings" => b"lcs",
         "*value" | "*copy-to" => b"copy",
         "*move-to" | "*move-from" => b"move",
@@ -136,7 +137,7 @@ mod tests {
             ("*watch", "watch"),
             ("*strings", "lcs"),
             ("*exec", "exec"),
-            ("*exec-freeing", "exec"),
+            ("*unwatch", "unwatch"),
             ("*value", "copy"),
             ("*copy-to", "copy"),
             ("*move-to", "move"),

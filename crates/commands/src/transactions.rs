@@ -4,16 +4,17 @@
 //! clients cannot call, then for each part a key that determines its slot, and the part:
 //!
 //! ```text
-//! *exec (key part)...     part = a request as clients write it | `=` and a reply that is known | `W` and a token of *watch
+//! *exec (key part)...     part = a request as clients write it | `W` and a watcher of *watch
 //! ```
 
 mod exec;
 mod rows;
 mod watch;
 
-pub use exec::{EXEC_FREEING, EXEC_PARTS, Part};
+pub use exec::{EXEC_PARTS, Part, exec_abort, scripts_named_by};
 pub(crate) use rows::ROWS;
-pub use watch::WATCH_KEYS;
+pub(crate) use watch::parse_watcher;
+pub use watch::{UNWATCH_KEYS, WATCH_KEYS};
 
 use crate::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
 use crate::spec::Spec;
@@ -22,7 +23,7 @@ use crate::string::lcs::STRINGS;
 /// Returns the row of a command that only nodes send.
 pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
     let transfers = [&VALUE, &COPY_TO, &MOVE_TO, &MOVE_FROM];
-    [&EXEC_PARTS, &EXEC_FREEING, &STRINGS, &WATCH_KEYS]
+    [&EXEC_PARTS, &STRINGS, &WATCH_KEYS, &UNWATCH_KEYS]
         .into_iter()
         .chain(transfers)
         .find(|spec| spec.name.as_bytes() == name)

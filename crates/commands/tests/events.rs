@@ -2,7 +2,7 @@
 
 mod harness;
 
-use annulet_commands::{Context, EventClasses, Events, KeyEvent, call, resolve};
+use annulet_commands::{Context, EventClasses, Events, KeyEvent, ScriptCache, call, resolve};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, Keyspace, UnixMillis};
 use bytes::BytesMut;
@@ -22,7 +22,9 @@ fn events(keyspace: &Keyspace<()>, now: u64, command: &str) -> Option<String> {
         spec => spec.unwrap_or_else(|error| panic!("{command}: {error:?}")),
     };
     let mut guard = keyspace.lock(db.slot().expect("its slot"));
+    let scripts = ScriptCache::default();
     let mut context = Context::single(UnixMillis(now), db, guard.entries());
+    context.set_scripts(&scripts);
     let classes = EventClasses::parse("KEAnm").expect("classes");
     context.collect_events(Box::new(Events::of(classes)));
     call(&mut context, spec, args, &mut Reply::new(&mut BytesMut::new(), Version::Resp2));

@@ -163,8 +163,8 @@ fn run_when_full(
     slots: &[Slot],
     reply: &mut Reply<'_>,
 ) -> Ran {
-    if memory::make_room(node) {
-        return run_keys(node, command.with_room(), at, args, slots, reply);
+    if let Some(command) = command.admitted(memory::make_room(node)) {
+        return run_keys(node, command, at, args, slots, reply);
     }
     reply.error(&Error::OutOfMemory);
     node.stats.errors.add(&Error::OutOfMemory);

@@ -1,5 +1,6 @@
 //! Periodic work of a node: removing expired keys, packing memory after a hand-over, measuring the load.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -33,6 +34,9 @@ const PACKING_HELPS_SHARE: u64 = 100;
 const PACKING_MS_MAX: u64 = 3_600_000;
 /// Rounds of expiry between two measurements.
 const ROUNDS_PER_MEASUREMENT: u32 = 10;
+/// How long the watchers (WATCH) of a node stay after it has left, in milliseconds: a drained node still finishes the
+/// transactions of its clients.
+const ORPHANED_WATCHERS_MS: u64 = 60_000;
 
 /// Runs from when the node has joined a cluster until it stops. On a thread of its own, since it waits for slot locks.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -45,6 +49,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let (mut round, mut counted, mut measured_at) = (0, Counted::default(), clock::boot_millis());
     let mut expire_next = Slot::FIRST;
     let mut version = node.view().version();
+    let mut last_seen_ms = BTreeMap::new();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -66,6 +71,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             measure(&node);
             node.clients.keep_to_limit();
             pack_if_worth_it(&node);
+            remove_orphaned_watchers(&node, &mut last_seen_ms, now);
         }
     }
 }
@@ -121,6 +127,17 @@ fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
         }
         may_write
     })
+}
+
+/// Removes the watchers of nodes that have left the cluster. `last_seen_ms` has the boot time at which each node was
+/// last a member.
+fn remove_orphaned_watchers(node: &Node, last_seen_ms: &mut BTreeMap<u64, u64>, now_ms: u64) {
+    last_seen_ms.extend(node.view().members().iter().map(|it| (it.node.inc.0 as u64, now_ms)));
+    for (gone, _) in
+        last_seen_ms.extract_if(.., |_, seen_ms| now_ms > *seen_ms + ORPHANED_WATCHERS_MS)
+    {
+        Slot::all().for_each(|slot| node.keyspace().lock(slot).entries().unwatch_node(gone));
+    }
 }
 
 fn measure(node: &Node) {

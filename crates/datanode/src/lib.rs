@@ -12,6 +12,7 @@
 //! | `settings` | what CONFIG SET can change, here and for the whole cluster |
 //! | `drain` | leaving, by telnet and by signal |
 //! | `housekeeping` | expiry and measurements, on a thread of its own |
+//! | `scripts` | keeps scripts known on every node |
 //! | `key_events` | keyspace notifications |
 //! | `slot_work` | a thread for control work that locks slots, so that heartbeats never wait for a lock |
 //! | `metrics` | the table behind INFO, `GET /metrics` and CONFIG RESETSTAT |
@@ -41,6 +42,7 @@ mod memory;
 mod metrics;
 mod node;
 mod pace;
+mod scripts;
 mod server_info;
 mod session;
 mod settings;

@@ -11,6 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use annulet_commands::scripts_named_by;
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
@@ -21,6 +22,7 @@ use crate::execute::{KeysCommand, Lookups, Ran};
 use crate::held::Hold;
 use crate::memory;
 use crate::node::Node;
+use crate::scripts;
 use crate::session::order::Slots;
 use crate::unit::{self, Lock, Unit};
 
@@ -84,6 +86,8 @@ pub(crate) async fn run(
     (db, version): (Db, Version),
     until: &Until,
 ) -> (Ran, BytesMut) {
+    // Held until the command has run, so that the cache does not evict them.
+    let _scripts = scripts::fetch(node, scripts_named_by(args.as_args())).await;
     let command = command.at_any_length();
     let (node, until) = (Arc::clone(node), until.clone());
     let long = Long { node, command, slots, db, version, until };
@@ -143,9 +147,10 @@ impl Long {
 
     fn occupy(&self, args: Args<'_>, out: &mut BytesMut) -> Ran {
         let (node, command) = (&*self.node, self.command);
-        if command.grows && !memory::has_room(node) && !memory::make_room(node) {
+        let has_room = !command.grows || memory::has_room(node) || memory::make_room(node);
+        let Some(command) = command.admitted(has_room) else {
             return self.fail(&Error::OutOfMemory, out);
-        }
+        };
         let mut unit = match unit::occupy(node, &self.slots, command.write) {
             Lock::Ready(unit) => unit,
             Lock::Wait | Lock::Occupied => return Ran::Wait,

@@ -43,8 +43,6 @@ const TURN_MS: u64 = 5;
 pub(crate) const SAMPLES: u32 = 16;
 /// A write that has evicted for this long runs even if no memory is free, in milliseconds.
 const EVICTING_WRITE_MS: u64 = 250;
-/// A script or a transaction may exceed the limit by 1/8 if the policy evicts keys.
-const UNIT_SHARE: u64 = 8;
 /// The most that one round of eviction frees, in bytes.
 const ROUND_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -198,7 +196,7 @@ pub(crate) fn used_bytes(node: &Node) -> u64 {
 fn scripts_bytes(node: &Node) -> u64 {
     match node.config.shares_process {
         true => 0,
-        false => (annulet_commands::lua_bytes() + annulet_commands::scripts_text_bytes()) as u64,
+        false => (annulet_commands::lua_bytes() + node.scripts.memory_bytes()) as u64,
     }
 }
 
@@ -214,18 +212,6 @@ fn taken_bytes(node: &Node) -> u64 {
 pub(crate) fn has_room(node: &Node) -> bool {
     let max = node.memory.max();
     max == 0 || taken_bytes(node) <= max
-}
-
-/// Returns how much memory the entries of a script or a transaction may take in the end, if they take `entry_bytes` now. It is
-/// negative for a node that is full.
-pub(crate) fn entry_bytes_max(node: &Node, entry_bytes: u64) -> i64 {
-    let (max, taken) = match (node.memory.max(), node.memory.policy().rule()) {
-        (0, _) => return i64::MAX,
-        (max, None) => (max, used_bytes(node)),
-        // Other keys are evicted only when its slots are unlocked again.
-        (max, Some(_)) => (max + max / UNIT_SHARE, taken_bytes(node)),
-    };
-    entry_bytes as i64 + max as i64 - taken as i64
 }
 
 /// Evicts until a command that needs memory may run; false if no key can be evicted. Must not be called with a locked

@@ -8,6 +8,7 @@ use annulet_cluster::message::{Attempt, ClusterId, Config as Topology, ToNameNod
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent};
 use annulet_cluster::view::{Unusable, View};
+use annulet_commands::ScriptCache;
 use annulet_net::process::{self, AllocatorStats};
 use annulet_net::secret::{self, Secret};
 use annulet_net::{clock, random};
@@ -57,6 +58,8 @@ pub(crate) struct Node {
     pub(crate) channels: Channels,
     /// Refuses clients of other machines while no password is set.
     pub(crate) is_protected: AtomicBool,
+    /// The scripts that this node knows.
+    pub(crate) scripts: ScriptCache,
     /// Keyspace notifications.
     pub(crate) key_events: KeyEvents,
     /// Changes of the cluster's settings that clients of this node have asked for.
@@ -156,6 +159,7 @@ impl Node {
             is_protected: AtomicBool::new(config.protected_mode),
             key_events: KeyEvents::default(),
             asked: Asked::default(),
+            scripts: ScriptCache::default(),
             config,
             secret,
             resolved,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use annulet_commands::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Outcome,
-    Server, SlowCommand, Unblocked,
+    ScriptCache, Server, SlowCommand, Unblocked,
 };
 use annulet_net::{clock, secret};
 use annulet_ring::{NodeRef, Slot, SlotSet};
@@ -47,6 +47,10 @@ impl Server for ServerView<'_> {
 
     fn info(&self, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
         metrics::info(&self.figures(), is_wanted)
+    }
+
+    fn scripts(&self) -> &ScriptCache {
+        &self.node.scripts
     }
 
     fn clients(&self) -> Vec<ClientSnapshot> {

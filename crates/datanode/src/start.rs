@@ -20,7 +20,7 @@ use crate::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
 use crate::session;
 use crate::slot_work::SlotWork;
 use crate::workers::Workers;
-use crate::{housekeeping, key_events, link, memory, metrics};
+use crate::{housekeeping, key_events, link, memory, metrics, scripts};
 
 /// After a failed accept (no file descriptors left) the listener waits before it tries again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -269,6 +269,8 @@ async fn open(
             }
         }
         memory::share(&node);
+        let syncing = Arc::clone(&node);
+        node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
         let publishing = Arc::clone(&node);
         node.workers.spawn(move |worker| channels::run_elsewhere(publishing, worker)).await;
         let notifying = Arc::clone(&node);

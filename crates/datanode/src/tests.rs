@@ -7,6 +7,7 @@ mod long;
 mod memory;
 mod pieces;
 mod reach;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -31,6 +31,8 @@ const UNMEASURED_WORDS_MAX: usize = 32;
 /// How long a script or a transaction may compute, in microseconds of processor time. Other commands on its slots wait meanwhile, and
 /// fail after a few seconds.
 const COMPUTING_MICROS_MAX: u64 = 1_500_000;
+/// How far one script or transaction may take a node beyond its memory limit, in bytes: the size of the largest value.
+const OVERSHOOT_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// Values of at least this many bytes are read after their slot is unlocked.
 const LARGE_VALUE_BYTES_MIN: u64 = 128 * 1024;
 
@@ -154,11 +156,13 @@ impl<'n> Unit<'n> {
             };
             if command.runs_others {
                 let allowance = Allowance {
-                    entry_bytes_max: memory::entry_bytes_max(node, context.entry_bytes()),
+                    is_out_of_memory: command.is_out_of_memory,
+                    entry_bytes_max: context.entry_bytes().saturating_add(growth_bytes_max(node)),
                     clock: recent_cpu_micros,
                     began_micros: recent_cpu_micros(),
                     micros_max: COMPUTING_MICROS_MAX,
                 };
+                context.set_scripts(&node.scripts);
                 // Rate limiters make unique names of the time in scripts.
                 context.limit(allowance, clock::unix_micros());
             }
@@ -314,6 +318,14 @@ impl<'n> Unit<'n> {
         }
         drop(hold);
         (changed, published)
+    }
+}
+
+/// Returns how many bytes a script or a transaction may add before it is stopped so that the node stays alive.
+fn growth_bytes_max(node: &Node) -> u64 {
+    match node.memory.max() {
+        0 => u64::MAX,
+        max => max.saturating_sub(memory::used_bytes(node)).saturating_add(OVERSHOOT_BYTES_MAX),
     }
 }
 

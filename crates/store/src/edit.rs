@@ -114,7 +114,16 @@ impl<T: Collection> Editing<'_, '_, T> {
     /// Makes a change and logs it. An edit without effect is not logged, and no client that watches the key notices it.
     pub fn apply(&mut self, edit: T::Edit<'_>) -> T::Change {
         let change = self.apply_unrecorded(edit);
-        if T::has_changed(&change) {
+        if !T::has_changed(&change) {
+            return change;
+        }
+        let creates = self.place.bucket.is_none() && !self.value.is_gone();
+        if T::is_ignored_by_watch(edit, &change) && !creates {
+            let mut watchers = self.entries.take_watchers(self.db, self.key);
+            self.entries.record_edit::<T>(self.db, self.key, edit);
+            watchers.retain(|watcher| !watcher.is_strict);
+            self.entries.add_watchers(self.db, self.key, watchers);
+        } else {
             self.entries.record_edit::<T>(self.db, self.key, edit);
         }
         change

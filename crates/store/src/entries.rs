@@ -216,6 +216,7 @@ impl Entries<'_> {
     /// Removes all entries of one database, or of all. Takes constant time unless other databases have keys in the
     /// slot: see [`flush_some`](Self::flush_some).
     pub fn flush(&mut self, db: Option<Db>) -> Detached {
+        self.note_flush(db);
         self.record(Effect::Flush { db });
         self.take_all(db)
     }

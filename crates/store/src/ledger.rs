@@ -52,8 +52,8 @@ struct Rare {
     copying: Option<Box<Copying>>,
     /// Changes of keys, while they are collected.
     changed: Option<Vec<KeyChange>>,
-    /// The latest changes of watched keys.
-    watched: Option<Box<Watched>>,
+    /// The watchers of keys.
+    watched: Option<Watched>,
     /// The counts of the other databases.
     others: [Count; ALL_DATABASES as usize - 1],
 }
@@ -138,12 +138,12 @@ impl Ledger {
         self.stage == CopyStage::None && !self.is_watched
     }
 
-    /// Returns the latest changes of watched keys.
+    /// Returns the watchers of keys, if there are any.
     pub(crate) fn watched_mut(&mut self) -> Option<&mut Watched> {
-        self.rare.as_mut()?.watched.as_deref_mut()
+        self.rare.as_mut()?.watched.as_mut()
     }
 
-    pub(crate) fn set_watched(&mut self, watched: Option<Box<Watched>>) {
+    pub(crate) fn set_watched(&mut self, watched: Option<Watched>) {
         if watched.is_some() || self.rare.is_some() {
             self.rare.get_or_insert_default().watched = watched;
         }

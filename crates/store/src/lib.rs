@@ -60,4 +60,4 @@ pub use prefetch::KeyHash;
 pub use snapshot::Snapshot;
 pub use time::{ClockShift, UnixMillis};
 pub use walk::WalkStep;
-pub use watch::{ChangeKind, KeyChange};
+pub use watch::{ChangeKind, KeyChange, Watcher};

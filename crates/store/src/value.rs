@@ -81,6 +81,11 @@ pub trait Collection: CollectionType + Clone + Default + Send + Sync + 'static {
         true
     }
 
+    /// Returns whether WATCH ignores an edit with this result, as it does in Redis.
+    fn is_ignored_by_watch(_: Self::Edit<'_>, _: &Self::Change) -> bool {
+        false
+    }
+
     /// Returns the bytes of the collection's allocations. Takes constant time.
     fn heap_bytes(&self) -> u64;
 

@@ -1,17 +1,12 @@
-//! Detects whether a key has changed since it was watched (WATCH).
+//! Observes the changes of keys: for WATCH, blocking commands and keyspace notifications.
 //!
-//! No client is registered. While keys of a slot are watched, the slot stores the sequence number of the latest change
-//! for each of some hash values. Keys with equal hash values count as changed together. The numbers move with the slot. All
-//! keys count as changed when their slot was lost with a node, or after many changes without a WATCH.
+//! WATCH registers a [`Watcher`] for a key in the key's slot, and a change of the key removes its watchers. So a key is
+//! unchanged exactly if the watcher is still registered. Registrations migrate with their slot; when a slot is lost
+//! with its node, all its keys count as changed.
+
+use std::collections::BTreeMap;
 
 use crate::{Db, Entries, UnixMillis};
-
-/// Number of hash values for a slot.
-const PLACES: usize = 64;
-/// Number of hash values for the slot of an unsharded database, which gets the writes of all clients.
-const PLACES_UNSHARDED: usize = 4096;
-/// After this many changes without a WATCH, the slot stops tracking.
-const CHANGES_MAX: u64 = 1 << 20;
 
 /// A change of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,22 +36,37 @@ pub enum ChangeKind {
     LastFieldExpired,
 }
 
-/// The latest changes of a slot.
-pub(crate) struct Watched {
-    /// For each hash value of keys, the sequence number of their latest change.
-    latest: Box<[u64]>,
-    /// The difference between a token and its sequence number. It is random, so that tokens from before tracking started
-    /// are recognised, whatever sequence numbers another node had.
-    token_offset: u64,
-    /// The sequence number at the latest WATCH.
-    asked: u64,
+/// Identifies one WATCH request in the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Watcher {
+    /// The node to which the client is connected.
+    pub node: u64,
+    /// A number that is unique on that node.
+    pub number: u64,
+    /// Whether changes count that WATCH ignores, such as those of consumer groups.
+    pub is_strict: bool,
 }
 
-impl Watched {
-    fn place(&self, hash: u64) -> usize {
-        hash as usize % self.latest.len()
+impl Watcher {
+    /// Length of the encoded form in bytes.
+    const BYTES: usize = 17;
+
+    /// Returns the form in which nodes exchange the watcher.
+    pub fn encode(self) -> Vec<u8> {
+        [&self.node.to_le_bytes()[..], &self.number.to_le_bytes(), &[self.is_strict.into()]]
+            .concat()
+    }
+
+    /// Reads the result of [`encode`](Self::encode); `None` for bytes of another length.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (&[node, number], &[is_strict]) = bytes.as_chunks() else { return None };
+        let (node, number) = (u64::from_le_bytes(node), u64::from_le_bytes(number));
+        Some(Self { node, number, is_strict: is_strict != 0 })
     }
 }
+
+/// The watchers of the unchanged keys of one slot. No map or list in it is empty.
+pub(crate) type Watched = BTreeMap<Db, BTreeMap<Box<[u8]>, Vec<Watcher>>>;
 
 impl Entries<'_> {
     /// Starts or stops collecting the changes of keys.
@@ -78,57 +88,100 @@ impl Entries<'_> {
         }
     }
 
-    /// Returns a token for [`has_changed`](Self::has_changed).
-    pub fn watch(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> u64 {
+    /// Registers a watcher of a key, until the key changes or [`unwatch`](Self::unwatch) is called.
+    pub fn watch(&mut self, now: UnixMillis, db: Db, key: &[u8], watcher: Watcher) {
         // A key that has expired by now must not count as changed later.
         self.live(now, db, key);
-        let sequence = self.ledger.sequence;
-        if let Some(watched) = self.ledger.watched_mut() {
-            watched.asked = sequence;
-            return watched.token_offset + sequence;
-        }
-        let has_database = Db::all().any(|db| db.slot() == Some(self.slot));
-        let places = if has_database { PLACES_UNSHARDED } else { PLACES };
-        let latest = vec![sequence; places].into();
-        // Tokens are sent as signed numbers.
-        let token_offset = self.random(now) >> 2;
-        let watched = Watched { latest, token_offset, asked: sequence };
-        self.ledger.set_watched(Some(Box::new(watched)));
-        token_offset + sequence
+        self.add_watchers(db, key, vec![watcher]);
     }
 
-    /// Returns whether the key may have changed since [`watch`](Self::watch) returned `token`.
-    pub fn has_changed(&mut self, now: UnixMillis, db: Db, key: &[u8], token: u64) -> bool {
+    /// Returns whether the key is unchanged since [`watch`](Self::watch) registered the watcher.
+    pub fn is_unchanged(&mut self, now: UnixMillis, db: Db, key: &[u8], watcher: Watcher) -> bool {
+        // A key that has expired meanwhile has changed.
         self.live(now, db, key);
-        let (hash, sequence) = (self.hash.of(self.slot, db, key), self.ledger.sequence);
-        self.ledger.watched_mut().is_none_or(|watched| {
-            let since = token.wrapping_sub(watched.token_offset);
-            since > sequence || watched.latest[watched.place(hash)] > since
-        })
+        let watchers = self.ledger.watched_mut().and_then(|watched| watched.get(&db)?.get(key));
+        watchers.is_some_and(|watchers| watchers.contains(&watcher))
     }
 
-    /// Appends what the next owner of the slot needs to detect changes of watched keys, for
-    /// [`go_on_watching`](Self::go_on_watching). Appends nothing if no keys are watched.
-    pub fn write_watched(&mut self, out: &mut Vec<u8>) {
+    /// Removes a watcher of a key.
+    pub fn unwatch(&mut self, db: Db, key: &[u8], watcher: Watcher) {
+        let mut watchers = self.take_watchers(db, key);
+        watchers.retain(|other| *other != watcher);
+        self.add_watchers(db, key, watchers);
+    }
+
+    /// Removes the watchers of a [node](Watcher::node) that has left the cluster.
+    pub fn unwatch_node(&mut self, node: u64) {
+        self.retain_watchers(|_, _, _, watcher| watcher.node != node);
+    }
+
+    /// Removes the watchers of the keys that a flush of one database, or of all, is about to delete.
+    pub(crate) fn note_flush(&mut self, flushed: Option<Db>) {
+        self.retain_watchers(|entries, db, key, _| {
+            flushed.is_some_and(|flushed| flushed != db) || entries.find(db, key).is_none()
+        });
+    }
+
+    fn retain_watchers(&mut self, keep: impl Fn(&Self, Db, &[u8], Watcher) -> bool) {
+        let Some(watched) = self.ledger.watched_mut().map(std::mem::take) else { return };
+        self.ledger.set_watched(None);
+        for (db, keys) in watched {
+            for (key, mut watchers) in keys {
+                watchers.retain(|watcher| keep(self, db, &key, *watcher));
+                self.add_watchers(db, &key, watchers);
+            }
+        }
+    }
+
+    pub(crate) fn add_watchers(&mut self, db: Db, key: &[u8], watchers: Vec<Watcher>) {
+        if watchers.is_empty() {
+            return;
+        }
+        if self.ledger.watched_mut().is_none() {
+            self.ledger.set_watched(Some(Watched::new()));
+        }
         if let Some(watched) = self.ledger.watched_mut() {
-            let numbers =
-                [&watched.token_offset, &watched.asked].into_iter().chain(&watched.latest);
-            numbers.for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
+            watched.entry(db).or_default().entry(key.into()).or_default().extend(watchers);
         }
     }
 
-    /// Continues to watch the keys that were watched at the former owner of the slot, which has the same hash seed.
-    /// Returns false if the bytes are not those of [`write_watched`](Self::write_watched).
-    pub fn go_on_watching(&mut self, watched: &[u8]) -> bool {
-        let (numbers, rest) = watched.as_chunks::<8>();
-        let numbers: Vec<u64> = numbers.iter().copied().map(u64::from_le_bytes).collect();
-        let [token_offset, asked, ref latest @ ..] = numbers[..] else { return false };
-        if !rest.is_empty() || ![PLACES, PLACES_UNSHARDED].contains(&latest.len()) {
-            return false;
+    /// Removes and returns the watchers of a key. Writes to a slot without watchers cost nothing more.
+    pub(crate) fn take_watchers(&mut self, db: Db, key: &[u8]) -> Vec<Watcher> {
+        let Some(watched) = self.ledger.watched_mut() else { return Vec::new() };
+        let Some(watchers) = watched.get_mut(&db).and_then(|keys| keys.remove(key)) else {
+            return Vec::new();
+        };
+        watched.retain(|_, keys| !keys.is_empty());
+        if watched.is_empty() {
+            self.ledger.set_watched(None);
         }
-        let latest = latest.into();
-        self.ledger.set_watched(Some(Box::new(Watched { latest, token_offset, asked })));
-        true
+        watchers
+    }
+
+    /// Appends the slot's watchers for its next owner: `[database u8][key length u32][key][watcher]` for each.
+    pub fn export_watchers(&mut self, out: &mut Vec<u8>) {
+        for (db, keys) in self.ledger.watched_mut().into_iter().flatten() {
+            for (key, watchers) in keys {
+                for watcher in watchers {
+                    out.push(db.code());
+                    out.extend_from_slice(&(key.len() as u32).to_le_bytes());
+                    out.extend_from_slice(key);
+                    out.extend_from_slice(&watcher.encode());
+                }
+            }
+        }
+    }
+
+    /// Registers the watchers from [`export_watchers`](Self::export_watchers); `None` if the bytes are malformed.
+    pub fn import_watchers(&mut self, mut bytes: &[u8]) -> Option<()> {
+        while let Some((&db, rest)) = bytes.split_first() {
+            let (length, rest) = rest.split_first_chunk()?;
+            let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+            let (watcher, rest) = rest.split_at_checked(Watcher::BYTES)?;
+            self.add_watchers(Db::of_code(db)?, key, vec![Watcher::decode(watcher)?]);
+            bytes = rest;
+        }
+        Some(())
     }
 
     /// Sets the kind of the latest change, if changes are collected.
@@ -138,27 +191,18 @@ impl Entries<'_> {
         }
     }
 
-    /// Records a change of one key, or of all keys. Must be called before the change is carried out.
+    /// Records a change of a key; `None` is a flush, which has [`note_flush`](Self::note_flush). Must be called before the
+    /// change is carried out.
     pub(crate) fn note_change(&mut self, identity: Option<(Db, &[u8])>, kind: ChangeKind) {
-        let (hash, slot, sequence) = (self.hash, self.slot, self.ledger.sequence);
-        if let (true, Some((db, key))) = (self.follows_changes(), identity) {
+        let Some((db, key)) = identity else { return };
+        if self.follows_changes() {
             let is_new = kind == ChangeKind::Changed && self.find(db, key).is_none();
             let kind = if is_new { ChangeKind::Created } else { kind };
             if let Some(changed) = self.ledger.changed_mut() {
                 changed.push(KeyChange { db, key: key.into(), kind });
             }
         }
-        let Some(watched) = self.ledger.watched_mut() else { return };
-        if sequence > watched.asked + CHANGES_MAX {
-            return self.ledger.set_watched(None);
-        }
-        match identity {
-            Some((db, key)) => {
-                let place = watched.place(hash.of(slot, db, key));
-                watched.latest[place] = sequence;
-            }
-            None => watched.latest.fill(sequence),
-        }
+        self.take_watchers(db, key);
     }
 }
 
@@ -172,36 +216,55 @@ mod tests {
 
     const NOW: UnixMillis = UnixMillis(1_000);
 
-    #[test]
-    fn a_key_has_changed_when_its_slot_was_lost_and_began_again_at_another_node() {
-        let (before, after) = (Keyspace::new(1, |_| ()), Keyspace::new(1, |_| ()));
-        let (db, key) = (Db::default(), b"key");
-        let mut before = before.lock(Slot::of_key(key));
-        (0..100).for_each(|_| before.entries().put(NOW, db, key, b"value", None));
-        let token = before.entries().watch(NOW, db, key);
-        assert!(!before.entries().has_changed(NOW, db, key, token));
+    fn watcher(node: u64) -> Watcher {
+        Watcher { node, number: 1, is_strict: false }
+    }
 
-        let (mut after, later) = (after.lock(Slot::of_key(key)), UnixMillis(2_000));
-        after.entries().watch(later, db, key);
-        after.entries().put(later, db, key, b"other", None);
-        assert!(after.entries().has_changed(later, db, key, token));
+    /// Does what EXEC does with a watched key; returns whether the transaction runs.
+    fn exec(entries: &mut Entries<'_>, db: Db, key: &[u8], watcher: Watcher) -> bool {
+        let is_unchanged = entries.is_unchanged(NOW, db, key, watcher);
+        entries.unwatch(db, key, watcher);
+        is_unchanged
+    }
+
+    fn with_database(test: impl FnOnce(&mut Entries<'_>, Db)) {
+        let (keyspace, db) = (Keyspace::new(1, |_| ()), Db::unsharded(0).unwrap());
+        let mut guard = keyspace.lock(db.slot().unwrap());
+        test(&mut guard.entries(), db);
+        assert!(guard.entries().ledger.is_unobserved(), "no registration is left");
     }
 
     #[test]
-    fn keys_of_an_unsharded_database_rarely_count_as_changed_together() {
-        let keyspace = Keyspace::new(1, |_| ());
-        let (cache, db) = (Db::default(), Db::unsharded(0).unwrap());
-        let slot = db.slot().unwrap();
-        let mut guard = keyspace.lock(slot);
-        let mut entries = guard.entries();
-        let neighbour = (0..).map(|number: u32| number.to_string().into_bytes());
-        let neighbour = neighbour.into_iter().find(|key| Slot::of_key(key) == slot).unwrap();
-        entries.watch(NOW, cache, &neighbour);
-        let tokens: Vec<u64> = (0..100_u8).map(|key| entries.watch(NOW, db, &[key])).collect();
-        (0..100_u8).for_each(|key| entries.put(NOW, db, &[key, 0], b"value", None));
-        let changed = (0..100_u8).zip(tokens);
-        let changed = changed.filter(|(key, token)| entries.has_changed(NOW, db, &[*key], *token));
-        assert!(changed.count() < 10);
+    fn writes_to_other_keys_change_no_watched_key() {
+        with_database(|entries, db| {
+            (0..100).for_each(|key| entries.watch(NOW, db, &[key], watcher(1)));
+            (0..20_000_u32).for_each(|key| entries.put(NOW, db, &key.to_le_bytes(), b"", None));
+            entries.put(NOW, db, &[7], b"", None);
+            entries.remove(NOW, db, &[7]);
+            assert!((0..100).filter(|key| !exec(entries, db, &[*key], watcher(1))).eq([7]));
+        });
+    }
+
+    #[test]
+    fn watchers_of_one_key_are_independent() {
+        with_database(|entries, db| {
+            entries.watch(NOW, db, b"key", watcher(1));
+            entries.put(NOW, db, b"key", b"", None);
+            (2..=4).for_each(|node| entries.watch(NOW, db, b"key", watcher(node)));
+            entries.unwatch_node(3);
+            let unchanged = [1, 2, 3, 4].map(|it| exec(entries, db, b"key", watcher(it)));
+            assert_eq!(unchanged, [false, true, false, true]);
+        });
+    }
+
+    #[test]
+    fn a_flush_changes_only_the_keys_that_exist() {
+        with_database(|entries, db| {
+            entries.put(NOW, db, b"a", b"", None);
+            [b"a", b"b"].iter().for_each(|key| entries.watch(NOW, db, *key, watcher(1)));
+            drop(entries.flush(Some(db)));
+            assert_eq!([b"a", b"b"].map(|key| exec(entries, db, key, watcher(1))), [false, true]);
+        });
     }
 
     #[test]

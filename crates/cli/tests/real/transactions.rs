@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{CLUSTER, address, info, key_of_each};
+use crate::support::cluster::{CLUSTER, address, fill, info, key_of_each};
 use crate::support::{Client, Cluster, Value, wait};
+use crate::unsharded::{UNSHARDED, holder, resize};
 
 #[test]
 fn a_transaction_on_the_sharded_port_takes_commands_on_keys_of_many_nodes() {
@@ -116,4 +117,76 @@ fn scripts_that_a_transaction_removes_or_loads_are_gone_or_known_on_every_node()
         assert_eq!(client.call(&["EXEC"]).items(), [Value::ok()]);
         assert!(known(["", ""]), "{key:?}");
     }
+}
+
+#[test]
+fn watch_is_exact_in_a_busy_database_that_migrates() {
+    let mut cluster = Cluster::start(2);
+    let leaver = holder(&cluster.ports());
+    let stay = *cluster.ports().iter().find(|port| **port != leaver).expect("one that stays");
+    let mut clients = ["before", "after", "never"].map(|key| {
+        let mut client = Client::connect(stay + UNSHARDED);
+        assert_eq!(client.call(&["WATCH", key]), Value::ok());
+        client
+    });
+    let mut writer = Client::connect(stay + UNSHARDED);
+    writer.call(&["SET", "before", "1"]);
+    fill(stay + UNSHARDED, "other", 20_000);
+    resize(&mut cluster, leaver);
+    writer.call(&["SET", "after", "1"]);
+    let ran = clients.each_mut().map(|client| {
+        client.pipeline(&[vec!["MULTI"], vec!["INCR", "count"], vec!["EXEC"]])[2] != Value::Null
+    });
+    assert_eq!(ran, [false, false, true]);
+}
+
+#[test]
+fn a_split_write_that_one_full_node_refuses_says_that_it_ran_in_part() {
+    let cluster = Cluster::start(2);
+    let keys: Vec<String> = key_of_each(&cluster).into_values().collect();
+    let mut client = Client::connect(cluster.ports()[0]);
+    client.call(&["SETRANGE", &keys[0], "20000000", "x"]);
+    client.call(&["CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", "16mb"]);
+    let append = |key| vec!["APPEND", key, "x"];
+    let is_full = || client.call(&append(&keys[0])).is_error();
+    wait::until("one node is full", Duration::from_secs(10), is_full);
+    let mset = vec!["MSET", &keys[0], "1", &keys[1], "1"];
+    let replies =
+        client.pipeline(&[vec!["MULTI"], append(&keys[0]), append(&keys[1]), vec!["EXEC"], mset]);
+    for reply in replies[3..].iter().map(Value::text) {
+        assert!(reply.starts_with("INDETERMINATE The command ran for 1 of its 2 keys"), "{reply}");
+    }
+}
+
+#[test]
+fn scripts_run_through_every_node_for_every_key_and_loaded_ones_outlive_their_nodes() {
+    let mut cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let mut client = Client::connect(ports[0]);
+    let loaded = client.call(&["SCRIPT", "LOAD", "return 1"]).text();
+    // Only the client's node has this script.
+    client.call(&["EVAL", "return 2", "0"]);
+    let key = &key_of_each(&cluster)[&ports[1]];
+    let run = vec!["EVALSHA", "7f923f79fe76194c868d7e1d0820de36700eb649", "1", key];
+    let replies = client.pipeline(&[vec!["MULTI"], vec!["INCR", key], run, vec!["EXEC"]]);
+    assert_eq!(replies[3].clone().items(), [1, 2].map(Value::Integer));
+    for port in ports {
+        cluster.take_node(port).kill();
+        cluster.start_node(port);
+        cluster.settle();
+        let has_scripts = || info(port, "number_of_cached_scripts") > 0;
+        wait::until("the node has copied the scripts", Duration::from_secs(10), has_scripts);
+        for key in key_of_each(&cluster).values() {
+            assert_eq!(Client::connect(port).call(&["EVALSHA", &loaded, "1", key]).integer(), 1);
+        }
+    }
+}
+
+#[test]
+fn a_transaction_may_be_larger_than_64_mib() {
+    let cluster = Cluster::start(1);
+    let value = "x".repeat(1 << 20);
+    let requests = [vec![vec!["MULTI"]], vec![vec!["SET", "key", &value]; 70], vec![vec!["EXEC"]]];
+    let mut replies = Client::connect(cluster.ports()[0] + UNSHARDED).pipeline(&requests.concat());
+    assert_eq!(replies.pop().map(Value::items), Some(vec![Value::ok(); 70]));
 }

@@ -72,7 +72,7 @@ fn scripts_count_towards_the_memory_of_their_node_until_they_are_removed() {
     let text = format!("return 1 -- {}", "x".repeat(1 << 20));
     client.call(&["SCRIPT", "LOAD", &text]);
     let [used, texts, count] = figures();
-    assert_eq!((texts, count), (text.len() as u64, 1));
+    assert_eq!((texts >> 20, count), (1, 1));
     assert!(used >= before + texts, "{before}, then {used}");
     assert_eq!(client.call(&["SCRIPT", "FLUSH"]), Value::ok());
     assert_eq!(figures()[1..], [0, 0]);

@@ -1,10 +1,12 @@
 //! What scripts and transactions have besides their slots: limits, since they keep the slots locked whatever they call, and
 //! what is done with their commands at the end.
 
+use annulet_catalogue::Flags;
 use annulet_resp::Error;
 use annulet_store::Entries;
 
 use super::Context;
+use crate::scripting::ScriptCache;
 use crate::spec::{ChannelKind, Outcome, Spec};
 
 /// Short commands of a script or a transaction between two looks at the clock, which cost as much as such a command.
@@ -13,7 +15,10 @@ const SHORT_COMMANDS_PER_LOOK: u32 = 16;
 const MESSAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Default)]
-pub(super) struct Inner {
+pub(super) struct Inner<'a> {
+    scripts: Option<&'a ScriptCache>,
+    /// Whether a write command has begun.
+    has_written: bool,
     /// The time that TIME returns, in microseconds since the epoch; 0 if it was not set.
     now_micros: u64,
     allowance: Option<Allowance>,
@@ -28,8 +33,10 @@ pub(super) struct Inner {
 /// How long a script or a transaction may compute, and how much memory it may take.
 #[derive(Clone, Copy, Debug)]
 pub struct Allowance {
-    /// The memory that the entries of its slots may take in the end, in bytes; negative if it may take no more.
-    pub entry_bytes_max: i64,
+    /// Whether the node was above its memory limit at the start, and could evict nothing.
+    pub is_out_of_memory: bool,
+    /// The memory of the entries of its slots, in bytes, above which it is stopped so that the node stays alive.
+    pub entry_bytes_max: u64,
     /// Returns the time for which this thread has computed, in microseconds.
     pub clock: fn() -> u64,
     /// The time on that clock at which the script or the transaction began.
@@ -60,14 +67,24 @@ pub struct Message {
     pub text: Vec<u8>,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
     /// Limits a script or a transaction. `now_micros` is the time that TIME returns, in microseconds since the epoch.
     pub fn limit(&mut self, allowance: Allowance, now_micros: u64) {
-        let allowance = Some(allowance);
-        self.inner = Some(Box::new(Inner { now_micros, allowance, ..Inner::default() }));
+        let inner = self.inner();
+        (inner.allowance, inner.now_micros) = (Some(allowance), now_micros);
     }
 
-    fn inner(&mut self) -> &mut Inner {
+    /// Sets the script cache of the node. Without one no script runs.
+    pub fn set_scripts(&mut self, scripts: &'a ScriptCache) {
+        self.inner().scripts = Some(scripts);
+    }
+
+    /// Returns the script cache of the node.
+    pub(crate) fn scripts(&mut self) -> Result<&'a ScriptCache, Error> {
+        self.inner().scripts.ok_or_else(|| Error::Other("ERR scripts cannot run here".to_owned()))
+    }
+
+    fn inner(&mut self) -> &mut Inner<'a> {
         self.inner.get_or_insert_default()
     }
 
@@ -104,9 +121,24 @@ impl Context<'_> {
         !looks || !self.is_time_over()
     }
 
-    /// Returns whether the script or the transaction may take more memory.
-    pub(crate) fn may_grow(&self) -> bool {
-        self.allowance().is_none_or(|it| self.entry_bytes() as i64 <= it.entry_bytes_max)
+    /// Returns whether commands that need memory are refused: the node is full, and nothing has been written yet. After
+    /// its first write a script or a transaction is admitted, since a refusal would leave it half applied.
+    pub(crate) fn is_out_of_memory(&mut self) -> bool {
+        !self.inner().has_written && self.allowance().is_some_and(|it| it.is_out_of_memory)
+    }
+
+    /// Must be called before each write command of a script or a transaction.
+    ///
+    /// # Errors
+    /// When the command needs memory, and the earlier ones have exceeded [`Allowance::entry_bytes_max`].
+    pub(crate) fn begin_write(&mut self, spec: &Spec) -> Outcome {
+        self.inner().has_written = true;
+        let is_exceeded = |it: Allowance| self.entry_bytes() > it.entry_bytes_max;
+        if spec.flags.contains(Flags::DENY_OOM) && self.allowance().is_some_and(is_exceeded) {
+            let text = "OOM the script or transaction has written far beyond 'maxmemory'; its earlier writes stay. Write less at a time";
+            return Err(Error::Other(text.to_owned()));
+        }
+        Ok(())
     }
 
     /// Queues a message, to be published at the end.

@@ -5,9 +5,9 @@
 //!
 //! ```text
 //! *value key                    the encoded value and deadline; null if there is no such key
-//! *copy-to key replace value    stores the value unless the key exists and `replace` is empty. Returns a token as *watch does, or
-//! *move-to key replace value    null if nothing was stored
-//! *move-from key token          removes the key unless it has changed since the token. Returns 1 if it was removed, or 0
+//! *copy-to key replace value    stores the value unless the key exists and `replace` is empty. Returns 1, or null if not stored
+//! *move-to key watcher value    stores the value unless the key exists, and watches the key. Returns 1, or null if not stored
+//! *move-from key watcher        removes the key unless it has changed since it was watched. Returns 1 if it was removed, or 0
 //! ```
 
 use annulet_store::value::AnyCollection;
@@ -17,6 +17,7 @@ use super::copy::Copy;
 use crate::context::Cloned;
 use crate::database;
 use crate::prelude::*;
+use crate::transactions::parse_watcher;
 
 /// The largest value that goes to another node, in bytes of memory. It is decoded while its database is locked, which takes up to
 /// 15 ms.
@@ -115,7 +116,9 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
 }
 
 fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, replaces) = (args.at(1), !args.at(2).is_empty());
+    let moves = args.name() == MOVE_TO.name.as_bytes();
+    let watcher = moves.then(|| parse_watcher(args.at(2))).transpose()?;
+    let (key, replaces) = (args.at(1), !moves && !args.at(2).is_empty());
     let damaged = || Error::Other("ERR a value was damaged on its way".to_owned());
     let is_free = replaces || !cx.exists(key);
     let value = is_free.then(|| decode(args.at(3), cx.now()).ok_or_else(damaged)).transpose()?;
@@ -123,7 +126,10 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     match value {
         Some((value, expiry)) => {
             cx.put_cloned(key, value, expiry);
-            reply.bulk(cx.watch(key).to_string().as_bytes());
+            if let Some(watcher) = watcher {
+                cx.watch(key, watcher);
+            }
+            reply.bulk(b"1");
         }
         None => reply.null(),
     }
@@ -132,8 +138,7 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
 
 fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
-    let token = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
-    let removed = !cx.has_changed(key, token as u64) && cx.remove(key);
+    let removed = cx.is_unchanged(key, parse_watcher(args.at(2))?) && cx.remove(key);
     reply.array(1);
     reply.bulk(if removed { b"1" } else { b"0" });
     Ok(())

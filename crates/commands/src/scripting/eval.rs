@@ -22,10 +22,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use annulet_scripting::{Engine, EngineOptions, Host, Script, Sha1};
 
-use super::running::Running;
-use super::scripts;
+use super::cache::ScriptCache;
+use super::running::{Running, RunningScripts};
 use crate::call::call;
 use crate::prelude::*;
+use crate::spec::PubSub;
 use crate::table;
 
 const INSIDE: Flags = Flags::NO_SCRIPT
@@ -93,18 +94,39 @@ pub fn engines_bytes() -> usize {
     ENGINES_BYTES.load(Ordering::Relaxed)
 }
 
+/// How a request names the script that it runs.
+#[derive(Clone, Copy, Debug)]
+pub enum ScriptSource<'a> {
+    /// The text, as in EVAL.
+    Text(&'a [u8]),
+    /// The SHA1, as in EVALSHA.
+    Sha1(Sha1),
+}
+
+impl<'a> ScriptSource<'a> {
+    /// Returns the script of a request; `None` if its command runs none, or the SHA1 is malformed.
+    pub fn of(spec: &Spec, args: Args<'a>) -> Option<Self> {
+        match spec.name {
+            "eval" | "eval_ro" => Some(Self::Text(args.at(1))),
+            "evalsha" | "evalsha_ro" => Sha1::from_hex(args.at(1)).map(Self::Sha1),
+            _ => None,
+        }
+    }
+}
+
 /// Finds the script that a request names.
-type Find = fn(&[u8]) -> Result<Arc<Script>, Error>;
+type Find = fn(&ScriptCache, &[u8]) -> Result<Option<Arc<Script>>, Error>;
 
-fn text(word: &[u8]) -> Result<Arc<Script>, Error> {
-    scripts::remember(word)
+fn text(scripts: &ScriptCache, word: &[u8]) -> Result<Option<Arc<Script>>, Error> {
+    scripts.insert(word, false).map(Some)
 }
 
-fn sha1(word: &[u8]) -> Result<Arc<Script>, Error> {
-    Sha1::from_hex(word).and_then(scripts::find).ok_or_else(no_script)
+fn sha1(scripts: &ScriptCache, word: &[u8]) -> Result<Option<Arc<Script>>, Error> {
+    Ok(scripts.find(Sha1::from_hex(word).ok_or_else(no_script)?).map(|cached| cached.script))
 }
 
-fn no_script() -> Error {
+/// Returns the error for a SHA1 that no node knows.
+pub fn no_script() -> Error {
     Error::Other("NOSCRIPT No matching script. Please use EVAL.".to_owned())
 }
 
@@ -159,14 +181,33 @@ fn run(
     if keys > args.len() - 3 {
         return Err(other("ERR Number of keys can't be greater than number of args"));
     }
-    let script = find(args.at(1))?;
+    let scripts = cx.scripts()?;
+    let Some(script) = find(scripts, args.at(1))? else {
+        // Before a command runs as a long one, its node fetches missing scripts from the other nodes.
+        cx.check_long()?;
+        return Err(no_script());
+    };
+    let flags = script.flags();
+    if needs_memory(&script) && cx.is_out_of_memory() {
+        return Err(Error::OutOfMemory);
+    }
+    if is_read_only && flags.are_declared && !flags.no_writes {
+        return Err(other("ERR Can not execute a script with write flag using *_ro command."));
+    }
     if script.may_take_long() {
         cx.check_long()?;
     }
     let before_micros = cx.computed_micros();
     with_engine(|engine| {
-        let is_read_only = is_read_only || script.flags().no_writes;
-        let mut inside = Inside { cx, is_read_only, has_written: false, running: None };
+        let is_read_only = is_read_only || flags.no_writes;
+        let mut inside = Inside {
+            cx,
+            is_read_only,
+            allows_oom: flags.allow_oom,
+            all_running: &scripts.running,
+            has_written: false,
+            running: None,
+        };
         engine.run(&script, args, keys, &mut inside, reply);
         Ok(())
     })?;
@@ -174,29 +215,34 @@ fn run(
     cx.check_put_off()
 }
 
-/// Returns whether a request runs a script that may take long.
-pub(crate) fn may_take_long(spec: &Spec, args: Args<'_>) -> bool {
-    let script = match spec.name {
-        "eval" | "eval_ro" => text(args.at(1)),
-        "evalsha" | "evalsha_ro" => sha1(args.at(1)),
-        _ => return false,
-    };
-    script.is_ok_and(|script| script.may_take_long())
+/// Returns whether a full node refuses the script before it begins. A script without a line of flags begins, and is refused
+/// only if its first write needs memory.
+pub(crate) fn needs_memory(script: &Script) -> bool {
+    let flags = script.flags();
+    flags.are_declared && !flags.no_writes && !flags.allow_oom
 }
 
 /// The host of a script: commands run on the slots that its request has locked.
 struct Inside<'c, 'a> {
     cx: &'c mut Context<'a>,
     is_read_only: bool,
+    /// Whether the script has the flag `allow-oom`.
+    allows_oom: bool,
+    all_running: &'a RunningScripts,
     has_written: bool,
     /// Set when the script has run for long.
-    running: Option<Running>,
+    running: Option<Running<'a>>,
 }
 
 impl Host for Inside<'_, '_> {
     fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) {
         match command(args, self.is_read_only) {
             Ok(spec) => {
+                let grows = spec.flags.contains(Flags::DENY_OOM);
+                if grows && !self.allows_oom && self.cx.is_out_of_memory() {
+                    self.cx.note_call(spec, &Err(Error::OutOfMemory));
+                    return reply.error(&Error::OutOfMemory);
+                }
                 if spec.is_write() && !self.has_written {
                     self.has_written = self.running.as_ref().is_none_or(Running::begin_to_write);
                     if !self.has_written {
@@ -215,7 +261,11 @@ impl Host for Inside<'_, '_> {
                 return Some("the script was put off");
             }
             let has_written = self.has_written;
-            if self.running.get_or_insert_with(|| Running::new(has_written)).is_killed() {
+            if self
+                .running
+                .get_or_insert_with(|| Running::new(self.all_running, has_written))
+                .is_killed()
+            {
                 return Some(KILLED);
             }
         }
@@ -235,7 +285,9 @@ fn command(args: Args<'_>, is_read_only: bool) -> Result<&'static Spec, Error> {
     if spec.flags.contains(Flags::NO_SCRIPT) {
         return Err(other("ERR This Redis command is not allowed from script"));
     }
-    if is_read_only && spec.is_write() {
+    let publishes = matches!(spec.run, Run::PubSub(PubSub::Publish(_)));
+    let has_effects = spec.is_write() || publishes || spec.flags.contains(Flags::MAY_REPLICATE);
+    if is_read_only && has_effects {
         return Err(other("ERR Write commands are not allowed from read-only scripts."));
     }
     Ok(spec)

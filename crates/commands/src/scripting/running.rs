@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use annulet_resp::Error;
 
-static RUNNING: Mutex<Vec<Arc<Flags>>> = Mutex::new(Vec::new());
+/// The scripts of one node that have computed for some milliseconds.
+#[derive(Debug, Default)]
+pub struct RunningScripts(Mutex<Vec<Arc<Flags>>>);
 
 #[derive(Debug, Default)]
 struct Flags {
@@ -15,38 +17,37 @@ struct Flags {
 
 /// A script that SCRIPT KILL can end, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Running(Arc<Flags>);
+pub(super) struct Running<'a> {
+    flags: Arc<Flags>,
+    all: &'a RunningScripts,
+}
 
-impl Running {
-    pub(super) fn new(has_written: bool) -> Self {
+impl<'a> Running<'a> {
+    pub(super) fn new(all: &'a RunningScripts, has_written: bool) -> Self {
         let flags = Flags { has_written: has_written.into(), ..Flags::default() };
         let flags = Arc::new(flags);
-        all().push(Arc::clone(&flags));
-        Self(flags)
+        all.lock().push(Arc::clone(&flags));
+        Self { flags, all }
     }
 
     /// Must be called before the script writes for the first time: from then on it cannot be killed. Returns false if it was killed
     /// before, and must not write.
     pub(super) fn begin_to_write(&self) -> bool {
-        let _all = all();
+        let _all = self.all.lock();
         let may_write = !self.is_killed();
-        self.0.has_written.store(may_write, Relaxed);
+        self.flags.has_written.store(may_write, Relaxed);
         may_write
     }
 
     pub(super) fn is_killed(&self) -> bool {
-        self.0.is_killed.load(Relaxed)
+        self.flags.is_killed.load(Relaxed)
     }
 }
 
-impl Drop for Running {
+impl Drop for Running<'_> {
     fn drop(&mut self) {
-        all().retain(|other| !Arc::ptr_eq(other, &self.0));
+        self.all.lock().retain(|other| !Arc::ptr_eq(other, &self.flags));
     }
-}
-
-fn all() -> MutexGuard<'static, Vec<Arc<Flags>>> {
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The outcome of SCRIPT KILL on one node. That on a cluster is the greatest one.
@@ -83,14 +84,20 @@ impl Killed {
     }
 }
 
-/// Ends the scripts of this process that have run for some milliseconds and have written nothing.
-pub fn kill() -> Killed {
-    let kill = |flags: &Arc<Flags>| match flags.has_written.load(Relaxed) {
-        true => Killed::NotAllowed,
-        false => {
-            flags.is_killed.store(true, Relaxed);
-            Killed::Script
-        }
-    };
-    all().iter().map(kill).max().unwrap_or(Killed::Nothing)
+impl RunningScripts {
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Flags>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the scripts that have written nothing.
+    pub fn kill(&self) -> Killed {
+        let kill = |flags: &Arc<Flags>| match flags.has_written.load(Relaxed) {
+            true => Killed::NotAllowed,
+            false => {
+                flags.is_killed.store(true, Relaxed);
+                Killed::Script
+            }
+        };
+        self.lock().iter().map(kill).max().unwrap_or(Killed::Nothing)
+    }
 }

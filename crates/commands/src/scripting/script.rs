@@ -9,7 +9,7 @@
 
 use annulet_scripting::Sha1;
 
-use super::{eval, running, scripts};
+use super::eval;
 use crate::container;
 use crate::prelude::*;
 
@@ -29,14 +29,14 @@ pub(crate) const LOAD: Spec = Spec {
     summary: "Stores a script for EVALSHA and returns its SHA1.",
     arity: Arity::Exactly(3),
     flags: Flags::NO_SCRIPT.and(Flags::STALE),
-    run: Run::Session(|_, args, reply| load(args, reply)),
+    run: Run::Session(load),
     ..SCRIPT
 };
 
-/// Runs SCRIPT LOAD in this process.
-pub(crate) fn load(args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+/// Runs SCRIPT LOAD on this node.
+fn load(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     eval::check(args.at(2))?;
-    let script = scripts::remember(args.at(2))?;
+    let script = cx.server.scripts().insert(args.at(2), true)?;
     reply.bulk(script.sha1().to_string().as_bytes());
     Ok(())
 }
@@ -46,10 +46,11 @@ pub(crate) const EXISTS: Spec = Spec {
     summary: "Whether scripts are known, by their SHA1.",
     arity: Arity::AtLeast(3),
     flags: Flags::NO_SCRIPT,
-    run: Run::Session(|_, args, reply| {
+    run: Run::Session(|cx, args, reply| {
         reply.array(args.len() - 2);
         for word in args.iter().skip(2) {
-            let is_known = Sha1::from_hex(word).and_then(scripts::find).is_some();
+            let is_known =
+                Sha1::from_hex(word).and_then(|sha1| cx.server.scripts().find(sha1)).is_some();
             reply.integer(is_known.into());
         }
         Ok(())
@@ -61,16 +62,16 @@ pub(crate) const FLUSH: Spec = Spec {
     name: "script|flush",
     summary: "Removes all scripts.",
     flags: Flags::NO_SCRIPT,
-    run: Run::Session(|_, args, reply| flush(args, reply)),
+    run: Run::Session(flush),
     ..SCRIPT
 };
 
-/// Runs SCRIPT FLUSH in this process.
-pub(crate) fn flush(args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+/// Runs SCRIPT FLUSH on this node.
+fn flush(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if !is_flush(args) {
         return Err(Error::Other("ERR SCRIPT FLUSH only support SYNC|ASYNC option".to_owned()));
     }
-    scripts::forget();
+    cx.server.scripts().flush();
     reply.ok();
     Ok(())
 }
@@ -87,8 +88,8 @@ pub(crate) const KILL: Spec = Spec {
     summary: "Ends a script that has run for long and has written nothing.",
     arity: Arity::Exactly(2),
     flags: Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
-    run: Run::Session(|_, _, reply| {
-        running::kill().check()?;
+    run: Run::Session(|cx, _, reply| {
+        cx.server.scripts().running.kill().check()?;
         reply.ok();
         Ok(())
     }),

@@ -1,13 +1,19 @@
 //! *exec, from node to node: the parts of a transaction whose keys are on one node.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use annulet_resp::{Limits, OwnedArgs, Progress, RequestParser};
+use annulet_scripting::{Script, Sha1};
+use annulet_store::Watcher;
 
 use crate::call::call;
 use crate::prelude::*;
-use crate::scripting::eval;
+use crate::scripting::{ScriptSource, eval};
 use crate::table;
 
-/// Runs all parts, or none if a watched key has changed.
+/// Runs all parts and returns a reply for each. Runs none and returns null if a watched key has changed, or `-EXECABORT` if the
+/// node is full and a part needs memory.
 pub const EXEC_PARTS: Spec = Spec {
     name: "*exec",
     summary: "Runs the parts of a transaction on one node.",
@@ -15,18 +21,14 @@ pub const EXEC_PARTS: Spec = Spec {
     group: Group::Transactions,
     arity: Arity::Pairs(1),
     keys: Keys::Every { first: 1, step: 2 },
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
+    flags: Flags::WRITE,
     run: Run::Split { run, merge: Merge::Values },
 };
-
-/// Runs the parts of a transaction whose commands need no more memory; otherwise equal to [`EXEC_PARTS`].
-pub const EXEC_FREEING: Spec = Spec { name: "*exec-freeing", flags: Flags::WRITE, ..EXEC_PARTS };
 
 /// A transaction with more parts may take long.
 const SHORT_PARTS_MAX: usize = 4096;
 
 const REQUEST: u8 = b'*';
-const REPLY: u8 = b'=';
 const WATCHED: u8 = b'W';
 
 /// One part of a transaction.
@@ -34,19 +36,16 @@ const WATCHED: u8 = b'W';
 pub enum Part<'a> {
     /// A request, as clients write it.
     Request(&'a [u8]),
-    /// A reply that is already known, encoded for the client.
-    Reply(&'a [u8]),
-    /// The token of [`WATCH_KEYS`](super::WATCH_KEYS) for the key.
-    Watched(&'a [u8]),
+    /// The watcher that [`WATCH_KEYS`](super::WATCH_KEYS) has registered for the key. The transaction removes it.
+    Watched(Watcher),
 }
 
 impl<'a> Part<'a> {
     /// Returns the part as an argument.
-    pub fn encode(self) -> Vec<u8> {
+    pub fn encode(self) -> Cow<'a, [u8]> {
         match self {
-            Part::Request(request) => request.to_vec(),
-            Part::Reply(reply) => [&[REPLY], reply].concat(),
-            Part::Watched(token) => [&[WATCHED], token].concat(),
+            Part::Request(request) => request.into(),
+            Part::Watched(watcher) => [vec![WATCHED], watcher.encode()].concat().into(),
         }
     }
 
@@ -54,66 +53,102 @@ impl<'a> Part<'a> {
         let (kind, rest) = argument.split_first()?;
         match *kind {
             REQUEST => Some(Part::Request(argument)),
-            REPLY => Some(Part::Reply(rest)),
-            WATCHED => Some(Part::Watched(rest)),
+            WATCHED => Watcher::decode(rest).map(Part::Watched),
             _ => None,
         }
     }
 }
 
+/// Returns the reply to an EXEC that is refused for this reason.
+pub fn exec_abort(reason: &Error) -> Error {
+    let text = reason.to_string();
+    let reason = text.strip_prefix("ERR ").unwrap_or(&text);
+    Error::Other(format!("EXECABORT Transaction discarded because of: {reason}"))
+}
+
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let damaged = || Error::Other("ERR a transaction was damaged on its way".to_owned());
+    let malformed = || Error::Other("ERR malformed transaction from another node".to_owned());
     let pairs = || (1..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
     if args.len() > 2 * SHORT_PARTS_MAX {
         cx.check_long()?;
     }
-    let mut replies = 0;
+    // Held until the end, so that the cache does not evict them.
+    let mut scripts = Vec::new();
+    let mut is_unchanged = true;
     for (key, part) in pairs() {
-        match Part::decode(part).ok_or_else(damaged)? {
-            Part::Watched(token) => {
-                let token = parse_integer(token).ok_or_else(damaged)?;
-                if cx.has_changed(key, token as u64) {
-                    reply.null_array();
-                    return Ok(());
-                }
-            }
-            Part::Request(request) => {
-                replies += 1;
-                if names_script(request) {
-                    check_script(cx, request)?;
-                }
-            }
-            Part::Reply(_) => replies += 1,
+        match Part::decode(part).ok_or_else(malformed)? {
+            Part::Request(request) => scripts.extend(admit(cx, request)?),
+            Part::Watched(watcher) => is_unchanged &= cx.is_unchanged(key, watcher),
         }
     }
-    reply.array(replies);
-    for (_, part) in pairs() {
-        match Part::decode(part) {
-            Some(Part::Request(request)) => {
-                run_one(cx, request, reply);
-                cx.check_put_off()?;
+    if is_unchanged {
+        reply.array(args.len() / 2);
+        for (_, part) in pairs() {
+            match Part::decode(part) {
+                Some(Part::Request(request)) => run_one(cx, request, reply),
+                Some(Part::Watched(_)) | None => reply.ok(),
             }
-            Some(Part::Reply(known)) => reply.raw(known),
-            Some(Part::Watched(_)) | None => {}
+            cx.check_put_off()?;
+        }
+    } else {
+        reply.null_array();
+    }
+    // Last, because a transaction that is put off checks its watchers again.
+    for (key, part) in pairs() {
+        if let Some(Part::Watched(watcher)) = Part::decode(part) {
+            cx.unwatch(key, watcher);
         }
     }
     Ok(())
+}
+
+/// Checks one request before the transaction begins, and changes nothing. Returns the cached script that it names by SHA1.
+///
+/// # Errors
+/// When it needs memory on a full node, or when the transaction has to be put off.
+fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Error> {
+    if !cx.is_out_of_memory() && !names_script(request) {
+        return Ok(None);
+    }
+    let args = parse(request);
+    let Ok(spec) = table::resolve(args.as_args()) else { return Ok(None) };
+    let source = ScriptSource::of(spec, args.as_args());
+    let script = match source {
+        Some(ScriptSource::Sha1(sha1)) => cx.scripts()?.find(sha1).map(|cached| cached.script),
+        Some(ScriptSource::Text(text)) => match cx.scripts()?.find_text(text) {
+            Some(cached) => Some(cached.script),
+            None => Script::new(text).ok().map(Arc::new),
+        },
+        None => None,
+    };
+    let grows =
+        spec.flags.contains(Flags::DENY_OOM) || script.as_deref().is_some_and(eval::needs_memory);
+    if grows && cx.is_out_of_memory() {
+        return Err(exec_abort(&Error::OutOfMemory));
+    }
+    if source.is_some() && script.as_deref().is_none_or(Script::may_take_long) {
+        cx.check_long()?;
+    }
+    Ok(script.filter(|_| matches!(source, Some(ScriptSource::Sha1(_)))))
+}
+
+/// Returns the scripts that a request runs by their SHA1: that of an EVALSHA, or those in a transaction.
+pub fn scripts_named_by(args: Args<'_>) -> Vec<Sha1> {
+    let sha1 = |args: Args<'_>| match ScriptSource::of(table::resolve(args).ok()?, args)? {
+        ScriptSource::Sha1(sha1) => Some(sha1),
+        ScriptSource::Text(_) => None,
+    };
+    if args.name() != EXEC_PARTS.name.as_bytes() {
+        return Vec::from_iter(sha1(args));
+    }
+    let requests = args.iter().skip(2).step_by(2).filter(|part| names_script(part));
+    requests.filter_map(|request| sha1(parse(request).as_args())).collect()
 }
 
 /// Returns whether the name of a request's command may be that of a command that runs a script.
 fn names_script(request: &[u8]) -> bool {
     let mut lines = request.split(|&byte| byte == b'\n');
     lines.nth(2).and_then(|name| name.get(..4)).is_some_and(|it| it.eq_ignore_ascii_case(b"eval"))
-}
-
-/// Returns an error if the transaction must not begin here, because this script may take long.
-fn check_script(cx: &mut Context<'_>, request: &[u8]) -> Outcome {
-    let args = parse(request);
-    let spec = table::resolve(args.as_args());
-    match spec.is_ok_and(|spec| eval::may_take_long(spec, args.as_args())) {
-        true => cx.check_long(),
-        false => Ok(()),
-    }
 }
 
 fn parse(request: &[u8]) -> OwnedArgs {

@@ -6,8 +6,8 @@ pub(crate) mod words;
 
 use annulet_commands::{
     ClientSnapshot, ClusterMember, ClusterTopology, Context, Gather, LatencyEvent,
-    LatencyHistogram, Lcs, Mode, Outcome, Run, Scan, Scanned, Server, Session, SessionContext,
-    SlotContext, SlowCommand, Unblocked, resolve,
+    LatencyHistogram, Lcs, Mode, Outcome, Run, Scan, Scanned, ScriptCache, Server, Session,
+    SessionContext, SlotContext, SlowCommand, Unblocked, resolve,
 };
 use annulet_resp::metrics::Lines;
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
@@ -41,7 +41,13 @@ impl Harness {
         Self {
             keyspace: Keyspace::new(7, |_| ()),
             session: Session::new(1, remote, local, now * 1000),
-            node: Node { mode, password: None, slow: &[], asked: RefCell::default() },
+            node: Node {
+                mode,
+                password: None,
+                slow: &[],
+                asked: RefCell::default(),
+                scripts: ScriptCache::default(),
+            },
             now,
             hits: 0,
             randoms: 0,
@@ -96,6 +102,7 @@ impl Harness {
                     slots.iter().map(|slot| self.keyspace.lock(*slot)).collect();
                 let entries = guards.iter_mut().map(|guard| guard.entries());
                 let mut cx = Context::new(now, db, entries);
+                cx.set_scripts(&self.node.scripts);
                 let outcome = run(&mut cx, args, reply);
                 self.hits = cx.hits();
                 outcome
@@ -173,11 +180,16 @@ pub(crate) struct Node {
     pub(crate) slow: &'static [u64],
     /// The calls that the node received, in words.
     pub(crate) asked: RefCell<Vec<String>>,
+    scripts: ScriptCache,
 }
 
 impl Server for Node {
     fn mode(&self) -> Mode {
         self.mode
+    }
+
+    fn scripts(&self) -> &ScriptCache {
+        &self.scripts
     }
 
     /// Two usual sections and two that have to be asked for.

@@ -134,7 +134,7 @@ pub(super) fn encode_watched(slot: Slot, changes: &[u8], out: &mut BytesMut) {
     write_request(out, [b"WATCHED".as_slice(), slot.to_string().as_bytes(), changes]);
 }
 
-/// Decodes a WATCHED frame: a slot, and the latest changes of its watched keys.
+/// Decodes a WATCHED frame: a slot, and the watchers of its keys.
 pub(super) fn decode_watched(args: Args<'_>) -> Option<(Slot, &[u8])> {
     (args.len() == 3).then_some(())?;
     Some((decode_slot(args.at(1))?, args.at(2)))

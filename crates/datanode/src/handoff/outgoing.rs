@@ -182,7 +182,7 @@ impl<'a> Outgoing<'a> {
             leaving.keys = entries.total_len() as u64;
             let sequence = entries.sequence();
             let mut watched = Vec::new();
-            entries.write_watched(&mut watched);
+            entries.export_watchers(&mut watched);
             drop(guard);
             self.data.send(now(), out);
             if !watched.is_empty() {

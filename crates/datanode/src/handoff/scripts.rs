@@ -2,35 +2,43 @@
 
 use std::collections::BTreeMap;
 
+use annulet_commands::ScriptCache;
 use annulet_resp::write_request;
 use annulet_ring::NodeRef;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 
-/// How many of the scripts of this node each target has received.
+use crate::scripts;
+
+/// The sequence number in this node's script cache up to which each target has received the scripts.
 #[derive(Default)]
 pub(crate) struct ScriptsSent {
-    counts: Mutex<BTreeMap<NodeRef, usize>>,
+    sequences: Mutex<BTreeMap<NodeRef, u64>>,
 }
 
 impl ScriptsSent {
-    /// Writes the scripts that `target` lacks. Returns the count to [note](Self::note) when it has received them.
-    pub(crate) fn write_news(&self, target: &NodeRef, out: &mut BytesMut) -> usize {
-        let sent = self.counts.lock().get(target).copied().unwrap_or_default();
-        let (scripts, count) = annulet_commands::scripts_stored_after(sent);
-        for script in scripts {
-            write_request(out, [b"SCRIPT", script.text()]);
+    /// Writes the scripts that `target` lacks. Returns the number to [note](Self::note) when it has received them.
+    pub(crate) fn write_missing(
+        &self,
+        cache: &ScriptCache,
+        target: &NodeRef,
+        out: &mut BytesMut,
+    ) -> u64 {
+        let mut sequence = self.sequences.lock().get(target).copied().unwrap_or_default();
+        for cached in cache.inserted_after(sequence) {
+            write_request(out, [b"SCRIPT", &scripts::encode(&cached)[..]]);
+            sequence = cached.sequence;
         }
-        count
+        sequence
     }
 
-    /// Notes how many scripts `target` has received.
-    pub(crate) fn note(&self, target: &NodeRef, count: usize) {
-        self.counts.lock().insert(target.clone(), count);
+    /// Notes that `target` has received the scripts up to this sequence number.
+    pub(crate) fn note(&self, target: &NodeRef, sequence: u64) {
+        self.sequences.lock().insert(target.clone(), sequence);
     }
 
     /// Forgets the nodes for which `keep` returns false.
     pub(crate) fn retain(&self, keep: impl Fn(&NodeRef) -> bool) {
-        self.counts.lock().retain(|target, _| keep(target));
+        self.sequences.lock().retain(|target, _| keep(target));
     }
 }

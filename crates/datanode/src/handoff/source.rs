@@ -311,7 +311,11 @@ impl Stream<'_> {
 
     async fn learn(&mut self, socket: Socket) -> Result<MoveEvent, String> {
         let socket = self.socket.insert(socket);
-        let scripts = self.node.scripts_sent.write_news(&self.target, &mut socket.output);
+        let scripts = self.node.scripts_sent.write_missing(
+            &self.node.scripts,
+            &self.target,
+            &mut socket.output,
+        );
         self.outgoing.learn().encode(&mut socket.output);
         loop {
             if let Some(answer) = take_answer(socket)? {

@@ -130,10 +130,7 @@ impl Learner<'_> {
         match args.name() {
             // Frames that were under way when the batch was refused.
             b"DATA" | b"MARK" | b"WATCHED" | b"FIN" if self.batch.is_none() => {}
-            b"SCRIPT" if args.len() == 2 => {
-                // The source has accepted it by the same rules.
-                let _ = annulet_commands::remember_script(args.at(1));
-            }
+            b"SCRIPT" if args.len() == 2 => drop(crate::scripts::store(self.node, args.at(1))),
             b"LEARN" => {
                 self.learn(&Learn::decode(args).ok_or_else(garbled)?)?;
                 write_request(out, [b"LEARNING".as_slice()]);
@@ -236,8 +233,10 @@ impl Learner<'_> {
         digest.ok_or("WATCHED for a slot that is not being learned")?.update(changes);
         let mut guard = self.node.keyspace().lock(slot);
         check_learner(guard.companion().state(), batch.attempt, slot)?;
-        let is_understood = guard.entries().go_on_watching(changes);
-        is_understood.then_some(()).ok_or_else(|| format!("slot {slot}: its WATCHED is damaged"))
+        guard
+            .entries()
+            .import_watchers(changes)
+            .ok_or_else(|| format!("slot {slot}: its WATCHED is damaged"))
     }
 
     /// Compares a slot with its FIN. Returns the promise for READY when it was the last slot of the batch.

@@ -24,6 +24,7 @@ use crate::execute;
 use crate::fair;
 use crate::key_events;
 use crate::node::Node;
+use crate::scripts;
 use crate::socket::{Socket, Turn};
 use crate::stats;
 use crate::waiting::{self, Blocked, CHECK_INTERVAL, TURN_MS};
@@ -191,6 +192,7 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<(
         }
         b"BLOCK" => block(node, args, later)?,
         b"CHANNEL" => channel(node, args, later)?,
+        b"SCRIPTS" => answer_channel(number(args.get(1)?)?, &scripts::answer(node, args)?, later)?,
         b"PROBE" => later.ready.borrow_mut().add(0, |out| answer_probe(node, out)),
         _ => return None,
     }
@@ -249,20 +251,6 @@ fn channel(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<()> {
             let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
             let mut gather = Gather::new();
             gather.count = node.channels.deliver(&Message { kind, channel, text }) as i64;
-            gather
-        }
-        Run::Session(_) if spec.name == "script|load" => {
-            // The node of the client has accepted it by the same rules.
-            let _ = annulet_commands::remember_script(args.at(2));
-            Gather::new()
-        }
-        Run::Session(_) if spec.name == "script|flush" => {
-            annulet_commands::forget_scripts();
-            Gather::new()
-        }
-        Run::Session(_) if spec.name == "script|kill" => {
-            let mut gather = Gather::new();
-            gather.count = annulet_commands::kill_scripts() as i64;
             gather
         }
         _ => node.channels.answer(&spec.run, args)?,

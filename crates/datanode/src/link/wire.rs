@@ -25,7 +25,7 @@ use bytes::BytesMut;
 /// Limits of a frame. It contains whole client requests, so they are above a client's: 512 MiB of value and its frame.
 pub(crate) const LIMITS: Limits = Limits {
     bulk_bytes_max: 1024 * 1024 * 1024,
-    args_max: 1024 * 1024,
+    args_max: i32::MAX as usize,
     inline_bytes_max: 1024,
     request_bytes_max: 1024 * 1024 * 1024 + 64 * 1024,
 };

@@ -40,16 +40,16 @@ pub(super) const MEMORY: &[Figure] = &[
     Figure::gauge("used_memory_lua", |_| lua_bytes()),
     Figure::gauge("used_memory_vm_eval", |_| lua_bytes()),
     Figure::text("used_memory_lua_human", |_| human(lua_bytes())),
-    Figure::gauge("used_memory_scripts_eval", |_| text_bytes()),
-    Figure::gauge("number_of_cached_scripts", |_| annulet_commands::scripts_count() as u64),
+    Figure::gauge("used_memory_scripts_eval", script_bytes),
+    Figure::gauge("number_of_cached_scripts", |it| it.node.scripts.count() as u64),
     Figure::fixed("number_of_functions", "0"),
     Figure::fixed("number_of_libraries", "0"),
     Figure::fixed("used_memory_vm_functions", "0"),
     Figure::gauge("used_memory_vm_total", |_| lua_bytes()),
     Figure::text("used_memory_vm_total_human", |_| human(lua_bytes())),
     Figure::fixed("used_memory_functions", "0"),
-    Figure::gauge("used_memory_scripts", |_| text_bytes()),
-    Figure::text("used_memory_scripts_human", |_| human(text_bytes())),
+    Figure::gauge("used_memory_scripts", script_bytes),
+    Figure::text("used_memory_scripts_human", |it| human(script_bytes(it))),
     Figure::gauge("maxmemory", |it| it.node.memory.max())
         .exported("redis_memory_max_bytes", "The memory limit; 0 is none"),
     Figure::text("maxmemory_human", |it| human(it.node.memory.max())),
@@ -86,9 +86,9 @@ fn lua_bytes() -> u64 {
     annulet_commands::lua_bytes() as u64
 }
 
-/// Returns the length of the texts of all scripts, in bytes.
-fn text_bytes() -> u64 {
-    annulet_commands::scripts_text_bytes() as u64
+/// Returns the memory of the script cache, in bytes.
+fn script_bytes(figures: &Figures) -> u64 {
+    figures.node.scripts.memory_bytes() as u64
 }
 
 /// Returns the highest value of `used_memory`, which is measured once a second and whenever it is shown.

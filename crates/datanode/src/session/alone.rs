@@ -34,10 +34,15 @@ where
     let (shared, began) = (Rc::clone(shared), clock::monotonic_nanos());
     tokio::task::spawn_local(async move {
         let mut out = BytesMut::new();
+        // A change that is made in several steps would stay half applied.
+        let must_complete = match head.spec.run {
+            Run::Split { .. } => head.spec.is_write(),
+            run => matches!(run, Run::Transaction(_)),
+        };
         let ended = tokio::select! {
             biased;
             // The connection has ended: the rest of the reply is not needed.
-            () = shared.abandoned() => return,
+            () = shared.abandoned(), if !must_complete => return,
             ended = run(&shared, &command, &mut out) => ended,
         };
         // Other commands are counted where their parts run, or have been counted already.

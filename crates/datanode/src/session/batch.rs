@@ -104,6 +104,9 @@ impl Connection {
     /// Runs up to one batch of requests from the input. True: there may be more in it.
     pub(super) fn run_batch(&mut self, bench: &mut Workbench) -> bool {
         if self.session.closing || self.session.slowed_down || self.is_held() {
+            if let Some(callback) = self.shared.callback.take() {
+                callback(self);
+            }
             return false;
         }
         let now_micros = clock::unix_micros();
@@ -286,13 +289,17 @@ impl Connection {
             }
             return self.transaction(node, step, request, now_micros);
         }
-        if spec.group == Group::Scripting && scripts::must_wait(&self.shared, &request) {
-            return Next::Hold;
-        }
         if self.queue.is_some() && !transaction::runs_at_once(spec) {
             self.tally.commands += 1;
             self.enqueue(request);
             return Next::Continue;
+        }
+        if spec.group == Group::Scripting {
+            match spec.run {
+                // SCRIPT FLUSH must not overtake the requests before it, which may need the scripts.
+                Run::Session(_) if !self.shared.is_idle() => return Next::Hold,
+                _ => scripts::cache(node, request),
+            }
         }
         let transfers = db.is_unsharded() && Transfer::parse(spec, args, db).is_some();
         if let Some(command) = KeysCommand::of(spec).filter(|_| !transfers) {

@@ -2,21 +2,16 @@
 //! parts are merged after EXEC.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 use annulet_commands::{Run, Spec};
-use annulet_net::clock;
 use annulet_resp::{Reply, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::alone;
 use super::frame::Head;
 use super::merged::Merged;
-use super::scripts;
-use super::shared::{Request, Shared};
-use super::split::{self, Split};
-use super::stretches;
+use super::shared::Request;
+use super::split::Split;
 
 /// A command that was cut into parts.
 pub(super) struct Cut {
@@ -61,7 +56,7 @@ impl Cut {
 
 impl PartReplies {
     /// Takes the replies to the parts, and writes the reply to the command.
-    fn merge(&self, replies: &mut impl Iterator<Item = Vec<u8>>, reply: &mut Reply<'_>) {
+    pub(super) fn merge(&self, replies: &mut impl Iterator<Item = Vec<u8>>, reply: &mut Reply<'_>) {
         let count = self.keys.iter().map(Vec::len).sum();
         let mut merged = Merged::new(&self.spec.run, 0..count);
         let mut failed = None;
@@ -73,34 +68,4 @@ impl PartReplies {
             None => merged.write(reply),
         }
     }
-}
-
-/// Runs a transaction exclusively. `commands` says for each of its commands whether it was cut. `loaded` are the scripts that are
-/// left if it removes scripts.
-pub(super) fn spawn(
-    shared: &Rc<Shared>,
-    request: Request<'_>,
-    commands: Vec<Option<PartReplies>>,
-    loaded: Option<Vec<Vec<u8>>>,
-) {
-    alone::spawn(shared, request, async move |shared, command, out| {
-        let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-        let split = Split { head: command.head, args: command.args.as_args(), deadline };
-        stretches::check_slot(shared, &split).await?;
-        let merged = split::run_parts(shared, &split, 0..split.keys()).await?;
-        if let Some(loaded) = loaded {
-            annulet_commands::forget_scripts();
-            scripts::replace_others(shared, &loaded).await;
-        }
-        let mut replies = merged.into_values().into_iter();
-        let reply = &mut Reply::new(out, command.head.version);
-        reply.array(commands.len());
-        for command in &commands {
-            match command {
-                Some(parts) => parts.merge(&mut replies, reply),
-                None => reply.raw(&replies.next().unwrap_or_default()),
-            }
-        }
-        Ok(())
-    });
 }

@@ -3,14 +3,16 @@
 
 use std::sync::Arc;
 
-use annulet_commands::{Flags, Run, SessionContext, Spec, Transaction};
-use annulet_resp::{Error, Reply};
+use annulet_commands::{Flags, Group, Run, SessionContext, Spec, Transaction, exec_abort};
+use annulet_net::clock;
+use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
-use super::shared::Request;
+use super::shared::{Request, Shared};
 use super::{Connection, alone, everywhere, scripts, transaction};
 use crate::node::Node;
 use crate::server_info::ServerView;
+use crate::settings::change_cluster;
 
 impl Connection {
     /// Runs a command without keys.
@@ -26,22 +28,19 @@ impl Connection {
             self.forget_transaction();
             self.end_subscriptions();
         }
-        if spec.name == "script|flush" {
+        if spec.group == Group::Scripting {
             node.stats.calls.count(annulet_commands::number(spec), 1);
-            let reply = self.run_in_session(node, spec, &request.args.to_owned(), now_micros);
-            return scripts::flush_others(&self.shared, request, Vec::new(), reply);
-        }
-        if spec.name == "script|kill" {
-            node.stats.calls.count(annulet_commands::number(spec), 1);
-            return scripts::kill(&self.shared, request);
+            return alone::spawn(&self.shared, request, async move |shared, command, out| {
+                *out = scripts::run(shared, spec, command.args.as_args()).await?;
+                Ok(())
+            });
         }
         if matches!(spec.name, "client|kill" | "client|unblock") && node.clients.count_blocked() > 0
         {
             node.stats.calls.count(annulet_commands::number(spec), 1);
-            let reply = self.run_in_session(node, spec, &request.args.to_owned(), now_micros);
-            return alone::spawn(&self.shared, request, async move |shared, _, out| {
+            return alone::spawn(&self.shared, request, async move |shared, command, out| {
+                *out = run_deferred(shared, spec, command.args.as_args()).await?;
                 shared.node.clients.cancellations_confirmed().await;
-                out.extend_from_slice(&reply);
                 Ok(())
             });
         }
@@ -99,8 +98,34 @@ impl Connection {
             return self.fail(error);
         }
         self.forget_transaction();
-        let text = error.to_string();
-        let reason = text.strip_prefix("ERR ").unwrap_or(&text);
-        self.fail(&Error::Other(format!("EXECABORT Transaction discarded because of: {reason}")));
+        self.fail(&exec_abort(error));
     }
+}
+
+/// Runs a command without keys as part of the command that runs exclusively. Returns its reply.
+pub(super) async fn run_deferred(
+    shared: &Shared,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Result<BytesMut, Error> {
+    let Run::Session(run) = spec.run else { return Err(Error::Syntax) };
+    let args = args.to_owned();
+    let ran = shared.on_connection(move |connection| {
+        let Connection { shared, session, local, .. } = connection;
+        let server = ServerView::new(&shared.node, shared.mode, local);
+        let mut out = BytesMut::new();
+        let mut reply = Reply::new(&mut out, session.version);
+        let mut context =
+            SessionContext { now_micros: clock::unix_micros(), session, server: &server };
+        run(&mut context, args.as_args(), &mut reply)?;
+        let change = server.change.take();
+        connection.update_record();
+        Ok((out, change))
+    });
+    let closed = || Err(Error::Other("ERR the connection was closed".to_owned()));
+    let (out, change) = ran.await.unwrap_or_else(closed)?;
+    if let Some(change) = change {
+        change_cluster(&shared.node, change).await?;
+    }
+    Ok(out)
 }

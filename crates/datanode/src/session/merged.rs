@@ -10,6 +10,8 @@ use annulet_resp::{Error, Reply};
 pub(super) enum Merged {
     Sum(i64),
     Ok,
+    /// A transaction has not run, because a watched key has changed.
+    Aborted,
     /// The element of each key in the reply.
     Values {
         /// Index of the first key among all keys of the command.
@@ -46,6 +48,9 @@ impl Merged {
             (_, Some((b'-', text))) => {
                 return Err(Error::Other(String::from_utf8_lossy(text).into_owned()));
             }
+            (merged @ Self::Values { .. }, Some((b'*', b"-1") | (b'_', _))) => {
+                *merged = Self::Aborted
+            }
             (Self::Sum(sum), Some((b':', number))) => {
                 *sum += annulet_resp::parse_integer(number).ok_or_else(unexpected)?;
             }
@@ -58,7 +63,9 @@ impl Merged {
                     rest = tail;
                 }
             }
-            (Self::Sum(_) | Self::Ok | Self::Values { .. }, _) => return Err(unexpected()),
+            (Self::Sum(_) | Self::Ok | Self::Aborted | Self::Values { .. }, _) => {
+                return Err(unexpected());
+            }
         }
         Ok(())
     }
@@ -74,12 +81,12 @@ impl Merged {
     pub(super) fn into_values(self) -> Vec<Vec<u8>> {
         match self {
             Self::Values { values, .. } => values,
-            Self::Sum(_) | Self::Ok => Vec::new(),
+            Self::Sum(_) | Self::Ok | Self::Aborted => Vec::new(),
         }
     }
 
     /// Returns all values as plain strings; a missing one is empty.
-    pub(super) fn strings(&self) -> Vec<Vec<u8>> {
+    fn strings(&self) -> Vec<Vec<u8>> {
         let Self::Values { values, .. } = self else { return Vec::new() };
         let string = |element: &Vec<u8>| {
             let (line, _) = split_line(element)?;
@@ -107,6 +114,7 @@ impl Merged {
         match self {
             Self::Sum(sum) => reply.integer(*sum),
             Self::Ok => reply.ok(),
+            Self::Aborted => reply.null_array(),
             Self::Values { values, .. } => values.iter().for_each(|value| reply.raw(value)),
         }
     }

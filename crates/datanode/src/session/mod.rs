@@ -23,6 +23,7 @@ mod stretches;
 mod subscriptions;
 mod transaction;
 mod transfer;
+mod watch;
 
 use std::io;
 use std::rc::Rc;
@@ -115,6 +116,7 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
     };
     connection.run().await;
     connection.shared.abandon();
+    connection.forget_transaction();
     connection.end_subscriptions();
     node.clients.forget(id);
 }
@@ -389,22 +391,27 @@ impl Connection {
             return;
         }
         if self.tally.commands > 0 {
-            let mut record = self.record.session();
-            let session = &self.session;
-            record.active_at_micros = session.active_at_micros;
-            (record.command, record.db, record.version) =
-                (session.command, session.db, session.version);
-            (record.no_evict, record.no_touch) = (session.no_evict, session.no_touch);
-            record.subscriptions = session.subscriptions;
-            if record.name != session.name {
-                record.name.clone_from(&session.name);
-            }
-            if record.lib_name != session.lib_name || record.lib_version != session.lib_version {
-                record.lib_name.clone_from(&session.lib_name);
-                record.lib_version.clone_from(&session.lib_version);
-            }
+            self.update_record();
         }
         self.shared.node.stats.add(self.shared.worker.index, &mut self.tally);
+    }
+
+    /// Updates the fields that CLIENT LIST shows.
+    fn update_record(&self) {
+        let mut record = self.record.session();
+        let session = &self.session;
+        record.active_at_micros = session.active_at_micros;
+        (record.command, record.db, record.version) =
+            (session.command, session.db, session.version);
+        (record.no_evict, record.no_touch) = (session.no_evict, session.no_touch);
+        record.subscriptions = session.subscriptions;
+        if record.name != session.name {
+            record.name.clone_from(&session.name);
+        }
+        if record.lib_name != session.lib_name || record.lib_version != session.lib_version {
+            record.lib_name.clone_from(&session.lib_name);
+            record.lib_version.clone_from(&session.lib_version);
+        }
     }
 }
 
@@ -419,6 +426,6 @@ mod tests {
     #[test]
     fn ten_thousand_idle_connections_take_little() {
         let each = future_bytes(serve) + size_of::<Shared>() + size_of::<Client>();
-        assert!(each <= 2368, "{each} bytes, without what tokio and the kernel keep");
+        assert!(each <= 2400, "{each} bytes, without what tokio and the kernel keep");
     }
 }

@@ -1,56 +1,59 @@
-//! Stores scripts on all nodes: a client that has sent the text of a script once sends only its SHA1 afterwards, through
-//! any node and for any key.
+//! Requests of a client that concern the script caches of all nodes: see [`crate::scripts`].
 
 use std::rc::Rc;
 
-use annulet_commands::Killed;
-use annulet_resp::Reply;
+use annulet_commands::{Killed, ScriptSource, Sha1, Spec};
+use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
-use super::alone;
+use super::keyless;
 use super::shared::{Request, Shared};
-use crate::channels;
+use crate::node::Node;
+use crate::scripts;
 
-/// Returns whether a request has to wait: one that removes all scripts for the requests before it, which may need them, and one
-/// with the text of a new script until all nodes know the script. They are given it when the connection is idle.
-pub(super) fn must_wait(shared: &Rc<Shared>, request: &Request<'_>) -> bool {
-    let text = match request.spec.name {
-        "eval" | "eval_ro" => request.args.at(1),
-        "script|load" => request.args.at(2),
-        "script|flush" | "script|kill" => return !shared.is_idle(),
-        _ => return false,
-    };
-    let is_new = annulet_commands::is_new_script(text);
-    if is_new && shared.is_idle() {
-        store(shared, text);
+/// Keeps the script that a request runs in the cache of the client's node, where the owner of any key can fetch it.
+pub(super) fn cache(node: &Node, request: Request<'_>) {
+    match ScriptSource::of(request.spec, request.args) {
+        // A text that is no script gets its error where it runs.
+        Some(ScriptSource::Text(text)) => drop(node.scripts.insert(text, false)),
+        Some(ScriptSource::Sha1(sha1)) => drop(node.scripts.find(sha1)),
+        None => {}
     }
-    is_new
 }
 
-/// Stores a script on all nodes. The connection runs no other request meanwhile.
-fn store(shared: &Rc<Shared>, text: &[u8]) {
-    let (shared, text) = (Rc::clone(shared), text.to_vec());
-    shared.everywhere.set(true);
-    shared.count();
-    tokio::task::spawn_local(async move {
-        channels::ask_all(&shared.node, &shared.worker, &[b"SCRIPT", b"LOAD", &text]).await;
-        // Last, so that other clients do not use its SHA1 before all nodes know it.
-        let _ = annulet_commands::remember_script(&text);
-        shared.everywhere.set(false);
-        shared.count();
-        shared.wake.raise();
-    });
-}
-
-/// Ends long scripts on all nodes, and replies.
-pub(super) fn kill(shared: &Rc<Shared>, request: Request<'_>) {
-    alone::spawn(shared, request, async |shared, command, out| {
-        let others = channels::ask_all(&shared.node, &shared.worker, &[b"SCRIPT", b"KILL"]).await;
-        let others = others.iter().map(|answer| Killed::of_number(answer.count));
-        others.fold(annulet_commands::kill_scripts(), Killed::max).check()?;
-        Reply::new(out, command.head.version).ok();
-        Ok(())
-    });
+/// Runs a subcommand of SCRIPT on the whole cluster, as part of the command that runs exclusively. Returns its reply.
+pub(super) async fn run(
+    shared: &Shared,
+    spec: &'static Spec,
+    args: Args<'_>,
+) -> Result<BytesMut, Error> {
+    let (node, worker) = (&shared.node, &shared.worker);
+    match spec.name {
+        "script|kill" => {
+            let others = scripts::broadcast(node, worker, &[b"KILL"]).await;
+            let others = others.iter().map(|answer| Killed::of_number(answer.count));
+            others.fold(node.scripts.running.kill(), Killed::max).check()?;
+            let mut out = BytesMut::new();
+            Reply::new(&mut out, Version::default()).ok();
+            Ok(out)
+        }
+        "script|exists" => {
+            let sha1s = args.iter().skip(2).filter_map(Sha1::from_hex).collect();
+            let _scripts = scripts::fetch(node, sha1s).await;
+            keyless::run_deferred(shared, spec, args).await
+        }
+        name => {
+            let reply = keyless::run_deferred(shared, spec, args).await?;
+            if name == "script|flush" {
+                scripts::broadcast(node, worker, &[b"FLUSH"]).await;
+            } else if name == "script|load"
+                && let Some(cached) = node.scripts.find_text(args.at(2))
+            {
+                scripts::broadcast(node, worker, &[b"STORE", &scripts::encode(&cached)]).await;
+            }
+            Ok(reply)
+        }
+    }
 }
 
 /// Lets the next request of the connection wait until the messages of a script or transaction have arrived at all nodes.
@@ -65,28 +68,4 @@ pub(super) fn wait_for_messages(shared: &Rc<Shared>, last: u64) {
         shared.count();
         shared.wake.raise();
     });
-}
-
-/// Replaces all scripts on the other nodes by `loaded`, then sends `reply`.
-pub(super) fn flush_others(
-    shared: &Rc<Shared>,
-    request: Request<'_>,
-    loaded: Vec<Vec<u8>>,
-    reply: BytesMut,
-) {
-    alone::spawn(shared, request, async move |shared, _, out| {
-        replace_others(shared, &loaded).await;
-        out.extend_from_slice(&reply);
-        Ok(())
-    });
-}
-
-/// Replaces all scripts on the other nodes by `loaded`, and stores those here too.
-pub(super) async fn replace_others(shared: &Shared, loaded: &[Vec<u8>]) {
-    channels::ask_all(&shared.node, &shared.worker, &[b"SCRIPT", b"FLUSH"]).await;
-    for text in loaded {
-        channels::ask_all(&shared.node, &shared.worker, &[b"SCRIPT", b"LOAD", text]).await;
-        // A text that is no script has its error in the reply.
-        let _ = annulet_commands::remember_script(text);
-    }
 }

@@ -11,15 +11,16 @@ use annulet_resp::{Args, Error, Reply, Version, write_request};
 use annulet_ring::Slot;
 use annulet_store::Db;
 use bytes::BytesMut;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
+use super::Connection;
 use super::blocking::RemoteWait;
 use super::forward;
 use super::frame::Head;
 use super::long;
 use super::order::{Command, Order, Slots};
 use super::replies::{Place, Replies};
-use super::transaction::Watched;
+use super::watch::WatchedKeys;
 use crate::clients::Client;
 use crate::link::Link;
 use crate::node::Node;
@@ -63,6 +64,9 @@ impl Request<'_> {
     }
 }
 
+/// Work that needs the state of the connection's loop.
+type Callback = Box<dyn FnOnce(&mut Connection)>;
+
 /// The state of one connection that outlives a single request.
 pub(super) struct Shared {
     pub(super) node: Arc<Node>,
@@ -93,7 +97,9 @@ pub(super) struct Shared {
     /// Whether frames were held back because the client had too many unread replies.
     held_back: Cell<bool>,
     /// Keys that must be unchanged for the next transaction (WATCH).
-    pub(super) watched: RefCell<Option<Box<Watched>>>,
+    pub(super) watched: RefCell<Option<Box<WatchedKeys>>>,
+    /// Work that the command which runs exclusively has left for the loop: see [`Self::on_connection`].
+    pub(super) callback: Cell<Option<Callback>>,
     /// Memory of the command that runs exclusively, in bytes.
     aside_bytes: Cell<usize>,
     /// Raised when the client may have read replies.
@@ -134,6 +140,7 @@ impl Shared {
             unsent_bytes: Cell::new(0),
             held_back: Cell::new(false),
             watched: RefCell::default(),
+            callback: Cell::new(None),
             aside_bytes: Cell::new(0),
             taken: Signal::default(),
             has_hung_up: Cell::new(false),
@@ -168,6 +175,27 @@ impl Shared {
         self.cancel_wait();
         self.is_abandoned.set(true);
         self.abandoned.notify_waiters();
+    }
+
+    /// Returns whether the connection has ended.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.get()
+    }
+
+    /// Lets the connection's loop run `work`, and returns the result; `None` if the connection has ended. Only for the
+    /// command that runs exclusively, so there is one such call at a time.
+    pub(super) async fn on_connection<T: 'static>(
+        &self,
+        work: impl FnOnce(&mut Connection) -> T + 'static,
+    ) -> Option<T> {
+        let (sender, result) = oneshot::channel();
+        self.callback.set(Some(Box::new(|connection| drop(sender.send(work(connection))))));
+        self.wake.raise();
+        tokio::select! {
+            biased;
+            result = result => result.ok(),
+            () = self.abandoned() => None,
+        }
     }
 
     /// Waits until the connection has ended.
@@ -261,7 +289,7 @@ impl Shared {
         let mut bytes = BytesMut::new();
         request.write(&mut bytes);
         let deadline = Cell::new(self.deadline());
-        let command = order.wait(Command { place, head, slots, request: bytes.to_vec(), deadline });
+        let command = order.wait(Command { place, head, slots, request: bytes.into(), deadline });
         if command.slots.is_empty() {
             long::spawn(self, command);
         }

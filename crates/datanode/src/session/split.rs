@@ -68,14 +68,17 @@ pub(super) async fn run_parts(
     keys: Range<usize>,
 ) -> Result<Merged, Error> {
     let mut split = Split { ..*split };
-    let spec = split.head.spec;
-    let mut merged = Merged::new(&spec.run, keys.clone());
+    let mut merged = Merged::new(&split.head.spec.run, keys.clone());
     let mut todo: KeyIndices = keys.clone().collect();
     let mut changes = shared.node.changes();
     loop {
         changes.mark_unchanged();
-        let (left, obstacle) = round(shared, &split, &todo, &mut merged).await?;
+        let Round { left, obstacle, refusal } = round(shared, &split, &todo, &mut merged).await?;
         todo = left;
+        let ran = keys.end - todo.len();
+        if let Some(error) = refusal {
+            return Err(split.failure(ran, error));
+        }
         let Some(&first) = todo.first() else { return Ok(merged) };
         if obstacle == Obstacle::Closed && shared.node.occupied.has(&[split.slot(first)]) {
             split.renew_deadline(shared);
@@ -89,44 +92,38 @@ pub(super) async fn run_parts(
         };
         wait::for_change(&mut changes, until).await;
         if clock::boot_millis() >= deadline {
-            let error = obstacle.error(split.slot(first));
-            let ran = keys.end - todo.len();
-            return Err(match spec.is_write() && ran > 0 {
-                // The error of the remaining part says that it did not run, which is not true of the whole command.
-                true => partly(ran, split.keys()),
-                false => error,
-            });
+            return Err(split.failure(ran, obstacle.error(split.slot(first))));
         }
     }
 }
 
-/// The error for a write that ran for some of its keys only.
-fn partly(ran: usize, keys: usize) -> Error {
-    Error::Indeterminate {
-        reason: format!(
-            "The command ran for {ran} of its {keys} keys; the owners of the others cannot be reached"
-        ),
-    }
+/// The outcome of trying all remaining keys once.
+struct Round {
+    /// The keys for which the command has not run.
+    left: KeyIndices,
+    obstacle: Obstacle,
+    /// The error reply of an owner, such as `-OOM`.
+    refusal: Option<Error>,
 }
 
-/// Tries all remaining keys once. Returns those that are left, and why.
+/// Tries all remaining keys once, and waits for all owners.
 async fn round(
     shared: &Shared,
     split: &Split<'_>,
     todo: &[usize],
     merged: &mut Merged,
-) -> Result<(KeyIndices, Obstacle), Error> {
+) -> Result<Round, Error> {
     let spec = split.head.spec;
     let keys = todo.iter().map(|&key| (split.slot(key), key));
     let Owners { here, there, nowhere: mut left } = by_owner::<KeyIndices, usize>(shared, keys);
     let mut obstacle = Obstacle::NoOwner;
-    let mut sent = Vec::new();
+    let (mut sent, mut replies) = (Vec::new(), Vec::new());
     for (route, keys) in there {
         sent.push((split.send(shared, route, &keys), keys));
     }
     if !here.is_empty() {
         match split.run_here(shared, &here).await {
-            Some(reply) => merged.add(&here, &reply)?,
+            Some(reply) => replies.push((here, Vec::from(reply))),
             None => {
                 left.extend(here);
                 obstacle = Obstacle::Closed;
@@ -135,7 +132,7 @@ async fn round(
     }
     for (answer, keys) in sent {
         match answer.word().await {
-            Word::Reply(reply) => merged.add(&keys, &reply)?,
+            Word::Reply(reply) => replies.push((keys, reply)),
             Word::NotHere | Word::Gathered(..) => {
                 left.extend(keys);
                 obstacle = Obstacle::Closed;
@@ -149,8 +146,15 @@ async fn round(
             }
         }
     }
+    let mut refusal = None;
+    for (keys, reply) in replies {
+        if let Err(error) = merged.add(&keys, &reply) {
+            left.extend(keys);
+            refusal.get_or_insert(error);
+        }
+    }
     left.sort_unstable();
-    Ok((left, obstacle))
+    Ok(Round { left, obstacle, refusal })
 }
 
 /// Sends a command to the owner of its slots.
@@ -178,6 +182,18 @@ pub(super) fn send(
 }
 
 impl Split<'_> {
+    /// Returns the error of the whole command when it has run for `ran` keys, and a part has failed with `error`. That error says
+    /// that nothing was changed, which may not be true of the whole command.
+    fn failure(&self, ran: usize, error: Error) -> Error {
+        if ran == 0 || !self.head.spec.is_write() {
+            return error;
+        }
+        let keys = self.keys();
+        let reason =
+            format!("The command ran for {ran} of its {keys} keys; for the others: {error}");
+        Error::Indeterminate { reason }
+    }
+
     /// Sends the part with these keys to their owner.
     fn send(&self, shared: &Shared, route: Route<Rc<Link>>, keys: &[usize]) -> Exchanged {
         send(shared, route, (self.head, self.deadline), self.part(keys).as_args())

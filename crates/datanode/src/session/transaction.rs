@@ -1,45 +1,44 @@
 //! Transactions of a connection: commands after MULTI are queued, and EXEC makes one request of them.
 //!
 //! That request runs like any command on keys: see `annulet_commands::transactions`. So it is atomic if one node owns
-//! all its slots; on the port for sharded databases each node runs its part atomically.
+//! all its slots; on the sharded port each node runs its part atomically. Commands without keys run on this node afterwards,
+//! and only if that request has run, so that a transaction that is aborted has no effect.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use annulet_commands::{
-    EXEC_FREEING, EXEC_PARTS, Flags, Mode, Part, PubSub, Run, SessionContext, Spec, Transaction,
-    Transfer, WATCH_KEYS, check_flush_within_reach, check_in_transaction, is_script_flush,
-    only_alone,
+    EXEC_PARTS, Group, Mode, Part, PubSub, Run, ScriptSource, Sha1, Spec, Transaction, Transfer,
+    check_flush_within_reach, check_in_transaction, is_script_flush, no_script, only_alone,
 };
 use annulet_net::clock;
-use annulet_resp::{Error, OwnedArgs, Reply, write_request};
+use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
-use annulet_store::{Db, UnixMillis};
+use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
-use super::Connection;
-use super::alone;
 use super::batch::Next;
-use super::cut::{self, Cut, PartReplies};
-use super::order::Slots;
-use super::scripts;
+use super::cut::Cut;
+use super::frame::Head;
+use super::merged::Merged;
 use super::shared::{Request, Shared};
 use super::split::{self, Split};
 use super::stretches::{self, Size};
+use super::watch::{self, Registration};
+use super::{Connection, alone, keyless, scripts};
 use crate::execute::{self, KeysCommand};
 use crate::node::Node;
-use crate::server_info::ServerView;
-use crate::stats;
 
-/// Memory that the queue of a transaction may take, in bytes; also that of the replies to its commands without keys.
-const BYTES_MAX: usize = 64 * 1024 * 1024;
-
-const OK: &[u8] = b"+OK\r\n";
+/// Memory that the queue of a transaction may take, in bytes: it has to fit into one frame between nodes. The queue also
+/// counts towards `maxmemory-clients`.
+const BYTES_MAX: usize = 512 * 1024 * 1024;
+/// Memory that the replies to a transaction's commands without keys may take, in bytes.
+const KEYLESS_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Longest key that is repeated to route commands without keys, in bytes.
+const ROUTING_KEY_BYTES_MAX: usize = 256;
 
 static PARTS: Spec = EXEC_PARTS;
-static FREEING: Spec = EXEC_FREEING;
 
 /// The commands queued since MULTI.
 #[derive(Default)]
@@ -49,109 +48,155 @@ pub(super) struct Queue {
     bytes: usize,
     /// Whether a command was refused, so that EXEC fails.
     is_spoiled: bool,
-    /// Whether a command may need more memory.
-    grows: bool,
-}
-
-impl Queue {
-    /// Whether a command has keys in several slots.
-    fn has_cut(&self) -> bool {
-        self.commands.iter().any(|queued| matches!(queued, Queued::Cut(_)))
-    }
-
-    /// Returns the scripts that are loaded after the last SCRIPT FLUSH; `None` if there is no such command.
-    fn loaded_after_flush(&self) -> Option<Vec<Vec<u8>>> {
-        let is_flush = |queued: &Queued| match queued {
-            Queued::Session(spec, args) => {
-                spec.name == "script|flush" && is_script_flush(args.as_args())
-            }
-            _ => false,
-        };
-        let text = |queued: &Queued| match queued {
-            Queued::Session(spec, args) if spec.name == "script|load" => {
-                Some(args.as_args().at(2).to_vec())
-            }
-            _ => None,
-        };
-        let flush = self.commands.iter().rposition(is_flush)?;
-        Some(self.commands[flush..].iter().filter_map(text).collect())
-    }
-
-    /// Whether the transaction has to run while no other request of the connection is under way.
-    fn runs_alone(&self) -> bool {
-        self.has_cut() || self.loaded_after_flush().is_some()
-    }
+    /// The texts of the scripts that the queued commands add to the cache.
+    new_scripts: BTreeMap<Sha1, Vec<u8>>,
+    /// Whether SCRIPT FLUSH is among the commands.
+    flushes_scripts: bool,
 }
 
 enum Queued {
-    /// A command on keys, with a key that determines its slot; it is empty for a command on the whole database.
-    Keys { key: Vec<u8>, request: Vec<u8> },
+    /// A command that runs under the locks of the transaction. `key` determines its slot; a command without one, such as
+    /// PUBLISH, runs at the node of the others.
+    Keys { key: Option<Vec<u8>>, request: Vec<u8> },
     /// A command with keys in several slots.
     Cut(Cut),
-    /// PUBLISH, which runs at the node of the other commands.
-    Publish(Vec<u8>),
-    /// A command without keys, which runs on this node.
+    /// A command on the connection or the server, which runs on this node.
     Session(&'static Spec, OwnedArgs),
     /// UNWATCH, which has no effect inside a transaction.
     Unwatch,
+    /// EVALSHA of a script that an earlier command of the transaction removes.
+    NoScript,
 }
 
 impl Queued {
     /// Returns the bytes of memory that the queued command takes.
     fn held_bytes(&self) -> usize {
         let apart = match self {
-            Self::Keys { key, request } => key.capacity() + request.capacity(),
+            Self::Keys { key, request } => key.as_ref().map_or(0, Vec::len) + request.capacity(),
             Self::Cut(cut) => cut.held_bytes(),
-            Self::Publish(request) => request.capacity(),
             Self::Session(_, args) => args.held_bytes(),
-            Self::Unwatch => 0,
+            Self::Unwatch | Self::NoScript => 0,
         };
         size_of::<Self>() + apart
     }
+}
 
-    /// Returns how the replies to the command's parts are merged, if it was cut.
-    fn into_part_replies(self) -> Option<PartReplies> {
-        match self {
-            Self::Cut(cut) => Some(cut.replies),
-            Self::Keys { .. } | Self::Publish(_) | Self::Session(..) | Self::Unwatch => None,
+impl Queue {
+    /// Returns whether the reply of the keys' owners is the reply to EXEC, and nothing is left to do on this node.
+    fn is_keys_only(&self) -> bool {
+        !self.commands.is_empty()
+            && self.new_scripts.is_empty()
+            && self.commands.iter().all(|queued| matches!(queued, Queued::Keys { .. }))
+    }
+
+    /// Converts a scripting command to its queued form. No script cache changes before the transaction runs, so an EVALSHA
+    /// that depends on an earlier command of the transaction is resolved here.
+    fn queued_script(&mut self, shared: &Shared, request: Request<'_>) -> Result<Queued, Error> {
+        let (Request { spec, args, .. }, cache) = (request, &shared.node.scripts);
+        let loaded = (spec.name == "script|load").then(|| ScriptSource::Text(args.at(2)));
+        match ScriptSource::of(spec, args).or(loaded) {
+            Some(ScriptSource::Text(text)) => {
+                let is_new = self.flushes_scripts || cache.find_text(text).is_none();
+                if is_new && self.new_scripts.insert(Sha1::of(text), text.to_vec()).is_none() {
+                    self.bytes += text.len();
+                }
+            }
+            Some(ScriptSource::Sha1(sha1)) => match self.new_scripts.get(&sha1) {
+                Some(text) => {
+                    let name: &[u8] = if spec.is_write() { b"EVAL" } else { b"EVAL_RO" };
+                    let eval: OwnedArgs =
+                        [name, text].into_iter().chain(args.iter().skip(2)).collect();
+                    let request = Request { args: eval.as_args(), encoded: None, ..request };
+                    return queued(request, shared.mode);
+                }
+                None if self.flushes_scripts => return Ok(Queued::NoScript),
+                None => scripts::cache(&shared.node, request),
+            },
+            None if spec.name == "script|flush" && is_script_flush(args) => {
+                self.flushes_scripts = true;
+                self.new_scripts.clear();
+            }
+            None => {}
         }
-    }
-}
-
-/// Keys that must be unchanged for the next transaction (WATCH).
-pub(super) struct Watched {
-    node: Arc<Node>,
-    /// The token of each key when it was first watched.
-    tokens: Tokens,
-    /// Number of keys, as the node counts them.
-    keys: usize,
-    /// Memory of the keys and tokens, in bytes.
-    bytes: usize,
-}
-
-/// The keys that a client watches, with the token of each.
-type Tokens = BTreeMap<(Db, Vec<u8>), Vec<u8>>;
-
-impl Watched {
-    fn new(node: &Arc<Node>) -> Self {
-        stats::follow(&node.stats.watching_clients, 0, 1);
-        Self { node: Arc::clone(node), tokens: Tokens::new(), keys: 0, bytes: 0 }
+        queued(request, shared.mode)
     }
 
-    fn add(&mut self, db: Db, key: &[u8], token: Vec<u8>) {
-        if let Entry::Vacant(entry) = self.tokens.entry((db, key.to_vec())) {
-            self.bytes += size_of::<((Db, Vec<u8>), Vec<u8>)>() + key.len() + token.len();
-            entry.insert(token);
-            self.keys += 1;
-            stats::follow(&self.node.stats.watched_keys, 0, 1);
+    /// Moves the watchers and the commands on keys into the request that their owners run.
+    fn take_request(&mut self, node: &Node, watched: &[Registration]) -> OwnedArgs {
+        let keys = self.commands.iter().filter_map(|queued| match queued {
+            Queued::Keys { key, .. } => key.as_ref(),
+            Queued::Cut(cut) => cut.requests.first().map(|(key, _)| key),
+            Queued::Session(..) | Queued::Unwatch | Queued::NoScript => None,
+        });
+        let first_key = keys.chain(watched.iter().map(|it| &it.key)).next();
+        // Stands for the first key, which may be long and would be repeated.
+        let mut anywhere = first_key.filter(|key| key.len() <= ROUTING_KEY_BYTES_MAX).cloned();
+        let slot = first_key.map(|key| Slot::of_key(key));
+        let mut args = OwnedArgs::from_iter([PARTS.name]);
+        let mut add = |key: &[u8], part: Part<'_>| {
+            args.push(key);
+            args.push(&part.encode());
+        };
+        watched.iter().for_each(|it| add(&it.key, Part::Watched(it.watcher)));
+        for queued in &mut self.commands {
+            match queued {
+                Queued::Keys { key, request } => {
+                    let key = match key {
+                        Some(key) => key,
+                        None => anywhere.get_or_insert_with(|| routing_key(node, slot)),
+                    };
+                    add(key, Part::Request(&std::mem::take(request)));
+                }
+                Queued::Cut(cut) => {
+                    cut.requests.drain(..).for_each(|(key, part)| add(&key, Part::Request(&part)));
+                }
+                Queued::Session(..) | Queued::Unwatch | Queued::NoScript => {}
+            }
         }
+        args
     }
-}
 
-impl Drop for Watched {
-    fn drop(&mut self) {
-        stats::follow(&self.node.stats.watching_clients, 1, 0);
-        stats::follow(&self.node.stats.watched_keys, self.keys, 0);
+    /// Runs the commands without keys, and writes the reply to EXEC. `replies` are those of the commands on keys.
+    async fn finish(
+        self,
+        shared: &Shared,
+        mut replies: impl Iterator<Item = Vec<u8>>,
+        version: Version,
+        out: &mut BytesMut,
+    ) {
+        let reply = &mut Reply::new(out, version);
+        reply.array(self.commands.len());
+        let mut keyless_bytes = 0;
+        for queued in self.commands {
+            match queued {
+                Queued::Keys { .. } => reply.raw(&replies.next().unwrap_or_default()),
+                Queued::Cut(cut) => cut.replies.merge(&mut replies, reply),
+                Queued::Unwatch => reply.ok(),
+                Queued::NoScript => reply.error(&no_script()),
+                Queued::Session(spec, args) => {
+                    let ran = match spec.group {
+                        _ if keyless_bytes > KEYLESS_REPLIES_BYTES_MAX => Err(Error::Other(
+                            "ERR not run: the replies of the transaction take too much memory"
+                                .to_owned(),
+                        )),
+                        Group::Scripting => scripts::run(shared, spec, args.as_args()).await,
+                        _ => keyless::run_deferred(shared, spec, args.as_args()).await,
+                    };
+                    match ran {
+                        Ok(bytes) => {
+                            keyless_bytes += bytes.len();
+                            shared.set_more_aside(bytes.len());
+                            reply.raw(&bytes);
+                        }
+                        Err(error) => reply.error(&error),
+                    }
+                }
+            }
+        }
+        for text in self.new_scripts.values() {
+            // A text that is no script has its error in the reply.
+            let _ = shared.node.scripts.insert(text, false);
+        }
     }
 }
 
@@ -177,10 +222,7 @@ impl Connection {
             }
             (Transaction::Multi, true) => self.fail(&other("ERR MULTI calls can not be nested")),
             (Transaction::Exec, false) => self.fail(&other("ERR EXEC without MULTI")),
-            (Transaction::Exec, true)
-                if !self.shared.is_idle()
-                    && self.queue.as_ref().is_some_and(|it| it.runs_alone()) =>
-            {
+            (Transaction::Exec, true) if !self.shared.is_idle() && self.is_exec_exclusive() => {
                 return Next::Hold;
             }
             (Transaction::Exec, true) => self.exec(node, request, now_micros),
@@ -193,10 +235,10 @@ impl Connection {
                 self.fail(&other("ERR WATCH inside MULTI is not allowed"));
             }
             (Transaction::Watch, false) if !self.shared.is_idle() => return Next::Hold,
-            (Transaction::Watch, false) => watch(&self.shared, request),
+            (Transaction::Watch, false) => watch::spawn(&self.shared, request),
             (Transaction::Unwatch, true) => self.put(Queued::Unwatch),
             (Transaction::Unwatch, false) => {
-                self.shared.watched.take();
+                self.forget_transaction();
                 self.reply(|reply| reply.ok());
             }
         }
@@ -206,7 +248,7 @@ impl Connection {
     /// Drops the queue and the watched keys.
     pub(super) fn forget_transaction(&mut self) {
         self.queue = None;
-        self.shared.watched.take();
+        watch::release(&self.shared, watch::take(&self.shared));
     }
 
     /// Returns the bytes of memory that the queue and the watched keys take.
@@ -224,12 +266,13 @@ impl Connection {
 
     /// Queues a request.
     pub(super) fn enqueue(&mut self, request: Request<'_>) {
-        match queued(request, self.shared.mode) {
-            Ok(queued) => {
-                let grows = request.spec.flags.contains(Flags::DENY_OOM);
-                self.queue.iter_mut().for_each(|queue| queue.grows |= grows);
-                self.put(queued);
-            }
+        let Some(queue) = &mut self.queue else { return };
+        let queued = match request.spec.group {
+            Group::Scripting if !queue.is_spoiled => queue.queued_script(&self.shared, request),
+            _ => queued(request, self.shared.mode),
+        };
+        match queued {
+            Ok(queued) => self.put(queued),
             Err(error) => {
                 self.spoil_queue();
                 self.fail(&error);
@@ -252,171 +295,88 @@ impl Connection {
         self.reply(|reply| reply.simple("QUEUED"));
     }
 
+    /// Returns whether EXEC has to run while no other request of the connection is under way.
+    fn is_exec_exclusive(&self) -> bool {
+        self.shared.watched.borrow().is_some()
+            || self.queue.as_ref().is_some_and(|queue| !queue.is_keys_only())
+    }
+
     fn exec(&mut self, node: &Arc<Node>, request: Request<'_>, now_micros: u64) {
-        let queue = self.queue.take().unwrap_or_default();
-        let watched = self.shared.watched.take();
-        let watched = watched.map(|mut it| std::mem::take(&mut it.tokens)).unwrap_or_default();
+        let is_exclusive = self.is_exec_exclusive();
+        let mut queue = self.queue.take().unwrap_or_default();
         if queue.is_spoiled {
+            self.forget_transaction();
             return self.fail(&Error::Other(
                 "EXECABORT Transaction discarded because of previous errors.".to_owned(),
             ));
         }
-        let loaded = queue.loaded_after_flush();
-        if let Err(error) = check_watched(&watched, request.db, loaded.is_some()) {
-            return self.fail(&error);
+        let watched = watch::take(&self.shared);
+        let args = queue.take_request(node, &watched);
+        if !is_exclusive && let Some(command) = KeysCommand::of(&PARTS) {
+            let request = Request { spec: &PARTS, args: args.as_args(), encoded: None, ..request };
+            let slots = execute::slots_of(&PARTS, request.db, request.args);
+            return self.keys_command(
+                node,
+                command,
+                request,
+                &slots,
+                UnixMillis(now_micros / 1000),
+            );
         }
-        let keys = queue.commands.iter().filter_map(|queued| match queued {
-            Queued::Keys { key, .. } => Some(key),
-            Queued::Cut(cut) => cut.requests.first().map(|(key, _)| key),
-            Queued::Publish(_) | Queued::Session(..) | Queued::Unwatch => None,
-        });
-        // Commands without keys run at the node of those with keys.
-        let publishes = queue.commands.iter().any(|queued| matches!(queued, Queued::Publish(_)));
-        let key = keys.chain(watched.keys().map(|(_, key)| key)).next().cloned();
-        let Some(anywhere) = key.or_else(|| publishes.then(|| key_here(node))) else {
-            return self.exec_here(node, &queue, request, now_micros);
-        };
-        let spec = if queue.grows { &PARTS } else { &FREEING };
-        let (mut args, mut known_bytes) = (OwnedArgs::default(), 0);
-        args.push(spec.name.as_bytes());
-        let mut add = |key: &[u8], part: Part<'_>| {
-            args.push(key);
-            args.push(&part.encode());
-        };
-        for ((_, key), token) in &watched {
-            add(key, Part::Watched(token));
-        }
-        for queued in &queue.commands {
-            match queued {
-                Queued::Keys { key, request } => add(key, Part::Request(request)),
-                Queued::Cut(cut) => {
-                    cut.requests.iter().for_each(|(key, part)| add(key, Part::Request(part)));
+        alone::spawn(&self.shared, request, async move |shared, command, out| {
+            shared.set_more_aside(queue.bytes);
+            let head = Head { spec: &PARTS, ..command.head };
+            match run_at_owners(shared, head, args, &watched).await {
+                Ok(Merged::Aborted) => Reply::new(out, head.version).null_array(),
+                Ok(merged) => {
+                    let replies = merged.into_values().into_iter().skip(watched.len());
+                    queue.finish(shared, replies, head.version, out).await;
                 }
-                Queued::Publish(request) => add(&anywhere, Part::Request(request)),
-                Queued::Session(spec, args)
-                    if matches!(spec.name, "script|flush" | "script|load") =>
-                {
-                    let mut request = BytesMut::new();
-                    write_request(&mut request, args.as_args().iter());
-                    add(&anywhere, Part::Request(&request));
+                Err(error) => {
+                    // Without an error the owner has removed the watchers.
+                    watch::release(shared, watched);
+                    return Err(error);
                 }
-                Queued::Session(spec, args) => {
-                    let reply = self.run_queued(node, (spec, args), &mut known_bytes, now_micros);
-                    add(&anywhere, Part::Reply(&reply));
-                }
-                Queued::Unwatch => add(&anywhere, Part::Reply(OK)),
             }
-        }
-        let request = Request { spec, args: args.as_args(), encoded: None, ..request };
-        let slots: Slots = execute::slots_of(spec, request.db, request.args);
-        if !watched.is_empty() && slots.len() > 1 {
-            return self.fail(&Error::CrossSlot);
-        }
-        if queue.runs_alone() {
-            let commands = queue.commands.into_iter().map(Queued::into_part_replies).collect();
-            return cut::spawn(&self.shared, request, commands, loaded);
-        }
-        let Some(command) = KeysCommand::of(spec) else { return };
-        self.keys_command(node, command, request, &slots, UnixMillis(now_micros / 1000));
-    }
-
-    /// Runs a transaction without any key.
-    fn exec_here(
-        &mut self,
-        node: &Arc<Node>,
-        queue: &Queue,
-        request: Request<'_>,
-        now_micros: u64,
-    ) {
-        let mut known_bytes = 0;
-        let replies: Vec<BytesMut> = queue
-            .commands
-            .iter()
-            .map(|queued| match queued {
-                Queued::Keys { .. } | Queued::Cut(_) | Queued::Publish(_) | Queued::Unwatch => {
-                    BytesMut::from(OK)
-                }
-                Queued::Session(spec, args) => {
-                    self.run_queued(node, (spec, args), &mut known_bytes, now_micros)
-                }
-            })
-            .collect();
-        let write = |reply: &mut Reply<'_>| {
-            reply.array(replies.len());
-            replies.iter().for_each(|known| reply.raw(known));
-        };
-        let Some(loaded) = queue.loaded_after_flush() else { return self.reply(write) };
-        let mut out = BytesMut::new();
-        write(&mut Reply::new(&mut out, request.version));
-        scripts::flush_others(&self.shared, request, loaded, out);
-    }
-
-    /// Runs a command without keys, unless the replies to such commands already take `known_bytes` of memory, which is too
-    /// much. Returns its reply.
-    fn run_queued(
-        &mut self,
-        node: &Arc<Node>,
-        (spec, args): (&Spec, &OwnedArgs),
-        known_bytes: &mut usize,
-        now_micros: u64,
-    ) -> BytesMut {
-        let reply = match *known_bytes > BYTES_MAX {
-            true => BytesMut::from(
-                &b"-ERR not run: the replies of the transaction take too much memory\r\n"[..],
-            ),
-            false => self.run_in_session(node, spec, args, now_micros),
-        };
-        *known_bytes += reply.capacity();
-        reply
-    }
-
-    /// Runs a command without keys; returns its reply.
-    pub(super) fn run_in_session(
-        &mut self,
-        node: &Arc<Node>,
-        spec: &Spec,
-        args: &OwnedArgs,
-        now_micros: u64,
-    ) -> BytesMut {
-        let mut out = BytesMut::new();
-        let Run::Session(run) = spec.run else { return out };
-        let server = ServerView::new(node, self.shared.mode, &self.local);
-        let mut context =
-            SessionContext { now_micros, session: &mut self.session, server: &server };
-        let mut reply = Reply::new(&mut out, context.session.version);
-        let outcome = run(&mut context, args.as_args(), &mut reply);
-        let outcome = match server.change.take() {
-            Some(_) => Err(Error::Other(
-                "ERR settings of the whole cluster cannot be changed inside a transaction"
-                    .to_owned(),
-            )),
-            None => outcome,
-        };
-        if let Err(error) = outcome {
-            reply.truncate(0);
-            reply.error(&error);
-        }
-        out
+            Ok(())
+        });
     }
 }
 
-/// Returns a key whose slot this node owns, for commands that may run anywhere; an empty one if the node has few slots.
-fn key_here(node: &Node) -> Vec<u8> {
+/// Runs the request of a transaction at the owners of its keys. Returns a reply for each of its parts.
+async fn run_at_owners(
+    shared: &Rc<Shared>,
+    head: Head,
+    args: OwnedArgs,
+    watched: &[Registration],
+) -> Result<Merged, Error> {
+    let args = args.as_args();
+    if args.len() == 1 {
+        return Ok(Merged::Ok);
+    }
+    if watched.iter().any(|it| it.db != head.db) {
+        let reason = "ERR a watched key is in another database than the one selected now: SELECT the database before WATCH";
+        return Err(Error::Other(reason.to_owned()));
+    }
+    if !watched.is_empty() && execute::slots_of(head.spec, head.db, args).len() > 1 {
+        return Err(Error::CrossSlot);
+    }
+    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let split = Split { head, args, deadline };
+    stretches::check_slot(shared, &split).await?;
+    split::run_parts(shared, &split, 0..split.keys()).await
+}
+
+/// Returns a short key by which commands without keys are routed: one in `slot`, or else one that this node owns. It is empty if
+/// the node has few slots.
+fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
     let (view, me) = (node.view(), node.me());
-    let mut keys = (0..1000).map(|number: u32| number.to_string().into_bytes());
-    keys.find(|key| view.owner(Slot::of_key(key)) == Some(&me)).unwrap_or_default()
-}
-
-/// Refuses transactions that cannot depend on the watched keys.
-fn check_watched(watched: &Tokens, db: Db, flushes_scripts: bool) -> Result<(), Error> {
-    let reason = if watched.keys().any(|(other, _)| *other != db) {
-        "ERR a watched key is in another database than the one selected now: SELECT the database before WATCH"
-    } else if flushes_scripts && !watched.is_empty() {
-        "ERR SCRIPT FLUSH cannot be part of a transaction that watches keys"
-    } else {
-        return Ok(());
+    let mut keys = (0..u32::MAX).map(u32::to_le_bytes);
+    let key = match slot {
+        Some(slot) => keys.find(|key| Slot::of_key(key) == slot),
+        None => keys.take(1000).find(|key| view.owner(Slot::of_key(key)) == Some(&me)),
     };
-    Err(Error::Other(reason.to_owned()))
+    key.map(Vec::from).unwrap_or_default()
 }
 
 /// Converts a request to the form in which it is queued until EXEC.
@@ -435,7 +395,9 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<Queued, Error> {
     let mut bytes = BytesMut::new();
     request.write(&mut bytes);
     match spec.run {
-        Run::PubSub(PubSub::Publish(_)) => return Ok(Queued::Publish(bytes.to_vec())),
+        Run::PubSub(PubSub::Publish(_)) => {
+            return Ok(Queued::Keys { key: None, request: bytes.to_vec() });
+        }
         Run::PubSub(_) => {
             return Err(Error::Other("ERR Command not allowed inside a transaction".to_owned()));
         }
@@ -455,31 +417,11 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<Queued, Error> {
         return cut.map(Queued::Cut).ok_or(Error::CrossSlot);
     }
     let key = spec.keys.first(args).map(|at| args.at(at).to_vec());
-    if key.is_none() && !db.is_unsharded() {
+    if key.is_none() && !db.is_unsharded() && spec.group != Group::Scripting {
         return Err(Error::Other(format!(
             "ERR {} covers the keys of all nodes; in a transaction it runs on the unsharded port only (7401 by default)",
             spec.name.to_ascii_uppercase()
         )));
     }
-    Ok(Queued::Keys { key: key.unwrap_or_default(), request: bytes.to_vec() })
-}
-
-/// Watches keys: on any node, or for a cluster client on this one.
-fn watch(shared: &Rc<Shared>, request: Request<'_>) {
-    let request = Request { spec: &WATCH_KEYS, ..request };
-    alone::spawn(shared, request, async |shared, command, out| {
-        let words = std::iter::once(WATCH_KEYS.name.as_bytes());
-        let args: OwnedArgs = words.chain(command.args.as_args().iter().skip(1)).collect();
-        let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-        let split = Split { head: command.head, args: args.as_args(), deadline };
-        stretches::check_slot(shared, &split).await?;
-        let tokens = split::run_parts(shared, &split, 0..split.keys()).await?.strings();
-        let mut watched = shared.watched.borrow_mut();
-        let watched = watched.get_or_insert_with(|| Box::new(Watched::new(&shared.node)));
-        for (key, token) in args.as_args().iter().skip(1).zip(tokens) {
-            watched.add(command.head.db, key, token);
-        }
-        Reply::new(out, command.head.version).ok();
-        Ok(())
-    });
+    Ok(Queued::Keys { key, request: bytes.to_vec() })
 }

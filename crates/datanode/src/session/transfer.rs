@@ -10,7 +10,7 @@ use annulet_commands::{COPY_TO, MOVE_FROM, MOVE_TO, Spec, Transfer, VALUE, WATCH
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
-use annulet_store::{Db, UnixMillis};
+use annulet_store::{Db, UnixMillis, Watcher};
 use bytes::BytesMut;
 
 use super::alone::{self, Alone};
@@ -19,6 +19,7 @@ use super::frame::Head;
 use super::obstacle::Obstacle;
 use super::shared::{Request, Shared};
 use super::split::{self, Split};
+use super::watch::{self, Registration};
 use crate::execute::{self, KeysCommand, Ran};
 use crate::link::Word;
 use crate::wait;
@@ -110,7 +111,13 @@ async fn run_apart(shared: &Rc<Shared>, command: &Alone, out: &mut BytesMut) -> 
     let transfer = tokio::task::spawn_local(async move {
         let transfer = Transfer::parse(head.spec, args.as_args(), head.db).ok_or(Error::Syntax)?;
         match transfer.moves {
-            true => move_key(&shared, transfer, head.db).await,
+            true => {
+                let watcher = Watcher { is_strict: true, ..watch::new_watcher(&shared.node) };
+                let moved = move_key(&shared, transfer, head.db, &watcher.encode()).await;
+                let registration = |db| Registration { db, key: transfer.key.to_vec(), watcher };
+                watch::release(&shared, [head.db, transfer.target].map(registration).into());
+                moved
+            }
             false => copy_key(&shared, transfer, head.db).await,
         }
     });
@@ -126,24 +133,29 @@ async fn copy_key(shared: &Shared, transfer: Transfer<'_>, source: Db) -> Result
         return Ok(false);
     }
     let replaces: &[u8] = if transfer.replaces { b"1" } else { b"" };
-    let token = ask(shared, &COPY_TO, transfer.target, &[transfer.new, replaces, &value]).await?;
-    Ok(!token.is_empty())
+    let stored = ask(shared, &COPY_TO, transfer.target, &[transfer.new, replaces, &value]).await?;
+    Ok(!stored.is_empty())
 }
 
-async fn move_key(shared: &Shared, transfer: Transfer<'_>, source: Db) -> Result<bool, Error> {
+async fn move_key(
+    shared: &Shared,
+    transfer: Transfer<'_>,
+    source: Db,
+    watcher: &[u8],
+) -> Result<bool, Error> {
     let Transfer { key, target, .. } = transfer;
     for _ in 0..TRIES_MAX {
         // Before the value is read, so that every change after it counts.
-        let token = ask(shared, &WATCH_KEYS, source, &[key]).await?;
+        ask(shared, &WATCH_KEYS, source, &[key, watcher]).await?;
         let value = ask(shared, &VALUE, source, &[key]).await?;
         if value.is_empty() {
             return Ok(false);
         }
-        let stored = ask(shared, &MOVE_TO, target, &[key, b"", &value]).await?;
+        let stored = ask(shared, &MOVE_TO, target, &[key, watcher, &value]).await?;
         if stored.is_empty() {
             return Ok(false);
         }
-        let removed = ask(shared, &MOVE_FROM, source, &[key, &token]).await;
+        let removed = ask(shared, &MOVE_FROM, source, &[key, watcher]).await;
         match &removed {
             Ok(removed) if removed == b"1" => return Ok(true),
             Err(Error::Indeterminate { .. }) => {
@@ -154,7 +166,7 @@ async fn move_key(shared: &Shared, transfer: Transfer<'_>, source: Db) -> Result
             }
             Ok(_) | Err(_) => {}
         }
-        let taken_back = ask(shared, &MOVE_FROM, target, &[key, &stored]).await;
+        let taken_back = ask(shared, &MOVE_FROM, target, &[key, watcher]).await;
         if taken_back.is_ok_and(|taken_back| taken_back == b"1") {
             removed?;
             continue;

@@ -8,8 +8,10 @@ use annulet_resp::Args;
 pub(crate) struct KeysCommand {
     pub(super) run: KeysRun,
     pub(crate) write: bool,
-    /// The command may need more memory: refused with `-OOM` when there is none.
+    /// The command may need more memory: a full node has to [admit](Self::admitted) it.
     pub(crate) grows: bool,
+    /// Whether the script or transaction runs although the node is full, and has to refuse its own commands.
+    pub(super) is_out_of_memory: bool,
     /// Whether the command may take long even if it has few arguments. Then the time for which it locks its slots is measured.
     pub(crate) is_measured: bool,
     /// The command may run on copies of the values of its keys.
@@ -30,14 +32,14 @@ impl KeysCommand {
         match spec.run {
             Run::Keys(run) | Run::Split { run, .. } | Run::Blocking(Blocking { run, .. }) => {
                 let is_measured = !spec.is_short();
-                let grows = spec.flags.contains(Flags::DENY_OOM);
                 let number = annulet_commands::number(spec);
                 let may_wait = matches!(spec.run, Run::Blocking(_));
                 let runs_others = matches!(spec.group, Group::Scripting | Group::Transactions);
                 Some(Self {
                     run,
                     write: spec.is_write(),
-                    grows,
+                    grows: runs_others || spec.flags.contains(Flags::DENY_OOM),
+                    is_out_of_memory: false,
                     is_measured,
                     reads_whole_values: !may_wait && spec.reads_whole_values(),
                     runs_others,
@@ -94,8 +96,10 @@ impl KeysCommand {
         }
     }
 
-    /// Returns the command without its need for memory, after room has been made.
-    pub(crate) fn with_room(self) -> Self {
-        Self { grows: false, ..self }
+    /// Returns the command as it runs after eviction, or `None` if it is refused with `-OOM`. `has_room` says whether the node is
+    /// below its limit now. Scripts and transactions decide themselves, before their first write.
+    pub(crate) fn admitted(self, has_room: bool) -> Option<Self> {
+        let command = Self { grows: false, is_out_of_memory: !has_room, ..self };
+        (has_room || self.runs_others).then_some(command)
     }
 }

@@ -176,6 +176,10 @@ impl Collection for Hash {
         change
     }
 
+    fn is_ignored_by_watch(edit: HashEdit<'_>, change: &HashChange) -> bool {
+        matches!(edit, HashEdit::Remove { .. }) && change.is_none()
+    }
+
     fn heap_bytes(&self) -> u64 {
         self.0.heap_bytes()
     }

@@ -137,6 +137,20 @@ impl Collection for Stream {
         }
     }
 
+    fn is_ignored_by_watch(edit: StreamEdit<'_>, count: &Self::Change) -> bool {
+        match edit {
+            StreamEdit::Remove { .. } | StreamEdit::Trim { .. } => *count == 0,
+            StreamEdit::SetCounters { .. }
+            | StreamEdit::SetGroup { .. }
+            | StreamEdit::RemoveGroup { .. }
+            | StreamEdit::SetConsumer { .. }
+            | StreamEdit::RemoveConsumer { .. }
+            | StreamEdit::Deliver { .. }
+            | StreamEdit::Acknowledge { .. } => true,
+            StreamEdit::Add { .. } | StreamEdit::AddPage { .. } | StreamEdit::Several(_) => false,
+        }
+    }
+
     fn heap_bytes(&self) -> u64 {
         match &self.0 {
             Form::Packed(bytes) => class_bytes(bytes.capacity()) as u64,

@@ -3,7 +3,7 @@
 use annulet_ring::Slot;
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
-    ClockShift, CopyProgress, Effect, Entries, Keyspace, LogLimits, Overrun, UnixMillis,
+    ClockShift, CopyProgress, Effect, Entries, Keyspace, LogLimits, Overrun, UnixMillis, Watcher,
 };
 
 use crate::{DAWN, contents, db, key, keyspace, sent, slot};
@@ -329,26 +329,21 @@ fn watched_keys_stay_watched_at_the_next_owner() {
     let (mut owner, mut learner) = (source.entries(), target.entries());
     fill(&mut owner, 3);
     let mut watched = Vec::new();
-    owner.write_watched(&mut watched);
+    owner.export_watchers(&mut watched);
     assert!(watched.is_empty(), "nothing is watched");
-    let tokens: Vec<u64> = (0..20).map(|number| owner.watch(DAWN, db(0), &key(number))).collect();
+    let watcher = Watcher { node: 1, number: 2, is_strict: false };
+    (0..20).for_each(|number| owner.watch(DAWN, db(0), &key(number), watcher));
     owner.append(DAWN, db(0), &key(1), b"before the move");
     owner.start_copy();
     learner.apply(&sent(&mut owner), SHIFT).unwrap();
     owner.complete_copy();
-    owner.write_watched(&mut watched);
-    assert!(learner.go_on_watching(&watched));
+    owner.export_watchers(&mut watched);
+    learner.import_watchers(&watched).unwrap();
     learner.go_on_after(owner.sequence());
     learner.append(DAWN, db(0), &key(2), b"after the move");
-    let has_changed =
-        |number: &usize| learner.has_changed(DAWN, db(0), &key(*number), tokens[*number]);
-    let changed: Vec<usize> = (0..20).filter(has_changed).collect();
-    assert!(changed.contains(&1) && changed.contains(&2), "{changed:?}");
-    // Some keys count as changed because they have the hash values of those.
-    assert!(changed.len() < 6, "{changed:?}");
-    for wrong in [&b""[..], &watched[..16], &watched[8..], &watched[..watched.len() - 1]] {
-        assert!(!learner.go_on_watching(wrong));
-    }
+    let has_changed = |number: &usize| !learner.is_unchanged(DAWN, db(0), &key(*number), watcher);
+    assert!((0..20).filter(has_changed).eq([1, 2]));
+    assert!(learner.import_watchers(&watched[..watched.len() - 1]).is_none());
 }
 
 #[test]

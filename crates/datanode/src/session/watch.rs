@@ -1,0 +1,146 @@
+//! WATCH: the keys on which the next transaction of a connection depends.
+//!
+//! The owner of each key registers a watcher and removes it when the key changes (`annulet_store::Watcher`). The connection
+//! keeps the same watchers, to send them with EXEC or to release them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulet_commands::{Spec, UNWATCH_KEYS, WATCH_KEYS};
+use annulet_net::{clock, random};
+use annulet_resp::{Error, OwnedArgs, Reply, Version};
+use annulet_store::{Db, Watcher};
+
+use super::alone;
+use super::frame::Head;
+use super::shared::{Request, Shared};
+use super::split::{self, Split};
+use super::stretches;
+use crate::fair::Stretch;
+use crate::node::Node;
+use crate::stats;
+
+/// Memory of a watched key besides its name, here and at its owner, in bytes.
+const OVERHEAD_BYTES: usize = 256;
+/// Pause before a release that has failed is repeated.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A watcher that may be registered at the owner of a key.
+pub(super) struct Registration {
+    pub(super) db: Db,
+    pub(super) key: Vec<u8>,
+    pub(super) watcher: Watcher,
+}
+
+/// The keys that one connection watches.
+#[derive(Default)]
+pub(super) struct WatchedKeys {
+    watchers: BTreeMap<(Db, Vec<u8>), Watcher>,
+    /// Memory of the keys, in bytes.
+    pub(super) bytes: usize,
+}
+
+/// Returns a watcher that differs from all others in the cluster.
+pub(super) fn new_watcher(node: &Node) -> Watcher {
+    Watcher { node: node.me().inc.0 as u64, number: random::u64(), is_strict: false }
+}
+
+/// Runs WATCH: for keys of any node, or for a cluster client of this one.
+pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
+    alone::spawn(shared, request, async |shared, command, out| {
+        let (head, args) = (command.head, command.args.as_args());
+        stretches::check_slot(shared, &Split { head, args, deadline: 0 }).await?;
+        let mut pause = Stretch::new();
+        for first in (1..args.len()).step_by(stretches::KEYS_MAX) {
+            let keys = (first..args.len()).take(stretches::KEYS_MAX).map(|at| args.at(at));
+            watch(shared, head.db, keys.collect()).await?;
+            pause.step().await;
+        }
+        Reply::new(out, head.version).ok();
+        Ok(())
+    });
+}
+
+/// Adds keys to those of the connection.
+async fn watch(shared: &Rc<Shared>, db: Db, mut keys: BTreeSet<&[u8]>) -> Result<(), Error> {
+    if let Some(watched) = &*shared.watched.borrow() {
+        // A second WATCH of a key must not hide a change since the first one.
+        keys.retain(|key| !watched.watchers.contains_key(&(db, key.to_vec())));
+    }
+    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    loop {
+        // A new watcher for each try: a request of unknown outcome may still arrive, after the key has changed.
+        let watcher = new_watcher(&shared.node);
+        let registrations: Vec<_> =
+            keys.iter().map(|key| Registration { db, key: key.to_vec(), watcher }).collect();
+        let outcome = send(shared, &WATCH_KEYS, &registrations).await;
+        if matches!(outcome, Err(Error::Indeterminate { .. })) && clock::boot_millis() < deadline {
+            release(shared, registrations);
+            continue;
+        }
+        if shared.is_abandoned() {
+            release(shared, registrations);
+            return outcome;
+        }
+        // Also after an error: a pipelined EXEC then finds no watcher and aborts, instead of running unguarded.
+        let mut watched = shared.watched.borrow_mut();
+        stats::follow(&shared.node.stats.watching_clients, watched.is_some().into(), 1);
+        stats::follow(&shared.node.stats.watched_keys, 0, registrations.len());
+        let watched = watched.get_or_insert_default();
+        for Registration { db, key, watcher } in registrations {
+            watched.bytes += OVERHEAD_BYTES + 2 * key.len();
+            watched.watchers.insert((db, key), watcher);
+        }
+        return outcome;
+    }
+}
+
+/// Takes the watched keys of a connection. The caller sends them with a transaction, or [releases](release) them.
+pub(super) fn take(shared: &Shared) -> Vec<Registration> {
+    let Some(watched) = shared.watched.take() else { return Vec::new() };
+    stats::follow(&shared.node.stats.watching_clients, 1, 0);
+    stats::follow(&shared.node.stats.watched_keys, watched.watchers.len(), 0);
+    watched
+        .watchers
+        .into_iter()
+        .map(|((db, key), watcher)| Registration { db, key, watcher })
+        .collect()
+}
+
+/// Removes watchers at the owners of their keys, in the background. No later request uses them, so none has to wait.
+pub(super) fn release(shared: &Rc<Shared>, registrations: Vec<Registration>) {
+    if registrations.is_empty() {
+        return;
+    }
+    let shared = Rc::clone(shared);
+    tokio::task::spawn_local(async move {
+        let mut pause = Stretch::new();
+        let databases = registrations.chunk_by(|one, other| one.db == other.db);
+        for chunk in databases.flat_map(|database| database.chunks(stretches::KEYS_MAX)) {
+            while send(&shared, &UNWATCH_KEYS, chunk).await.is_err() && !*shared.node.stop.borrow()
+            {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            pause.step().await;
+        }
+    });
+}
+
+/// Runs [`WATCH_KEYS`] or [`UNWATCH_KEYS`] for keys of one database at their owners.
+async fn send(
+    shared: &Shared,
+    spec: &'static Spec,
+    registrations: &[Registration],
+) -> Result<(), Error> {
+    let Some(first) = registrations.first() else { return Ok(()) };
+    let mut args = OwnedArgs::from_iter([spec.name]);
+    for Registration { key, watcher, .. } in registrations {
+        args.push(key);
+        args.push(&watcher.encode());
+    }
+    let head = Head { spec, db: first.db, version: Version::Resp2 };
+    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let split = Split { head, args: args.as_args(), deadline };
+    split::run_parts(shared, &split, 0..split.keys()).await.map(drop)
+}
