@@ -11,6 +11,7 @@ import applications
 from applications import Result
 from benchlib.load import Client
 from benchlib.processes import Failed
+from changing import NODES
 
 WORKERS = 2
 # Time for a worker to record its last job and block again.
@@ -20,6 +21,9 @@ MAXMEMORY = b"32mb"
 CLUSTER_ERRORS = re.compile("INDETERMINATE|TRYAGAIN|CLUSTERDOWN")
 # Workers that also exit on Valkey (scripts/apps --valkey shows it). They are restarted, as by a service manager.
 EXITS_ON_VALKEY = {("haproxy", "arq")}
+# Jobs that may stay undone, as on Valkey. Celery pops a task and records it with a second command, so a worker can lose one
+# each time that its connections close.
+LOSSES_ON_VALKEY = {("haproxy", "celery"): WORKERS * NODES}
 
 
 class Queue:
@@ -71,7 +75,7 @@ class Trial:
             self._change()
         else:
             self._produce_during(self._every_worker_works, self._change)
-        self._wait("every accepted job is done", lambda: not self._undone())
+        self._wait_for_jobs()
         self._produce_during(self._every_worker_works)
 
     def output(self):
@@ -105,7 +109,13 @@ class Trial:
         (self._folder / "changed").touch()
         self._wait_for_producer(producer)
         (self._folder / "changed").unlink()
-        self._wait("every accepted job is done", lambda: not self._undone())
+        self._wait_for_jobs()
+
+    def _wait_for_jobs(self):
+        losses_max = LOSSES_ON_VALKEY.get((self._queue.scenario, self._queue.name), 0)
+        self._wait("every accepted job is done", lambda: len(self._undone()) <= losses_max)
+        if self._undone():
+            time.sleep(IDLE_AFTER_S)
 
     def _wait_for_producer(self, producer):
         self._wait("the producer ends", lambda: producer.poll() is not None)
