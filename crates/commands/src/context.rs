@@ -34,6 +34,8 @@ pub struct Context<'a> {
     hits: u32,
     misses: u32,
     patience: Patience,
+    /// The node's memory limit in bytes; 0: none.
+    maxmemory: u64,
     /// State that only scripts and transactions need.
     inner: Option<Box<Inner<'a>>>,
     /// Collects events, while keyspace notifications are on.
@@ -63,6 +65,7 @@ impl<'a> Context<'a> {
             hits: 0,
             misses: 0,
             patience: Patience::Long,
+            maxmemory: 0,
             inner: None,
             events: None,
         }
@@ -78,6 +81,7 @@ impl<'a> Context<'a> {
             hits: 0,
             misses: 0,
             patience: Patience::Long,
+            maxmemory: 0,
             inner: None,
             events: None,
         }
@@ -91,6 +95,17 @@ impl<'a> Context<'a> {
     /// Returns the database in which the command runs.
     pub fn db(&self) -> Db {
         self.db
+    }
+
+    /// Sets the node's memory limit in bytes, 0 for none. RESTORE decodes no larger value.
+    #[inline]
+    pub fn set_maxmemory(&mut self, bytes: u64) {
+        self.maxmemory = bytes;
+    }
+
+    /// Returns the node's memory limit in bytes; 0: none.
+    pub(crate) fn maxmemory(&self) -> u64 {
+        self.maxmemory
     }
 
     /// Runs a part of a command in another database.

@@ -161,6 +161,7 @@ impl<'n> Unit<'n> {
                     clock: recent_cpu_micros,
                     began_micros: recent_cpu_micros(),
                     micros_max: COMPUTING_MICROS_MAX,
+                    random: annulet_net::random::u64,
                 };
                 context.set_scripts(&node.scripts);
                 // Rate limiters make unique names of the time in scripts.
@@ -404,6 +405,7 @@ fn run_in(
     if node.key_events.is_on() {
         context.collect_events(events.take().unwrap_or_else(|| node.key_events.collect()));
     }
+    context.set_maxmemory(node.memory.max());
     if command.may_be_put_off {
         context.put_off_long();
     }

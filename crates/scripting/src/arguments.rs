@@ -1,8 +1,11 @@
 //! The arguments of a library function, checked as Lua's own functions check theirs.
 
-use mlua::{Lua, LuaString, MultiValue, Value};
+use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use crate::raise;
+
+/// Most arguments and results of one call together: the size of the stack that Lua gives a function.
+const STACK_VALUES_MAX: usize = 8000;
 
 /// The arguments of a call from a script.
 pub(crate) struct Arguments<'l> {
@@ -53,6 +56,34 @@ impl<'l> Arguments<'l> {
         }
     }
 
+    /// Returns the number at `index` as a `long` of C: see [`to_long`].
+    pub(crate) fn long(&self, index: usize) -> mlua::Result<i64> {
+        self.number(index).map(to_long)
+    }
+
+    /// Returns the number at `index` as an `int` of C: the low 32 bits of the `long`.
+    pub(crate) fn int(&self, index: usize) -> mlua::Result<i32> {
+        Ok(self.long(index)? as i32)
+    }
+
+    /// Returns the table at `index`.
+    pub(crate) fn table(&self, index: usize) -> mlua::Result<&Table> {
+        self.get(index).as_table().ok_or_else(|| self.wrong_type(index, "table"))
+    }
+
+    /// Returns the argument at `index`, which may be nil but not missing.
+    pub(crate) fn any(&self, index: usize) -> mlua::Result<&Value> {
+        self.values.get(index).ok_or_else(|| self.bad(index, "value expected"))
+    }
+
+    /// Checks that Lua's stack has room for one more than `results`; `reason` is part of the error.
+    pub(crate) fn check_stack(&self, results: usize, reason: &str) -> mlua::Result<()> {
+        match self.len() + results < STACK_VALUES_MAX {
+            true => Ok(()),
+            false => Err(raise::text(self.lua, format!("stack overflow ({reason})"))),
+        }
+    }
+
     /// Returns the error for an argument of another type than `expected`.
     pub(crate) fn wrong_type(&self, index: usize, expected: &str) -> mlua::Error {
         let found = self.values.get(index).map_or("no value", type_name);
@@ -69,7 +100,7 @@ impl<'l> Arguments<'l> {
         let name = name.unwrap_or_else(|| "?".to_owned());
         // The value before the colon of a method does not count.
         let text = match (index + 1).checked_sub(usize::from(is_method)) {
-            Some(0) => format!("calling '{name}' on bad self"),
+            Some(0) => format!("calling '{name}' on bad self ({reason})"),
             number => {
                 format!("bad argument #{} to '{name}' ({reason})", number.unwrap_or_default())
             }
@@ -90,4 +121,15 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
         Value::Thread(_) => "thread",
         _ => "userdata",
     }
+}
+
+/// Cuts off the fraction. What does not fit, and what is no number, becomes the smallest integer, as in C on x86.
+pub(crate) fn to_long(number: f64) -> i64 {
+    const LIMIT: f64 = 9_223_372_036_854_775_808.0;
+    if (-LIMIT..LIMIT).contains(&number) { number as i64 } else { i64::MIN }
+}
+
+/// Returns `text` up to its first NUL byte, where functions that Redis has in C stop reading.
+pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
+    &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }

@@ -1,26 +1,33 @@
-//! Which compiled scripts an engine has. The least recently used one makes room for a new one.
+//! Which compiled scripts an engine has. The least recently used ones make room for a new one.
 
 use std::collections::HashMap;
 
 use crate::Sha1;
 
-/// Gives each script an index from 1 to the number of scripts that are kept.
+/// A script counts as at least this many bytes, which bounds the number of scripts that an eviction looks at.
+const SCRIPT_BYTES_MIN: usize = 2048;
+
+/// Gives each compiled script a small index, from 1.
 pub(crate) struct Cache {
     scripts: HashMap<Sha1, Compiled>,
-    scripts_max: usize,
+    /// Indices of evicted scripts, to be used again.
+    free: Vec<usize>,
+    bytes: usize,
+    bytes_max: usize,
     /// Rises with each look-up.
     clock: u64,
 }
 
 struct Compiled {
     index: usize,
+    bytes: usize,
     used_at: u64,
 }
 
 impl Cache {
-    /// Creates a cache of at most `scripts_max` scripts, and of one at least.
-    pub(crate) fn new(scripts_max: usize) -> Self {
-        Self { scripts: HashMap::new(), scripts_max: scripts_max.max(1), clock: 0 }
+    /// Creates a cache for scripts that take `bytes_max` together.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { scripts: HashMap::new(), free: Vec::new(), bytes: 0, bytes_max, clock: 0 }
     }
 
     /// Returns the index of a script and notes that it is used.
@@ -31,23 +38,32 @@ impl Cache {
         Some(compiled.index)
     }
 
-    /// Returns the index for a new script, which may be that of an old one.
-    pub(crate) fn insert(&mut self, sha1: Sha1) -> usize {
-        let mut index = self.scripts.len() + 1;
-        if index > self.scripts_max {
-            // Rare: applications have fewer scripts than fit.
-            let oldest = self.scripts.iter().min_by_key(|(_, compiled)| compiled.used_at);
-            if let Some(oldest) = oldest.map(|(sha1, _)| *sha1) {
-                index = self.scripts.remove(&oldest).map_or(index, |compiled| compiled.index);
-            }
-        }
+    /// Returns the index for a new script that takes `bytes`. The cache may be above its limit afterwards.
+    pub(crate) fn insert(&mut self, sha1: Sha1, bytes: usize) -> usize {
+        let index = self.free.pop().unwrap_or(self.scripts.len() + 1);
+        let bytes = bytes.max(SCRIPT_BYTES_MIN);
         self.clock += 1;
-        self.scripts.insert(sha1, Compiled { index, used_at: self.clock });
+        self.bytes += bytes;
+        // A script that can never fit is evicted first, so that the others stay.
+        let used_at = if bytes > self.bytes_max { 0 } else { self.clock };
+        self.scripts.insert(sha1, Compiled { index, bytes, used_at });
         index
     }
 
+    /// Removes the least recently used script and returns its index; `None` if the cache is within its limit.
+    pub(crate) fn evict(&mut self) -> Option<usize> {
+        if self.bytes <= self.bytes_max {
+            return None;
+        }
+        let (&oldest, _) = self.scripts.iter().min_by_key(|(_, compiled)| compiled.used_at)?;
+        let Compiled { index, bytes, .. } = self.scripts.remove(&oldest)?;
+        self.bytes -= bytes;
+        self.free.push(index);
+        Some(index)
+    }
+
     pub(crate) fn clear(&mut self) {
-        self.scripts.clear();
+        *self = Self::new(self.bytes_max);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -60,12 +76,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_recently_used_script_makes_room() {
+    fn the_least_recently_used_script_makes_room_unless_the_new_one_cannot_fit() {
         let [a, b, c] = [b"a", b"b", b"c"].map(|text| Sha1::of(text));
-        let mut cache = Cache::new(2);
-        assert_eq!([cache.insert(a), cache.insert(b)], [1, 2]);
-        assert_eq!(cache.get(a), Some(1));
-        assert_eq!(cache.insert(c), 2);
-        assert_eq!([cache.get(a), cache.get(b), cache.get(c)], [Some(1), None, Some(2)]);
+        let mut cache = Cache::new(10_000);
+        assert_eq!([cache.insert(a, 5000), cache.insert(b, 5000)], [1, 2]);
+        assert_eq!([cache.get(a), cache.evict()], [Some(1), None]);
+        assert_eq!(cache.insert(c, 5000), 3);
+        assert_eq!([cache.evict(), cache.evict()], [Some(2), None]);
+        assert_eq!(cache.insert(b, 20_000), 2);
+        assert_eq!([cache.evict(), cache.evict()], [Some(2), None]);
+        assert_eq!([cache.get(a), cache.get(b), cache.get(c)], [Some(1), None, Some(3)]);
     }
 }

@@ -7,10 +7,12 @@ use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
 
+use crate::arguments::until_nul;
 use crate::cache::Cache;
 use crate::error_reply::write_error;
-use crate::host::{HOST, Host};
+use crate::host::{HOST, Host, with_host};
 use crate::library::JsonSettings;
+use crate::memory::MemoryBudget;
 use crate::random::Random;
 use crate::to_reply::{Tags, Writer};
 use crate::{Script, Sha1, raise, sandbox, script};
@@ -22,24 +24,17 @@ const INSTRUCTIONS_PER_QUESTION: u32 = 1_000;
 /// Limits and settings of an engine.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
-    /// Memory of all that Lua holds, in bytes. A script that needs more ends with an error.
+    /// Memory that a script may take besides its arguments, in bytes. A script that needs more ends with an error.
     pub memory_bytes_max: usize,
     /// Length of one reply, in bytes.
     pub reply_bytes_max: usize,
-    /// Compiled scripts that are kept.
-    pub scripts_max: usize,
-    /// The seed of `math.random`; use another one for each engine.
-    pub random_seed: i32,
+    /// Memory of the compiled scripts that are kept, in bytes.
+    pub cache_bytes_max: usize,
 }
 
 impl Default for EngineOptions {
     fn default() -> Self {
-        Self {
-            memory_bytes_max: 128 << 20,
-            reply_bytes_max: 512 << 20,
-            scripts_max: 1000,
-            random_seed: 0,
-        }
+        Self { memory_bytes_max: 128 << 20, reply_bytes_max: 256 << 20, cache_bytes_max: 3 << 20 }
     }
 }
 
@@ -58,6 +53,7 @@ pub struct Engine {
 }
 
 /// The state that the functions of an engine share while a script runs.
+#[derive(Default)]
 pub(crate) struct State {
     /// The command of `redis.call`; kept for its memory.
     pub(crate) request: RefCell<OwnedArgs>,
@@ -68,8 +64,7 @@ pub(crate) struct State {
     pub(crate) random: Random,
     /// The settings of `cjson`.
     pub(crate) json: Rc<Cell<JsonSettings>>,
-    /// Limit for the memory of the engine: [`EngineOptions::memory_bytes_max`].
-    pub(crate) memory_bytes_max: usize,
+    pub(crate) memory: MemoryBudget,
     /// The error that ended the script.
     failure: RefCell<Option<Failure>>,
     /// Whether the host has stopped the script.
@@ -90,27 +85,18 @@ impl Engine {
     /// # Errors
     /// When there is not enough memory within the limit.
     pub fn new(options: EngineOptions) -> Result<Self, Error> {
-        Self::build(options).map_err(|error| script::error(raise::first_line(&error)))
+        Self::build(options).map_err(|error| script::error(raise::message(&error)))
     }
 
     fn build(options: EngineOptions) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let state = Rc::new(State {
-            request: RefCell::default(),
-            reply: RefCell::default(),
-            version: Cell::default(),
-            random: Random::new(options.random_seed),
-            json: Rc::default(),
-            memory_bytes_max: options.memory_bytes_max,
-            failure: RefCell::default(),
-            is_stopped: Cell::new(false),
-        });
+        let state = Rc::new(State::default());
         let (scripts, run) = sandbox::build(&lua, &state)?;
         let tags = Tags::new(&lua)?;
         lua.gc_collect()?;
         let collected_bytes = lua.used_memory();
-        let cache = Cache::new(options.scripts_max);
+        let cache = Cache::new(options.cache_bytes_max);
         let engine = Self { lua, state, scripts, run, cache, tags, options, collected_bytes };
         engine.watch()?;
         Ok(engine)
@@ -158,11 +144,14 @@ impl Engine {
     ) {
         let index = match self.compiled(script) {
             Ok(index) => index,
-            Err(error) => return reply.error(&error),
+            Err(error) => {
+                reply.error(&error);
+                return self.clean_up();
+            }
         };
         let state = &self.state;
         state.version.set(Version::Resp2);
-        state.random.resume();
+        state.random.reset();
         state.json.set(JsonSettings::default());
         state.failure.take();
         let outcome = HOST.set(host, || self.call(index, args, keys_len));
@@ -179,11 +168,18 @@ impl Engine {
             return Ok(index);
         }
         let name = sandbox::CHUNK_NAME.as_bytes();
-        let function = sandbox::compile(&self.lua, script.body(), name).map_err(|problem| {
+        // While the collector is stopped, the heap grows by at least the size of the compiled script.
+        self.lua.gc_stop();
+        let before = self.lua.used_memory();
+        let function = sandbox::compile(&self.lua, script.body(), name);
+        // Constants that Lua holds already, perhaps as garbage, add nothing to the heap; the text is as long as they are.
+        let bytes = self.lua.used_memory().saturating_sub(before).max(script.body().len());
+        self.lua.gc_restart();
+        let function = function.map_err(|problem| {
             let problem = String::from_utf8_lossy(&problem);
             script::error(format!("Error compiling script (new function): {problem}"))
         })?;
-        let index = self.cache.insert(script.sha1());
+        let index = self.cache.insert(script.sha1(), bytes);
         if self.scripts.raw_set(index, function).is_err() {
             self.forget_scripts();
             return Err(script::error("not enough memory"));
@@ -196,10 +192,8 @@ impl Engine {
         let strings = |skipped, len| args.iter().skip(skipped).take(len).map(LuaString::wrap);
         let keys = self.lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
         let rest = self.lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
-        self.lua.set_memory_limit(self.options.memory_bytes_max)?;
-        let outcome = self.run.call((index, keys, rest));
-        self.lua.set_memory_limit(0)?;
-        outcome
+        let run = || self.run.call((index, keys, rest));
+        self.state.memory.limited(&self.lua, self.options.memory_bytes_max, run)
     }
 
     fn write(&self, value: &Value, reply: &mut Reply<'_>) {
@@ -213,7 +207,7 @@ impl Engine {
         };
         if let Err(error) = writer.value(value) {
             reply.truncate(start);
-            write_error(reply, format!("ERR {}", raise::first_line(&error)).as_bytes());
+            write_error(reply, format!("ERR {}", raise::message(&error)).as_bytes());
         }
     }
 
@@ -223,11 +217,12 @@ impl Engine {
             let text = match outcome {
                 Ok(Value::String(text)) => text.to_string_lossy(),
                 Ok(_) => "unknown error".to_owned(),
-                Err(error) => raise::first_line(&error),
+                Err(error) => raise::message(&error),
             };
             Failure { line: format!("ERR {text}").into_bytes(), place: None }
         });
         let mut line = failure.line;
+        line.truncate(until_nul(&line).len());
         if let Some(place) = failure.place {
             line.extend_from_slice(format!(" script: {sha1}, on {place}.").as_bytes());
         }
@@ -246,22 +241,21 @@ impl Engine {
         if self.state.request.borrow().held_bytes() > KEPT_BYTES_MAX {
             self.state.request.take();
         }
-        // Lua collects garbage while it allocates. This is for scripts that leave much of it.
-        let (used_bytes, kept_bytes_max) =
-            (self.lua.used_memory(), self.options.memory_bytes_max / KEPT_SHARE);
-        if used_bytes > kept_bytes_max.min(4 * self.collected_bytes + KEPT_BYTES_MAX) {
-            self.collect();
+        while let Some(index) = self.cache.evict() {
+            // It needs no memory to replace what is in a table.
+            let _ = self.scripts.raw_set(index, false);
         }
-        // Compiled scripts count in the memory that a script may take.
-        if self.collected_bytes > kept_bytes_max && self.cache.len() > 0 {
-            self.forget_scripts();
+        // Lua collects garbage only while it allocates, so an idle engine would keep it.
+        if self.state.memory.held_bytes(&self.lua) > self.collected_bytes + GARBAGE_BYTES_MAX {
+            self.collect();
         }
     }
 
     fn collect(&mut self) {
-        // Its value is not needed: `run` replaces the keys and arguments that the last script left.
+        // A script that was stopped may have left its arguments, which `run` replaces, and an error.
         let _ = self.run.call::<()>(());
-        let _ = self.lua.gc_collect();
+        let _ = raise::take_value(&self.lua);
+        self.state.memory.collect(&self.lua);
         self.collected_bytes = self.lua.used_memory();
     }
 
@@ -271,6 +265,7 @@ impl Engine {
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_QUESTION);
         self.lua.set_global_hook(triggers, move |lua, _| {
             state.ask_host(lua)?;
+            state.memory.pace_collector(lua);
             Ok(VmState::Continue)
         })
     }
@@ -279,9 +274,9 @@ impl Engine {
 /// Where the keys of a script begin in the arguments of `EVAL`: behind the name, the script and the number of keys.
 const FIRST_KEY: usize = 3;
 /// Buffers longer than this are freed after a script, in bytes.
-const KEPT_BYTES_MAX: usize = 1 << 20;
-/// Between scripts, at most this share of the memory limit stays in use; otherwise all compiled scripts are forgotten.
-const KEPT_SHARE: usize = 4;
+const KEPT_BYTES_MAX: usize = 256 << 10;
+/// Most garbage that stays after a script, in bytes.
+const GARBAGE_BYTES_MAX: usize = 2 << 20;
 
 impl State {
     /// Notes an error that no script caught. Lua calls it where the error was raised.
@@ -292,34 +287,23 @@ impl State {
         let caught;
         let problem = match problem {
             Value::Error(error) => {
-                caught = raise::caught(lua, error)?;
+                caught = raise::caught(lua, self, error)?;
                 &caught
             }
             problem => problem,
         };
         let line = match problem {
-            Value::Table(table) => match table.get::<Value>("err")? {
-                Value::String(line) => line.as_bytes().to_vec(),
+            Value::Table(table) => match lua.coerce_string(table.get("err")?)? {
+                Some(line) => line.as_bytes().to_vec(),
                 _ => b"ERR unknown error".to_vec(),
             },
-            Value::String(text) => [b"ERR ", &*text.as_bytes()].concat(),
-            other => format!("ERR {}", other.to_string()?).into_bytes(),
+            other => match lua.coerce_string(other.clone())? {
+                Some(text) => [b"ERR ", &*text.as_bytes()].concat(),
+                None => format!("ERR {}", other.to_string()?).into_bytes(),
+            },
         };
         self.failure.replace(Some(Failure { line, place: place(lua, 1) }));
         Ok(())
-    }
-
-    /// Runs `action` without the memory limit, under which the binding guards each allocation, which costs more than the
-    /// allocation. What `action` makes must be small or bounded by other limits; the script's next allocation counts it.
-    pub(crate) fn unlimited<R>(
-        &self,
-        lua: &Lua,
-        action: impl FnOnce() -> mlua::Result<R>,
-    ) -> mlua::Result<R> {
-        lua.set_memory_limit(0)?;
-        let outcome = action();
-        lua.set_memory_limit(self.memory_bytes_max)?;
-        outcome
     }
 
     /// Asks the host whether the script must stop.
@@ -327,8 +311,7 @@ impl State {
     /// # Errors
     /// When it must. From then on each instruction of Lua is an error, so that a script cannot catch it and go on.
     pub(crate) fn ask_host(&self, lua: &Lua) -> mlua::Result<()> {
-        let reason = if HOST.is_set() { HOST.with(|host| host.must_stop()) } else { None };
-        let Some(reason) = reason else { return Ok(()) };
+        let Some(reason) = with_host(|host| host.must_stop()) else { return Ok(()) };
         let line = format!("ERR {reason}").into_bytes();
         self.failure.replace(Some(Failure { line, place: place(lua, 0) }));
         self.is_stopped.set(true);

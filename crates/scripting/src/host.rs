@@ -32,6 +32,11 @@ pub trait Host {
         None
     }
 
+    /// Returns random bits, from which `math.random` starts. Asked at most once in a run, and only if the script draws a number.
+    fn random_seed(&mut self) -> u64 {
+        0
+    }
+
     /// Takes a message of `redis.log`.
     fn log(&mut self, _level: LogLevel, _message: &[u8]) {}
 
@@ -45,3 +50,8 @@ scoped_thread_local!(
     /// The host of the script that runs on this thread.
     pub(crate) static mut HOST: for<'a> &'a mut dyn Host
 );
+
+/// Calls `action` with the host of the running script. Returns the default if no script runs.
+pub(crate) fn with_host<R: Default>(action: impl FnOnce(&mut dyn Host) -> R) -> R {
+    if HOST.is_set() { HOST.with(|host| action(host)) } else { R::default() }
+}

@@ -7,6 +7,7 @@
 //! - a script reaches nothing but its arguments and its [`Host`]: no file, no clock but CPU time, no bytecode
 //! - nothing that a script does is seen by the next one on the same engine
 //! - a script that the host stops ends, whatever it catches
+//! - nothing that waits for Lua's collector (a closure, an error) owns a handle of a Lua value: mlua has 8,000 handles in all
 
 mod arguments;
 mod built;
@@ -15,8 +16,10 @@ mod engine;
 mod error_reply;
 mod host;
 mod library;
+mod memory;
 mod raise;
 mod random;
+mod readonly;
 mod redis;
 mod sandbox;
 mod script;

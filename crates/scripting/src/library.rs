@@ -46,12 +46,12 @@ fn add_builder(
     library.raw_set(name, function)
 }
 
-/// Adds a function that needs nothing but its arguments.
-fn add<R: IntoLuaMulti + 'static>(
+/// Adds a function to a library.
+pub(crate) fn add<R: IntoLuaMulti + 'static>(
     lua: &Lua,
     library: &Table,
     name: &str,
-    run: fn(&Arguments<'_>) -> mlua::Result<R>,
+    run: impl Fn(&Arguments<'_>) -> mlua::Result<R> + 'static,
 ) -> mlua::Result<()> {
     let function = lua.create_function(move |lua, args| run(&Arguments::new(lua, args)))?;
     library.raw_set(name, function)

@@ -4,6 +4,12 @@ use std::fmt;
 
 use mlua::{Error, Lua, Value};
 
+use crate::engine::State;
+use crate::sandbox;
+
+/// The name in Lua's registry of the value that [`Raised::Value`] stands for.
+const RAISED_VALUE: &str = "raised";
+
 /// An error on its way through Lua.
 #[derive(Clone, Debug)]
 enum Raised {
@@ -11,15 +17,16 @@ enum Raised {
     Text(Vec<u8>),
     /// Caught as a table whose `err` is the line of the error reply, its code first.
     Reply(Vec<u8>),
-    /// A value that a function of the script raised, to be raised again.
-    Value(Value),
+    /// A value that a function of the script raised, to be raised again. One place in the registry is enough for it: no code of
+    /// the script runs until it is caught.
+    Value,
 }
 
 impl fmt::Display for Raised {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) | Self::Reply(text) => f.write_str(&String::from_utf8_lossy(text)),
-            Self::Value(value) => write!(f, "{value:?}"),
+            Self::Value => f.write_str("unknown error"),
         }
     }
 }
@@ -28,7 +35,7 @@ impl std::error::Error for Raised {}
 
 /// Makes the error of a library function: `message` behind the place of the call, as in `user_script:1: message`.
 pub(crate) fn text(lua: &Lua, message: impl AsRef<[u8]>) -> Error {
-    let mut text = place(lua, 1).into_bytes();
+    let mut text = place(lua).into_bytes();
     text.extend_from_slice(message.as_ref());
     Error::external(Raised::Text(text))
 }
@@ -44,15 +51,35 @@ pub(crate) fn reply(line: impl Into<Vec<u8>>) -> Error {
 }
 
 /// Raises again what a function of the script has raised.
-pub(crate) fn value(value: Value) -> Error {
+pub(crate) fn value(lua: &Lua, value: Value) -> Error {
     match value {
         Value::Error(error) => *error,
-        value => Error::external(Raised::Value(value)),
+        value => match lua.set_named_registry_value(RAISED_VALUE, value) {
+            Ok(()) => Error::external(Raised::Value),
+            Err(error) => error,
+        },
+    }
+}
+
+/// Removes and returns what was last given to [`value`].
+pub(crate) fn take_value(lua: &Lua) -> mlua::Result<Value> {
+    let value = lua.named_registry_value(RAISED_VALUE)?;
+    lua.unset_named_registry_value(RAISED_VALUE)?;
+    Ok(value)
+}
+
+/// Returns the length of the texts that `error` holds, in bytes.
+fn held_bytes(error: &Error) -> usize {
+    match (error, error.downcast_ref()) {
+        (Error::CallbackError { traceback, cause }, _) => traceback.len() + held_bytes(cause),
+        (_, Some(Raised::Text(text) | Raised::Reply(text))) => text.len(),
+        _ => 0,
     }
 }
 
 /// Returns what a script catches for `error`.
-pub(crate) fn caught(lua: &Lua, error: &Error) -> mlua::Result<Value> {
+pub(crate) fn caught(lua: &Lua, state: &State, error: &Error) -> mlua::Result<Value> {
+    state.memory.count_error(lua, held_bytes(error))?;
     match error.downcast_ref::<Raised>() {
         Some(Raised::Text(text)) => lua.create_string(text).map(Value::String),
         Some(Raised::Reply(line)) => {
@@ -60,28 +87,32 @@ pub(crate) fn caught(lua: &Lua, error: &Error) -> mlua::Result<Value> {
             table.raw_set("err", lua.create_string(line)?)?;
             Ok(Value::Table(table))
         }
-        Some(Raised::Value(value)) => Ok(value.clone()),
-        None => lua.create_string(first_line(error)).map(Value::String),
+        Some(Raised::Value) => take_value(lua),
+        None => lua.create_string(message(error)).map(Value::String),
     }
 }
 
 /// Returns the text of an error that Lua or its binding raised, without the trace that the binding appends.
-pub(crate) fn first_line(error: &Error) -> String {
+pub(crate) fn message(error: &Error) -> String {
     match error {
-        Error::CallbackError { cause, .. } => first_line(cause),
+        Error::CallbackError { cause, .. } => message(cause),
         Error::MemoryError(_) => "not enough memory".to_owned(),
         Error::RuntimeError(text) | Error::SyntaxError { message: text, .. } => {
-            text.lines().next().unwrap_or_default().to_owned()
+            text.split("\nstack traceback:").next().unwrap_or_default().to_owned()
         }
         error => error.to_string().lines().next().unwrap_or_default().to_owned(),
     }
 }
 
-/// Returns `user_script:1: ` for the function at `level` of the stack, where 0 is the one that runs; empty for C.
-fn place(lua: &Lua, level: usize) -> String {
-    let place = lua.inspect_stack(level, |frame| {
-        let line = frame.current_line()?;
-        Some(format!("{}:{line}: ", frame.source().short_src.unwrap_or_default()))
-    });
-    place.flatten().unwrap_or_default()
+/// Returns `user_script:1: ` for the caller of the running function, past functions of the sandbox; empty if the caller is not Lua.
+fn place(lua: &Lua) -> String {
+    let place = |frame: &mlua::debug::Debug<'_>| {
+        let source = frame.source();
+        if source.source.as_deref() == Some(sandbox::SOURCE_NAME) {
+            return None;
+        }
+        let name = source.short_src.unwrap_or_default();
+        Some(frame.current_line().map(|line| format!("{name}:{line}: ")).unwrap_or_default())
+    };
+    (1..).map_while(|level| lua.inspect_stack(level, place)).flatten().next().unwrap_or_default()
 }

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use annulet_resp::{Args, Reply, Version, format_double};
 use mlua::{Lua, MultiValue, Table, Value};
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, until_nul};
 use crate::engine::State;
-use crate::host::HOST;
+use crate::host::with_host;
 use crate::to_lua::{self, Answer};
 use crate::{LogLevel, Sha1, raise};
 
@@ -15,8 +15,12 @@ use crate::{LogLevel, Sha1, raise};
 const REDIS_VERSION: (&str, u32) = ("7.2.4", 0x0007_0204);
 /// `redis.REPL_ALL`: replicas and the append-only file.
 const REPLICATE_ALL: u32 = 3;
-/// Longest request of a script, in bytes.
-const REQUEST_BYTES_MAX: usize = 256 << 20;
+/// Most words of a command. With more, Lua's stack might have no room for the reply after the command has run.
+const WORDS_MAX: usize = 7990;
+/// A message of `redis.log` is cut off at this many bytes.
+const LOG_BYTES_MAX: usize = 1024;
+/// Most bytes that Lua needs for one byte of a reply: a status of three bytes becomes a table with a field.
+const REPLY_GROWTH_MAX: usize = 64;
 
 /// Makes the `redis` table.
 pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
@@ -25,19 +29,23 @@ pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
         let state = Rc::clone(state);
         redis.raw_set(name, lua.create_function(move |lua, args| run(lua, &state, args))?)
     };
-    add("call", |lua, state, args| state.unlimited(lua, || call(lua, state, args, true)))?;
-    add("pcall", |lua, state, args| state.unlimited(lua, || call(lua, state, args, false)))?;
+    add("call", |lua, state, args| call(lua, state, args, true))?;
+    add("pcall", |lua, state, args| call(lua, state, args, false))?;
     add("error_reply", error_reply)?;
     add("status_reply", status_reply)?;
     add("sha1hex", sha1hex)?;
-    add("log", log)?;
-    add("setresp", set_version)?;
-    add("set_repl", set_replication)?;
+    let add_procedure = |name: &str, run: fn(&Lua, &State, MultiValue) -> mlua::Result<()>| {
+        let state = Rc::clone(state);
+        redis.raw_set(name, lua.create_function(move |lua, args| run(lua, &state, args))?)
+    };
+    add_procedure("log", log)?;
+    add_procedure("setresp", set_version)?;
+    add_procedure("set_repl", set_replication)?;
     add("acl_check_cmd", may_run)?;
     // Effects are always replicated, and there is no debugger.
     add("replicate_commands", |_, _, _| Ok(Value::Boolean(true)))?;
     add("breakpoint", |_, _, _| Ok(Value::Boolean(false)))?;
-    add("debug", |_, _, _| Ok(Value::Nil))?;
+    add_procedure("debug", |_, _, _| Ok(()))?;
     redis.raw_set("REDIS_VERSION", REDIS_VERSION.0)?;
     redis.raw_set("REDIS_VERSION_NUM", REDIS_VERSION.1)?;
     let numbers = [
@@ -66,7 +74,9 @@ fn call(lua: &Lua, state: &State, args: MultiValue, raises: bool) -> mlua::Resul
             with_host(|host| {
                 host.call(request.as_args(), &mut Reply::new(&mut out, state.version.get()));
             });
-            to_lua::answer(lua, &out)?
+            state.memory.make_room(lua, out.len())?;
+            let bytes = out.len().saturating_mul(REPLY_GROWTH_MAX);
+            state.memory.allocating(lua, bytes, || to_lua::answer(lua, &out))?
         }
     };
     match answer {
@@ -81,13 +91,16 @@ fn read_request(state: &State, args: MultiValue) -> Result<(), &'static str> {
     if args.is_empty() {
         return Err("Please specify at least one argument for this redis lib call");
     }
+    if args.len() > WORDS_MAX {
+        return Err("The command has too many arguments; pass at most 7900 at a time");
+    }
     let mut request = state.request.borrow_mut();
     request.clear();
     let mut bytes = 0;
     for arg in &args {
         let mut push = |arg: &[u8]| {
             bytes += arg.len();
-            if bytes > REQUEST_BYTES_MAX {
+            if bytes > state.memory.bytes_max() {
                 return Err("The command is too long");
             }
             request.push(arg);
@@ -96,16 +109,14 @@ fn read_request(state: &State, args: MultiValue) -> Result<(), &'static str> {
         match arg {
             Value::String(text) => push(&text.as_bytes())?,
             Value::Integer(number) => push(format_double(*number as f64).as_bytes())?,
+            // The pattern matches -0 too, which commands would not take for an integer.
+            Value::Number(0.0) => push(b"0")?,
+            Value::Number(number) if number.is_nan() && number.is_sign_negative() => push(b"-nan")?,
             Value::Number(number) => push(format_double(*number).as_bytes())?,
             _ => return Err("Lua redis lib command arguments must be strings or integers"),
         }
     }
     Ok(())
-}
-
-fn with_host<R: Default>(action: impl FnOnce(&mut dyn crate::Host) -> R) -> R {
-    // Scripts run only while there is a host.
-    if HOST.is_set() { HOST.with(|host| action(host)) } else { R::default() }
 }
 
 /// Returns the table that stands for an error reply.
@@ -120,12 +131,16 @@ fn error_reply(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
         return error_table(lua, b"ERR wrong number or type of arguments");
     };
     let text = text.as_bytes();
-    let text = text.strip_prefix(b"-").unwrap_or(&text).trim_ascii_end();
-    // A single word is a text without a code.
-    match text.contains(&b' ') {
-        true => error_table(lua, text),
-        false => error_table(lua, &[b"ERR ", text].concat()),
+    let text = until_nul(text.strip_prefix(b"-").unwrap_or(&text));
+    let (code, mut message) = match memchr::memchr(b' ', text) {
+        Some(space) => text.split_at(space + 1),
+        // A single word is a text without a code.
+        None => (&b"ERR "[..], text),
+    };
+    while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = message {
+        message = rest;
     }
+    error_table(lua, &[code, message].concat())
 }
 
 fn status_reply(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
@@ -149,28 +164,32 @@ fn sha1hex(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
     lua.create_string(sha1.to_string()).map(Value::String)
 }
 
-fn log(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
+fn log(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<()> {
     if args.len() < 2 {
         return Err(raise::reply("ERR redis.log() requires two arguments or more."));
     }
     let args = Arguments::new(lua, args);
-    let Ok(level) = args.number(0) else {
+    let Ok(level) = args.long(0) else {
         return Err(raise::reply("ERR First argument must be a number (log level)."));
     };
-    let level = match level as i64 {
+    let level = match level {
         0 => LogLevel::Debug,
         1 => LogLevel::Verbose,
         2 => LogLevel::Notice,
         3 => LogLevel::Warning,
         _ => return Err(raise::reply("ERR Invalid debug level.")),
     };
-    let words = (1..args.len()).filter_map(|index| args.string(index).ok());
-    let words: Vec<_> = words.map(|word| word.as_bytes().to_vec()).collect();
-    with_host(|host| host.log(level, &words.join(&b' ')));
-    Ok(Value::Nil)
+    let mut message = Vec::new();
+    for word in (1..args.len()).filter_map(|index| args.string(index).ok()) {
+        let room = LOG_BYTES_MAX - message.len();
+        let space = (!message.is_empty()).then_some(&b' ');
+        message.extend(space.into_iter().chain(word.as_bytes().iter()).take(room));
+    }
+    with_host(|host| host.log(level, &message));
+    Ok(())
 }
 
-fn set_version(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<Value> {
+fn set_version(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<()> {
     if args.len() != 1 {
         return Err(raise::reply("ERR redis.setresp() requires one argument."));
     }
@@ -179,21 +198,21 @@ fn set_version(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<Value
         return Err(raise::reply("ERR RESP version must be 2 or 3."));
     };
     state.version.set(version);
-    Ok(Value::Nil)
+    Ok(())
 }
 
 /// `redis.set_repl`: checks its argument and changes nothing: what a script writes always reaches the replicas.
-fn set_replication(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
+fn set_replication(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<()> {
     if args.len() != 1 {
         return Err(raise::reply("ERR redis.set_repl() requires one argument."));
     }
-    let flags = Arguments::new(lua, args).number(0).unwrap_or_default();
-    if !(0..=i64::from(REPLICATE_ALL)).contains(&(flags as i64)) {
+    let flags = Arguments::new(lua, args).long(0).unwrap_or_default();
+    if !(0..=i64::from(REPLICATE_ALL)).contains(&flags) {
         let text =
             "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";
         return Err(raise::reply(text));
     }
-    Ok(Value::Nil)
+    Ok(())
 }
 
 fn may_run(_: &Lua, state: &State, args: MultiValue) -> mlua::Result<Value> {

@@ -2,21 +2,37 @@
 local native = ...
 
 local type, error, select, tostring, concat = type, error, select, tostring, table.concat
-local getmetatable, newproxy, setmetatable = getmetatable, newproxy, setmetatable
+local getmetatable, setmetatable, tonumber, gsub = getmetatable, setmetatable, tonumber, string.gsub
 local unprotected_pcall, unprotected_xpcall = pcall, xpcall
 local resume, collect, unpack_all = coroutine.resume, collectgarbage, unpack
 local caught, compile, describe, is_stopped = native.caught, native.compile, native.describe, native.is_stopped
+local views, wrap_to_int = native.views, native.to_int
 
 local function refuse_write()
     error("Attempt to modify a readonly table", 2)
 end
 
--- Userdata that reads like `contents`. Functions that write past metatables, such as rawset, refuse userdata.
+-- An empty table that reads like `contents`. Each function that writes past metatables (rawset, table.insert) must refuse it.
 local function readonly(contents)
-    local view = newproxy(true)
-    local meta = getmetatable(view)
-    meta.__index, meta.__newindex, meta.__metatable = contents, refuse_write, false
+    local view = setmetatable({}, { __index = contents, __newindex = refuse_write, __metatable = false })
+    views[view] = contents
     return view
+end
+
+-- Raises the error that `action`, a function of Lua called `name`, has for these arguments, at the place of the script's call.
+local function refuse_arguments(name, action, ...)
+    local _, problem = unprotected_pcall(action, ...)
+    error(gsub(problem, "'%?'", "'" .. name .. "'"), 3)
+end
+
+-- Returns the 32-bit integer that Lua's functions make of an argument, or nil if it is no number. Ranges are checked on this
+-- integer, and only this integer is passed on.
+local function to_int(value)
+    value = tonumber(value)
+    if value and not (value > -2^31 and value < 2^31 and value % 1 == 0) then
+        return wrap_to_int(value)
+    end
+    return value
 end
 
 local function copy(source)
@@ -36,11 +52,11 @@ local function lift(problem)
 end
 
 -- As in Redis 7, pcall gives the text of an error that is a table with `err`.
-local function settle(ok, problem, ...)
+local function settle(ok, ...)
     if ok then
-        return true, problem, ...
+        return true, ...
     end
-    problem = lift(problem)
+    local problem = lift((...))
     if type(problem) == "table" then
         local line = problem.err
         if type(line) == "string" or type(line) == "number" then
@@ -50,16 +66,16 @@ local function settle(ok, problem, ...)
     return false, problem
 end
 
-local function settle_resumed(ok, problem, ...)
+local function settle_resumed(ok, ...)
     if ok then
-        return true, problem, ...
+        return true, ...
     end
-    return false, lift(problem)
+    return false, lift((...))
 end
 
-local globals = {}
+local globals = native.raw_access
 for _, name in ipairs({
-    "assert", "error", "gcinfo", "getmetatable", "ipairs", "next", "pairs", "rawequal", "rawget", "rawset", "select",
+    "assert", "error", "gcinfo", "getmetatable", "ipairs", "next", "rawequal", "select",
     "setmetatable", "tonumber", "tostring", "type", "_VERSION",
 }) do
     globals[name] = _G[name]
@@ -69,7 +85,11 @@ function globals.pcall(...)
     return settle(unprotected_pcall(...))
 end
 
-function globals.xpcall(action, handler)
+function globals.xpcall(...)
+    if select("#", ...) < 2 then
+        refuse_arguments("xpcall", unprotected_xpcall, ...)
+    end
+    local action, handler = ...
     return unprotected_xpcall(action, function(problem)
         -- A script that is stopped gets here within the hook, where nothing could stop its handler.
         if is_stopped() then
@@ -79,17 +99,21 @@ function globals.xpcall(action, handler)
     end)
 end
 
--- Lua 5.1 counts the results in 32 bits, which overflow.
-function globals.unpack(list, first, last)
+-- Lua 5.1 counts the results in 32 bits, which overflow (CVE-2025-46817).
+function globals.unpack(...)
+    local list, first, last = ...
     if type(list) ~= "table" then
-        local found = list == nil and "nil" or type(list)
-        error("bad argument #1 to 'unpack' (table expected, got " .. found .. ")", 2)
+        refuse_arguments("unpack", unpack_all, ...)
     end
-    if first == nil and last == nil then
+    if first == nil and last == nil and #list < 8000 then
         return unpack_all(list)
     end
-    first, last = first or 1, last or #list
-    if not (last - first < 8000) then
+    first, last = first == nil and 1 or to_int(first), last == nil and #list or to_int(last)
+    if not (first and last) then
+        refuse_arguments("unpack", unpack_all, ...)
+    end
+    -- The stack holds 8,000 values, three of which are the arguments.
+    if last - first >= 7997 then
         error("too many results to unpack", 2)
     end
     return unpack_all(list, first, last)
@@ -119,15 +143,22 @@ function globals.load(read, name)
 end
 
 -- The settings of the collector outlive a script, so it can only ask and collect.
+local ignored_options = { stop = 0, restart = 0, setpause = 200, setstepmul = 200 }
 function globals.collectgarbage(option)
     if option == nil or option == "collect" or option == "count" or option == "step" then
         return collect(option or "collect")
     end
-    return 0
+    if not ignored_options[option] then
+        error("bad argument #1 to 'collectgarbage' (invalid option '" .. tostring(option) .. "')", 2)
+    end
+    return ignored_options[option]
 end
 
 local coroutines = copy(coroutine)
 function coroutines.resume(...)
+    if type((...)) ~= "thread" then
+        refuse_arguments("resume", resume, ...)
+    end
     return settle_resumed(resume(...))
 end
 
@@ -149,22 +180,25 @@ strings.__metatable = readonly({ __index = globals.string })
 -- Lua 5.1 moves elements down to any position, one by one: 2^31 of them if it is asked to.
 local tables = copy(table)
 local insert = table.insert
-function tables.insert(list, ...)
-    local count = select("#", ...)
+function tables.insert(...)
+    local count, list, position, value = select("#", ...), ...
     if type(list) ~= "table" then
-        local found = list == nil and "nil" or type(list)
-        error("bad argument #1 to 'insert' (table expected, got " .. found .. ")", 2)
+        refuse_arguments("insert", insert, ...)
     end
-    if count == 1 then
-        return insert(list, (...))
+    if views[list] then
+        error("Attempt to modify a readonly table", 0)
     end
-    if count ~= 2 then
-        error("wrong number of arguments to 'insert'", 2)
+    if count == 2 then
+        return insert(...)
     end
-    if type(...) == "number" and (...) < -1000 then
+    position = to_int(position)
+    if count ~= 3 or not position then
+        refuse_arguments("insert", insert, ...)
+    end
+    if position < -1000 then
         error("bad argument #2 to 'insert' (position out of bounds)", 2)
     end
-    return insert(list, ...)
+    return insert(list, position, value)
 end
 
 -- Comparing long lists without a function may take hours, and nothing can interrupt it.
@@ -172,10 +206,10 @@ local sort = table.sort
 local function is_less(a, b)
     return a < b
 end
-function tables.sort(list, is_before)
-    if type(list) ~= "table" then
-        local found = list == nil and "nil" or type(list)
-        error("bad argument #1 to 'sort' (table expected, got " .. found .. ")", 2)
+function tables.sort(...)
+    local list, is_before = ...
+    if type(list) ~= "table" or (is_before ~= nil and type(is_before) ~= "function") then
+        refuse_arguments("sort", sort, ...)
     end
     if is_before ~= nil or #list <= 100 then
         return sort(list, is_before)
@@ -192,6 +226,7 @@ globals.os = readonly({ clock = os.clock })
 for name, contents in pairs(native.libraries) do
     globals[name] = readonly(contents)
 end
+globals.server = globals.redis
 globals._G = readonly(globals)
 
 setmetatable(globals, {
@@ -207,7 +242,9 @@ local scripts = {}
 
 local function run(index, keys, args)
     globals.KEYS, globals.ARGV = keys, args
-    return unprotected_xpcall(scripts[index], describe)
+    local ok, value = unprotected_xpcall(scripts[index], describe)
+    globals.KEYS, globals.ARGV = false, false
+    return ok, value
 end
 
 return environment, scripts, run

@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
-use mlua::{Function, Lua, MultiValue, Table, Value};
+use mlua::{Function, IntoLuaMulti, Lua, MultiValue, Table, Value};
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, until_nul};
 use crate::engine::State;
-use crate::{library, raise, redis, script};
+use crate::{library, raise, readonly, redis, script};
 
 /// The name under which errors mention a script.
 pub(crate) const CHUNK_NAME: &str = "@user_script";
@@ -14,13 +14,21 @@ pub(crate) const CHUNK_NAME: &str = "@user_script";
 pub(crate) const SOURCE_NAME: &str = "=sandbox";
 /// First byte of compiled Lua, which can break out of any sandbox.
 const BYTECODE_MARKER: u8 = 27;
+/// The name of a chunk is cut off at this many bytes.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// Builds the globals that scripts see and makes them those of the state.
 ///
 /// Returns a table for compiled scripts, and what runs them: `run(index, keys, args)`, with the results of `xpcall`.
 pub(crate) fn build(lua: &Lua, state: &Rc<State>) -> mlua::Result<(Table, Function)> {
     let native = lua.create_table()?;
-    native.set("caught", lua.create_function(caught)?)?;
+    let shared = Rc::clone(state);
+    native
+        .set("caught", lua.create_function(move |lua, problem| caught(lua, &shared, problem))?)?;
+    library::add(lua, &native, "to_int", |args| args.int(0))?;
+    let views = lua.create_table()?;
+    native.set("raw_access", readonly::library(lua, &views)?)?;
+    native.set("views", views)?;
     native.set("compile", lua.create_function(load_string)?)?;
     let shared = Rc::clone(state);
     native.set("describe", lua.create_function(move |lua, e: Value| shared.describe(lua, &e))?)?;
@@ -43,42 +51,41 @@ pub(crate) fn build(lua: &Lua, state: &Rc<State>) -> mlua::Result<(Table, Functi
 
 /// Compiles `text`, never bytecode. `name` is what errors mention, as Lua writes it: `@file`, `=name` or the text.
 pub(crate) fn compile(lua: &Lua, text: &[u8], name: &[u8]) -> Result<Function, Vec<u8>> {
-    let name: Vec<u8> = name.iter().copied().take_while(|&byte| byte != 0).collect();
-    let name = String::from_utf8_lossy(&name);
+    let name = String::from_utf8_lossy(until_nul(&name[..name.len().min(NAME_BYTES_MAX)]));
     if text.len() > script::TEXT_BYTES_MAX {
         return Err(format!("{name}: text is too long").into_bytes());
     }
     // Keeps the name alive: the parser of Lua 5.1 holds it without telling the collector (CVE-2025-49844).
-    let held = lua.create_string(name.as_bytes());
+    let describe = |error| raise::message(&error).into_bytes();
+    let held = lua.create_string(name.as_bytes()).map_err(describe)?;
     let chunk = lua.load(text).set_name(name).set_mode(mlua::chunk::ChunkMode::Text);
-    let function = chunk.into_function().map_err(|error| raise::first_line(&error).into_bytes());
+    let function = chunk.into_function().map_err(describe);
     drop(held);
     function
 }
 
 /// `loadstring(text, name)`
-fn load_string(lua: &Lua, args: MultiValue) -> mlua::Result<(Value, Value)> {
+fn load_string(lua: &Lua, args: MultiValue) -> mlua::Result<MultiValue> {
     let args = Arguments::new(lua, args);
     let text = args.string(0)?;
-    let text = text.as_bytes();
-    let name = match args.get(1) {
-        Value::Nil => text.to_vec(),
-        _ => args.string(1)?.as_bytes().to_vec(),
-    };
+    let name = if args.get(1).is_nil() { text.clone() } else { args.string(1)? };
+    let (text, name) = (text.as_bytes(), name.as_bytes());
     let compiled = match text.first() {
         // After a space Lua reads bytecode as text, and reports a syntax error.
-        Some(&BYTECODE_MARKER) => compile(lua, &[b" ", &*text].concat(), &name),
+        Some(&BYTECODE_MARKER) => compile(lua, &[b' ', BYTECODE_MARKER], &name),
         _ => compile(lua, &text, &name),
     };
     match compiled {
-        Ok(function) => Ok((Value::Function(function), Value::Nil)),
-        Err(problem) => Ok((Value::Nil, Value::String(lua.create_string(problem)?))),
+        Ok(function) => function.into_lua_multi(lua),
+        Err(problem) => (Value::Nil, lua.create_string(problem)?).into_lua_multi(lua),
     }
 }
 
-fn caught(lua: &Lua, problem: Value) -> mlua::Result<Value> {
+fn caught(lua: &Lua, state: &State, problem: Value) -> mlua::Result<Value> {
     match problem {
-        Value::Error(error) => raise::caught(lua, &error),
+        // The hook that ends a script at once is set only in the coroutine that noticed the stop.
+        _ if state.is_stopped.get() => Err(mlua::Error::runtime("stopped")),
+        Value::Error(error) => raise::caught(lua, state, &error),
         problem => Ok(problem),
     }
 }
@@ -88,18 +95,19 @@ fn random(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<f64> {
     let fraction = state.random.fraction();
     let (from, to, last) = match args.len() {
         0 => return Ok(fraction),
-        1 => (1, args.number(0)? as i32, 0),
-        2 => (args.number(0)? as i32, args.number(1)? as i32, 1),
+        1 => (1, args.int(0)?, 0),
+        2 => (args.int(0)?, args.int(1)?, 1),
         _ => return Err(raise::text(lua, "wrong number of arguments")),
     };
     if from > to {
         return Err(args.bad(last, "interval is empty"));
     }
-    let (from, to) = (f64::from(from), f64::from(to));
-    Ok((fraction * (to - from + 1.0)).floor() + from)
+    // As in Redis, the width of the interval wraps around at 32 bits.
+    let width = to.wrapping_sub(from).wrapping_add(1);
+    Ok((fraction * f64::from(width)).floor() + f64::from(from))
 }
 
 fn seed(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<()> {
-    state.random.seed(Arguments::new(lua, args).number(0)? as i64 as i32);
+    state.random.seed(Arguments::new(lua, args).int(0)?);
     Ok(())
 }

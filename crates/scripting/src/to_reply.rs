@@ -3,6 +3,7 @@
 use annulet_resp::{Reply, Version};
 use mlua::{Lua, LuaString, Table, Value};
 
+use crate::arguments::{to_long, until_nul};
 use crate::error_reply::{write_error, write_line};
 
 /// Deepest nesting of a reply. Deeper tables, and those that hold themselves, end in an error there.
@@ -60,7 +61,7 @@ impl Writer<'_, '_> {
         match value {
             Value::String(text) => self.reply.bulk(&text.as_bytes()),
             Value::Integer(number) => self.reply.integer(*number),
-            Value::Number(number) => self.reply.integer(to_integer(*number)),
+            Value::Number(number) => self.reply.integer(to_long(*number)),
             Value::Boolean(value) => match (self.script_version, value) {
                 (Version::Resp3, value) => self.reply.boolean(*value),
                 (Version::Resp2, true) => self.reply.integer(1),
@@ -141,7 +142,7 @@ impl Writer<'_, '_> {
         }
         // Three bytes, with spaces for those that are missing.
         let mut head = *b"   :";
-        for (place, byte) in head[..3].iter_mut().zip(format) {
+        for (place, byte) in head[..3].iter_mut().zip(until_nul(format)) {
             *place = *byte;
         }
         self.reply.raw(format!("={}\r\n", head.len() + text.len()).as_bytes());
@@ -167,10 +168,4 @@ fn number(value: &Value) -> Option<f64> {
         Value::Integer(number) => Some(*number as f64),
         _ => None,
     }
-}
-
-/// Cuts off the fraction. What does not fit, and what is no number, becomes the smallest integer, as in C on x86.
-fn to_integer(number: f64) -> i64 {
-    const LIMIT: f64 = 9_223_372_036_854_775_808.0;
-    if (-LIMIT..LIMIT).contains(&number) { number as i64 } else { i64::MIN }
 }

@@ -37,6 +37,7 @@ fn a_script_that_resists_is_stopped_and_the_next_one_runs() {
         "while true do pcall(redis.call, 'ping') end",
         "while true do local c = coroutine.create(function() while true do end end) coroutine.resume(c) end",
         "local function f() return f() end f()",
+        "local function f() while true do end end pcall(coroutine.wrap(f)) while true do pcall(f) end",
         "load(function() return ' ' end)",
         "return string.rep('a', 60000):find(string.rep('a*', 30) .. 'b')",
         "return string.rep('a', 30):find(string.rep('a?', 30) .. string.rep('a', 31))",
@@ -129,6 +130,8 @@ fn nothing_is_left_for_the_next_script() {
         "getmetatable('').__index.upper = nil",
         "getmetatable(redis).__index = nil",
         "pcall = nil",
+        "select(2, pairs(redis)).call = nil",
+        "rawset(rawget(_G, 'cjson'), 1, 1)",
         "KEYS.x = 1",
         "math.randomseed(1)",
         "redis.setresp(3)",
@@ -167,10 +170,13 @@ fn ranges_and_counts_that_overflow_are_refused() {
     for script in [
         "local x = unpack({}, 0, 2147483647)",
         "local x = unpack({}, -2147483648, 2147483647)",
-        "local x = unpack({}, 1, 1/0)",
+        "return unpack({}, 2^31, 2^31 - 1)",
+        "return unpack({}, '2147483648', -2^31 - 1)",
+        "table.insert({}, 2^31 + 5, 1)",
+        "table.insert({}, '-2147483648', 1)",
         "return string.rep('x', 300000):find(string.rep('x?', 300000))",
         "table.insert({}, -2147483648, 1)",
-        "return string.rep('x', 2^31)",
+        "return string.rep('x', 2^31 - 1)",
         "local x = {string.byte(string.rep('x', 10000), 1, -1)}",
         "return struct.pack('i2147483648', 1)",
         "return bit.tohex(1, -2147483648):foo()",
@@ -193,4 +199,112 @@ fn a_long_script_is_refused_before_it_is_compiled() {
 fn a_command_takes_as_many_arguments_as_lua_unpacks() {
     let script = "local t = {} for i = 1, 7000 do t[i] = 'element' .. i end return #redis.call('mget', unpack(t))";
     assert_eq!(evaluate(script.as_bytes()), ":7000\\r\\n");
+}
+
+fn run_on(engine: &mut Engine, script: &str) -> String {
+    evaluate_on(engine, &mut Keys::default(), script.as_bytes(), Version::Resp2)
+}
+
+#[test]
+fn iterators_and_caught_errors_do_not_use_up_handles() {
+    for step in ["('a,b'):gmatch('%a')", "pcall(string.gsub, 'a', 'a', error)"] {
+        // A large heap makes collections rare.
+        let script = format!(
+            "local large, t = ('x'):rep(2e7), {{}} collectgarbage() for i = 1, 9000 do t[i] = {step} end return cjson.decode('[7]')"
+        );
+        assert_eq!(evaluate(script.as_bytes()), "*1\\r\\n:7\\r\\n", "{step}");
+    }
+}
+
+#[test]
+fn replies_of_commands_and_unfinished_strings_count_against_the_limit() {
+    let mut engine = engine(8 << 20);
+    for script in [
+        "local keys, t = {}, {} for i = 1, 5000 do keys[i], t[i] = 1, 1 end
+         for i = 1, 200 do t[i] = redis.call('mget', unpack(keys)) end",
+        "local s = ('x'):rep(1e6)
+         local function f(n) ('ab'):gsub('.', function(c) return c == 'a' and s or n > 0 and f(n - 1) end) end f(20)",
+    ] {
+        let reply = run_on(&mut engine, script);
+        assert!(reply.starts_with("-ERR not enough memory"), "{script}: {reply}");
+    }
+    assert_eq!(run_on(&mut engine, "return #('x'):rep(7e6)"), ":7000000\\r\\n");
+}
+
+#[test]
+fn garbage_does_not_end_a_script_that_holds_more_than_half_of_its_limit() {
+    let script = "local kept = ('x'):rep(5e6) for i = 1, 2e5 do local t = {i} end return 1";
+    assert_eq!(run_on(&mut engine(8 << 20), script), ":1\\r\\n");
+}
+
+#[test]
+fn an_engine_keeps_a_few_megabytes_between_scripts() {
+    let mut engine = engine(128 << 20);
+    let texts = (0..200).map(|number| format!("return #'{}'", "x".repeat(40_000 + number)));
+    let wasteful = [
+        "local s = ('x'):rep(2e7) return #(s .. s)",
+        "local t = {} for i = 1, 1e5 do t[i] = {i} end",
+        "('a'):gsub('a', function() error({('x'):rep(2e7)}) end)",
+    ];
+    for (number, script) in texts.chain(wasteful.map(String::from)).enumerate() {
+        run_on(&mut engine, &script);
+        assert!(engine.used_bytes() < 7 << 20, "{} bytes after {number}", engine.used_bytes());
+    }
+    assert!(engine.scripts_len() > 50);
+}
+
+#[test]
+fn the_deepest_recursions_fit_the_stack_of_a_thread_together() {
+    for innermost in [
+        "cjson.encode(cjson.decode(('{\"a\":'):rep(1000) .. 1 .. ('}'):rep(1000)))",
+        "cjson.encode(cjson.decode(('['):rep(1000) .. (']'):rep(1000)))",
+        "cmsgpack.unpack(('\\129\\1'):rep(2000))",
+        "('a'):find(('a*'):rep(2000))",
+        "loadstring(('('):rep(2000))",
+    ] {
+        let script = format!(
+            "local n = 0 local function f() n = n + 1 if n % 30 == 0 then pcall(function() return {innermost} end) end
+             string.gsub('a', 'a', f) end f()"
+        );
+        let reply = evaluate(script.as_bytes());
+        assert!(reply.contains("stack overflow"), "{innermost}: {reply}");
+    }
+}
+
+/// Has a seed for `math.random`, and keeps the length of the last message of `redis.log`.
+struct SeededHost {
+    seed: u64,
+    logged_bytes: usize,
+}
+
+impl Host for SeededHost {
+    fn call(&mut self, _: Args<'_>, reply: &mut Reply<'_>) {
+        reply.ok();
+    }
+
+    fn random_seed(&mut self) -> u64 {
+        self.seed
+    }
+
+    fn log(&mut self, _: annulet_scripting::LogLevel, message: &[u8]) {
+        self.logged_bytes = message.len();
+    }
+}
+
+#[test]
+fn random_numbers_depend_on_the_seed_of_the_host_alone() {
+    let mut engine = engine(8 << 20);
+    let [first, other, again] = [1, 2, 1].map(|seed| {
+        let mut host = SeededHost { seed, logged_bytes: 0 };
+        evaluate_on(&mut engine, &mut host, b"return math.random(2e9)", Version::Resp2)
+    });
+    assert!(first == again && first != other, "{first} {other} {again}");
+}
+
+#[test]
+fn a_message_for_the_log_is_cut_off() {
+    let mut host = SeededHost { seed: 0, logged_bytes: 0 };
+    let script = b"local s = ('x'):rep(1000) redis.log(0, s, s, s)";
+    evaluate_on(&mut engine(8 << 20), &mut host, script, Version::Resp2);
+    assert_eq!(host.logged_bytes, 1024);
 }

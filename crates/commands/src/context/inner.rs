@@ -43,6 +43,8 @@ pub struct Allowance {
     pub began_micros: u64,
     /// How long it may compute until no further command runs.
     pub micros_max: u64,
+    /// Returns 64 random bits.
+    pub random: fn() -> u64,
 }
 
 /// The calls of one command within a transaction or a script.
@@ -101,6 +103,11 @@ impl<'a> Context<'a> {
     /// Returns the memory of the entries of all locked slots, in bytes.
     pub fn entry_bytes(&self) -> u64 {
         self.locked.iter().map(Entries::entry_bytes).sum()
+    }
+
+    /// Returns a seed for the random numbers of a script.
+    pub(crate) fn random_seed(&self) -> u64 {
+        self.allowance().map_or(self.now.0, |it| (it.random)())
     }
 
     /// Returns whether the time of the script or the transaction is over.

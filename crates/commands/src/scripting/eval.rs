@@ -255,6 +255,10 @@ impl Host for Inside<'_, '_> {
         }
     }
 
+    fn random_seed(&mut self) -> u64 {
+        self.cx.random_seed()
+    }
+
     fn must_stop(&mut self) -> Option<&'static str> {
         if self.cx.computed_micros() > PUT_OFF_MICROS {
             if self.cx.check_long().is_err() {

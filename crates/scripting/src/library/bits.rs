@@ -36,7 +36,7 @@ fn integer(args: &Arguments<'_>, index: usize) -> mlua::Result<i32> {
 
 fn fold(args: &Arguments<'_>, operation: fn(i32, i32) -> i32) -> mlua::Result<i32> {
     let first = integer(args, 0)?;
-    (1..args.len()).try_fold(first, |bits, index| Ok(operation(bits, integer(args, index)?)))
+    (1..args.len()).rev().try_fold(first, |bits, index| Ok(operation(bits, integer(args, index)?)))
 }
 
 fn shift(args: &Arguments<'_>, operation: fn(i32, u32) -> i32) -> mlua::Result<i32> {

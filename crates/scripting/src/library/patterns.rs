@@ -5,15 +5,14 @@
 mod matcher;
 mod replace;
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use memchr::memmem;
-use mlua::{Function, Lua, MultiValue, Table, Value};
+use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, until_nul};
 use crate::engine::State;
-use crate::raise;
+use crate::sandbox;
 use matcher::{Found, Matcher};
 
 /// Length of a string that takes so long to make that the host is asked before, in bytes.
@@ -22,7 +21,7 @@ const LONG_BYTES_MIN: usize = 1 << 20;
 /// Makes a table of `find`, `match`, `gmatch`, `gfind`, `gsub` and `rep`.
 pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let add = |name: &str, run: fn(&Arguments<'_>, &Rc<State>) -> mlua::Result<MultiValue>| {
+    let add = |name: &str, run: fn(&Arguments<'_>, &State) -> mlua::Result<MultiValue>| {
         let state = Rc::clone(state);
         let function =
             lua.create_function(move |lua, args| run(&Arguments::new(lua, args), &state));
@@ -30,21 +29,21 @@ pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
     };
     add("find", |args, state| search(args, state, true))?;
     add("match", |args, state| search(args, state, false))?;
-    add("gmatch", each)?;
-    add("gfind", each)?;
     add("rep", repeat)?;
-    let protected_call: Function = lua.globals().get("pcall")?;
+    let shared = Rc::clone(state);
+    let next_match = lua.create_function(move |lua, (text, pattern, start)| {
+        next_match(lua, &shared, &text, &pattern, start)
+    })?;
+    let helpers = lua.load(include_str!("patterns/helpers.lua")).set_name(sandbox::SOURCE_NAME);
+    let (iterator, index): (Function, Function) = helpers.call(next_match)?;
+    super::add(lua, &library, "gmatch", move |args| {
+        iterator.call::<Function>((args.string(0)?, args.string(1)?))
+    })?;
+    library.raw_set("gfind", library.raw_get::<Function>("gmatch")?)?;
+    let helpers = replace::Helpers { protected_call: lua.globals().get("pcall")?, index };
     let state = Rc::clone(state);
-    let replace = lua.create_function(move |lua, args| {
-        replace::replace(&Arguments::new(lua, args), &state, &protected_call)
-    });
-    library.raw_set("gsub", replace?)?;
+    super::add(lua, &library, "gsub", move |args| replace::replace(args, &state, &helpers))?;
     Ok(library)
-}
-
-/// Returns a pattern up to the first NUL byte, where Lua 5.1 stops.
-fn pattern(text: &[u8]) -> &[u8] {
-    text.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
 /// `find(text, pattern, start, is_plain)` and `match(text, pattern, start)`
@@ -53,7 +52,7 @@ fn search(args: &Arguments<'_>, state: &State, is_find: bool) -> mlua::Result<Mu
     let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
     let start = match args.get(2) {
         Value::Nil => 0,
-        _ => match args.number(2)? as i64 {
+        _ => match args.long(2)? {
             start @ 1.. => (start as usize - 1).min(text.len()),
             // Negative positions count from the end.
             start => {
@@ -62,11 +61,12 @@ fn search(args: &Arguments<'_>, state: &State, is_find: bool) -> mlua::Result<Mu
         },
     };
     let is_plain = !matches!(args.get(3), Value::Nil | Value::Boolean(false));
-    if is_find && (is_plain || !wanted.iter().any(|byte| b"^$*+?.([%-".contains(byte))) {
+    if is_find && (is_plain || !until_nul(&wanted).iter().any(|byte| b"^$*+?.([%-".contains(byte)))
+    {
         let found = memmem::find(&text[start..], &wanted).map(|at| start + at);
         return Ok(found.map_or_else(nil, |at| positions(at, at + wanted.len())));
     }
-    let wanted = pattern(&wanted);
+    let wanted = until_nul(&wanted);
     let (is_anchored, wanted) = match wanted.strip_prefix(b"^") {
         Some(rest) => (true, rest),
         None => (false, wanted),
@@ -95,37 +95,33 @@ fn positions(start: usize, end: usize) -> MultiValue {
     MultiValue::from_iter([Value::Number((start + 1) as f64), Value::Number(end as f64)])
 }
 
-/// `gmatch(text, pattern)`: a function that returns the next match with each call.
-fn each(args: &Arguments<'_>, state: &Rc<State>) -> mlua::Result<MultiValue> {
-    let (text, wanted) = (args.string(0)?, args.string(1)?);
-    let state = Rc::clone(state);
-    let next = Cell::new(0);
-    let iterator = args.lua().create_function(move |lua, _: MultiValue| {
-        let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
-        let mut matcher = Matcher::new(lua, &state, &text, pattern(&wanted));
-        for at in next.get()..=text.len() {
-            if let Some(found) = matcher.find_at(at)? {
-                let Found { start, end, .. } = found;
-                // An empty match is found once.
-                next.set(end + usize::from(end == start));
-                return found.captures(lua, &text, true);
-            }
+/// Returns where `gmatch` goes on, as an offset in `text`, and the captures of the first match from `from` on, if there is one.
+fn next_match(
+    lua: &Lua,
+    state: &State,
+    text: &LuaString,
+    wanted: &LuaString,
+    from: usize,
+) -> mlua::Result<(usize, MultiValue)> {
+    let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
+    let mut matcher = Matcher::new(lua, state, &text, until_nul(&wanted));
+    for at in from..=text.len() {
+        if let Some(found) = matcher.find_at(at)? {
+            let Found { start, end, .. } = found;
+            // An empty match is found once.
+            return Ok((end + usize::from(end == start), found.captures(lua, &text, true)?));
         }
-        next.set(text.len() + 1);
-        Ok(nil())
-    })?;
-    Ok(MultiValue::from_iter([Value::Function(iterator)]))
+    }
+    Ok((text.len() + 1, MultiValue::new()))
 }
 
 /// `rep(text, count)`
-fn repeat(args: &Arguments<'_>, state: &Rc<State>) -> mlua::Result<MultiValue> {
+fn repeat(args: &Arguments<'_>, state: &State) -> mlua::Result<MultiValue> {
     let text = args.string(0)?;
     let text = text.as_bytes();
-    let count = args.number(1)? as i64;
+    let count = args.int(1)?;
     let count = if text.is_empty() { 0 } else { usize::try_from(count).unwrap_or(0) };
-    if text.len().saturating_mul(count) > state.memory_bytes_max {
-        return Err(raise::plain("not enough memory"));
-    }
+    state.memory.make_room(args.lua(), text.len().saturating_mul(count))?;
     if text.len() * count >= LONG_BYTES_MIN {
         state.ask_host(args.lua())?;
     }

@@ -174,6 +174,7 @@ impl Decoder<'_> {
             b':' => (Token::Colon, 1),
             b',' => (Token::Comma, 1),
             b'"' => return self.string(),
+            b'+' if !self.settings.decode_invalid => (Token::Wrong("invalid token"), 0),
             b'-' | b'+' | b'0'..=b'9' => self.number(),
             _ => self.word(),
         };
@@ -272,7 +273,6 @@ fn unicode(text: &[u8]) -> Option<(char, usize)> {
 /// Returns whether a number is one that JSON does not have.
 fn is_invalid(text: &[u8]) -> bool {
     match text {
-        [b'+', ..] => true,
         [b'-', rest @ ..] => is_invalid_unsigned(rest),
         rest => is_invalid_unsigned(rest),
     }

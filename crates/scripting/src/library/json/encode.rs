@@ -13,6 +13,9 @@ use crate::raise;
 /// Objects within objects up to this depth are walked by Lua, which has room for 200 calls; the others more slowly.
 const WALKED_BY_LUA_DEPTH: usize = 50;
 
+/// Bytes of a string that are escaped between two checks of the memory limit. They may become six times as many.
+const ESCAPED_BYTES_MAX: usize = 16 * 1024;
+
 /// Tables with a higher index are objects.
 const INDEX_MAX: i64 = i32::MAX as i64;
 
@@ -49,7 +52,7 @@ impl Encoder<'_> {
             }
             Value::Boolean(true) => self.built.bytes.extend_from_slice(b"true"),
             Value::Boolean(false) => self.built.bytes.extend_from_slice(b"false"),
-            Value::String(text) => string(&mut self.built.bytes, &text.as_bytes()),
+            Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(number) => self.number(*number as f64)?,
             Value::Number(number) => self.number(*number)?,
             Value::Table(table) => self.table(table)?,
@@ -143,7 +146,7 @@ impl Encoder<'_> {
             self.built.bytes.push(b',');
         }
         match key {
-            Value::String(key) => string(&mut self.built.bytes, &key.as_bytes()),
+            Value::String(key) => self.string(&key.as_bytes())?,
             Value::Integer(_) | Value::Number(_) => {
                 self.built.bytes.push(b'"');
                 self.value(key)?;
@@ -153,6 +156,16 @@ impl Encoder<'_> {
         }
         self.built.bytes.push(b':');
         self.value(value)
+    }
+
+    fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
+        self.built.bytes.push(b'"');
+        for part in text.chunks(ESCAPED_BYTES_MAX) {
+            escape(&mut self.built.bytes, part);
+            self.built.check()?;
+        }
+        self.built.bytes.push(b'"');
+        Ok(())
     }
 
     fn number(&mut self, number: f64) -> mlua::Result<()> {
@@ -184,10 +197,9 @@ fn refused(value: &Value, reason: &str) -> mlua::Error {
     mlua::Error::runtime(format!("Cannot serialise {}: {reason}", type_name(value)))
 }
 
-/// Appends a string in quotes. Bytes above 127 are taken as they are.
-fn string(out: &mut Vec<u8>, text: &[u8]) {
+/// Appends text with escapes. Bytes above 127 are taken as they are.
+fn escape(out: &mut Vec<u8>, text: &[u8]) {
     out.reserve(text.len() + 2);
-    out.push(b'"');
     let mut plain = 0;
     for (at, &byte) in text.iter().enumerate() {
         let escaped: &[u8] = match byte {
@@ -212,5 +224,4 @@ fn string(out: &mut Vec<u8>, text: &[u8]) {
         plain = at + 1;
     }
     out.extend_from_slice(&text[plain..]);
-    out.push(b'"');
 }

@@ -81,7 +81,7 @@ fn read_hex(text: &[u8]) -> Option<(f64, usize)> {
         match char::from(byte).to_digit(16) {
             Some(digit) => {
                 number = number * 16.0 + f64::from(digit);
-                scale -= if has_point { 4 } else { 0 };
+                scale = i32::saturating_sub(scale, if has_point { 4 } else { 0 });
                 digits_len += 1;
             }
             None if byte == b'.' && !has_point => has_point = true,
@@ -93,12 +93,11 @@ fn read_hex(text: &[u8]) -> Option<(f64, usize)> {
         return None;
     }
     if let Some(b'p' | b'P') = digits.get(len) {
-        let text = str::from_utf8(&digits[len + 1..]).unwrap_or_default();
-        let sign = usize::from(text.starts_with(['+', '-']));
-        let end = text[sign..].find(|byte: char| !byte.is_ascii_digit());
-        let end = end.map_or(text.len(), |end| end + sign);
-        if let Ok(exponent) = text[..end].parse::<i32>() {
-            scale = exponent.saturating_add(scale);
+        let text = &digits[len + 1..];
+        let sign = usize::from(matches!(text.first(), Some(b'+' | b'-')));
+        let end = sign + text[sign..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        if let Ok(exponent) = str::from_utf8(&text[..end]).unwrap_or_default().parse::<f64>() {
+            scale = (exponent as i32).saturating_add(scale);
             len += 1 + end;
         }
     }

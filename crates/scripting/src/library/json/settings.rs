@@ -4,7 +4,10 @@ use std::cell::Cell;
 
 use mlua::{IntoLua, Value};
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, until_nul};
+
+/// An error quotes at most this many bytes of an invalid option.
+const QUOTED_BYTES_MAX: usize = 256;
 
 /// What `cjson.encode` and `cjson.decode` accept. Each script begins with the defaults.
 #[derive(Clone, Copy)]
@@ -134,10 +137,13 @@ fn switch(args: &Arguments<'_>, index: usize, current: bool) -> mlua::Result<boo
         _ => {}
     }
     let option = args.string(index)?;
-    match &*option.as_bytes() {
+    let option = option.as_bytes();
+    match until_nul(&option[..option.len().min(QUOTED_BYTES_MAX)]) {
         b"on" => Ok(true),
         b"off" => Ok(false),
-        _ => Err(args.bad(index, &format!("invalid option '{}'", option.to_string_lossy()))),
+        other => {
+            Err(args.bad(index, &format!("invalid option '{}'", String::from_utf8_lossy(other))))
+        }
     }
 }
 
@@ -152,7 +158,7 @@ fn number(
     if args.get(index).is_nil() {
         return Ok(current);
     }
-    let number = usize::try_from(args.number(index)? as i64).ok();
+    let number = usize::try_from(args.int(index)?).ok();
     let number = number.filter(|number| (min..=max).contains(number));
     // lua-cjson calls it the first argument, whichever it is.
     number.ok_or_else(|| args.bad(0, &format!("expected integer between {min} and {max}")))

@@ -7,6 +7,7 @@ use crate::raise;
 
 /// Deepest nesting.
 const DEPTH_MAX: usize = 1000;
+const TOO_MANY: &str = "too many return values at once; use unpack_one or unpack_limit instead.";
 
 /// `unpack(data)`: all values.
 pub(super) fn unpack(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
@@ -20,16 +21,15 @@ pub(super) fn unpack_one(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
 
 /// `unpack_limit(data, limit, offset)`: the next offset, and as many values as `limit` says.
 pub(super) fn unpack_limit(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
-    args.string(0)?;
-    let limit = args.number(1)? as i64;
+    let limit = args.long(1)?;
     values(args, optional(args, 2)?, limit)
 }
 
 fn optional(args: &Arguments<'_>, index: usize) -> mlua::Result<i64> {
-    if args.get(index).is_nil() { Ok(0) } else { args.number(index).map(|number| number as i64) }
+    if args.get(index).is_nil() { Ok(0) } else { args.long(index) }
 }
 
-/// Reads `limit` values, or all for 0. The next offset comes first if there is a limit or an offset; it is -1 at the end.
+/// Reads `limit` values, or all without a limit and an offset. The next offset comes first if there is a limit or an offset; it is -1 at the end.
 fn values(args: &Arguments<'_>, offset: i64, limit: i64) -> mlua::Result<MultiValue> {
     let lua = args.lua();
     let data = args.string(0)?;
@@ -45,11 +45,13 @@ fn values(args: &Arguments<'_>, offset: i64, limit: i64) -> mlua::Result<MultiVa
     };
     let mut reader = Reader { lua, rest, depth: 0 };
     let mut values = MultiValue::new();
-    while !reader.rest.is_empty() && (count == 0 || values.len() < count) {
+    let reads_all = count == 0 && start == 0;
+    while !reader.rest.is_empty() && (reads_all || values.len() < count) {
+        args.check_stack(values.len(), TOO_MANY)?;
         let value = reader.value().map_err(|problem| problem.raise(lua))?;
         values.push_back(value);
     }
-    if count > 0 || start > 0 {
+    if !reads_all {
         let next = if reader.rest.is_empty() { -1 } else { (len - reader.rest.len()) as i64 };
         values.push_front(Value::Integer(next));
     }
@@ -126,8 +128,8 @@ impl<'r> Reader<'r> {
 
     fn list(&mut self, len: usize) -> Result<Value, Problem> {
         self.enter()?;
-        // An element takes a byte at least.
-        let list = self.lua.create_table_with_capacity(len.min(self.rest.len()), 0)?;
+        // Not sized in advance: the length of a list with nils depends on how its table has grown.
+        let list = self.lua.create_table()?;
         for index in 1..=len {
             list.raw_seti(index, self.value()?)?;
         }

@@ -8,7 +8,7 @@ use crate::raise;
 /// Most captures of a pattern.
 const CAPTURES_MAX: usize = 32;
 /// Most repetitions and captures that may follow one another: each takes a call on the stack.
-const DEPTH_MAX: usize = 200;
+const DEPTH_MAX: usize = 1000;
 /// Steps between two checks whether the script must stop.
 const STEPS_PER_QUESTION: usize = 10_000;
 /// Bytes of a class or a capture that are compared in one step.

@@ -1,33 +1,39 @@
 //! `string.gsub(text, pattern, replacement, count)`
 
-use mlua::{Function, LuaString, MultiValue, Value};
+use mlua::{Function, IntoLuaMulti, LuaString, Value};
 
 use super::matcher::{Found, Matcher};
-use super::pattern;
-use crate::arguments::{Arguments, type_name};
+use crate::arguments::{Arguments, type_name, until_nul};
 use crate::built::Built;
 use crate::engine::State;
 use crate::raise;
 
-/// Replaces matches of a pattern. `protected_call` is Lua's own `pcall`: errors of a replacement function are passed on
-/// unchanged.
+/// The functions through which `gsub` runs code of the script, so that its errors are passed on unchanged.
+pub(super) struct Helpers {
+    /// Lua's own `pcall`.
+    pub(super) protected_call: Function,
+    /// `index(table, key)` returns `table[key]`, which may call a metamethod.
+    pub(super) index: Function,
+}
+
+/// Replaces matches of a pattern.
 pub(super) fn replace(
     args: &Arguments<'_>,
     state: &State,
-    protected_call: &Function,
+    helpers: &Helpers,
 ) -> mlua::Result<(LuaString, usize)> {
     let (text, wanted) = (args.string(0)?, args.string(1)?);
     let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
+    let count_max = match args.get(3) {
+        Value::Nil => usize::MAX,
+        _ => usize::try_from(args.int(3)?).unwrap_or(0),
+    };
     let replacement = match args.get(2) {
         Value::Integer(_) | Value::Number(_) => Value::String(args.string(2)?),
         value @ (Value::String(_) | Value::Table(_) | Value::Function(_)) => value.clone(),
         _ => return Err(args.bad(2, "string/function/table expected")),
     };
-    let count_max = match args.get(3) {
-        Value::Nil => usize::MAX,
-        _ => usize::try_from(args.number(3)? as i64).unwrap_or(0),
-    };
-    let wanted = pattern(&wanted);
+    let wanted = until_nul(&wanted);
     let (is_anchored, wanted) = match wanted.strip_prefix(b"^") {
         Some(rest) => (true, rest),
         None => (false, wanted),
@@ -39,7 +45,7 @@ pub(super) fn replace(
         let end = found.as_ref().map_or(at, |found| found.end);
         if let Some(found) = found {
             count += 1;
-            let with = With { args, text: &text, found, protected_call };
+            let with = With { args, text: &text, found, helpers };
             with.append(&replacement, &mut replaced)?;
         }
         if end > at {
@@ -64,7 +70,7 @@ struct With<'w> {
     args: &'w Arguments<'w>,
     text: &'w [u8],
     found: Found,
-    protected_call: &'w Function,
+    helpers: &'w Helpers,
 }
 
 impl With<'_> {
@@ -72,18 +78,11 @@ impl With<'_> {
         let lua = self.args.lua();
         let value = match replacement {
             Value::String(template) => return self.fill(&template.as_bytes(), built),
-            Value::Table(table) => table.get(self.found.capture(lua, self.text, 0)?)?,
-            function => {
-                let mut call = self.found.captures(lua, self.text, true)?;
-                call.push_front(function.clone());
-                let mut results: MultiValue = self.protected_call.call(call)?;
-                let is_ok = results.pop_front() == Some(Value::Boolean(true));
-                let result = results.pop_front().unwrap_or(Value::Nil);
-                if !is_ok {
-                    return Err(raise::value(result));
-                }
-                result
+            Value::Table(table) => {
+                let key = self.found.capture(lua, self.text, 0)?;
+                self.call((&self.helpers.index, table, key))?
             }
+            function => self.call((function, self.found.captures(lua, self.text, true)?))?,
         };
         let replaced = &mut built.bytes;
         match value {
@@ -98,6 +97,14 @@ impl With<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Calls the first of `call` with the others, and returns its first result.
+    fn call(&self, call: impl IntoLuaMulti) -> mlua::Result<Value> {
+        match self.helpers.protected_call.call(call)? {
+            (true, result) => Ok(result),
+            (false, problem) => Err(raise::value(self.args.lua(), problem)),
+        }
     }
 
     /// Appends a template, in which `%1` stands for a capture and `%0` for the whole match.

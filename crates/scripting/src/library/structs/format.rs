@@ -1,6 +1,6 @@
 //! The format strings of `struct`: one letter for each value, with byte order and alignment between.
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, until_nul};
 use crate::raise;
 
 /// Longest integer, in bytes.
@@ -40,11 +40,13 @@ pub(super) struct Format<'f> {
     rest: &'f [u8],
     is_big_endian: bool,
     alignment: usize,
+    /// Whether letters and digits that are no options are skipped, as `struct.size` does.
+    skips_unknown: bool,
 }
 
 impl<'f> Format<'f> {
     pub(super) fn new(text: &'f [u8]) -> Self {
-        Self { rest: text, is_big_endian: false, alignment: 1 }
+        Self { rest: until_nul(text), is_big_endian: false, alignment: 1, skips_unknown: false }
     }
 
     /// Returns the next value, which begins at `position` or behind it, or `None` at the end.
@@ -104,6 +106,7 @@ impl<'f> Format<'f> {
                     return Err(raise::text(args.lua(), text));
                 }
             }
+            _ if self.skips_unknown && option.is_ascii_alphanumeric() => {}
             _ => {
                 let option = char::from(option);
                 return Err(args.bad(0, &format!("invalid format option '{option}'")));
@@ -139,7 +142,7 @@ impl<'f> Format<'f> {
 pub(super) fn size(args: &Arguments<'_>) -> mlua::Result<usize> {
     let text = args.string(0)?;
     let text = text.as_bytes();
-    let mut format = Format::new(&text);
+    let mut format = Format { skips_unknown: true, ..Format::new(&text) };
     let mut position = 0;
     while let Some(item) = format.next(args, position)? {
         let option = match item.kind {

@@ -3,7 +3,7 @@
 use mlua::Value;
 
 use super::format::{Format, Item, Kind};
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, to_long};
 use crate::built::Built;
 
 pub(super) fn pack(args: &Arguments<'_>, built: &mut Built<'_>) -> mlua::Result<()> {
@@ -40,6 +40,9 @@ fn value(args: &Arguments<'_>, index: usize, item: Item, packed: &mut Vec<u8>) -
                 if item.is_big_endian { number.to_be_bytes() } else { number.to_le_bytes() };
             packed.extend_from_slice(&bytes);
         }
+        Kind::Chars | Kind::Text if args.get(index).is_nil() => {
+            return Err(args.bad(index, "string expected, got nil"));
+        }
         Kind::Chars | Kind::Text => {
             let text = args.string(index)?;
             let text = text.as_bytes();
@@ -65,7 +68,12 @@ fn number(args: &Arguments<'_>, index: usize) -> mlua::Result<f64> {
 
 /// Writes the low bytes of the integer part; bytes beyond the eighth are zero.
 fn integer(number: f64, item: Item, packed: &mut Vec<u8>) {
-    let bits = if number < 0.0 { (number as i64).cast_unsigned() } else { number as u64 };
+    // What C makes of a number that does not fit, on x86.
+    const HIGHEST_BIT: u64 = 1 << 63;
+    let bits = match number >= HIGHEST_BIT as f64 {
+        true => to_long(number - HIGHEST_BIT as f64).cast_unsigned() ^ HIGHEST_BIT,
+        false => to_long(number).cast_unsigned(),
+    };
     let start = packed.len();
     let bytes = bits.to_le_bytes().into_iter().chain(std::iter::repeat(0));
     packed.extend(bytes.take(item.size));

@@ -3,7 +3,7 @@
 use mlua::{MultiValue, Value};
 
 use super::format::{Format, Item, Kind};
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, to_long};
 use crate::raise;
 
 pub(super) fn unpack(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
@@ -13,14 +13,15 @@ pub(super) fn unpack(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
     let data = data.as_bytes();
     let mut position = match args.get(2) {
         Value::Nil => 0,
-        _ => match args.number(2)? as i64 {
+        _ => match args.long(2)? {
             0 => return Err(args.bad(2, "offset must be 1 or greater")),
-            position => usize::try_from(position - 1).unwrap_or(usize::MAX),
+            position => position.wrapping_sub(1) as usize,
         },
     };
     let mut format = Format::new(&text);
     let mut values = MultiValue::new();
     while let Some(mut item) = format.next(args, position)? {
+        args.check_stack(values.len() + 1, "too many results")?;
         position = position.saturating_add(item.padding);
         let mut rest = data.get(position..).ok_or_else(|| too_short(args))?;
         if item.kind == Kind::Chars && item.size == 0 {
@@ -43,7 +44,7 @@ pub(super) fn unpack(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
             _ => values.push_back(Value::Number(number(rest, item))),
         }
     }
-    values.push_back(Value::Number((position + 1) as f64));
+    values.push_back(Value::Number(position.wrapping_add(1).cast_signed() as f64));
     Ok(values)
 }
 
@@ -53,8 +54,8 @@ fn too_short(args: &Arguments<'_>) -> mlua::Error {
 
 /// Takes back the last value, which says how long the next one is.
 fn previous_size(args: &Arguments<'_>, values: &mut MultiValue) -> mlua::Result<usize> {
-    match values.pop_back() {
-        Some(Value::Number(size)) => Ok(size as usize),
+    match args.lua().coerce_number(values.pop_back().unwrap_or(Value::Nil))? {
+        Some(size) => Ok(to_long(size) as usize),
         _ => Err(raise::text(args.lua(), "format 'c0' needs a previous size")),
     }
 }

@@ -1,0 +1,124 @@
+//! The memory limit of a running script, which covers Lua's heap and the buffers of library functions.
+
+use std::cell::Cell;
+
+use mlua::Lua;
+
+use crate::raise;
+
+/// Lua's collector runs when caught errors hold this much memory outside its heap, in bytes.
+const ERRORS_BYTES_MAX: usize = 16 << 20;
+
+/// The memory that the running script may take, and what it holds outside Lua's heap.
+#[derive(Default)]
+pub(crate) struct MemoryBudget {
+    bytes_max: Cell<usize>,
+    /// Length of the buffers of all library functions that have not returned yet, in bytes.
+    reserved_bytes: Cell<usize>,
+    /// Length of the texts of caught errors that may not be collected yet, in bytes.
+    errors_bytes: Cell<usize>,
+}
+
+impl MemoryBudget {
+    /// Runs `script`, which may take `bytes` more than Lua holds now.
+    pub(crate) fn limited<R>(
+        &self,
+        lua: &Lua,
+        bytes: usize,
+        script: impl FnOnce() -> mlua::Result<R>,
+    ) -> mlua::Result<R> {
+        self.bytes_max.set(lua.used_memory().saturating_add(bytes));
+        lua.set_memory_limit(self.bytes_max())?;
+        let outcome = script();
+        lua.set_memory_limit(0)?;
+        outcome
+    }
+
+    /// Returns the limit of the running script, in bytes.
+    pub(crate) fn bytes_max(&self) -> usize {
+        self.bytes_max.get()
+    }
+
+    /// Runs `action`, which allocates at most `bytes` in Lua. If they fit, the limit is off meanwhile: under a limit mlua guards
+    /// each allocation, which costs more than the allocation.
+    pub(crate) fn allocating<R>(
+        &self,
+        lua: &Lua,
+        bytes: usize,
+        action: impl FnOnce() -> mlua::Result<R>,
+    ) -> mlua::Result<R> {
+        if !self.fits(lua, bytes) {
+            return action();
+        }
+        lua.set_memory_limit(0)?;
+        let outcome = action();
+        lua.set_memory_limit(self.bytes_max())?;
+        outcome
+    }
+
+    /// Checks that `bytes` more fit, and collects garbage first if they do not: Lua 5.1 fails an allocation without trying that.
+    ///
+    /// # Errors
+    /// When they do not fit.
+    pub(crate) fn make_room(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+        if self.fits(lua, bytes) {
+            return Ok(());
+        }
+        lua.gc_collect()?;
+        if self.fits(lua, bytes) { Ok(()) } else { Err(raise::plain("not enough memory")) }
+    }
+
+    /// Starts Lua's collector if half of the limit is in use. By itself it would wait until the heap has doubled.
+    pub(crate) fn pace_collector(&self, lua: &Lua) {
+        if !self.fits(lua, self.bytes_max() / 2) {
+            lua.gc_restart();
+        }
+    }
+
+    /// Counts `bytes` of a buffer until they are [released](Self::release).
+    ///
+    /// # Errors
+    /// When they do not fit; they are not counted then.
+    pub(crate) fn reserve(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+        self.make_room(lua, bytes)?;
+        self.reserved_bytes.update(|reserved| reserved + bytes);
+        Ok(())
+    }
+
+    /// Stops counting `bytes` that were [reserved](Self::reserve).
+    pub(crate) fn release(&self, bytes: usize) {
+        self.reserved_bytes.update(|reserved| reserved - bytes);
+    }
+
+    /// Counts the `bytes` of a caught error. Only Lua's collector frees them, and it does not know how many they are.
+    pub(crate) fn count_error(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+        self.errors_bytes.update(|counted| counted + bytes);
+        if self.errors_bytes.get() > ERRORS_BYTES_MAX {
+            // The error itself outlives this collection.
+            self.errors_bytes.set(bytes);
+            lua.gc_collect()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the memory that is in use or waits for the collector, in bytes.
+    pub(crate) fn held_bytes(&self, lua: &Lua) -> usize {
+        lua.used_memory() + self.errors_bytes.get()
+    }
+
+    /// Frees all garbage. Must be called between scripts, where no limit can make it fail.
+    pub(crate) fn collect(&self, lua: &Lua) {
+        self.errors_bytes.set(0);
+        // A collection only halves Lua's stack, its table of strings and its buffer for concatenation.
+        loop {
+            let before = lua.used_memory();
+            if lua.gc_collect().is_err() || lua.used_memory() >= before - before / 8 {
+                return;
+            }
+        }
+    }
+
+    fn fits(&self, lua: &Lua, bytes: usize) -> bool {
+        (lua.used_memory() + self.reserved_bytes.get()).saturating_add(bytes) <= self.bytes_max()
+    }
+}
