@@ -4,10 +4,11 @@
 //! payload = [type u8][value][version u16][CRC-64 of all before u64]
 //! ```
 //!
-//! Numbers are little-endian. We write the forms that every Redis since 7.2 and every Valkey reads, and read those of all
+//! Numbers are little-endian. We write the forms of Redis 7.0 unless a value holds more than they can, and read those of all
 //! versions since 2.6. The format has no document; the facts are those of Redis's `rdb.c`, `listpack.c`, `ziplist.c` and
 //! `t_stream.c`.
 
+mod limit;
 mod packs;
 mod read;
 mod reader;
@@ -31,7 +32,9 @@ mod types {
     pub(super) const SET: u8 = 2;
     pub(super) const HASH: u8 = 4;
     pub(super) const SORTED_SET: u8 = 5;
-    pub(super) const STREAM: u8 = 21;
+    pub(super) const STREAM: u8 = 19;
+    /// A stream with the time of each consumer's last successful read, as Redis writes it since 7.2.
+    pub(super) const STREAM_WITH_ACTIVE_TIMES: u8 = 21;
     /// A hash whose fields have deadlines, as Redis writes it since 7.4.
     pub(super) const HASH_WITH_DEADLINES: u8 = 24;
 }

@@ -88,3 +88,69 @@ fn a_compressed_string_that_is_longer_than_any_value_is_refused() {
     let value = [b"\x00\xc3\x80", &lengths[0][..], b"\x80", &lengths[1], &packed].concat();
     assert_eq!(restore(&mut Harness::new(), &value), "-ERR Bad data format\r\n");
 }
+
+#[test]
+fn members_that_come_twice_are_refused() {
+    let mut harness = Harness::new();
+    for value in [
+        &b"\x02\x02\x01a\x01a"[..],
+        b"\x04\x02\x01f\x01v\x01f\x01w",
+        b"\x03\x02\x01a\x011\x01a\x012",
+    ] {
+        assert_eq!(restore(&mut harness, value), "-ERR Bad data format\r\n");
+    }
+}
+
+#[test]
+fn a_stream_has_the_form_of_redis_7_0_unless_that_would_lose_a_time() {
+    let mut harness = Harness::new();
+    harness.run("XADD k 1-1 a b");
+    harness.run("XGROUP CREATE k g 0");
+    for (command, kind) in
+        [("XREADGROUP GROUP g c STREAMS k >", 19), ("XGROUP CREATECONSUMER k g d", 21)]
+    {
+        harness.run(command);
+        let before = harness.text("XINFO STREAM k FULL");
+        let dumped = bulk(&harness.run("DUMP k")).to_vec();
+        assert_eq!(dumped[0], kind);
+        assert_eq!(restore(&mut harness, &dumped[..dumped.len() - 10]), "+OK\r\n");
+        assert_eq!(harness.text("XINFO STREAM k FULL"), before);
+    }
+}
+
+/// Makes a listpack of encoded elements, with its length before it.
+fn listpack(elements: &[u8]) -> Vec<u8> {
+    let length = elements.len() as u32 + 7;
+    [&[0x80][..], &length.to_be_bytes(), &length.to_le_bytes(), b"\xff\xff", elements, b"\xff"]
+        .concat()
+}
+
+/// Encodes an element of a listpack of 16,383 bytes, without the length behind it.
+fn long_element() -> Vec<u8> {
+    [&[0xf0][..], &16_378_u32.to_le_bytes(), &[b'x'; 16_378]].concat()
+}
+
+#[test]
+fn both_encodings_of_the_length_16383_are_read() {
+    let mut harness = Harness::new();
+    for length in [&b"\x7f\xff"[..], b"\x00\xff\xff"] {
+        let pack = listpack(&[&long_element(), length, b"\x07\x01"].concat());
+        assert_eq!(restore(&mut harness, &[&b"\x12\x01\x02"[..], &pack].concat()), "+OK\r\n");
+        assert_eq!(harness.text("LRANGE k 1 -1"), "*1\r\n$1\r\n7\r\n");
+    }
+}
+
+#[test]
+fn a_stream_whose_shared_field_names_expand_too_much_is_refused() {
+    // Two counters, the number of names, the names and a zero.
+    let names = [&long_element()[..], b"\x7f\xff"].concat().repeat(2);
+    let mut elements = [&b"\x00\x01\x00\x01\x02\x01"[..], &names, b"\x00\x01"].concat();
+    for entry in 0..5000 {
+        // The flag for shared names, the id, two values, and the number of these.
+        let numbers = [2, (entry / 100) as u8, (entry % 100) as u8, 7, 7, 5];
+        elements.extend(numbers.iter().flat_map(|number| [*number, 1]));
+    }
+    let value = [&b"\x0f\x01\x10"[..], &[1; 16], &listpack(&elements), &[0; 4]].concat();
+    let reply = restore(&mut Harness::new(), &value);
+    assert!(reply.starts_with("-OOM the payload expands"), "{reply}");
+}

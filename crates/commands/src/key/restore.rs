@@ -46,7 +46,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         _ => Expiry::At(UnixMillis(cx.now().0.saturating_add(millis).min(i64::MAX as u64))),
     };
     cx.check_payload(args.at(3))?;
-    match rdb::read(args.at(3))? {
+    match rdb::read(args.at(3), cx.maxmemory())? {
         Restored::String(value) => cx.put_shared(key, value, expiry),
         Restored::Collection(value) => cx.put_collection(key, value, expiry),
     }
@@ -64,6 +64,8 @@ impl Options {
     /// Reads the options. How often and when the key was used is checked and then left out: it counts as used now.
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let (mut options, mut at) = (Self::default(), 4);
+        // IDLETIME and FREQ exclude each other.
+        let (mut has_idle_time, mut has_frequency) = (false, false);
         let number = |at: usize| parse_integer(args.at(at)).ok_or(Error::NotAnInteger);
         let wrong = |text: &str| Err(Error::Other(format!("ERR Invalid {text}")));
         while let Some(word) = args.get(at) {
@@ -71,13 +73,15 @@ impl Options {
             match &*word.to_ascii_lowercase() {
                 b"replace" => options.replaces = true,
                 b"absttl" => options.is_absolute = true,
-                b"idletime" if !is_last => {
+                b"idletime" if !is_last && !has_frequency => {
+                    has_idle_time = true;
                     at += 1;
                     if number(at)? < 0 {
                         return wrong("IDLETIME value, must be >= 0");
                     }
                 }
-                b"freq" if !is_last => {
+                b"freq" if !is_last && !has_idle_time => {
+                    has_frequency = true;
                     at += 1;
                     if !(0..=255).contains(&number(at)?) {
                         return wrong("FREQ value, must be >= 0 and <= 255");

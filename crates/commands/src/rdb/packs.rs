@@ -13,14 +13,17 @@ pub(super) fn listpack(pack: &[u8]) -> impl Iterator<Item = Option<Element<'_>>>
     elements(pack, 6, |reader| {
         let before = reader.rest.len();
         let element = listpack_element(reader)?;
-        reader.take(length_bytes(before - reader.rest.len()))?;
+        let length = before - reader.rest.len();
+        // Redis 7.0 puts a zero before the highest length that two, three or four bytes hold.
+        let has_zero = reader.rest.first() == Some(&0);
+        reader.take(length_bytes(length + usize::from(has_zero)))?;
         Some(element)
     })
 }
 
 /// Returns how many bytes the length of a listpack's element takes. It stands behind the element, for reading backwards.
 pub(super) fn length_bytes(length: usize) -> usize {
-    [128, 16_383, 2_097_151, 268_435_455].iter().take_while(|max| length >= **max).count() + 1
+    [1 << 7, 1 << 14, 1 << 21, 1 << 28].iter().take_while(|max| length >= **max).count() + 1
 }
 
 /// Returns the elements of a ziplist, which came before listpacks, with `None` for one that is damaged.
@@ -44,7 +47,7 @@ fn elements<'a>(
     let mut reader = pack.get(header..).map(Reader::new);
     let mut has_ended = false;
     std::iter::from_fn(move || {
-        if has_ended || reader.as_ref().is_some_and(|reader| reader.rest.first() == Some(&END)) {
+        if has_ended || reader.as_ref().is_some_and(|reader| reader.rest == [END]) {
             return None;
         }
         let element = reader.as_mut().and_then(&mut read);

@@ -2,25 +2,21 @@
 
 use std::borrow::Cow;
 
+use super::limit::SizeLimit;
+
 /// The most bytes that one byte of LZF stands for: a copy of 264 bytes takes three.
 const LZF_RATIO_MAX: usize = 88;
 /// Length of the longest string value in bytes.
 const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// All strings of a payload together may be this many times as long as the payload when they are decompressed, or as long as the
-/// longest string value.
-const TOTAL_RATIO_MAX: usize = 16;
 
 /// The rest of a payload.
 pub(super) struct Reader<'a> {
     pub(super) rest: &'a [u8],
-    /// How many more bytes may be decompressed.
-    unpacked_left: usize,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        let unpacked_left = STRING_BYTES_MAX.max(bytes.len().saturating_mul(TOTAL_RATIO_MAX));
-        Self { rest: bytes, unpacked_left }
+        Self { rest: bytes }
     }
 
     pub(super) fn take(&mut self, count: usize) -> Option<&'a [u8]> {
@@ -55,7 +51,7 @@ impl<'a> Reader<'a> {
         (count <= self.rest.len()).then_some(count)
     }
 
-    pub(super) fn string(&mut self) -> Option<Cow<'a, [u8]>> {
+    pub(super) fn string(&mut self, limit: &SizeLimit) -> Option<Cow<'a, [u8]>> {
         let integer = |number: i64| Some(Cow::Owned(number.to_string().into_bytes()));
         match self.length()? {
             Length::Number(length) => self.take(length.try_into().ok()?).map(Cow::Borrowed),
@@ -69,7 +65,7 @@ impl<'a> Reader<'a> {
                 if length > STRING_BYTES_MAX.min(packed.len().saturating_mul(LZF_RATIO_MAX)) {
                     return None;
                 }
-                self.unpacked_left = self.unpacked_left.checked_sub(length)?;
+                limit.count_decompressed(length)?;
                 let unpacked = lzf::decompress(packed, length).ok()?;
                 (unpacked.len() == length).then_some(Cow::Owned(unpacked))
             }

@@ -10,6 +10,7 @@ use annulet_store::value::{
     StreamId,
 };
 
+use super::limit::SizeLimit;
 use super::packs::{Element, listpack};
 use super::reader::Reader;
 
@@ -21,12 +22,12 @@ const SAME_FIELDS: i64 = 2;
 /// The highest value of a counter.
 const COUNT_MAX: u64 = i64::MAX as u64;
 
-/// Reads a stream in the form that Redis 5 (1), 7.0 (2) or 7.2 (3) writes.
-pub(super) fn read(reader: &mut Reader<'_>, form: u8) -> Option<AnyCollection> {
+/// Reads a stream in the form that Redis 5 (1), 7.0 (2), 7.2 (3), 8.6 (4) or 8.8 (5) writes.
+pub(super) fn read(limit: &SizeLimit, reader: &mut Reader<'_>, form: u8) -> Option<AnyCollection> {
     let mut stream = Stream::default();
     for _ in 0..reader.count()? {
-        let base = id_of(&reader.string()?)?;
-        entries(&mut stream, base, listpack(&reader.string()?))?;
+        let base = id_of(&reader.string(limit)?)?;
+        entries(limit, &mut stream, base, listpack(&reader.string(limit)?))?;
     }
     let mut entries_added = reader.number()?;
     let last_id = read_id(reader)?;
@@ -41,9 +42,30 @@ pub(super) fn read(reader: &mut Reader<'_>, form: u8) -> Option<AnyCollection> {
     let entries_added = entries_added.clamp(stream.view().len(), COUNT_MAX);
     stream.apply(StreamEdit::SetCounters { last_id, entries_added, max_deleted_id });
     for _ in 0..reader.count()? {
-        group(&mut stream, reader, form)?;
+        group(limit, &mut stream, reader, form)?;
+    }
+    if form >= 4 {
+        skip_producers(limit, reader)?;
     }
     Some(stream.into())
+}
+
+/// Skips what Redis keeps for the option IDMP of XADD, which we refuse: no command of ours could use it.
+fn skip_producers(limit: &SizeLimit, reader: &mut Reader<'_>) -> Option<()> {
+    let (_seconds, _ids_max) = (reader.number()?, reader.number()?);
+    for _ in 0..reader.count()? {
+        let _producer = reader.string(limit)?;
+        for _ in 0..reader.count()? {
+            let (_request, _entry) = (reader.string(limit)?, read_id(reader)?);
+        }
+    }
+    let (_added, _duplicates) = (reader.number()?, reader.number()?);
+    Some(())
+}
+
+/// Adds an entry, a group or a consumer; `None` if the stream has it already, or the entry is out of order.
+fn add(limit: &SizeLimit, stream: &mut Stream, edit: StreamEdit<'_>) -> Option<()> {
+    (limit.apply(stream, edit)? == 1).then_some(())
 }
 
 /// Returns the id in 16 bytes, the highest first.
@@ -58,6 +80,7 @@ fn read_id(reader: &mut Reader<'_>) -> Option<StreamId> {
 
 /// Adds the entries of one node, whose first elements are two counters and the names of the fields that most entries have.
 fn entries<'a>(
+    limit: &SizeLimit,
     stream: &mut Stream,
     base: StreamId,
     mut elements: impl Iterator<Item = Option<Element<'a>>>,
@@ -84,7 +107,8 @@ fn entries<'a>(
         // How many elements the entry has, for reading backwards.
         elements.next()??;
         if flags & DELETED == 0 {
-            stream.apply(StreamEdit::Add { id, fields: StreamFields::given(&fields) });
+            (!fields.is_empty()).then_some(())?;
+            add(limit, stream, StreamEdit::Add { id, fields: StreamFields::given(&fields) })?;
         }
     }
     Some(())
@@ -100,26 +124,29 @@ fn words<'a>(
     elements.take(count * each).collect()
 }
 
-fn group(stream: &mut Stream, reader: &mut Reader<'_>, form: u8) -> Option<()> {
-    let (group, last_id) = (reader.string()?, read_id(reader)?);
+fn group(limit: &SizeLimit, stream: &mut Stream, reader: &mut Reader<'_>, form: u8) -> Option<()> {
+    let (group, last_id) = (reader.string(limit)?, read_id(reader)?);
     let entries_read = if form >= 2 { reader.number()? } else { u64::MAX };
     let entries_read = Some(entries_read).filter(|read| *read <= COUNT_MAX);
-    stream.apply(StreamEdit::SetGroup { group: &group, last_id, entries_read });
+    add(limit, stream, StreamEdit::SetGroup { group: &group, last_id, entries_read })?;
     let mut pending = HashMap::new();
     for _ in 0..reader.count()? {
         let (id, time) = (id_of(reader.take(16)?)?, UnixMillis(reader.u64()?));
-        pending.insert(id, StreamDelivery { id, time, count: reader.number()? });
+        pending.insert(id, StreamDelivery { id, time, count: reader.number()?.min(COUNT_MAX) });
     }
     for _ in 0..reader.count()? {
-        let (consumer, seen): (Cow<'_, [u8]>, _) = (reader.string()?, UnixMillis(reader.u64()?));
+        let (consumer, seen): (Cow<'_, [u8]>, _) =
+            (reader.string(limit)?, UnixMillis(reader.u64()?));
         let active = if form >= 3 { reader.u64()? } else { seen.0 };
         let active = Some(active).filter(|active| *active != u64::MAX).map(UnixMillis);
         let (group, consumer) = (&*group, &*consumer);
-        stream.apply(StreamEdit::SetConsumer { group, consumer, seen, active });
+        add(limit, stream, StreamEdit::SetConsumer { group, consumer, seen, active })?;
         let deliveries = (0..reader.count()?).map(|_| pending.remove(&id_of(reader.take(16)?)?));
         let deliveries: Vec<StreamDelivery> = deliveries.collect::<Option<_>>()?;
         let deliveries = StreamDeliveries::given(&deliveries);
-        stream.apply(StreamEdit::Deliver { group, consumer, deliveries });
+        limit.apply(stream, StreamEdit::Deliver { group, consumer, deliveries })?;
     }
-    Some(())
+    // We cannot store pending entries without a consumer, which XNACK leaves, and must not drop them.
+    let released = if form >= 5 { reader.number()? } else { 0 };
+    (released == 0 && pending.is_empty()).then_some(())
 }

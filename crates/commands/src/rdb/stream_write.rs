@@ -8,10 +8,13 @@ use super::write::{write_number, write_string};
 
 /// The most entries in a node.
 const NODE_ENTRIES_MAX: usize = 100;
+/// Lengths of strings in bytes behind which Redis 7.0 expects one byte more in a listpack than Redis 8 and Valkey do.
+const AMBIGUOUS_LENGTHS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
 
 pub(super) fn write(out: &mut Vec<u8>, stream: StreamView<'_>) {
-    out.push(types::STREAM);
     let entries: Vec<StreamEntry<'_>> = stream.range(StreamId::MIN, StreamId::MAX).collect();
+    let has_active_times = !suits_redis_7_0(stream, &entries);
+    out.push(if has_active_times { types::STREAM_WITH_ACTIVE_TIMES } else { types::STREAM });
     write_number(out, entries.len().div_ceil(NODE_ENTRIES_MAX) as u64);
     for entries in entries.chunks(NODE_ENTRIES_MAX) {
         write_node(out, entries);
@@ -22,7 +25,17 @@ pub(super) fn write(out: &mut Vec<u8>, stream: StreamView<'_>) {
     write_id(out, stream.max_deleted_id());
     write_number(out, stream.entries_added());
     write_number(out, stream.groups_len() as u64);
-    stream.groups().for_each(|group| write_group(out, group));
+    stream.groups().for_each(|group| write_group(out, group, has_active_times));
+}
+
+/// Returns whether the stream can have the form of Redis 7.0 without losing anything or being misread there.
+fn suits_redis_7_0(stream: StreamView<'_>, entries: &[StreamEntry<'_>]) -> bool {
+    // That form has one time for each consumer, which later versions take for both of theirs.
+    let mut consumers = stream.groups().flat_map(StreamGroup::consumers);
+    let mut strings =
+        entries.iter().flat_map(|entry| entry.fields).flat_map(|(name, value)| [name, value]);
+    consumers.all(|consumer| consumer.active() == Some(consumer.seen()))
+        && !strings.any(|string| AMBIGUOUS_LENGTHS.contains(&string.len()))
 }
 
 fn write_id(out: &mut Vec<u8>, id: StreamId) {
@@ -60,7 +73,7 @@ fn write_node(out: &mut Vec<u8>, entries: &[StreamEntry<'_>]) {
     write_string(out, &pack.finish());
 }
 
-fn write_group(out: &mut Vec<u8>, group: &StreamGroup) {
+fn write_group(out: &mut Vec<u8>, group: &StreamGroup, has_active_times: bool) {
     write_string(out, group.name());
     write_id(out, group.last_id());
     write_number(out, group.entries_read().unwrap_or(u64::MAX));
@@ -74,7 +87,9 @@ fn write_group(out: &mut Vec<u8>, group: &StreamGroup) {
     for consumer in group.consumers() {
         write_string(out, consumer.name());
         out.extend(consumer.seen().0.to_le_bytes());
-        out.extend(consumer.active().map_or(u64::MAX, |active| active.0).to_le_bytes());
+        if has_active_times {
+            out.extend(consumer.active().map_or(u64::MAX, |active| active.0).to_le_bytes());
+        }
         write_number(out, consumer.pending_len());
         for delivery in group.deliveries_to(consumer, StreamId::MIN, StreamId::MAX) {
             write_whole_id(out, delivery.id);
