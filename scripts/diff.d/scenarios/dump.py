@@ -18,6 +18,11 @@ def run(comparison, random):
         for direction, source, target in (("to", theirs, ours), ("from", ours, theirs)):
             created = source.run("DEL k", *commands)
             assert not any(reply[:1] == b"-" for reply in created), (name, created)
+            if source is ours and (reason := refusal(comparison.oracle_name, read, ours)):
+                comparison.exceptions[reason] += 1
+                refused = theirs.call("RESTORE", "k", 0, bulk(ours.call("DUMP", "k")), "REPLACE")
+                comparison.expect(f"RESTORE of {name} from annulet is refused", [b"-ERR"], [refused[:4]])
+                continue
             restored = target.run("DEL k", ["RESTORE", "k", DEADLINE, bulk(source.call("DUMP", "k")), "ABSTTL"], "PEXPIRETIME k")
             seen = {source: [b"+OK\r\n", b":%d\r\n" % DEADLINE, *read(source)], target: [*restored[1:], *read(target)]}
             comparison.expect(f"RESTORE of {name} {direction} annulet", seen[ours], seen[theirs])
@@ -25,6 +30,18 @@ def run(comparison, random):
     for words in ([0, payload], [-1, payload, "REPLACE"], [0, payload[1:], "REPLACE"], [0, payload[:-1], "REPLACE"], [0, "", "REPLACE"],
                   [1, payload, "REPLACE", "ABSTTL"], [0, payload, "REPLACE", "IDLETIME", 5], [0, payload, "REPLACE", "FREQ", 256]):
         comparison.same("SET k old", ["RESTORE", "k", *words], "GET k")
+
+
+def refusal(oracle_name, read, ours):
+    """Returns why the real server cannot take our key `k` (docs/limits.md), or None if it has to."""
+    if read is read_expiring_hash and oracle_name.startswith("valkey"):
+        return "Valkey does not read Redis's format of hash fields that expire."
+    if read is read_stream and oracle_name.startswith("redis-7.0"):
+        groups = resp.items(pairs(ours.call("XINFO", "STREAM", "k", "FULL"))[b"groups"])
+        consumers = [pairs(it) for group in groups for it in resp.items(pairs(group)[b"consumers"])]
+        if any(it[b"seen-time"] != it[b"active-time"] for it in consumers):
+            return "Redis 7.0 has no active time of a consumer."
+    return None
 
 
 def values(random):
@@ -47,9 +64,9 @@ def values(random):
         yield f"a hash of {shape} that expire", [hset, *expiries], read_expiring_hash
         yield f"a stream of {shape}", entries, read_stream
     history = [f"XADD k {number}-1 f v" for number in range(1, 6)]
-    for command in ("XGROUP CREATE k g 0", "XGROUP CREATECONSUMER k g idle", "XREADGROUP GROUP g c COUNT 3 STREAMS k >", "XACK k g 1-1",
+    for command in ("XGROUP CREATE k g 0", "XREADGROUP GROUP g c COUNT 3 STREAMS k >", "XACK k g 1-1",
                     "XCLAIM k g d 0 2-1 RETRYCOUNT 7", "XGROUP CREATE k h $", "XDEL k 3-1", "XSETID k 18446744073709551615-1",
-                    "XTRIM k MAXLEN 0"):
+                    "XTRIM k MAXLEN 0", "XGROUP CREATECONSUMER k g idle"):
         history = [*history, command]
         yield f"a stream after {command}", history, read_stream
     yield "an empty stream", ["XGROUP CREATE k g $ MKSTREAM"], read_stream
