@@ -63,7 +63,9 @@ where
     let defaults = defaults::<C>();
     let mut merged = defaults.clone();
     for mut setting in settings {
-        if let Some((_, name)) = RENAMED.iter().find(|(old, _)| *old == setting.key) {
+        // Redis writes its names with hyphens.
+        setting.key = setting.key.replace('-', "_");
+        if let Some((_, name)) = ALIASES.iter().find(|(old, _)| *old == setting.key) {
             setting.key = (*name).to_owned();
         }
         if let Some(reason) = advice(&setting, &defaults) {
@@ -96,8 +98,15 @@ where
     })
 }
 
-/// Old names of settings, which are still accepted, with the new ones.
-const RENAMED: [(&str, &str); 1] = [("memory_max", "maxmemory")];
+/// Other names that are accepted for settings, old ones and those of Redis, each with the setting's key.
+const ALIASES: [(&str, &str); 3] = [
+    ("memory_max", "maxmemory"),
+    ("clients_max", "maxclients"),
+    ("maxmemory_clients", "client_buffers_max"),
+];
+
+/// Numeric settings that take units such as `64mb`, although their keys do not say that they are bytes.
+const SIZES: [&str; 2] = ["client_buffers_max", "move_rate_max"];
 
 /// Returns advice for typical mistakes, such as settings of other servers.
 fn advice(setting: &Setting, defaults: &Map<String, Value>) -> Option<String> {
@@ -191,7 +200,7 @@ fn typed(setting: &Setting, default: &Value) -> Result<Value, String> {
         });
     };
     let key = setting.key.as_str();
-    if key.ends_with("_bytes") || key.ends_with("_bytes_max") || key == "move_rate_max" {
+    if key.ends_with("_bytes") || key.ends_with("_bytes_max") || SIZES.contains(&key) {
         return size::parse(text).map(Value::from);
     }
     if !(default.is_number() || default.is_boolean()) {

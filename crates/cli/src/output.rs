@@ -69,6 +69,12 @@ pub(crate) fn count(number: u64, thing: &str) -> String {
     format!("{number} {thing}{plural}")
 }
 
+/// Formats database numbers as `0,3,6`, and none as `-`.
+pub(crate) fn number_list(numbers: impl Iterator<Item = u8>) -> String {
+    let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
+    if numbers.is_empty() { "-".to_owned() } else { numbers.join(",") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

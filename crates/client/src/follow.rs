@@ -72,6 +72,14 @@ pub(crate) async fn find(shared: &Arc<Shared>, addresses: Vec<String>) -> Result
                 continue;
             }
         };
+        let (Found::NameNode(topology) | Found::DataNode { topology, .. }) = &found;
+        // The NameNode shows a port that is off as empty, CLUSTER SLOTS as port 0.
+        if topology.members().iter().any(|it| it.cluster.is_empty() || it.cluster.ends_with(":0")) {
+            let reason =
+                "a node has cluster_listen = \"off\", and this client needs the cluster port";
+            tried.push((address, reason.to_owned()));
+            continue;
+        }
         match found {
             Found::NameNode(topology) => {
                 sources.namenodes.insert(0, NameNode::at(address));

@@ -33,13 +33,16 @@ impl fmt::Display for Attempt {
     }
 }
 
-/// The addresses of a DataNode, each as `host:port` and never empty.
+/// The addresses of a DataNode, each as `host:port`. The cluster, unsharded and drain ports are empty when they are off.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Addresses {
     /// The sharded port (default 7001).
     pub client: String,
     /// Cluster clients (client port + 100).
     pub cluster: String,
+    /// The unsharded port (client port + 400).
+    #[serde(default)]
+    pub unsharded: String,
     /// Other nodes and the NameNode's probes (client port + 200).
     pub peer: String,
     /// Telnet drain port (client port + 300).
@@ -211,6 +214,36 @@ pub struct Load {
     /// Members that the node cannot reach, or some of them if there are many.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<NodeId>,
+    /// The unsharded databases that the node serves, empty ones too.
+    pub databases: Vec<DatabaseLoad>,
+    /// Whether keys that the eviction policies may keep take nearly all of the memory limit.
+    pub is_full: bool,
+    /// CROSSSLOT replies, if the latest one is recent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub crossslot_errors: Option<RecentErrors>,
+    /// OOM replies, if the latest one is recent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oom_errors: Option<RecentErrors>,
+}
+
+/// The size of an unsharded database.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DatabaseLoad {
+    /// The number that SELECT takes.
+    pub db: u8,
+    /// Number of keys.
+    pub keys: u64,
+    /// Bytes of the database's slot, which also has its share of the sharded keys; 0 for an empty database.
+    pub bytes: u64,
+}
+
+/// The error replies of a node with one error code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RecentErrors {
+    /// Number of replies since the node started, or since CONFIG RESETSTAT.
+    pub count: u64,
+    /// Seconds since the latest reply.
+    pub seconds_ago: u64,
 }
 
 /// Slots and their epoch at the sender.

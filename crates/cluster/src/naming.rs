@@ -23,6 +23,7 @@ mod amnesia;
 mod drain;
 mod event;
 mod failure;
+mod losses;
 mod member;
 mod moves;
 mod plan;
@@ -43,14 +44,16 @@ use crate::message::{ClusterId, ToNameNode};
 use crate::settings::Settings;
 
 pub use event::{Answer, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
+pub use losses::{Loss, LossTotals};
 pub use rebalance::{Rebalance, Share, Transfer};
-pub use status::{DepartedRow, Moves, NodeRow, Status};
+pub use status::{DatabaseRow, DepartedRow, Moves, NodeRow, Status};
 pub use stored::{
     Conflict, DEPARTED_NODES_MAX, Decision, Departed, SlotRecord, Stored, StoredMember, remember,
 };
 
 use amnesia::Memory;
 use failure::Probes;
+use losses::LossHistory;
 use member::{Member, Trial};
 use plan::{Formation, Plan};
 use register::Takeover;
@@ -158,6 +161,7 @@ pub struct Naming {
     formation: Formation,
     plan: Plan,
     probes: Probes,
+    losses: LossHistory,
     status_rounds: Vec<StatusRound>,
     memory: Memory,
     /// The settings of the whole cluster.
@@ -195,6 +199,7 @@ impl Naming {
             formation: Formation::new(is_new),
             plan: Plan::default(),
             probes: Probes::default(),
+            losses: LossHistory::default(),
             status_rounds: Vec::new(),
             memory: Memory::new(now_ms, gathers),
             settings: stored.settings,

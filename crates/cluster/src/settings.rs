@@ -12,6 +12,10 @@ pub const SETTINGS_MAX: usize = 256;
 /// The largest total length of names and values in bytes: they are sent to every node that registers.
 pub const SETTINGS_BYTES_MAX: usize = 64 * 1024;
 
+/// The value that undoes a setting: each node returns to its own. It is stored like any value, so that it also overrides
+/// the older one on nodes that hear of it late.
+pub const DEFAULT: &str = "default";
+
 /// The value of one setting.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Setting {
@@ -35,6 +39,12 @@ impl Settings {
     /// Returns the value of a setting, if it is set.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(|setting| setting.value.as_str())
+    }
+
+    /// Returns the names and values of the settings that override those of the nodes: all that are not [`DEFAULT`].
+    pub fn overrides(&self) -> BTreeMap<String, String> {
+        let set = self.0.iter().filter(|(_, it)| !it.value.eq_ignore_ascii_case(DEFAULT));
+        set.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
     }
 
     /// Changes several settings at once. `version` is the topology version at which they were decided.

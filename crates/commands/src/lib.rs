@@ -66,6 +66,7 @@ pub use scripting::{
     CachedScript, Killed, RunningScripts, ScriptCache, ScriptSource, is_script_flush, lua_bytes,
     no_script,
 };
+pub use server::info::is_info_section_wanted;
 pub use server::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Server,
     SlowCommand, Unblocked,
@@ -76,7 +77,7 @@ pub use spec::{
     Spec, Transaction,
 };
 pub use string::lcs::{Comparison, Lcs};
-pub use table::{TABLE, find, number, resolve};
+pub use table::{TABLE, find, number, resolve, unsupported_reason};
 pub use transactions::{
     EXEC_PARTS, Part, UNWATCH_KEYS, WATCH_KEYS, exec_abort, find_internal, scripts_named_by,
 };

@@ -3,10 +3,12 @@
 //! A family of commands lists its own rows, in any order; the table is put together from them when it is compiled.
 
 mod order;
+mod unsupported;
 
 use annulet_catalogue::{Flags, Names, buckets, is_subcommand};
 use annulet_resp::{Args, Error};
 
+pub use self::unsupported::unsupported_reason;
 use crate::spec::Spec;
 use crate::{
     bitmap, cluster, connection, geo, hash, hyperloglog, key, list, pubsub, scripting, server, set,
@@ -72,7 +74,7 @@ static NAMES: Names<{ ROWS.len() }, { buckets(&order::names(&ROWS)) }> =
 /// wrong number of arguments is the error to be answered.
 #[inline]
 pub fn resolve(args: Args<'_>) -> Result<&'static Spec, Error> {
-    let Some(row) = NAMES.position(args.name()) else { return Err(Error::unknown_command(args)) };
+    let Some(row) = NAMES.position(args.name()) else { return Err(unknown_command(args)) };
     let mut spec = TABLE[row];
     if spec.flags.contains(Flags::CONTAINER)
         && let Some(subcommand) = args.get(1)
@@ -80,10 +82,21 @@ pub fn resolve(args: Args<'_>) -> Result<&'static Spec, Error> {
         spec = NAMES
             .subcommand(row, subcommand)
             .map(|row| TABLE[row])
-            .ok_or_else(|| Error::unknown_subcommand(TABLE[row].name, subcommand))?;
+            .ok_or_else(|| unknown_subcommand(TABLE[row].name, subcommand))?;
     }
     spec.check_arity(args.len())?;
     Ok(spec)
+}
+
+#[cold]
+fn unknown_command(args: Args<'_>) -> Error {
+    unsupported::error(&[args.name()]).unwrap_or_else(|| Error::unknown_command(args))
+}
+
+#[cold]
+fn unknown_subcommand(command: &'static str, subcommand: &[u8]) -> Error {
+    unsupported::error(&[command.as_bytes(), subcommand])
+        .unwrap_or_else(|| Error::unknown_subcommand(command, subcommand))
 }
 
 /// Returns the row with this name in any case: `get`, or `client|list` for a subcommand.

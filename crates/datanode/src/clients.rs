@@ -403,6 +403,11 @@ impl Clients {
         open.clients.values().for_each(|client| client.close());
     }
 
+    /// Wakes the tasks of all connections, so that they see a changed setting.
+    pub(crate) fn wake_all(&self) {
+        self.open.lock().clients.values().for_each(|client| client.wake());
+    }
+
     /// Returns the address and the name (CLIENT SETNAME) of a client.
     pub(crate) fn address_and_name(&self, id: u64) -> Option<(String, Vec<u8>)> {
         let client = self.open.lock().clients.get(&id).cloned()?;

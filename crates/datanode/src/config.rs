@@ -23,6 +23,9 @@ const DRAIN_PORT_OFFSET: u16 = 300;
 /// Distance of the port for unsharded databases from the client port.
 const UNSHARDED_PORT_OFFSET: u16 = 400;
 
+/// The value of `cluster_listen`, `unsharded_listen`, `drain_listen` or `metrics_listen` that turns the port off.
+const PORT_OFF: &str = "off";
+
 /// The slowest limit for copies: with less, batches that share it would look as if they stood still.
 pub(crate) const MOVE_RATE_MIN: u64 = 1024 * 1024;
 
@@ -34,13 +37,13 @@ pub struct Config {
     pub id: Option<String>,
     /// `host:port` of the sharded port.
     pub listen: String,
-    /// `host:port` for cluster clients; by default the client port + 100.
+    /// `host:port` for cluster clients, or "off"; by default the client port + 100.
     pub cluster_listen: Option<String>,
-    /// `host:port` for clients of the unsharded databases; by default the client port + 400.
+    /// `host:port` of the unsharded port, or "off"; by default the client port + 400.
     pub unsharded_listen: Option<String>,
     /// `host:port` for other nodes; by default the client port + 200.
     pub peer_listen: Option<String>,
-    /// `host:port` of the telnet drain port; by default the client port + 300, on loopback.
+    /// `host:port` of the telnet drain port, or "off"; by default the client port + 300, on loopback.
     pub drain_listen: Option<String>,
     /// Lets the drain port listen on addresses that other machines reach.
     pub drain_open: bool,
@@ -69,7 +72,9 @@ pub struct Config {
     #[serde(skip)]
     pub secret: Option<Secret>,
     /// The largest number of client connections.
-    pub clients_max: usize,
+    pub maxclients: usize,
+    /// Seconds after which an idle client is closed; 0 = never.
+    pub timeout: u32,
     /// Memory in bytes that unread replies and unfinished requests of all clients may take together; 0 = a sixteenth of what
     /// the process may take, between 32 MiB and 1 GiB.
     pub client_buffers_max: u64,
@@ -111,7 +116,8 @@ impl Default for Config {
             protected_mode: true,
             secret_file: None,
             secret: None,
-            clients_max: 10_000,
+            maxclients: 10_000,
+            timeout: 0,
             client_buffers_max: 0,
             forward_timeout_ms: 5_000,
             drain_timeout_s: 30,
@@ -136,8 +142,8 @@ pub enum ConfigError {
         /// The address that both settings have.
         address: String,
     },
-    /// `clients_max` is 0.
-    #[error("clients_max = 0 would refuse every client; choose at least 1")]
+    /// `maxclients` is 0.
+    #[error("maxclients = 0 would refuse every client; choose at least 1")]
     NoClients,
     /// An address is not `host:port`.
     #[error("{key} = {value:?} is not HOST:PORT with a port from 1 to 65535")]
@@ -237,19 +243,19 @@ pub struct Resolved {
     pub announce: Addresses,
 }
 
-/// The addresses on which a node listens.
+/// The addresses on which a node listens; `None` for a port that is off.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ports {
     /// The address of the sharded port.
     pub client: String,
     /// The address for cluster clients.
-    pub cluster: String,
+    pub cluster: Option<String>,
     /// The address for clients of the unsharded databases.
-    pub unsharded: String,
+    pub unsharded: Option<String>,
     /// The address for other nodes.
     pub peer: String,
     /// The address for telnet, to drain the node.
-    pub drain: String,
+    pub drain: Option<String>,
     /// The address for monitoring, if that port is open.
     pub metrics: Option<String>,
 }
@@ -269,7 +275,7 @@ impl Config {
         if Policy::parse(&self.maxmemory_policy).is_none() {
             return Err(ConfigError::MaxMemoryPolicy { value: self.maxmemory_policy.clone() });
         }
-        if self.clients_max == 0 {
+        if self.maxclients == 0 {
             return Err(ConfigError::NoClients);
         }
         if (1..MOVE_RATE_MIN).contains(&self.move_rate_max) {
@@ -294,31 +300,35 @@ impl Config {
                 Ok(format!("{host}:{}", port_of(port, key, "listen")?))
             }
         };
+        let optional = |key, set: &Option<String>, host, offset| match set.as_deref() {
+            Some(PORT_OFF) => Ok(None),
+            _ => follow(key, set, host, offset).map(Some),
+        };
         let ports = Ports {
             client: self.listen.clone(),
-            cluster: follow("cluster_listen", &self.cluster_listen, host, CLUSTER_PORT_OFFSET)?,
-            unsharded: follow(
+            cluster: optional("cluster_listen", &self.cluster_listen, host, CLUSTER_PORT_OFFSET)?,
+            unsharded: optional(
                 "unsharded_listen",
                 &self.unsharded_listen,
                 host,
                 UNSHARDED_PORT_OFFSET,
             )?,
             peer: follow("peer_listen", &self.peer_listen, host, PEER_PORT_OFFSET)?,
-            drain: follow("drain_listen", &self.drain_listen, "127.0.0.1", DRAIN_PORT_OFFSET)?,
-            metrics: self.metrics_listen.clone(),
+            drain: optional("drain_listen", &self.drain_listen, "127.0.0.1", DRAIN_PORT_OFFSET)?,
+            metrics: self.metrics_listen.clone().filter(|address| address != PORT_OFF),
         };
         if let Some(address) = &ports.metrics {
             split("metrics_listen", address)?;
         }
         let named = [
-            ("listen", &ports.client),
-            ("cluster_listen", &ports.cluster),
-            ("unsharded_listen", &ports.unsharded),
-            ("peer_listen", &ports.peer),
-            ("drain_listen", &ports.drain),
+            ("listen", Some(&ports.client)),
+            ("cluster_listen", ports.cluster.as_ref()),
+            ("unsharded_listen", ports.unsharded.as_ref()),
+            ("peer_listen", Some(&ports.peer)),
+            ("drain_listen", ports.drain.as_ref()),
+            ("metrics_listen", ports.metrics.as_ref()),
         ];
-        let metrics = ports.metrics.as_ref().map(|address| ("metrics_listen", address));
-        let named: Vec<_> = named.into_iter().chain(metrics).collect();
+        let named: Vec<_> = named.into_iter().filter_map(|(key, it)| Some((key, it?))).collect();
         for (index, (key, address)) in named.iter().enumerate() {
             if let Some((other, _)) = named[..index].iter().find(|(_, other)| other == address) {
                 return Err(ConfigError::SamePort { key, other, address: (*address).clone() });
@@ -347,16 +357,21 @@ impl Config {
             };
             Ok(format!("{host}:{}", port_of(port, key, "announce")?))
         };
+        let cluster = listen.cluster.as_ref().map(|address| {
+            follow("cluster_announce", &self.cluster_announce, "cluster_listen", address)
+        });
+        // No client is redirected to this address: it is for people, and need not keep the node from starting.
+        let unsharded = listen.unsharded.as_ref().map(|address| {
+            let has_same_host = address.rsplit_once(':').is_some_and(|(it, _)| it == listen_host);
+            let announced = follow("unsharded_listen", &None, "unsharded_listen", address);
+            announced.ok().filter(|_| has_same_host).unwrap_or_else(|| address.clone())
+        });
         Ok(Addresses {
             client: format!("{host}:{port}"),
-            cluster: follow(
-                "cluster_announce",
-                &self.cluster_announce,
-                "cluster_listen",
-                &listen.cluster,
-            )?,
+            cluster: cluster.transpose()?.unwrap_or_default(),
+            unsharded: unsharded.unwrap_or_default(),
             peer: follow("peer_announce", &self.peer_announce, "peer_listen", &listen.peer)?,
-            drain: listen.drain.clone(),
+            drain: listen.drain.clone().unwrap_or_default(),
         })
     }
 

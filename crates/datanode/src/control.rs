@@ -22,6 +22,7 @@ use crate::drain::{DrainState, shutdown};
 use crate::garbage::free;
 use crate::handoff;
 use crate::memory;
+use crate::metrics;
 use crate::node::Node;
 use crate::pace::Pace;
 use crate::slot_work::SlotWork;
@@ -308,6 +309,7 @@ impl Link<'_> {
         let node = self.node;
         let pace = self.pace.follow(node.stats.commands(), clock::boot_millis());
         node.stats.pace.store(pace, Relaxed);
+        let databases = node.stats.databases.lock().clone();
         let load = Load {
             keys: stats::get(&node.stats.keys),
             used_bytes: stats::get(&node.stats.used_bytes),
@@ -323,6 +325,10 @@ impl Link<'_> {
             sent_bytes_per_second: stats::get(&node.stats.sent_bytes_per_second),
             free_bytes: memory::free_bytes(node),
             unreachable: node.unreachable.ids(),
+            is_full: metrics::is_full(node, &databases),
+            databases,
+            crossslot_errors: node.stats.errors.recent("CROSSSLOT", clock::boot_millis()),
+            oom_errors: node.stats.errors.recent("OOM", clock::boot_millis()),
         };
         ToNameNode::Heartbeat { sequence, version: node.view().version(), load }
     }

@@ -222,8 +222,12 @@ async fn follow(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
 /// The last line of a drain.
 pub(crate) fn farewell(node: &Node) -> String {
     let (id, pid) = (node.me().id, process::id());
+    let stays = *node.drain.borrow() == DrainState::Drained { stay: true };
     match node.config.shares_process {
-        false => format!("drained: {id} holds nothing any more; process {pid} is safe to stop"),
+        _ if stays => {
+            format!("drained; {id} holds nothing any more and stays a member (process {pid})")
+        }
+        false => format!("drained; exiting ({id}, process {pid})"),
         true => format!(
             "drained: {id} holds nothing any more and has left; process {pid} keeps running, other nodes live in it"
         ),

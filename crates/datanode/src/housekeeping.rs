@@ -13,6 +13,7 @@ use crate::drain::DrainState;
 use crate::garbage::free_here;
 use crate::lock_time::measured;
 use crate::memory;
+use crate::metrics;
 use crate::node::Node;
 use crate::stats::{self, Counted};
 
@@ -144,6 +145,8 @@ fn measure(node: &Node) {
     let served = node.served();
     node.stats.keys.store(served.keys, Relaxed);
     node.stats.used_bytes.store(served.bytes, Relaxed);
+    let databases = metrics::database_loads(node);
+    *node.stats.databases.lock() = databases;
     node.stats.used_bytes_peak.fetch_max(memory::used_bytes(node), Relaxed);
 }
 

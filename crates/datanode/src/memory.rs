@@ -119,19 +119,28 @@ impl MemoryLimit {
     }
 }
 
-/// Sets the limit of a node with `maxmemory = "auto"`: its share of the memory for all DataNodes that run on this
-/// machine now. The limit stays when others start later.
+/// Sets the limit of a node whose `maxmemory` is "auto", once it knows the other members. A cluster setting overrides the
+/// node's own. The limit stays when others start later.
 pub(crate) fn share(node: &Node) {
+    let overrides = node.view().settings().overrides();
+    match overrides.get("maxmemory").unwrap_or(&node.config.maxmemory).eq_ignore_ascii_case(AUTO) {
+        true => node.memory.set_max(auto_max(node), &node.clients),
+        false => node.clients.follow_memory_limit(node.memory.max()),
+    }
+}
+
+/// Returns the limit in bytes that "auto" means: the node's share of the memory for all DataNodes that run on this machine
+/// now. 0 if the memory of the machine is unknown.
+pub(crate) fn auto_max(node: &Node) -> u64 {
     let limit = process::memory_limit_bytes();
-    if node.config.maxmemory != AUTO || limit == u64::MAX {
-        return node.clients.follow_memory_limit(node.memory.max());
+    if limit == u64::MAX {
+        return 0;
     }
     let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let here = host(&node.resolved.announce.client);
     let view = node.view();
     let neighbours = view.members().iter().filter(|member| host(&member.addresses.client) == here);
-    let max = limit / 100 * AUTO_PERCENT / neighbours.count().max(1) as u64;
-    node.memory.set_max(max, &node.clients);
+    limit / 100 * AUTO_PERCENT / neighbours.count().max(1) as u64
 }
 
 /// Returns how much memory may be in use before slots of other nodes are refused; `u64::MAX`: no limit. A node that can

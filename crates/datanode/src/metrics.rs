@@ -12,6 +12,7 @@ mod memory;
 mod pages;
 mod server;
 mod stats;
+mod unsharded;
 
 use std::collections::HashMap;
 
@@ -20,6 +21,10 @@ use annulet_resp::metrics::{Exposition, Lines, Metric};
 pub(crate) use self::commands::latency_histograms;
 pub(crate) use self::figures::Figures;
 pub(crate) use self::pages::pages;
+pub(crate) use self::unsharded::{UnshardedCounts, database_loads, is_full};
+
+/// The heading of the section of INFO that lists the databases.
+pub(crate) const KEYSPACE: &str = "Keyspace";
 
 /// One row of the table.
 type Figure = Metric<Figures>;
@@ -68,7 +73,7 @@ const SECTIONS: [Section; 14] = [
     Section::labelled("Latencystats", commands::write_latencies).on_request(),
     Section::usual("Cluster", cluster::CLUSTER),
     Section::usual("Annulet", cluster::ANNULET),
-    Section::labelled("Keyspace", labelled::write_databases),
+    Section::labelled(KEYSPACE, labelled::write_databases),
 ];
 
 fn rows() -> impl Iterator<Item = &'static Figure> {

@@ -1,7 +1,7 @@
 //! State that all parts of one DataNode share: identity, keyspace, and the view of the cluster.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use annulet_cluster::message::{Attempt, ClusterId, Config as Topology, ToNameNode};
@@ -60,6 +60,8 @@ pub(crate) struct Node {
     pub(crate) is_protected: AtomicBool,
     /// The scripts that this node knows.
     pub(crate) scripts: ScriptCache,
+    /// The setting `timeout`: seconds after which an idle client is closed; 0: never.
+    pub(crate) idle_timeout_s: AtomicU32,
     /// Keyspace notifications.
     pub(crate) key_events: KeyEvents,
     /// Changes of the cluster's settings that clients of this node have asked for.
@@ -146,7 +148,7 @@ impl Node {
         let identity = NodeRef { id: resolved.id.clone(), inc: Incarnation(inc) };
         Self {
             clients: Clients::new(
-                config.clients_max,
+                config.maxclients,
                 process::connections_max(),
                 clients::buffers_max(config.client_buffers_max),
             ),
@@ -156,6 +158,7 @@ impl Node {
             move_rate: Rate::new(config.move_rate_max),
             reservations: Reservations::of_allocator(),
             kept_reservations: Reservations::of_slots(),
+            idle_timeout_s: AtomicU32::new(config.timeout),
             is_protected: AtomicBool::new(config.protected_mode),
             key_events: KeyEvents::default(),
             asked: Asked::default(),

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use annulet_cluster::message::Addresses;
 use annulet_commands::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Outcome,
     ScriptCache, Server, SlowCommand, Unblocked,
@@ -86,7 +87,6 @@ impl Server for ServerView<'_> {
             ("save", String::new()),
             ("slave-read-only", text("yes")),
             ("tcp-keepalive", text("300")),
-            ("timeout", text("0")),
             ("tls-port", text("0")),
         ];
         settings.extend(TABLE.iter().map(|setting| (setting.name, (setting.read)(self.node))));
@@ -173,7 +173,7 @@ impl Server for ServerView<'_> {
             let slots: SlotSet =
                 Slot::all().filter(|&slot| view.owner(slot) == Some(&member.node)).collect();
             let epoch = slots.iter().map(|slot| view.epoch(slot).0).max().unwrap_or_default();
-            let (host, port_of_clients) = host_and_port(&member.addresses.cluster);
+            let (host, port_of_clients) = cluster_host_and_port(&member.addresses);
             ClusterMember {
                 node_id: cluster_node_id(&member.node),
                 host: host.to_owned(),
@@ -201,6 +201,15 @@ fn cluster_node_id(node: &NodeRef) -> String {
 
 fn port(address: &str) -> u16 {
     host_and_port(address).1
+}
+
+/// Returns where cluster clients reach a member. A cluster port that is off is port 0: clients then fail with an error,
+/// instead of leaving out the member's keys.
+pub(crate) fn cluster_host_and_port(addresses: &Addresses) -> (&str, u16) {
+    match addresses.cluster.is_empty() {
+        true => (host_and_port(&addresses.client).0, 0),
+        false => host_and_port(&addresses.cluster),
+    }
 }
 
 /// Splits an address into host and port for cluster clients: an IPv6 host has no brackets there.

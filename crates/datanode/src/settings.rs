@@ -3,7 +3,8 @@
 //!
 //! A change on a sharded port holds for the whole cluster: this node checks it and sends it to the NameNode, which stores
 //! it and distributes it to every node, also to those that start later. A change on a cluster port holds for this node
-//! only, until it stops. The latest change wins, and any change wins over the settings file.
+//! only, until it stops. The latest change wins, and any change wins over the settings file. The value `default`
+//! undoes a change.
 
 mod asked;
 pub(crate) mod size;
@@ -11,19 +12,23 @@ pub(crate) mod size;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulet_cluster::settings::DEFAULT;
 use annulet_commands::{EventClass, EventClasses};
 use annulet_resp::Error;
 
 pub(crate) use self::asked::{Asked, change_cluster};
 use crate::clients;
 use crate::config::MOVE_RATE_MIN;
-use crate::memory::Policy;
+use crate::memory::{self, Policy};
 use crate::node::Node;
+use crate::stats::SlowLog;
 
 /// One setting. Its parsed value is a number; for a word it is an index in the list of possible words.
 pub(crate) struct Setting {
     /// Redis's name, or the key of the settings file where Redis has no such setting.
     pub(crate) name: &'static str,
+    /// Returns the parsed value that the node has without CONFIG SET: from its file, environment and flags.
+    default: fn(&Node) -> u64,
     /// Returns the present value as CONFIG GET shows it.
     pub(crate) read: fn(&Node) -> String,
     /// Parses a new value without setting it. The error is worded as in Redis.
@@ -32,28 +37,42 @@ pub(crate) struct Setting {
     set: fn(&Node, u64),
 }
 
+impl Setting {
+    /// Parses a new value, which may be [`DEFAULT`], without setting it. The error is worded as in Redis.
+    fn value_of(&self, node: &Node, text: &str) -> Result<u64, String> {
+        match text.eq_ignore_ascii_case(DEFAULT) {
+            true => Ok((self.default)(node)),
+            false => (self.parse)(node, text),
+        }
+    }
+}
+
 /// All settings that can change.
 pub(crate) const TABLE: &[Setting] = &[
     Setting {
         name: "latency-monitor-threshold",
+        default: |_| 0,
         read: |node| node.stats.spikes.millis_min.load(Relaxed).to_string(),
         parse: |_, text| number(text, 0, i64::MAX).map(i64::cast_unsigned),
         set: |node, millis| node.stats.spikes.millis_min.store(millis, Relaxed),
     },
     Setting {
         name: "maxclients",
+        default: |node| node.config.maxclients.min(node.clients.ceiling()) as u64,
         read: |node| node.clients.max().to_string(),
         parse: |node, text| clients_max(text, node.clients.ceiling()),
         set: |node, number| node.clients.set_max(number as usize),
     },
     Setting {
         name: "maxmemory",
+        default: |node| maxmemory(node, &node.config.maxmemory, 0).unwrap_or_default(),
         read: |node| node.memory.max().to_string(),
-        parse: |_, text| size::part(text, annulet_net::process::memory_limit_bytes(), MEMORY_MIN),
+        parse: |node, text| maxmemory(node, text, MEMORY_MIN),
         set: |node, bytes| node.memory.set_max(bytes, &node.clients),
     },
     Setting {
         name: "maxmemory-policy",
+        default: |node| Policy::parse(&node.config.maxmemory_policy).unwrap_or_default().number(),
         read: |node| node.memory.policy().name().to_owned(),
         parse: |_, text| {
             Policy::parse(text).map(Policy::number).ok_or_else(|| {
@@ -64,12 +83,14 @@ pub(crate) const TABLE: &[Setting] = &[
     },
     Setting {
         name: "maxmemory-samples",
+        default: |_| memory::SAMPLES.into(),
         read: |node| node.memory.samples().to_string(),
         parse: |_, text| number(text, 1, SAMPLES_MAX).map(|samples| samples as u64),
         set: |node, number| node.memory.set_samples(number as u32),
     },
     Setting {
         name: "maxmemory-clients",
+        default: |node| node.config.client_buffers_max,
         read: |node| node.clients.buffer_bytes_max().to_string(),
         parse: |_, text| {
             size::part(text, annulet_net::process::system_memory_bytes(), CLIENT_BUFFERS_MIN)
@@ -78,12 +99,14 @@ pub(crate) const TABLE: &[Setting] = &[
     },
     Setting {
         name: "move_rate_max",
+        default: |node| node.config.move_rate_max,
         read: |node| node.move_rate.bytes_per_second().to_string(),
         parse: |_, text| size::bytes(text, MOVE_RATE_MIN),
         set: |node, bytes| node.move_rate.set(bytes),
     },
     Setting {
         name: "notify-keyspace-events",
+        default: |_| 0,
         read: |node| node.key_events.classes().to_string(),
         parse: |_, text| {
             let classes = EventClasses::parse(text).map(|classes| u64::from(classes.bits()));
@@ -98,12 +121,14 @@ pub(crate) const TABLE: &[Setting] = &[
     },
     Setting {
         name: "protected-mode",
+        default: |node| node.config.protected_mode.into(),
         read: |node| if node.is_protected.load(Relaxed) { "yes" } else { "no" }.to_owned(),
         parse: |_, text| yes_or_no(text),
         set: |node, yes| node.is_protected.store(yes != 0, Relaxed),
     },
     Setting {
         name: "slowlog-log-slower-than",
+        default: |_| SlowLog::default().micros_min.into_inner(),
         // -1: no command is ever logged.
         read: |node| node.stats.slow_log.micros_min.load(Relaxed).cast_signed().to_string(),
         parse: |_, text| number(text, -1, i64::MAX).map(i64::cast_unsigned),
@@ -111,9 +136,20 @@ pub(crate) const TABLE: &[Setting] = &[
     },
     Setting {
         name: "slowlog-max-len",
+        default: |_| SlowLog::default().len_max.into_inner() as u64,
         read: |node| node.stats.slow_log.len_max.load(Relaxed).to_string(),
         parse: |_, text| number(text, 0, SLOW_LOG_LEN_MAX).map(i64::cast_unsigned),
         set: |node, len| node.stats.slow_log.len_max.store(len as usize, Relaxed),
+    },
+    Setting {
+        name: "timeout",
+        default: |node| node.config.timeout.into(),
+        read: |node| node.idle_timeout_s.load(Relaxed).to_string(),
+        parse: |_, text| number(text, 0, i32::MAX.into()).map(i64::cast_unsigned),
+        set: |node, seconds| {
+            node.idle_timeout_s.store(seconds as u32, Relaxed);
+            node.clients.wake_all();
+        },
     },
 ];
 
@@ -139,9 +175,9 @@ impl Change {
         let checked = settings.iter().map(|&(name, value)| {
             // The value of every setting is text, so that a replaced character is refused like any invalid one.
             let text = String::from_utf8_lossy(value).into_owned();
-            let immutable = || "can't set immutable config".to_owned();
+            let immutable = || why_immutable(name).to_owned();
             let parsed = find(name).ok_or_else(immutable).and_then(|setting| {
-                let value = (setting.parse)(node, &text)?;
+                let value = setting.value_of(node, &text)?;
                 Ok((setting, text, value))
             });
             parsed.map_err(|reason| Error::ConfigSet { name: name.into(), reason })
@@ -177,7 +213,7 @@ pub(crate) fn obey(node: &Node, settings: &[(&str, &str)]) {
             );
             continue;
         };
-        match (row.parse)(node, value) {
+        match row.value_of(node, value) {
             Ok(parsed) => {
                 (row.set)(node, parsed);
                 tracing::info!(setting, value, "applied cluster setting");
@@ -187,6 +223,24 @@ pub(crate) fn obey(node: &Node, settings: &[(&str, &str)]) {
                 tracing::warn!(setting, value, %reason, %kept, "this node cannot take a setting of the cluster and keeps its own");
             }
         }
+    }
+}
+
+/// Returns why CONFIG SET refuses a setting that is not in [`TABLE`].
+fn why_immutable(name: &str) -> &'static str {
+    match name {
+        "requirepass" => {
+            "the password cannot change while a node runs; set requirepass in the settings of each node and restart the nodes one at a time"
+        }
+        _ => "can't set immutable config",
+    }
+}
+
+/// Parses `maxmemory`: "auto", a size or a percentage of at least `min` bytes, or 0.
+fn maxmemory(node: &Node, text: &str, min: u64) -> Result<u64, String> {
+    match text.eq_ignore_ascii_case(memory::AUTO) {
+        true => Ok(memory::auto_max(node)),
+        false => size::part(text, annulet_net::process::memory_limit_bytes(), min),
     }
 }
 

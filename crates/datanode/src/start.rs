@@ -1,16 +1,19 @@
 //! Starting, draining and stopping a DataNode.
 
+mod ports;
+
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_commands::Mode;
-use annulet_net::tcp::{self, Parked, Reserved, TcpListener, TcpStream};
+use annulet_cluster::message::Addresses;
+use annulet_net::tcp::{self, Parked, TcpListener, TcpStream};
 use annulet_net::{LogLimit, http, task};
 use tokio::sync::{mpsc, watch};
 
+use self::ports::{BoundPorts, ClientPort};
 use crate::channels;
 use crate::config::{Config, ConfigError};
 use crate::control::{self, Standing};
@@ -101,22 +104,13 @@ impl DataNode {
             return Err(ConfigError::NoSecret { listen: ports.peer.clone() }.into());
         }
         let secret = secret.or_else(|| config.password_secret());
-        if !config.drain_open && !tcp::is_loopback(&ports.drain)? {
-            return Err(ConfigError::DrainOpen { listen: ports.drain.clone() }.into());
+        if let Some(drain) = &ports.drain
+            && !config.drain_open
+            && !tcp::is_loopback(drain)?
+        {
+            return Err(ConfigError::DrainOpen { listen: drain.clone() }.into());
         }
-        // Most ports follow from `listen`, so an error also names the setting that chooses the port.
-        let reserve = |setting: &str, address: &String| {
-            tcp::reserve(address)
-                .map_err(|error| io::Error::new(error.kind(), format!("{setting}: {error}")))
-        };
-        let client = reserve("listen", &ports.client)?;
-        let cluster = reserve("cluster_listen", &ports.cluster)?;
-        let unsharded = reserve("unsharded_listen", &ports.unsharded)?;
-        let peer = reserve("peer_listen", &ports.peer)?;
-        let drain = reserve("drain_listen", &ports.drain)?;
-        let metrics = ports.metrics.as_ref();
-        let metrics = metrics.map(|address| reserve("metrics_listen", address)).transpose()?;
-        let peer = peer.listen()?;
+        let BoundPorts { clients, peer, drain, metrics } = BoundPorts::bind(ports)?;
         let (control, queue) = mpsc::channel(CONTROL_QUEUE_MESSAGES_MAX);
         let node = Arc::new(Node::new((config, secret), resolved, workers, control));
         link::listen(&node, peer);
@@ -124,7 +118,8 @@ impl DataNode {
         let (opened, opened_seen) = watch::channel(None);
         if let Some(port) = metrics {
             let pages = metrics::pages(&node, opened_seen.clone());
-            http::serve(port, node.stop.subscribe(), pages)?;
+            http::serve(port, node.stop.subscribe(), pages)
+                .map_err(ports::naming("metrics_listen"))?;
         }
         let slot_work = SlotWork::start()?;
         tokio::spawn(control::run(Arc::clone(&node), queue, slot_work));
@@ -133,12 +128,7 @@ impl DataNode {
         let evicting = Arc::clone(&node);
         task::thread("annulet-evictor", move || memory::keep_free(evicting))?;
         tokio::spawn(link::retry_unreachable(Arc::clone(&node)));
-        tokio::spawn(open(
-            Arc::clone(&node),
-            [client, cluster, unsharded, drain],
-            standing,
-            opened,
-        ));
+        tokio::spawn(open(Arc::clone(&node), clients, drain, standing, opened));
         let (ended, ended_seen) = watch::channel(false);
         tokio::spawn(shutdown::run(Arc::clone(&node), ended));
         Ok(Self { node, opened: opened_seen, ended: ended_seen })
@@ -158,9 +148,12 @@ impl DataNode {
         let outcome = opened.wait_for(Option::is_some).await.map(|outcome| outcome.clone());
         match outcome {
             Ok(Some(Ok(()))) => Ok(()),
-            Ok(Some(Err(reason))) => {
+            Ok(Some(Err(reason)))
+                if matches!(*self.node.standing.borrow(), Standing::Refused(_)) =>
+            {
                 Err(StartError::Refused { namenode: self.node.config.namenode.clone(), reason })
             }
+            Ok(Some(Err(reason))) => Err(StartError::Listen(io::Error::other(reason))),
             Ok(None) | Err(_) => Err(StartError::Listen(io::Error::other(
                 "the node stopped before its ports were open",
             ))),
@@ -234,21 +227,17 @@ impl DataNode {
         self.node.halt();
     }
 
-    /// The announced address of the sharded port.
-    pub fn client_address(&self) -> &str {
-        &self.node.resolved.announce.client
-    }
-
-    /// The address of the telnet drain port.
-    pub fn drain_address(&self) -> &str {
-        &self.node.resolved.announce.drain
+    /// Returns the announced addresses of the node's ports.
+    pub fn addresses(&self) -> &Addresses {
+        &self.node.resolved.announce
     }
 }
 
-/// Opens the drain port when the node is registered, and the client ports when every slot is served.
+/// Serves the drain port when the node is registered, and opens the client ports when every slot is served.
 async fn open(
     node: Arc<Node>,
-    [client, cluster, unsharded, drain]: [Reserved; 4],
+    clients: Vec<ClientPort>,
+    drain: Option<TcpListener>,
     mut standing: watch::Receiver<Standing>,
     opened: watch::Sender<Option<Result<(), String>>>,
 ) {
@@ -261,7 +250,9 @@ async fn open(
         return;
     }
     let early = async {
-        tokio::spawn(drain::listen(Arc::clone(&node), drain.listen()?));
+        if let Some(drain) = drain {
+            tokio::spawn(drain::listen(Arc::clone(&node), drain));
+        }
         let mut changes = node.changes();
         while !node.view().is_complete() {
             if changes.changed().await.is_err() {
@@ -275,15 +266,12 @@ async fn open(
         node.workers.spawn(move |worker| channels::run_elsewhere(publishing, worker)).await;
         let notifying = Arc::clone(&node);
         node.workers.spawn(move |worker| key_events::run(notifying, worker)).await;
-        accept(&node, client.listen()?, |node, worker, stream| {
-            session::serve(node, worker, stream, Mode::Standalone)
-        });
-        accept(&node, cluster.listen()?, |node, worker, stream| {
-            session::serve(node, worker, stream, Mode::Cluster)
-        });
-        accept(&node, unsharded.listen()?, |node, worker, stream| {
-            session::serve(node, worker, stream, Mode::Unsharded)
-        });
+        for port in clients {
+            let mode = port.mode;
+            accept(&node, port.listen()?, move |node, worker, stream| {
+                session::serve(node, worker, stream, mode)
+            });
+        }
         io::Result::Ok(())
     };
     let outcome = early.await.map_err(|error| error.to_string());

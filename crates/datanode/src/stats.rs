@@ -11,6 +11,7 @@ use std::cmp::Ordering;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use annulet_cluster::message::DatabaseLoad;
 use annulet_commands::InnerCalls;
 use annulet_net::clock;
 
@@ -76,6 +77,8 @@ pub(crate) struct Stats {
     pub(crate) used_bytes: AtomicU64,
     pub(crate) used_bytes_peak: AtomicU64,
     pub(crate) keys: AtomicU64,
+    /// The unsharded databases of this node at the last measurement. Heartbeats read this, since they wait for no slot.
+    pub(crate) databases: parking_lot::Mutex<Vec<DatabaseLoad>>,
 }
 
 /// The counters that one worker writes and other threads read. Two cache lines, since processors fetch lines in pairs.

@@ -52,6 +52,10 @@ pub(crate) enum Command {
     Register(Box<Registration>),
 }
 
+/// The reply to an unknown command, which most likely was meant for a DataNode.
+const NO_SUCH_COMMAND: &str = "ERR this is the NameNode, which has no such command and no keys; \
+    connect to a DataNode (sharded port 7001 or unsharded port 7401 by default; NODES lists them)";
+
 impl Command {
     /// Parses a request that is not empty.
     ///
@@ -84,7 +88,7 @@ impl Command {
             b"command" => Self::Commands,
             b"quit" => Self::Quit,
             b"register" => parse_register(args)?,
-            _ => return Err(Error::unknown_command(args)),
+            _ => return Err(Error::Other(NO_SUCH_COMMAND.to_owned())),
         })
     }
 
@@ -253,10 +257,7 @@ mod tests {
     fn what_makes_no_sense_is_answered_as_redis_does() {
         let wrong_arity =
             |name: &str| format!("ERR wrong number of arguments for '{name}' command");
-        assert_eq!(
-            error(&["GET", "k"]),
-            "ERR unknown command 'GET', with args beginning with: 'k' "
-        );
+        assert_eq!(error(&["GET", "k"]), NO_SUCH_COMMAND);
         for words in [
             &["topology", "x"][..],
             &["NODES", "x"],

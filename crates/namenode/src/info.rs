@@ -66,6 +66,10 @@ const CLUSTER: &[Figure] = &[
     Figure::gauge("moves_done", |it| it.summary.progress.moves.done as u64)
         .exported("annulet_cluster_moves_done", "Slots moved since nothing had to move last"),
     Figure::gauge("moves_total", |it| it.summary.progress.moves.total as u64),
+    Figure::counter("dead_nodes", |it| it.summary.progress.losses.dead_nodes)
+        .exported("annulet_cluster_dead_nodes_total", "Members that were declared dead"),
+    Figure::counter("lost_keys", |it| it.summary.progress.losses.lost_keys)
+        .exported("annulet_cluster_lost_keys_total", "Keys in the last heartbeats of dead members"),
     Figure::gauge("watchers", |it| it.shared.published.watchers() as u64).exported(
         "annulet_cluster_watchers",
         "Connections that are told every change of the topology",

@@ -262,6 +262,7 @@ impl Machine {
         }
         self.published.set_progress(Progress {
             moves: self.naming.moves(),
+            losses: self.naming.loss_totals(),
             slots_assigned: self.naming.slots_assigned(),
             looks_settled: self.naming.unsettled_reasons().is_empty(),
         });

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::message::{ClusterId, Config, MemberInfo, MemberState, SlotsConfig};
-use annulet_cluster::naming::Moves;
+use annulet_cluster::naming::{LossTotals, Moves};
 use annulet_cluster::view::View;
 use annulet_ring::{Generation, Slot};
 use bytes::Bytes;
@@ -28,6 +28,7 @@ pub(crate) struct Change {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
     pub(crate) moves: Moves,
+    pub(crate) losses: LossTotals,
     pub(crate) slots_assigned: usize,
     /// Whether the cluster is settled as far as the NameNode knows, without asking the nodes.
     pub(crate) looks_settled: bool,
@@ -182,6 +183,7 @@ struct Member<'a> {
     incarnation: String,
     client: &'a str,
     cluster: &'a str,
+    unsharded: &'a str,
     peer: &'a str,
     drain: &'a str,
     state: MemberState,
@@ -196,6 +198,7 @@ impl<'a> From<&'a MemberInfo> for Member<'a> {
             incarnation: info.node.inc.to_string(),
             client: &info.addresses.client,
             cluster: &info.addresses.cluster,
+            unsharded: &info.addresses.unsharded,
             peer: &info.addresses.peer,
             drain: &info.addresses.drain,
             state: info.state,

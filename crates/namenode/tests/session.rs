@@ -36,7 +36,7 @@ async fn a_pipeline_is_answered_in_order() {
     client.write(b"*1\r\n$4\r\nPING\r\n*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n\r\n*1\r\n$3\r\nGET\r\nPING last\r\n").await;
     assert_eq!(client.read().await.text(), "PONG");
     assert!(matches!(client.read().await, Value::Integer(_)));
-    assert_eq!(client.read().await.text(), "ERR unknown command 'GET', with args beginning with: ");
+    assert!(client.read().await.text().starts_with("ERR this is the NameNode"));
     assert_eq!(client.read().await.text(), "last");
 }
 

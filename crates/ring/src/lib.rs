@@ -4,6 +4,7 @@
 //! ring when members come and go, with as few moved slots as possible. Everything here is pure: the same arguments give
 //! the same result on every machine.
 
+mod database;
 mod epoch;
 mod node;
 mod plan;
@@ -13,6 +14,7 @@ mod slot_map;
 mod slot_set;
 mod text;
 
+pub use database::DATABASES;
 pub use epoch::{Epoch, Generation};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
 pub use plan::{Member, Move, balance, moves, without_crashed};

@@ -85,9 +85,9 @@ class ChangingCluster:
         for port in self.ports:
             client = Client(port + UNSHARDED_OFFSET)
             client.ask(b"SET %b 1\r\n" % MARK, b"+OK\r\n")
-            held = client.info("db0")
+            held = client.info("annulet_databases").split(",")
             client.close()
-            if held is not None:
+            if "0" in held:
                 return port
         raise Failed("no node holds database 0 of the port for unsharded databases")
 

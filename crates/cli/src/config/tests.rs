@@ -204,3 +204,14 @@ fn no_error_shows_a_password() {
         "sample.toml: requirepas: there is no such setting; did you mean requirepass?"
     );
 }
+
+#[test]
+fn a_datanode_takes_the_names_and_units_of_redis_and_its_old_names() {
+    for text in [
+        "maxclients = 7\nmaxmemory-clients = '64mb'\n",
+        "clients_max = 7\nclient_buffers_max = '64mb'\n",
+    ] {
+        let config: annulet_datanode::Config = merge(file(text).expect("read")).expect(text);
+        assert_eq!((config.maxclients, config.client_buffers_max), (7, 64 << 20));
+    }
+}

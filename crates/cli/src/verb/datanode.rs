@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulet_cluster::message::Addresses;
 use annulet_datanode::{Config, DataNode, DrainError, StartError, Workers};
 
 use crate::args::DatanodeArgs;
@@ -97,12 +98,35 @@ async fn leave(node: &DataNode, timeout: Duration) -> Outcome {
 }
 
 fn banner(node: &DataNode) -> String {
-    format!(
-        "annulet DataNode {} is open: {}\nto drain it: telnet {}, then k",
-        node.client_address(),
-        redis_cli(node.client_address()),
-        node.drain_address().replace(':', " "),
-    )
+    let addresses = node.addresses();
+    let drain = match addresses.drain.as_str() {
+        "" => "Ctrl-C or SIGTERM".to_owned(),
+        address => format!("telnet {}, then k", address.replace(':', " ")),
+    };
+    let ports = client_ports(addresses);
+    format!("annulet DataNode {} is open\n{ports}to drain it: {drain}", addresses.client)
+}
+
+/// Returns one line for each client port that is open: how to connect, and which applications it suits.
+pub(super) fn client_ports(addresses: &Addresses) -> String {
+    let line = |name: &str, address: &str, flag: &str, suits: &str| match address {
+        "" => String::new(),
+        _ => format!("  {name:<14}  {}{flag:<3}  {suits}\n", redis_cli(address)),
+    };
+    let Addresses { client, unsharded, cluster, .. } = addresses;
+    line("sharded port", client, "", "caches, sessions: keys are spread over all nodes")
+        + &line(
+            "unsharded port",
+            unsharded,
+            "",
+            "job queues, locks, scripts, transactions: its own keys",
+        )
+        + &line(
+            "cluster port",
+            cluster,
+            " -c",
+            "Redis Cluster clients: the keys of the sharded port",
+        )
 }
 
 /// Returns the command that connects to `address`.

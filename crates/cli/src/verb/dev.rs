@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use annulet_datanode::{DataNode, Workers};
+use annulet_cluster::message::Addresses;
+use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::{MemoryStore, NameNode};
 
-use super::datanode::redis_cli;
+use super::datanode::client_ports;
 use super::program;
 use crate::args::DevArgs;
 use crate::config;
@@ -14,14 +15,28 @@ use crate::output::announce;
 use crate::secret;
 use crate::signals::{Hangup, StopSignals};
 
-/// Distance of the highest port of a DataNode (drain) from its client port.
-const DRAIN_PORT_OFFSET: u16 = 300;
+/// Distance of the highest port of a DataNode (unsharded) from its sharded port.
+const PORT_OFFSET_MAX: u16 = 400;
+
+/// Variables for settings that follow from the flags of `annulet dev`, or mean nothing to it.
+const IGNORED_VARIABLES: &[&str] = &[
+    "ANNULET_DATANODE__ID",
+    "ANNULET_DATANODE__LISTEN",
+    "ANNULET_DATANODE__NAMENODE",
+    "ANNULET_DATANODE__THREADS",
+    "ANNULET_DATANODE__ANNOUNCE",
+    "ANNULET_DATANODE__CLUSTER_ANNOUNCE",
+    "ANNULET_DATANODE__PEER_ANNOUNCE",
+    "ANNULET_NAMENODE__LISTEN",
+    "ANNULET_NAMENODE__FORMATION_NODES",
+    "ANNULET_NAMENODE__DATA_DIR",
+];
 
 pub(crate) async fn run(args: &DevArgs) -> Outcome {
-    if args.port.checked_add(args.nodes - 1 + DRAIN_PORT_OFFSET).is_none() {
-        let highest = u16::MAX - DRAIN_PORT_OFFSET - (args.nodes - 1);
+    if args.port.checked_add(args.nodes - 1 + PORT_OFFSET_MAX).is_none() {
+        let highest = u16::MAX - PORT_OFFSET_MAX - (args.nodes - 1);
         return Err(Failure::Usage(format!(
-            "--port {}: the other ports lie above it (+100, +200, +300); {highest} is the highest for {} nodes",
+            "--port {}: the other ports lie above it (+100 to +400); {highest} is the highest for {} nodes",
             args.port, args.nodes
         )));
     }
@@ -39,23 +54,28 @@ pub(crate) async fn run(args: &DevArgs) -> Outcome {
 async fn serve(args: &DevArgs) -> Outcome {
     let namenode = format!("127.0.0.1:{}", args.port - 1);
     let secret = secret::of(None)?;
+    let usage = |error: config::ConfigError| Failure::Usage(error.to_string());
+    let common: Config =
+        config::merge(config::from_variables("datanode", std::env::vars())).map_err(usage)?;
     let settings = annulet_namenode::Config {
         listen: namenode.clone(),
         formation_nodes: usize::from(args.nodes),
         secret: secret.clone(),
         password_secret: secret::of_password(),
-        ..annulet_namenode::Config::default()
+        ..config::merge(config::from_variables("namenode", std::env::vars())).map_err(usage)?
     };
+    for name in IGNORED_VARIABLES.iter().filter(|name| std::env::var_os(name).is_some()) {
+        tracing::warn!("{name} is ignored: \"annulet dev\" chooses this setting itself");
+    }
     let mut running = NameNode::start(settings, Box::<MemoryStore>::default())
         .await
         .map_err(|error| cannot_start(&error))?;
-    let variables = config::from_variables("datanode", std::env::vars());
-    let common: annulet_datanode::Config =
-        config::merge(variables).map_err(|error| Failure::Usage(error.to_string()))?;
     let workers = Workers::start(args.threads).map_err(|error| cannot_start(&error))?;
     let mut nodes = Vec::new();
     for port in args.port..args.port + args.nodes {
-        let settings = annulet_datanode::Config {
+        let for_node =
+            |first: &Option<String>| first.as_deref().map(|it| shifted(it, port - args.port));
+        let settings = Config {
             listen: format!("127.0.0.1:{port}"),
             namenode: namenode.clone(),
             threads: args.threads,
@@ -64,11 +84,11 @@ async fn serve(args: &DevArgs) -> Outcome {
             shares_process: true,
             // Settings that differ for each node.
             id: None,
-            cluster_listen: None,
-            unsharded_listen: None,
-            peer_listen: None,
-            drain_listen: None,
-            metrics_listen: None,
+            cluster_listen: for_node(&common.cluster_listen),
+            unsharded_listen: for_node(&common.unsharded_listen),
+            peer_listen: for_node(&common.peer_listen),
+            drain_listen: for_node(&common.drain_listen),
+            metrics_listen: for_node(&common.metrics_listen),
             announce: None,
             cluster_announce: None,
             peer_announce: None,
@@ -82,7 +102,9 @@ async fn serve(args: &DevArgs) -> Outcome {
     for node in &nodes {
         node.opened().await.map_err(|error| cannot_start(&error))?;
     }
-    announce(&banner(args, &namenode, &program()));
+    if let Some(first) = nodes.first() {
+        announce(&banner(args, first.addresses(), &namenode, &program()));
+    }
     for node in nodes {
         // A node that has left is dropped after its last line; the others and the NameNode continue.
         tokio::spawn(async move { node.finished().await });
@@ -94,18 +116,30 @@ fn cannot_start(error: &dyn std::fmt::Display) -> Failure {
     Failure::Failed(format!("cannot start: {error}"))
 }
 
-fn banner(args: &DevArgs, namenode: &str, annulet: &str) -> String {
+/// Returns `address` with its port raised by `distance`. Other text, such as "off", is left for the node to check.
+fn shifted(address: &str, distance: u16) -> String {
+    let raised = address.rsplit_once(':').and_then(|(host, port)| {
+        Some(format!("{host}:{}", u32::from(port.parse::<u16>().ok()?) + u32::from(distance)))
+    });
+    raised.unwrap_or_else(|| address.to_owned())
+}
+
+/// Returns the start message. `addresses` are those of the first node.
+fn banner(args: &DevArgs, addresses: &Addresses, namenode: &str, annulet: &str) -> String {
     let (first, last) = (args.port, args.port + args.nodes - 1);
     let ports = if first == last { first.to_string() } else { format!("{first} to {last}") };
     let another = last + 1;
+    let drain = match addresses.drain.as_str() {
+        "" => format!("{annulet} drain 127.0.0.1:{last} --namenode {namenode}"),
+        address => format!("telnet {}    then k", shifted(address, last - first).replace(':', " ")),
+    };
     format!(
         "annulet dev: NameNode on {namenode}, DataNodes on ports {ports}; Ctrl-C stops all, nothing is kept\n\n\
-         \x20 use it      {}\n\
+         {}\n\
          \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}\n\
-         \x20 drain one   telnet 127.0.0.1 {}    then k\n\
+         \x20 drain one   {drain}\n\
          \x20 look at it  {annulet} status --namenode {namenode}    (also nodes, ring, watch)\n",
-        redis_cli(&format!("127.0.0.1:{first}")),
-        last + DRAIN_PORT_OFFSET,
+        client_ports(addresses),
     )
 }
 
@@ -114,15 +148,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_banner_names_the_ports_that_were_chosen() {
-        let text =
-            banner(&DevArgs { nodes: 3, port: 8001, threads: 0 }, "127.0.0.1:8000", "annulet");
-        assert!(text.contains("DataNodes on ports 8001 to 8003"), "{text}");
-        assert!(text.contains("use it      redis-cli -p 8001\n"), "{text}");
-        assert!(
-            text.contains("annulet datanode --listen 127.0.0.1:8004 --namenode 127.0.0.1:8000\n"),
-            "{text}"
-        );
-        assert!(text.contains("telnet 127.0.0.1 8303 "), "{text}");
+    fn the_banner_names_the_ports_that_were_chosen_and_what_they_suit() {
+        let config = Config { listen: "127.0.0.1:8001".to_owned(), ..Config::default() };
+        let addresses = config.resolve().expect("usable").announce;
+        let args = DevArgs { nodes: 3, port: 8001, threads: 0 };
+        let text = banner(&args, &addresses, "127.0.0.1:8000", "annulet");
+        for part in [
+            "DataNodes on ports 8001 to 8003",
+            " sharded port    redis-cli -p 8001     caches",
+            "unsharded port  redis-cli -p 8401     job queues",
+            "annulet datanode --listen 127.0.0.1:8004 --namenode 127.0.0.1:8000\n",
+            "telnet 127.0.0.1 8303 ",
+        ] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+    }
+
+    #[test]
+    fn an_address_from_the_environment_is_that_of_the_first_node() {
+        assert_eq!(shifted("[::1]:7501", 2), "[::1]:7503");
+        assert_eq!(shifted("off", 2), "off");
     }
 }

@@ -5,7 +5,7 @@ use annulet_cluster::naming::NodeRow;
 use crate::admin::NameNode;
 use crate::args::AdminArgs;
 use crate::failure::Outcome;
-use crate::output::{Align, Style, Table, print, used_of};
+use crate::output::{Align, Style, Table, number_list, print, used_of};
 
 pub(crate) async fn run(args: &AdminArgs) -> Outcome {
     let mut namenode = NameNode::connect(args).await?;
@@ -31,9 +31,11 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
         ("HEARD", Align::Right),
         ("PID", Align::Right),
         ("SHARDED", Align::Left),
+        ("UNSHARDED", Align::Left),
         ("CLUSTER", Align::Left),
         ("PEER", Align::Left),
         ("DRAIN", Align::Left),
+        ("DATABASES", Align::Left),
     ]);
     for node in nodes {
         let heard =
@@ -48,9 +50,11 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
             heard,
             node.pid.to_string(),
             node.addresses.client.clone(),
+            beside(&node.addresses.client, &node.addresses.unsharded),
             beside(&node.addresses.client, &node.addresses.cluster),
             beside(&node.addresses.client, &node.addresses.peer),
             beside(&node.addresses.client, &node.addresses.drain),
+            number_list(node.load.databases.iter().map(|database| database.db)),
         ]);
     }
     table.render(style)
@@ -60,6 +64,7 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
 fn beside(client: &str, address: &str) -> String {
     match (client.rsplit_once(':'), address.rsplit_once(':')) {
         (Some((host, _)), Some((same, port))) if host == same => format!(":{port}"),
+        _ if address.is_empty() => "off".to_owned(),
         _ => address.to_owned(),
     }
 }

@@ -47,7 +47,9 @@ async fn wait(args: &StatusArgs) -> Outcome {
                 let line = format!("settled: {members}, topology version {}", status.version);
                 return print(if args.admin.json { &document } else { &line });
             }
-            Ok(Ok((status, document))) => latest = Latest::Unsettled { status, document },
+            Ok(Ok((status, document))) => {
+                latest = Latest::Unsettled { status: Box::new(status), document }
+            }
             Ok(Err(failure)) => {
                 namenode = None;
                 latest = Latest::Silent(failure.to_string());
@@ -75,7 +77,7 @@ async fn wait(args: &StatusArgs) -> Outcome {
 enum Latest {
     Nothing,
     Silent(String),
-    Unsettled { status: Status, document: String },
+    Unsettled { status: Box<Status>, document: String },
 }
 
 impl Latest {

@@ -143,7 +143,7 @@ fn every_port_of_the_namenode_can_be_debugged_with_redis_cli() {
     }
     assert!(redis_cli(port, &["INFO"]).contains("annulet"));
     let error = redis_cli(port, &["GET", "k"]);
-    assert!(error.starts_with("ERR unknown command 'GET'"), "{error}");
+    assert!(error.starts_with("ERR this is the NameNode"), "{error}");
     let error = Client::connect(port).call(&["DRAIN", "nobody"]).text();
     assert!(error.contains("nobody"), "{error}");
 }

@@ -29,12 +29,12 @@ fn a_node_leaves_by_telnet_under_load_and_no_client_notices() {
     telnet.type_line("s");
     telnet.wait_for("slots", Duration::from_secs(5));
     telnet.type_line("k");
-    let last = telnet.wait_for("safe to stop", DRAIN_TIMEOUT);
+    let last = telnet.wait_for("drained; exiting", DRAIN_TIMEOUT);
     assert!(last.contains(&process.pid().to_string()), "{last}");
     telnet.wait_for_close(Duration::from_secs(5));
     let lines = telnet.lines();
     assert!(lines.iter().any(|line| line.contains("draining")), "no progress: {lines:?}");
-    let after = lines.iter().skip_while(|line| !line.contains("safe to stop")).skip(1);
+    let after = lines.iter().skip_while(|line| !line.contains("drained; exiting")).skip(1);
     let after: Vec<&String> =
         after.filter(|line| !line.contains("closed by foreign host")).collect();
     assert!(after.is_empty(), "that is the last line, but then came {after:?}");
@@ -85,7 +85,7 @@ fn annulet_drain_and_sigterm_move_everything_away_under_load() {
     terminated.signal(Signal::TERM);
     let exit = terminated.wait_for_exit(DRAIN_TIMEOUT);
     assert_eq!(exit.code(), Some(0), "{}", terminated.log());
-    assert!(terminated.output().contains("safe to stop"), "{}", terminated.output());
+    assert!(terminated.output().contains("drained; exiting"), "{}", terminated.output());
 
     cluster.settle();
     cluster.assert_fair();

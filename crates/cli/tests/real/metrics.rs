@@ -6,8 +6,9 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, address};
+use crate::support::cluster::{Cluster, address, fill};
 use crate::support::{Client, Value, wait};
+use crate::unsharded::UNSHARDED;
 
 /// The least time between two computations of the figures.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -80,6 +81,17 @@ fn metrics_agree_with_info_under_load() {
         }
         is_over.store(true, Relaxed);
     });
+}
+
+#[test]
+fn metrics_count_both_keyspaces() {
+    let (cluster, port, metrics) = cluster();
+    assert!(cluster.annulet(&["drain", "--stay", &address(cluster.ports()[0])]).status.success());
+    fill(port, "page", 3);
+    fill(port + UNSHARDED, "job", 5);
+    let (_, text) = page(metrics, "/metrics");
+    assert!(text.contains("redis_db_keys{db=\"db0\",keyspace=\"sharded\"} 3\n"), "{text}");
+    assert!(text.contains("redis_db_keys{db=\"db0\",keyspace=\"unsharded\"} 5\n"), "{text}");
 }
 
 #[test]

@@ -63,6 +63,48 @@ fn a_setting_of_a_cluster_port_holds_on_one_node_until_a_later_change() {
 }
 
 #[test]
+fn default_gives_each_node_its_own_setting_back() {
+    let mut cluster = Cluster::start(1);
+    let (first, own) = (cluster.ports()[0], cluster.next_port());
+    let variables = [("ANNULET_DATANODE__MAXMEMORY", "200mb")];
+    cluster.start_node_by(own, &cluster.namenode_address(), &variables);
+    let all = || Client::connect(own).call(&["CONFIG", "GET", "*"]).items();
+    let before = all();
+    assert_eq!(set(first, "maxmemory", "100000000"), Value::ok());
+    let newcomer = cluster.add_node();
+    wait_for(&[first, own, newcomer], "maxmemory", "100000000");
+
+    assert_eq!(set(first, "maxmemory", "default"), Value::ok());
+    assert_ne!(get(first, "maxmemory"), "100000000");
+    wait_for(&[own], "maxmemory", "209715200");
+    for pair in before.chunks(2) {
+        // Settings that cannot change refuse it.
+        set(own + CLUSTER, &pair[0].text(), "default");
+    }
+    assert_eq!(all(), before);
+    assert_eq!(set(first, "maxmemory", "auto"), Value::ok());
+    wait_for(&[own], "maxmemory", &get(first, "maxmemory"));
+}
+
+#[test]
+fn timeout_closes_idle_clients_but_neither_blocked_ones_nor_subscribers() {
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    let [mut blocked, mut subscriber, mut idle] = [(); 3].map(|()| Client::connect(port));
+    blocked.send(b"BLPOP jobs 0\r\n").expect("sent");
+    subscriber.call(&["SUBSCRIBE", "news"]);
+    idle.call(&["PING"]);
+    assert_eq!(set(port, "timeout", "1"), Value::ok());
+    assert_eq!(std::io::Read::read(&mut idle.socket(), &mut [0]).expect("closed in time"), 0);
+    wait::until("the timeout is off", Duration::from_secs(20), || {
+        Client::connect(port).try_call(&["CONFIG", "SET", "timeout", "0"]).is_ok()
+    });
+    assert_eq!(subscriber.call(&["PING"]).items()[0], Value::bulk("pong"));
+    Client::connect(port).call(&["RPUSH", "jobs", "one"]);
+    assert_eq!(blocked.read().expect("the job").items()[1], Value::bulk("one"));
+}
+
+#[test]
 fn a_change_keeps_its_place_between_requests_for_other_nodes() {
     let cluster = Cluster::start(3);
     let mut client = Client::connect(cluster.ports()[0]);

@@ -25,7 +25,7 @@ pub(crate) fn holder(ports: &[u16]) -> u16 {
     let is_there = |port: &&u16| {
         let mut client = Client::connect(**port + UNSHARDED);
         assert_eq!(client.call(&["SET", "mark", "1"]), Value::ok());
-        client.call(&["INFO", "keyspace"]).text().contains("db0")
+        client.call(&["INFO", "annulet"]).text().contains("annulet_databases:0")
     };
     *ports.iter().find(is_there).expect("a node holds the database")
 }

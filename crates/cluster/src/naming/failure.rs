@@ -211,19 +211,11 @@ impl Naming {
         reached.len() >= silent_owners
     }
 
-    /// Logs a death: as a warning with the number of keys if some are lost.
-    pub(super) fn note_death(&mut self, text: String, keys: u64) {
-        match keys {
-            0 => self.note(text),
-            _ => self.warn(format!("{text}; {keys} keys are lost")),
-        }
-    }
-
     /// Declares a member dead. Its slots go, empty, to the ring successors at once, its moves are void, and a rebalance
     /// is planned.
     fn declare_dead(&mut self, id: &NodeId, reason: &str) {
         let Some(member) = self.members.remove(id) else { return };
-        let (node, keys) = (member.node().clone(), member.load.keys);
+        let node = member.node().clone();
         if let Some(link) = member.link {
             self.links.remove(&link);
             self.then(Effect::CloseLink(link));
@@ -235,7 +227,7 @@ impl Naming {
             "{node}: dead: {reason}; its {} slots go, empty, to their ring successors",
             slots.len()
         );
-        self.note_death(text, keys);
+        self.note_death(text, &member, slots.len());
         self.set_ring(without_crashed(&self.ring, id));
         self.assign(&slots);
         self.replan();

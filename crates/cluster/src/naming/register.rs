@@ -98,10 +98,11 @@ impl Naming {
             format!(
                 "the node has obeyed generation {generation_max} of another NameNode and this one is {ours}: two NameNodes run; stop the wrong one"
             )
-        } else if let Some(address) =
-            [&addresses.client, &addresses.cluster, &addresses.peer, &addresses.drain]
-                .into_iter()
-                .find(|address| !is_host_and_port(address))
+        } else if let Some(address) = [&addresses.cluster, &addresses.unsharded, &addresses.drain]
+            .into_iter()
+            .filter(|optional| !optional.is_empty())
+            .chain([&addresses.client, &addresses.peer])
+            .find(|address| !is_host_and_port(address))
         {
             format!("{address:?} is no address that others can use; announce host:port")
         } else if let Some(elsewhere) = self.member_beyond_loopback(&addresses.peer) {
@@ -297,7 +298,7 @@ impl Naming {
     /// epochs; no slot has to move.
     fn replace(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let Some(member) = self.members.remove(&registration.node.id) else { return };
-        let (old, keys) = (member.node().clone(), member.load.keys);
+        let old = member.node().clone();
         if let Some(old_link) = member.link {
             self.links.remove(&old_link);
             self.then(Effect::CloseLink(old_link));
@@ -312,7 +313,7 @@ impl Naming {
             "{old}: dead, another process took its place; its {} slots start again empty",
             slots.len()
         );
-        self.note_death(text, keys);
+        self.note_death(text, &member, slots.len());
         self.admit(now_ms, link, registration);
     }
 

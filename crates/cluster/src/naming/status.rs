@@ -1,14 +1,14 @@
 //! Answers about the cluster: whether it is settled, its members, and the progress of moves.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{Generation, NodeId, NodeRef, SLOT_COUNT};
 use serde::{Deserialize, Serialize};
 
 use super::failure::Purpose;
 use super::plan::Formation;
-use super::{Answer, Departed, Effect, Naming, ProbeId, RequestId, STATUS_ROUNDS_MAX};
-use crate::message::{Addresses, ClusterId, Load, MemberState};
+use super::{Answer, Departed, Effect, Loss, Naming, ProbeId, RequestId, STATUS_ROUNDS_MAX};
+use crate::message::{Addresses, ClusterId, DatabaseLoad, Load, MemberState, RecentErrors};
 
 /// Whether the cluster is settled, and why not.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -32,6 +32,27 @@ pub struct Status {
     pub slots_assigned: usize,
     /// Progress of moves.
     pub moves: Moves,
+    /// The unsharded databases that have an owner, by number.
+    #[serde(default)]
+    pub databases: Vec<DatabaseRow>,
+    /// Recent deaths of members, newest first.
+    #[serde(default)]
+    pub losses: Vec<Loss>,
+    /// The settings that CONFIG SET has changed for the cluster.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+}
+
+/// One unsharded database as `STATUS` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DatabaseRow {
+    /// The database's number and size.
+    #[serde(flatten)]
+    pub load: DatabaseLoad,
+    /// The id of the node that owns the database.
+    pub node: String,
+    /// The memory limit of that node in bytes; 0: none.
+    pub memory_bytes_max: u64,
 }
 
 /// Numbers of slots that move, counted since the plan was last empty.
@@ -169,17 +190,45 @@ impl Naming {
             members: self.members.len(),
             slots_assigned: self.slots.assigned(),
             moves: self.moves(),
+            databases: self.databases(),
+            losses: self.recent_losses(),
+            settings: self.settings.overrides(),
         };
         self.then(Effect::Answer { request, answer: Answer::Status(status) });
     }
 
-    /// Returns warnings about members that cannot reach each other.
+    /// Returns the unsharded databases with their owners. The size is from the owner's last heartbeat, or just after a
+    /// migration from that of the previous owner.
+    fn databases(&self) -> Vec<DatabaseRow> {
+        let row = |db: u8| {
+            let owner = self.slots.get(annulet_ring::Slot::of_database(db)?).owner.as_ref()?;
+            let owner = self.members.get(&owner.id)?;
+            let members = std::iter::once(owner).chain(self.members.values());
+            let load = members.flat_map(|member| &member.load.databases).find(|it| it.db == db);
+            Some(DatabaseRow {
+                load: load.copied().unwrap_or(DatabaseLoad { db, keys: 0, bytes: 0 }),
+                node: owner.node().id.to_string(),
+                memory_bytes_max: owner.load.memory_bytes_max,
+            })
+        };
+        (0..annulet_ring::DATABASES).filter_map(row).collect()
+    }
+
+    /// Returns warnings about members that are full, refuse commands, or cannot be reached by others.
     fn warnings(&self) -> Vec<String> {
         let lost = |from: &NodeId, to: &NodeId| {
             self.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
         };
         let mut warnings = Vec::new();
+        let has_cluster_port = |member: &super::Member| !member.info.addresses.cluster.is_empty();
+        let serves_cluster_clients = self.members.values().any(has_cluster_port);
         for (from, member) in &self.members {
+            warnings.extend(load_warnings(from, &member.load));
+            if serves_cluster_clients && !has_cluster_port(member) {
+                warnings.push(format!(
+                    "the cluster port of {from} is off: cluster clients cannot reach its keys"
+                ));
+            }
             for to in member.load.unreachable.iter().filter(|to| self.members.contains_key(*to)) {
                 match lost(to, from) {
                     true if from < to => {
@@ -284,11 +333,15 @@ impl Naming {
 
     /// Returns every member, by id.
     pub fn nodes(&self, now_ms: u64) -> Vec<NodeRow> {
+        let databases = self.databases();
+        let databases_of = |id: &NodeId| {
+            databases.iter().filter(|row| row.node == id.as_str()).map(|row| row.load).collect()
+        };
         let row = |member: &super::Member| NodeRow {
             id: member.info.node.id.to_string(),
             state: member.info.state,
             slots: self.slots.owned(&member.info.node.id),
-            load: member.load.clone(),
+            load: Load { databases: databases_of(&member.info.node.id), ..member.load.clone() },
             heartbeat_age_ms: member.heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms)),
             connected: member.link.is_some(),
             weight: member.info.weight,
@@ -313,4 +366,20 @@ impl Naming {
     pub fn slots_assigned(&self) -> usize {
         self.slots.assigned()
     }
+}
+
+/// Returns the warnings that follow from the last heartbeat of a member.
+fn load_warnings(id: &NodeId, load: &Load) -> impl Iterator<Item = String> {
+    let full = load.is_full.then(|| {
+        format!("{id} is full, or nearly, of keys that are not evicted; remove keys, raise maxmemory or change maxmemory-policy")
+    });
+    let oom = load.oom_errors.map(|RecentErrors { count, seconds_ago }| {
+        format!(
+            "{id} was full and refused writes (OOM errors: {count}, the latest {seconds_ago} s ago)"
+        )
+    });
+    let crossslot = load.crossslot_errors.map(|RecentErrors { count, seconds_ago }| {
+        format!("{id} refused commands (CROSSSLOT errors: {count}, the latest {seconds_ago} s ago); job queues, locks and scripts need the unsharded port")
+    });
+    [full, oom, crossslot].into_iter().flatten()
 }

@@ -17,13 +17,13 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let text = cx.server.info(&|heading, is_usual| is_wanted(heading, is_usual, args));
+    let text = cx.server.info(&|heading, is_usual| is_info_section_wanted(heading, is_usual, args));
     reply.verbatim("txt", &text);
     Ok(())
 }
 
-/// Returns whether the words of the request ask for a section.
-fn is_wanted(heading: &str, is_usual: bool, args: Args<'_>) -> bool {
+/// Returns whether an INFO request asks for a section. `is_usual`: INFO without arguments shows the section.
+pub fn is_info_section_wanted(heading: &str, is_usual: bool, args: Args<'_>) -> bool {
     if args.len() == 1 {
         return is_usual;
     }

@@ -1,6 +1,6 @@
 //! Writes `docs/commands.md`.
 
-use annulet_commands::{Spec, TABLE};
+use annulet_commands::{Spec, TABLE, unsupported_reason};
 
 use crate::reference::Facts;
 
@@ -36,27 +36,6 @@ const GROUPS: [(&str, &str); 16] = [
     ("server", "Server"),
 ];
 
-/// Why annulet does not have a command. An entry applies to all names that begin with its own.
-const ABSENT: &[(&str, &str)] = &[
-    ("acl|load", "There is no file of users."),
-    ("acl|save", "There is no file of users."),
-    ("bgrewriteaof", "Nothing is written to a disk."),
-    ("failover", "The NameNode decides which node owns what."),
-    ("migrate", "Slots move by themselves when nodes come and go."),
-    ("module|load", "Redis's modules are libraries for its own process."),
-    ("module|unload", "Redis's modules are libraries for its own process."),
-    ("pfdebug", "It is for Redis's own tests."),
-    ("pfselftest", "It is for Redis's own tests."),
-    ("psync", "The NameNode decides which node owns what."),
-    ("replconf", "The NameNode decides which node owns what."),
-    ("replicaof", "The NameNode decides which node owns what."),
-    ("restore-asking", "Slots move by themselves when nodes come and go."),
-    ("shutdown", "SIGTERM hands the keys of a node over, then stops it."),
-    ("slaveof", "The NameNode decides which node owns what."),
-    ("swapdb", "Databases lie on several nodes, which cannot swap them at one moment."),
-    ("sync", "The NameNode decides which node owns what."),
-];
-
 /// Returns the text of the page.
 pub(crate) fn text() -> String {
     let all: Vec<Facts> = Facts::all_of_redis().collect();
@@ -81,11 +60,10 @@ pub(crate) fn text() -> String {
 
 /// Returns what the command does, or why there is none.
 fn status(name: &str) -> String {
-    let reason =
-        ABSENT.iter().find(|(absent, _)| name.starts_with(absent)).map(|(_, reason)| reason);
+    let reason = unsupported_reason(name);
     match (TABLE.iter().find(|spec| spec.name == name), reason) {
         (Some(spec), None) => described(spec),
-        (Some(_), Some(_)) => panic!("{name} exists: take it out of ABSENT"),
+        (Some(_), Some(_)) => panic!("{name} exists: take it out of table/unsupported.rs"),
         (None, Some(reason)) => format!("*No.* {reason}"),
         (None, None) => "*Not yet.*".into(),
     }

@@ -21,9 +21,9 @@ fn some(text: &str) -> Option<String> {
 #[test]
 fn the_other_ports_follow_the_client_port_and_the_drain_port_stays_on_loopback() {
     let resolved = resolved(|c| c.listen = "10.0.0.7:7001".to_owned());
-    assert_eq!(resolved.listen.cluster, "10.0.0.7:7101");
+    assert_eq!(resolved.listen.cluster, some("10.0.0.7:7101"));
     assert_eq!(resolved.listen.peer, "10.0.0.7:7201");
-    assert_eq!(resolved.listen.drain, "127.0.0.1:7301");
+    assert_eq!(resolved.listen.drain, some("127.0.0.1:7301"));
     assert_eq!(resolved.id.as_str(), "10.0.0.7:7001");
     assert_eq!(resolved.announce.peer, "10.0.0.7:7201");
 }
@@ -50,6 +50,7 @@ fn an_announced_port_takes_the_others_with_it_unless_they_are_announced_themselv
     let moved = resolved(|c| c.announce = some("cache.example:17001"));
     assert_eq!(moved.announce.client, "cache.example:17001");
     assert_eq!(moved.announce.cluster, "cache.example:17101");
+    assert_eq!(moved.announce.unsharded, "cache.example:17401");
     assert_eq!(moved.announce.peer, "cache.example:17201");
     let apart = resolved(|c| {
         c.announce = some("cache.example:443");
@@ -68,9 +69,10 @@ fn settings_that_cannot_work_are_refused_with_the_way_out() {
     assert!(refused(|c| c.listen = "[::]:7001".to_owned()).contains("set announce"));
     assert!(refused(|c| c.announce = some("h:65500")).contains("cluster_announce"));
     assert!(refused(|c| c.requirepass = some("").map(Password::from)).contains("requirepass"));
+    assert!(refused(|c| c.peer_listen = some("off")).contains("HOST:PORT"));
     assert!(refused(|c| c.weight = 0).contains("weight"));
     assert!(refused(|c| c.id = some("a b")).contains("id"));
-    assert!(refused(|c| c.clients_max = 0).contains("at least 1"));
+    assert!(refused(|c| c.maxclients = 0).contains("at least 1"));
     let same = refused(|c| c.drain_listen = some("127.0.0.1:7101"));
     assert_eq!(
         same,

@@ -23,6 +23,7 @@ use super::wire_waiting::{BlockRequest, BlockResult, ChannelRequest};
 use crate::execute;
 use crate::fair;
 use crate::key_events;
+use crate::metrics::UnshardedCounts;
 use crate::node::Node;
 use crate::scripts;
 use crate::socket::{Socket, Turn};
@@ -168,6 +169,9 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<(
             let GatherRequest { id, db, slots, request } = GatherRequest::decode(args)?;
             let request = parse_one(request)?;
             let spec = annulet_commands::resolve(request.as_args()).ok()?;
+            if spec.name == "info" {
+                return count_databases(node, id, later);
+            }
             let Run::Slots { check, .. } = spec.run else { return None };
             check(request.as_args()).ok()?;
             gather(Arc::clone(node), (id, spec, db), slots, request, later);
@@ -290,6 +294,15 @@ fn gather(
             answer(rest, true);
         }
     });
+}
+
+/// Answers with the key counts of this node's unsharded databases, for INFO on another node.
+fn count_databases(node: &Node, id: u64, later: &Later) -> Option<()> {
+    let mut counts = UnshardedCounts::default();
+    counts.count_local(node);
+    let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &counts.encode() };
+    later.ready.borrow_mut().add(id, |out| answer.encode(out));
+    Some(())
 }
 
 fn parse_one(request: &[u8]) -> Option<OwnedArgs> {

@@ -27,6 +27,18 @@ pub(super) const ANNULET: &[Figure] = &[
         .exported("annulet_topology_version", "Version of the topology that the node knows"),
     Figure::gauge("annulet_members", |it| it.node.view().members().len() as u64)
         .exported("annulet_members", "Members of the cluster that the node knows"),
+    Figure::gauge("annulet_sharded_keys", |it| it.slots().sharded.iter().map(|db| db.keys).sum()),
+    Figure::gauge("annulet_unsharded_keys", |it| {
+        it.slots().unsharded.0.iter().flatten().map(|db| db.keys).sum()
+    }),
+    Figure::text("annulet_databases", |it| {
+        let own = it.slots().unsharded.0.iter().enumerate().filter(|(_, db)| db.is_some());
+        own.map(|(number, _)| number.to_string()).collect::<Vec<_>>().join(",")
+    }),
+    Figure::gauge("annulet_databases_not_counted", |it| match it.mode {
+        Mode::Standalone | Mode::Cluster => 0,
+        Mode::Unsharded => it.unsharded().missing_slots().count() as u64,
+    }),
     Figure::text("annulet_state", |it| {
         let (view, me) = (it.node.view(), it.node.me());
         let mut members = view.members().iter();

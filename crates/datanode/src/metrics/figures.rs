@@ -9,6 +9,7 @@ use annulet_net::{clock, process};
 use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db};
 
+use super::UnshardedCounts;
 use crate::memory;
 use crate::node::Node;
 use crate::slot_figures::Database;
@@ -27,6 +28,8 @@ pub(crate) struct Figures {
     allocator: OnceCell<AllocatorStats>,
     resident_bytes: OnceCell<u64>,
     slots: OnceCell<Slots>,
+    /// The unsharded databases of the whole cluster, if their owners were asked.
+    pub(crate) cluster_counts: Option<UnshardedCounts>,
 }
 
 /// Sums over the slots of a node.
@@ -34,8 +37,10 @@ pub(crate) struct Figures {
 pub(super) struct Slots {
     /// Number of keys that have expired since the start, removed by commands or in the background.
     pub(super) expired: u64,
-    /// Contents of the slots that the node serves, by database.
-    pub(super) databases: [Database; DATABASES as usize],
+    /// The node's part of each sharded database.
+    pub(super) sharded: [Database; DATABASES as usize],
+    /// The unsharded databases that the node serves.
+    pub(super) unsharded: UnshardedCounts,
 }
 
 impl Figures {
@@ -50,6 +55,7 @@ impl Figures {
             allocator: OnceCell::new(),
             resident_bytes: OnceCell::new(),
             slots: OnceCell::new(),
+            cluster_counts: None,
         }
     }
 
@@ -89,26 +95,31 @@ impl Figures {
         })
     }
 
+    /// Returns the unsharded databases of the cluster if their owners were asked, else those of this node.
+    pub(super) fn unsharded(&self) -> &UnshardedCounts {
+        self.cluster_counts.as_ref().unwrap_or_else(|| &self.slots().unsharded)
+    }
+
     /// Returns the sums over all slots. Locks each slot, one after another.
     pub(super) fn slots(&self) -> &Slots {
         self.slots.get_or_init(|| match self.has_joined() {
-            true => Slots::of(&self.node, self.mode.first_db()),
+            true => Slots::of(&self.node),
             false => Slots::default(),
         })
     }
 }
 
 impl Slots {
-    /// Reads the databases of one kind: sharded or unsharded, as `kind`.
-    fn of(node: &Node, kind: Db) -> Self {
+    fn of(node: &Node) -> Self {
         let mut sums = Self::default();
+        sums.unsharded.count_local(node);
         for slot in Slot::all() {
             let figures = node.slot_figures(slot);
             sums.expired += figures.expired;
             if !figures.serves || figures.keys == 0 {
                 continue;
             }
-            for (db, database) in kind.siblings().zip(&mut sums.databases) {
+            for (db, database) in Db::default().siblings().zip(&mut sums.sharded) {
                 let Database { keys, expires } = figures.database(db);
                 database.keys += keys;
                 database.expires += expires;

@@ -7,17 +7,25 @@ use annulet_resp::metrics::{Exposition, Kind, Lines};
 use super::Figures;
 use crate::slot_figures::Database;
 
-/// Appends one line for each database that holds keys.
+/// Appends one line for each database of the client's keyspace that holds keys.
 pub(super) fn write_databases(figures: &Figures, lines: &mut Lines) {
-    for (name, Database { keys, expires }) in databases(figures) {
+    for (name, Database { keys, expires }) in databases(figures, figures.mode) {
         lines.line(&name, format_args!("keys={keys},expires={expires},avg_ttl=0"));
     }
 }
 
-/// Returns the databases that have keys, with their names in INFO.
-fn databases(figures: &Figures) -> impl Iterator<Item = (String, Database)> {
-    let named = figures.slots().databases.iter().copied().enumerate();
-    named
+/// Returns the databases of a port that have keys, with their names in INFO. This node's own come first.
+fn databases(figures: &Figures, mode: Mode) -> impl Iterator<Item = (String, Database)> {
+    let databases = match mode {
+        Mode::Standalone | Mode::Cluster => figures.slots().sharded,
+        Mode::Unsharded => figures.unsharded().0.map(Option::unwrap_or_default),
+    };
+    let mut numbered: Vec<_> = databases.into_iter().enumerate().collect();
+    if mode == Mode::Unsharded {
+        numbered.sort_by_key(|(number, _)| figures.slots().unsharded.0[*number].is_none());
+    }
+    numbered
+        .into_iter()
         .filter(|(_, database)| database.keys > 0)
         .map(|(number, database)| (format!("db{number}"), database))
 }
@@ -25,13 +33,22 @@ fn databases(figures: &Figures) -> impl Iterator<Item = (String, Database)> {
 /// Appends all figures with labels.
 pub(super) fn write_samples(figures: &Figures, exposition: &mut Exposition) {
     write_instance(figures, exposition);
-    exposition.family("redis_db_keys", Kind::Gauge, "Keys of a database");
-    for (db, Database { keys, .. }) in databases(figures) {
-        exposition.sample("redis_db_keys", &[("db", &db)], keys as f64);
-    }
-    exposition.family("redis_db_keys_expiring", Kind::Gauge, "Keys with an expiry time");
-    for (db, Database { expires, .. }) in databases(figures) {
-        exposition.sample("redis_db_keys_expiring", &[("db", &db)], expires as f64);
+    let mut write_keys = |name, help, count: fn(Database) -> u64| {
+        exposition.family(name, Kind::Gauge, help);
+        for (mode, keyspace) in [(Mode::Standalone, "sharded"), (Mode::Unsharded, "unsharded")] {
+            for (db, database) in databases(figures, mode) {
+                let labels = [("db", db.as_str()), ("keyspace", keyspace)];
+                exposition.sample(name, &labels, count(database) as f64);
+            }
+        }
+    };
+    write_keys("redis_db_keys", "Keys of a database on this node", |it| it.keys);
+    write_keys("redis_db_keys_expiring", "Keys with an expiry time", |it| it.expires);
+    let name = "annulet_unsharded_db_bytes";
+    exposition.family(name, Kind::Gauge, "Memory of an unsharded database on this node");
+    let databases = figures.node.stats.databases.lock().clone();
+    for database in databases {
+        exposition.sample(name, &[("db", &format!("db{}", database.db))], database.bytes as f64);
     }
 }
 

@@ -52,6 +52,8 @@ pub(super) const MEMORY: &[Figure] = &[
     Figure::text("used_memory_scripts_human", |it| human(script_bytes(it))),
     Figure::gauge("maxmemory", |it| it.node.memory.max())
         .exported("redis_memory_max_bytes", "The memory limit; 0 is none"),
+    Figure::unlisted(|it| it.node.memory.max() as f64)
+        .exported("redis_config_maxmemory", "The setting maxmemory in bytes"),
     Figure::text("maxmemory_human", |it| human(it.node.memory.max())),
     Figure::text("maxmemory_policy", |it| it.node.memory.policy_of(it.mode).name().to_owned()),
     Figure::ratio("allocator_frag_ratio", |it| ratio(active(it), allocated(it)))

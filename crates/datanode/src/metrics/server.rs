@@ -38,6 +38,8 @@ pub(super) const SERVER: &[Figure] = &[
         std::env::current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())
     }),
     Figure::fixed("config_file", ""),
+    Figure::unlisted(|it| it.node.workers.count() as f64)
+        .exported("redis_config_io_threads", "Threads that serve clients"),
     Figure::gauge("io_threads_active", |it| u64::from(it.node.workers.count() > 1))
         .exported("redis_io_threads_active", "Whether several threads serve clients"),
 ];
@@ -49,6 +51,8 @@ pub(super) const CLIENTS: &[Figure] = &[
         .exported("redis_cluster_connections", "Open links from other nodes"),
     Figure::gauge("maxclients", |it| it.node.clients.max() as u64)
         .exported("redis_max_clients", "Client connections that are accepted at most"),
+    Figure::unlisted(|it| it.node.clients.max() as f64)
+        .exported("redis_config_maxclients", "The setting maxclients"),
     Figure::fixed("client_recent_max_input_buffer", "0"),
     Figure::fixed("client_recent_max_output_buffer", "0"),
     Figure::gauge("blocked_clients", |it| it.node.clients.count_blocked() as u64)

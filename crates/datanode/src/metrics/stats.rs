@@ -46,9 +46,12 @@ pub(super) const STATS: &[Figure] = &[
         .exported("redis_keyspace_hits_total", "Lookups of reading commands that found their key"),
     Figure::counter("keyspace_misses", |it| it.tally.misses)
         .exported("redis_keyspace_misses_total", "Lookups of reading commands that found nothing"),
-    Figure::gauge("pubsub_channels", |it| it.node.channels.count(ChannelKind::Named) as u64),
-    Figure::gauge("pubsub_patterns", |it| it.node.channels.count(ChannelKind::Pattern) as u64),
-    Figure::gauge("pubsubshard_channels", |it| it.node.channels.count(ChannelKind::Sharded) as u64),
+    Figure::gauge("pubsub_channels", |it| it.node.channels.count(ChannelKind::Named) as u64)
+        .exported("redis_pubsub_channels", "Channels with subscribers on this node"),
+    Figure::gauge("pubsub_patterns", |it| it.node.channels.count(ChannelKind::Pattern) as u64)
+        .exported("redis_pubsub_patterns", "Patterns with subscribers on this node"),
+    Figure::gauge("pubsubshard_channels", |it| it.node.channels.count(ChannelKind::Sharded) as u64)
+        .exported("redis_pubsubshard_channels", "Shard channels with subscribers on this node"),
     Figure::fixed("latest_fork_usec", "0"),
     Figure::fixed("total_forks", "0"),
     Figure::fixed("migrate_cached_sockets", "0"),

@@ -109,6 +109,9 @@ fn names_for_prometheus_follow_its_rules() {
         assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
         assert_eq!(name.ends_with("_total"), kind == "counter", "{name} is a {kind}");
     }
+    for name in ["redis_config_maxclients", "redis_config_maxmemory", "redis_pubsub_channels"] {
+        assert!(names.contains(name), "the dashboards of redis_exporter need {name}");
+    }
     let help: Vec<&str> = text.lines().filter(|line| line.starts_with("# HELP ")).collect();
     assert_eq!(help.len(), names.len());
 }

@@ -20,7 +20,7 @@ use bytes::{Buf, BytesMut};
 use super::order::Slots;
 use super::shared::Request;
 use super::stretches::{self, Size};
-use super::{Connection, blocking, everywhere, lcs, scan, scripts, transaction, transfer};
+use super::{Connection, blocking, everywhere, info, lcs, scan, scripts, transaction, transfer};
 use crate::execute::{self, KeysCommand, Ran};
 use crate::node::Node;
 use crate::socket::Lender;
@@ -322,7 +322,7 @@ impl Connection {
                     Size::Large => stretches::spawn(&self.shared, request),
                 },
             }
-        } else if let Run::Session(_) = spec.run {
+        } else if matches!(spec.run, Run::Session(_)) && !info::needs_other_nodes(&request) {
             self.session_command(node, request, now_micros);
         } else if self.spread(node, request) == Next::Hold {
             return Next::Hold;
@@ -347,6 +347,11 @@ impl Connection {
                 return Next::Hold;
             }
             transfer::spawn(&self.shared, request);
+        } else if let Run::Session(_) = spec.run {
+            if !self.shared.is_idle() {
+                return Next::Hold;
+            }
+            info::spawn(&self.shared, request, &self.local);
         } else if let Run::Lcs = spec.run {
             if let Err(error) = lcs::check(args, db) {
                 self.fail(&error);

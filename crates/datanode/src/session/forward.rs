@@ -20,7 +20,7 @@ use crate::execute::{self, KeysCommand, Ran};
 use crate::link::wire::{Forward, LIMITS, NO_ROOM, Verdict};
 use crate::link::{Answer, Asker, Link};
 use crate::node::Node;
-use crate::server_info::host_and_port;
+use crate::server_info::cluster_host_and_port;
 use crate::{stats, wait};
 
 /// Pause before an owner that could not be reached is tried again, unless the topology changes first, in milliseconds.
@@ -179,7 +179,7 @@ impl Ground<Rc<Link>> for Here<'_> {
 pub(super) fn address(shared: &Shared, slot: Slot) -> Option<String> {
     let (view, me) = (shared.node.view(), shared.node.me());
     let owner = view.owner_member(slot).filter(|member| member.node != me)?;
-    let (host, port) = host_and_port(&owner.addresses.cluster);
+    let (host, port) = cluster_host_and_port(&owner.addresses);
     Some(format!("{host}:{port}"))
 }
 

@@ -7,6 +7,7 @@ mod cut;
 mod everywhere;
 mod forward;
 mod frame;
+mod info;
 mod keyless;
 mod lcs;
 mod long;
@@ -113,6 +114,7 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
         batches: 0,
         held_bytes: 0,
         stranger_until_ms: None,
+        idle_timeout_s: 0,
     };
     connection.run().await;
     connection.shared.abandon();
@@ -159,6 +161,8 @@ struct Connection {
     held_bytes: usize,
     /// When the connection is closed unless it has authenticated, in boot milliseconds.
     stranger_until_ms: Option<u64>,
+    /// The setting `timeout` as the connection last read it, in seconds.
+    idle_timeout_s: u32,
 }
 
 impl Connection {
@@ -209,7 +213,7 @@ impl Connection {
                 // A client that does not read its last replies is gone. So is, most likely, one that has closed its
                 // sending side while a command runs for long.
                 true => Some(LAST_REPLIES_TIMEOUT),
-                false => self.stranger_time_left(),
+                false => self.stranger_time_left().or_else(|| self.idle_timeout()),
             };
             let waited = match limit {
                 None => self.wait(read).await,
@@ -257,6 +261,13 @@ impl Connection {
         Some(Duration::from_millis(until_ms.saturating_sub(now_ms)))
     }
 
+    /// Returns how long the connection may wait without traffic. As in Redis there is no limit for subscribers and for
+    /// clients that wait for a command, such as BLPOP.
+    fn idle_timeout(&self) -> Option<Duration> {
+        (self.idle_timeout_s > 0 && self.shared.is_idle() && self.session.subscriptions == [0; 3])
+            .then(|| Duration::from_secs(self.idle_timeout_s.into()))
+    }
+
     /// Waits until bytes were received or sent, a waiting command has finished, or the connection is to end.
     async fn wait(&mut self, read: bool) -> io::Result<Turn> {
         while self.socket.is_sharing() {
@@ -273,6 +284,11 @@ impl Connection {
         if self.record.is_closing() && !self.session.closing {
             // Requests under way are answered; no further one is accepted.
             self.session.closing = true;
+            return Poll::Ready(Ok(Turn::Moved));
+        }
+        let timeout_s = self.shared.node.idle_timeout_s.load(std::sync::atomic::Ordering::Relaxed);
+        if std::mem::replace(&mut self.idle_timeout_s, timeout_s) != timeout_s {
+            // The wait begins again, with the new limit.
             return Poll::Ready(Ok(Turn::Moved));
         }
         if self.has_messages() || self.shared.wake.poll_raised(cx).is_ready() {

@@ -2,16 +2,28 @@
 
 use std::collections::BTreeMap;
 
+use annulet_cluster::message::RecentErrors;
+use annulet_net::clock;
 use annulet_resp::Error;
 use parking_lot::Mutex;
 
 /// The largest number of distinct codes; further ones are counted as [`OTHERS`].
 const CODES_MAX: usize = 128;
 const OTHERS: &str = "OTHER";
+/// How long an error reply counts as recent, in seconds.
+const RECENT_S: u64 = 600;
+
+/// The error replies with one code.
+#[derive(Debug, Default)]
+struct ErrorCount {
+    count: u64,
+    /// The time of the latest reply, in boot milliseconds.
+    latest_ms: u64,
+}
 
 /// The number of error replies with each code, such as `WRONGTYPE`.
 #[derive(Debug, Default)]
-pub(crate) struct ErrorCounts(Mutex<BTreeMap<String, u64>>);
+pub(crate) struct ErrorCounts(Mutex<BTreeMap<String, ErrorCount>>);
 
 impl ErrorCounts {
     /// Counts an error reply.
@@ -27,17 +39,26 @@ impl ErrorCounts {
             true => code,
             false => OTHERS.to_owned(),
         };
-        *counts.entry(code).or_default() += count;
+        let errors = counts.entry(code).or_default();
+        errors.count += count;
+        errors.latest_ms = clock::boot_millis();
+    }
+
+    /// Returns the replies with a code, if the latest one is recent at `now_ms`, in boot milliseconds.
+    pub(crate) fn recent(&self, code: &str, now_ms: u64) -> Option<RecentErrors> {
+        let ErrorCount { count, latest_ms } = *self.0.lock().get(code)?;
+        let seconds_ago = now_ms.saturating_sub(latest_ms) / 1000;
+        (seconds_ago < RECENT_S).then_some(RecentErrors { count, seconds_ago })
     }
 
     /// Returns each code with its number of replies.
     pub(crate) fn counts(&self) -> Vec<(String, u64)> {
-        self.0.lock().iter().map(|(code, count)| (code.clone(), *count)).collect()
+        self.0.lock().iter().map(|(code, it)| (code.clone(), it.count)).collect()
     }
 
     /// Returns the number of error replies.
     pub(crate) fn total(&self) -> u64 {
-        self.0.lock().values().sum()
+        self.0.lock().values().map(|it| it.count).sum()
     }
 
     /// Resets all counters.
@@ -55,6 +76,9 @@ mod tests {
         let errors = ErrorCounts::default();
         [Error::Syntax, Error::WrongType, Error::NotAnInteger].iter().for_each(|it| errors.add(it));
         assert_eq!(errors.counts(), [("ERR".to_owned(), 2), ("WRONGTYPE".to_owned(), 1)]);
+        let now_ms = clock::boot_millis();
+        assert_eq!(errors.recent("ERR", now_ms).map(|it| it.count), Some(2));
+        assert_eq!(errors.recent("ERR", now_ms + RECENT_S * 1000), None);
         for number in 0..2 * CODES_MAX {
             errors.add(&Error::Other(format!("CODE{number} of a script")));
         }

@@ -127,7 +127,9 @@ impl Error {
 }
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; \
-    give them the same {hash tag}, as in {user:1}:name and {user:1}:mail";
+    the sharded port suits caches. For job queues, locks and scripts connect to the unsharded port \
+    (7401 by default), which takes any keys together and has its own keyspace; \
+    or give the keys one {hash tag}, as in {user:1}:name and {user:1}:mail";
 const LCS_TOO_LARGE: &str =
     "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
 

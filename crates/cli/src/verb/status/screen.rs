@@ -1,10 +1,12 @@
 //! Formats the status of the cluster for one screen.
 
 use annulet_cluster::message::MemberState;
-use annulet_cluster::naming::{Moves, NodeRow, Status};
+use annulet_cluster::naming::{DatabaseRow, Loss, Moves, NodeRow, Status};
 use annulet_ring::SLOT_COUNT;
 
-use crate::output::{Align, Cell, Colour, Style, Table, count, percent, size, used_of};
+use crate::output::{
+    Align, Cell, Colour, Style, Table, count, number_list, percent, size, used_of,
+};
 
 /// Width of the progress bar of a resize.
 const GAUGE_CELLS: u64 = 30;
@@ -26,6 +28,9 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     for warning in &status.warnings {
         text += &format!("{} {warning}\n", style.paint("warning:", Colour::Yellow));
     }
+    for loss in &status.losses {
+        text += &format!("{} {}\n", style.paint("lost:", Colour::Red), describe_loss(loss));
+    }
     if status.moves.planned + status.moves.under_way > 0 {
         text += &format!("\n{}\n", resize(&status.moves, style));
     }
@@ -42,7 +47,57 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         count(keys, "key"),
         size(bytes)
     );
+    if !status.databases.is_empty() {
+        text += &format!("\n{}", databases(&status.databases, style));
+    }
+    if !status.settings.is_empty() {
+        text += "\ncluster settings (to undo one: CONFIG SET name default)\n";
+        for (name, value) in &status.settings {
+            text += &format!("  {name} = {value:?}\n");
+        }
+    }
     text
+}
+
+/// Returns which node died when, and what it held.
+fn describe_loss(loss: &Loss) -> String {
+    let ago = match loss.seconds_ago {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    };
+    let keys =
+        loss.keys.map_or("all keys".to_owned(), |keys| format!("about {}", count(keys, "key")));
+    let slots = count(loss.slots as u64, "slot");
+    let mut text = format!("{} died {ago} ago with {keys} in {slots}", loss.node);
+    if !loss.databases.is_empty() {
+        text += &format!("; unsharded databases: {}", number_list(loss.databases.iter().copied()));
+    }
+    text
+}
+
+/// Returns one row for each unsharded database that has keys, then one row for the empty ones of each node.
+fn databases(databases: &[DatabaseRow], style: Style) -> String {
+    let mut table = Table::new(&[
+        ("UNSHARDED DB", Align::Left),
+        ("NODE", Align::Left),
+        ("KEYS", Align::Right),
+        ("MEMORY", Align::Right),
+        ("OF MAXMEMORY", Align::Right),
+    ]);
+    let (used, mut empty): (Vec<_>, Vec<_>) = databases.iter().partition(|row| row.load.keys > 0);
+    empty.sort_by_key(|row| &row.node);
+    for rows in used.chunks(1).chain(empty.chunk_by(|one, next| one.node == next.node)) {
+        let DatabaseRow { load, node, memory_bytes_max } = rows[0];
+        table.row([
+            number_list(rows.iter().map(|row| row.load.db)),
+            node.clone(),
+            load.keys.to_string(),
+            size(load.bytes),
+            percent(load.bytes, *memory_bytes_max),
+        ]);
+    }
+    table.render(style)
 }
 
 /// Returns the progress of the resize.

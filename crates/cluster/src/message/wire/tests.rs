@@ -14,6 +14,7 @@ fn addresses() -> Addresses {
     Addresses {
         client: "127.0.0.1:7001".into(),
         cluster: "127.0.0.1:7101".into(),
+        unsharded: "127.0.0.1:7401".into(),
         peer: "127.0.0.1:7201".into(),
         drain: "[::1]:7301".into(),
     }

@@ -142,3 +142,27 @@ fn of_those_who_are_gone_it_is_known_who_left_and_who_died() {
     };
     assert_eq!(world.naming.departed(), [row(&left, false), row(&died, true)]);
 }
+
+#[test]
+fn a_death_and_a_restart_are_losses_and_a_drain_is_none() {
+    let mut world = World::of(&["a", "b", "c", "d"]);
+    world.drain("d", false).unwrap();
+    world.settle();
+    assert_eq!(world.status().losses, []);
+    for (name, keys) in [("b", 20), ("c", 300)] {
+        let databases = vec![crate::message::DatabaseLoad { db: 3, keys: 1, bytes: 50 }];
+        let load = Load { keys, databases, ..Load::default() };
+        world.send(name, ToNameNode::Heartbeat { sequence: 1000, version: 2, load });
+        world.kill(name);
+        if name == "c" {
+            world.start(name);
+        }
+        world.run(3000);
+    }
+    let losses = world.status().losses;
+    let shown: Vec<_> = losses.iter().map(|loss| (loss.node.as_str(), loss.keys)).collect();
+    assert_eq!(shown, [("c", Some(300)), ("b", Some(20))]);
+    assert_eq!(losses[0].databases, [3]);
+    assert!(losses[0].seconds_ago < losses[1].seconds_ago);
+    assert_eq!(world.naming.loss_totals(), LossTotals { dead_nodes: 2, lost_keys: 320 });
+}

@@ -14,7 +14,7 @@ fn node(id: &str) -> NodeRef {
 fn member(id: &str) -> StoredMember {
     let address = format!("{id}:1");
     let [client, cluster, peer, drain] = std::array::from_fn(|_| address.clone());
-    let addresses = Addresses { client, cluster, peer, drain };
+    let addresses = Addresses { client, cluster, unsharded: String::new(), peer, drain };
     let info =
         MemberInfo { node: node(id), addresses, state: MemberState::Draining, weight: 3, pid: 9 };
     StoredMember { info, stay: true }

@@ -1,0 +1,49 @@
+//! Ports that are turned off, or that another node has.
+
+use std::time::Duration;
+
+use crate::support::Client;
+use crate::support::cluster::{
+    CLUSTER, Cluster, DRAIN, address, assert_holds, fill, text, wait_open,
+};
+use crate::support::ports::Block;
+use crate::support::process::Process;
+use crate::unsharded::UNSHARDED;
+
+#[test]
+fn a_node_whose_optional_ports_are_off_holds_keys_of_both_keyspaces() {
+    let mut cluster = Cluster::start(1);
+    let (first, second) = (cluster.ports()[0], cluster.next_port());
+    fill(first + UNSHARDED, "job", 10);
+    fill(first, "page", 10);
+    let off = [
+        ("ANNULET_DATANODE__CLUSTER_LISTEN", "off"),
+        ("ANNULET_DATANODE__UNSHARDED_LISTEN", "off"),
+        ("ANNULET_DATANODE__DRAIN_LISTEN", "off"),
+    ];
+    cluster.start_node_by(second, &cluster.namenode_address(), &off);
+    assert!(cluster.annulet(&["drain", "--stay", &address(first)]).status.success());
+    for offset in [CLUSTER, UNSHARDED, DRAIN] {
+        assert!(Client::try_connect(second + offset).is_err(), "+{offset} is open");
+    }
+    assert_holds(first + UNSHARDED, "job", 10);
+    assert_holds(second, "page", 10);
+    assert_eq!(text(&cluster.annulet(&["nodes"])).matches(" off ").count(), 3);
+    assert!(text(&cluster.annulet(&["status"])).contains("cluster clients cannot reach its keys"));
+}
+
+#[test]
+fn of_two_nodes_with_one_drain_port_the_second_ends_before_it_registers() {
+    let (block, directory) = (Block::take(), tempfile::tempdir().expect("a directory"));
+    let (namenode, port) = (address(block.base), block.base + 1);
+    let start = |host: &str| {
+        let arguments =
+            ["datanode", "--listen", &format!("{host}:{port}"), "--namenode", &namenode];
+        Process::start(directory.path(), host, &arguments, &[])
+    };
+    let mut first = start("127.0.0.2");
+    wait_open(&mut first, port + DRAIN);
+    let mut second = start("127.0.0.3");
+    assert!(!second.wait_for_exit(Duration::from_secs(20)).success());
+    assert!(second.log().contains("drain_listen: cannot listen"), "{}", second.log());
+}

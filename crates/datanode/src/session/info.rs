@@ -1,0 +1,75 @@
+//! INFO on the unsharded port, which lists all databases: their owners are asked for the numbers of keys.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulet_commands::{Mode, is_info_section_wanted};
+use annulet_net::clock;
+use annulet_resp::Reply;
+use annulet_ring::{Slot, SlotSet};
+
+use super::alone;
+use super::owners::by_owner;
+use super::shared::{Request, Shared};
+use crate::link::wire::GatherRequest;
+use crate::link::{Word, exchange};
+use crate::metrics::{self, Figures, KEYSPACE, UnshardedCounts};
+use crate::server_info::host_and_port;
+
+/// How long INFO waits for other nodes. It then leaves their databases out and does not fail, because clients send INFO to
+/// check a new connection.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause before a database that is changing its owner is asked for again.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// The request that makes another node count its unsharded databases.
+const REQUEST: &[u8] = b"*1\r\n$4\r\nINFO\r\n";
+
+/// Returns whether a request is an INFO that lists the unsharded databases.
+pub(super) fn needs_other_nodes(request: &Request<'_>) -> bool {
+    request.db.is_unsharded()
+        && request.spec.name == "info"
+        && is_info_section_wanted(KEYSPACE, true, request.args)
+}
+
+/// Runs INFO on an idle connection. `local` is the address that the client connected to.
+pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>, local: &str) {
+    let (_, port) = host_and_port(local);
+    shared.node.stats.calls.count(annulet_commands::number(request.spec), 1);
+    alone::spawn(shared, request, async move |shared, command, out| {
+        let counts = count(shared).await;
+        let mut figures = Figures::new(&shared.node, Mode::Unsharded, port);
+        figures.cluster_counts = Some(counts);
+        let args = command.args.as_args();
+        let text =
+            metrics::info(&figures, &|name, usual| is_info_section_wanted(name, usual, args));
+        Reply::new(out, command.head.version).verbatim("txt", &text);
+        Ok(())
+    });
+}
+
+/// Counts the keys of all unsharded databases whose owners answer within [`TIMEOUT`].
+async fn count(shared: &Shared) -> UnshardedCounts {
+    let until = tokio::time::Instant::now() + TIMEOUT;
+    let link_deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let (db, mut counts) = (Mode::Unsharded.first_db(), UnshardedCounts::default());
+    loop {
+        counts.count_local(&shared.node);
+        let owners = by_owner::<SlotSet, Slot>(shared, counts.missing_slots().map(|it| (it, it)));
+        let mut answers = Vec::new();
+        for (route, slots) in owners.there {
+            answers.push(exchange(&route.owner, link_deadline, |id, out| {
+                GatherRequest { id, db, slots, request: REQUEST }.encode(out);
+            }));
+        }
+        for answer in answers {
+            // An answer that has arrived is taken also after the timeout.
+            if let Ok(Word::Gathered(parts)) = tokio::time::timeout_at(until, answer.word()).await {
+                parts.iter().for_each(|(_, part)| counts.merge_encoded(part));
+            }
+        }
+        if counts.missing_slots().next().is_none() || tokio::time::Instant::now() >= until {
+            return counts;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
