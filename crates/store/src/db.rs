@@ -10,6 +10,13 @@ pub const DATABASES: u8 = 16;
 /// Number of databases of both kinds together.
 pub(crate) const ALL_DATABASES: u8 = 2 * DATABASES;
 
+/// The slots of the unsharded databases, by number, out of 16384. They were found by a search, so that the planner gives
+/// neighbouring numbers to different nodes in a new cluster; a test below checks that.
+const UNSHARDED_SLOTS: [u16; DATABASES as usize] = [
+    512, 13728, 8160, 11936, 1952, 15904, 7008, 11680, 1632, 15200, 4640, 10272, 5344, 13984, 3232,
+    8992,
+];
+
 /// A logical database, as SELECT chooses it. There are two kinds:
 ///
 /// - the keys of a *sharded* one are hashed into all slots, and so lie on all nodes;
@@ -65,13 +72,13 @@ impl Db {
         self.slot().unwrap_or_else(|| Slot::of_key(key))
     }
 
-    /// Returns the slot of an unsharded database, `None` for a sharded one. The slots are far apart, so that they
-    /// belong to different nodes.
+    /// Returns the slot of an unsharded database, `None` for a sharded one.
     #[inline]
     pub fn slot(self) -> Option<Slot> {
-        const APART: u16 = (SLOT_COUNT / DATABASES as usize) as u16;
+        // Above 1 only in simulations with fewer slots.
+        const SCALE: u16 = (16384 / SLOT_COUNT) as u16;
         if self.is_unsharded() {
-            Slot::new(u16::from(self.number()) * APART + APART / 2)
+            Slot::new(UNSHARDED_SLOTS[usize::from(self.number())] / SCALE)
         } else {
             None
         }
@@ -103,7 +110,28 @@ impl fmt::Display for Db {
 
 #[cfg(test)]
 mod tests {
+    use annulet_ring::{Member, NodeId, Ring, balance};
+
     use super::*;
+
+    #[test]
+    fn neighbouring_unsharded_databases_are_on_different_nodes_of_a_new_cluster() {
+        let member = |name| Member { id: NodeId::new(&format!("{name}")).unwrap(), weight: 100 };
+        for names in ["abcdefghijklmnop", "hgfedcba", "cfahdbge"] {
+            let members: Vec<Member> = names.chars().map(member).collect();
+            // Some nodes form the cluster, and up to eight the others join one by one.
+            for founders in 1..=members.len() {
+                let mut ring = Ring::new();
+                for nodes in founders..=founders.max(8) {
+                    ring = balance(&ring, &members[..nodes]);
+                    let slots = Db::all().filter_map(Db::slot);
+                    let owners: Vec<_> = slots.map(|slot| ring.owner(slot)).collect();
+                    let differ = owners.windows(2).all(|pair| pair[0] != pair[1]);
+                    assert!(differ || nodes == 1, "{founders} to {nodes} nodes: {owners:?}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn each_unsharded_database_has_a_slot_of_its_own_for_all_keys() {

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use annulet_store::Db;
+
 use crate::support::{Client, Cluster, Value, wait};
 use crate::unsharded::UNSHARDED;
 
@@ -18,6 +20,12 @@ const KEYS: [(&[&str], &[&str]); 8] = [
     (&["XGROUP", "CREATE", "empty", "group", "$", "MKSTREAM"], &["XINFO", "GROUPS", "empty"]),
     (&["SETRANGE", "long", "900000", "end"], &["GETRANGE", "long", "899990", "-1"]),
 ];
+
+/// Returns the sharded port of the node that owns an unsharded database.
+pub(crate) fn database_owner(cluster: &Cluster, database: u8) -> u16 {
+    let slot = Db::unsharded(database).and_then(Db::slot).expect("a database");
+    cluster.owners()[slot.index()].expect("an owner")
+}
 
 fn select(client: &mut Client, database: usize) {
     assert_eq!(client.call(&["SELECT", &database.to_string()]), Value::ok());
@@ -37,7 +45,7 @@ fn keys_of_every_type_go_to_any_other_database_through_any_node() {
         })
         .collect();
     // The databases lie on all three nodes.
-    for (turn, database) in [5, 6, 11, 12, 15, 1, 0].into_iter().enumerate() {
+    for (turn, database) in [5, 7, 11, 12, 15, 1, 0].into_iter().enumerate() {
         let mut next = Client::connect(ports[turn % 3] + UNSHARDED);
         select(&mut next, database);
         for ((create, show), value) in KEYS.iter().zip(&values) {
@@ -155,10 +163,9 @@ fn a_list_that_is_moved_while_clients_append_to_it_loses_nothing_that_was_acknow
 #[test]
 fn keys_that_are_on_their_way_to_a_node_that_crashes_are_where_they_were() {
     const KEYS: usize = 2000;
-    const TARGET: usize = 15;
+    const TARGET: u8 = 1;
     let mut cluster = Cluster::start(3);
-    // The slots of the databases are equally far apart.
-    let owner = |database: usize| cluster.owners()[database * 1024 + 512].expect("an owner");
+    let owner = |database| database_owner(&cluster, database);
     let (source, target) = (owner(0), owner(TARGET));
     assert_ne!(source, target);
     let mut client = Client::connect(source + UNSHARDED);

@@ -85,9 +85,9 @@ fn a_node_is_not_drained_when_the_others_cannot_evict_enough_for_its_keys() {
             });
         }
         let mut client = Client::connect(ports[0] + distance);
-        // Two thirds of the memory of each node. The unsharded databases 0 and 8 are on different ones.
+        // Two thirds of the memory of each node. The unsharded databases 0 and 1 are on different ones.
         let mut written = 0;
-        for db in ["0", "8"] {
+        for db in ["0", "1"] {
             assert_eq!(client.call(&["SELECT", db]), Value::ok());
             for number in 0..320 {
                 assert_eq!(client.call(&["SET", &name(number), &value(number)]), Value::ok());
@@ -102,7 +102,7 @@ fn a_node_is_not_drained_when_the_others_cannot_evict_enough_for_its_keys() {
             assert_eq!(client.call(&["SELECT", db]), Value::ok());
             client.call(&["DBSIZE"]).integer()
         };
-        assert_eq!(keys("0") + keys("8"), written, "{policy}: every key is still there");
+        assert_eq!(keys("0") + keys("1"), written, "{policy}: every key is still there");
         for port in ports {
             let used = info(port, "used_memory") as usize;
             assert!(used <= 32 * MIB, "{policy}: {port} uses {used} bytes");
