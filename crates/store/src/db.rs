@@ -2,20 +2,11 @@
 
 use std::fmt;
 
-use annulet_ring::{SLOT_COUNT, Slot};
-
-/// How many logical databases of each kind there are. `SELECT` takes `0..DATABASES`.
-pub const DATABASES: u8 = 16;
+pub use annulet_ring::DATABASES;
+use annulet_ring::Slot;
 
 /// Number of databases of both kinds together.
 pub(crate) const ALL_DATABASES: u8 = 2 * DATABASES;
-
-/// The slots of the unsharded databases, by number, out of 16384. They were found by a search, so that the planner gives
-/// neighbouring numbers to different nodes in a new cluster; a test below checks that.
-const UNSHARDED_SLOTS: [u16; DATABASES as usize] = [
-    512, 13728, 8160, 11936, 1952, 15904, 7008, 11680, 1632, 15200, 4640, 10272, 5344, 13984, 3232,
-    8992,
-];
 
 /// A logical database, as SELECT chooses it. There are two kinds:
 ///
@@ -75,13 +66,7 @@ impl Db {
     /// Returns the slot of an unsharded database, `None` for a sharded one.
     #[inline]
     pub fn slot(self) -> Option<Slot> {
-        // Above 1 only in simulations with fewer slots.
-        const SCALE: u16 = (16384 / SLOT_COUNT) as u16;
-        if self.is_unsharded() {
-            Slot::new(UNSHARDED_SLOTS[usize::from(self.number())] / SCALE)
-        } else {
-            None
-        }
+        if self.is_unsharded() { Slot::of_database(self.number()) } else { None }
     }
 
     /// Returns whether an unsharded database lies in this slot.
