@@ -23,11 +23,6 @@ use crate::mutant::{self, Mutant};
 pub const LEARN_MS_MAX: u64 = 5_000;
 /// A batch is given up when its target has received nothing for this long.
 pub const STALL_MS_MAX: u64 = 10_000;
-/// Bytes of unsent changes above which a batch is given up, because its target is too slow.
-pub const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// How many times its own size the first copy of a batch may send. It limits copies whose large values are set again
-/// and again: these leave nothing in the log, but have to be sent each time.
-pub const COPIES_MAX: u64 = 4;
 /// How long a complete copy may take to catch up with its source, including the wait for its turn to freeze.
 pub const CATCH_UP_MS_MAX: u64 = 30_000;
 /// Bytes that may be left to send when slots are frozen...
@@ -49,14 +44,7 @@ pub enum MoveEvent {
     /// The target has answered LEARN and is ready for the copy.
     Learning,
     /// The target has received a part of the stream.
-    Progress {
-        /// Bytes of changes that wait to be sent, for all slots of the batch.
-        log_bytes: u64,
-        /// Bytes sent so far for the batch.
-        sent_bytes: u64,
-        /// The most memory that the slots of the batch have taken on this node.
-        held_bytes: u64,
-    },
+    Progress,
     /// Every entry of every slot has been sent.
     Copied,
     /// The target has received everything up to a mark.
@@ -265,10 +253,7 @@ impl Batch {
                 self.enter(Phase::Copying, now_ms + STALL_MS_MAX);
                 effects.push(MoveEffect::Copy);
             }
-            MoveEvent::Progress { log_bytes, sent_bytes, held_bytes } => {
-                self.progress(now_ms, log_bytes, effects);
-                self.limit_copies(sent_bytes, held_bytes, effects);
-            }
+            MoveEvent::Progress => self.progress(now_ms),
             MoveEvent::Copied if self.phase == Phase::Copying => {
                 self.phase = Phase::CatchingUp(CatchUp {
                     mark: 0,
@@ -344,36 +329,18 @@ impl Batch {
         self.give_up(reason, Cause::Trouble, effects);
     }
 
-    fn progress(&mut self, now_ms: u64, log_bytes: u64, effects: &mut Vec<MoveEffect>) {
+    fn progress(&mut self, now_ms: u64) {
         match &self.phase {
             Phase::Copying => self.due_ms = now_ms + STALL_MS_MAX,
             Phase::CatchingUp(round) if round.sent_ms.is_some() => {
                 self.due_ms = round.due_ms(now_ms);
             }
-            Phase::CatchingUp(_) => {}
-            Phase::Connecting
+            Phase::CatchingUp(_)
+            | Phase::Connecting
             | Phase::Frozen { .. }
             | Phase::Asking
             | Phase::InDoubt
-            | Phase::Over => return,
-        }
-        self.limit_log(log_bytes, effects);
-    }
-
-    /// Gives up the move when there are too many unsent changes.
-    fn limit_log(&mut self, log_bytes: u64, effects: &mut Vec<MoveEffect>) {
-        if log_bytes > LOG_BYTES_MAX {
-            let reason = "the slots change faster than the target takes it".to_owned();
-            self.give_up(reason, Cause::Trouble, effects);
-        }
-    }
-
-    /// Gives up the move when the first copy has sent several times as many bytes as the slots hold.
-    fn limit_copies(&mut self, sent_bytes: u64, held_bytes: u64, effects: &mut Vec<MoveEffect>) {
-        let enough = held_bytes.saturating_mul(COPIES_MAX).saturating_add(LOG_BYTES_MAX);
-        if self.phase == Phase::Copying && sent_bytes > enough {
-            let reason = "values are set anew faster than the target takes them".to_owned();
-            self.give_up(reason, Cause::Trouble, effects);
+            | Phase::Over => {}
         }
     }
 
@@ -397,9 +364,6 @@ impl Batch {
             return;
         }
         let Some(sent_ms) = round.sent_ms.take() else { return };
-        if left_bytes > LOG_BYTES_MAX {
-            return self.limit_log(left_bytes, effects);
-        }
         if !is_near(now_ms.saturating_sub(sent_ms), sent_bytes, left_bytes) {
             self.withdraw(now_ms, effects);
             return self.send_changes(now_ms, effects);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SlotSet};
+use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use crate::settings::Settings;
@@ -224,6 +224,39 @@ pub struct Load {
     /// OOM replies, if the latest one is recent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oom_errors: Option<RecentErrors>,
+    /// The keys that the node cannot evict, and its room for such keys.
+    #[serde(skip_serializing_if = "UnevictableMemory::is_unknown")]
+    pub unevictable: UnevictableMemory,
+    /// Whether the process ends soon, so that keys which do not move are lost.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopping: bool,
+}
+
+/// The memory of the keys that a node cannot evict. Slots are placed by it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct UnevictableMemory {
+    /// Bytes that such keys may take; 0: not measured yet.
+    pub limit_bytes: u64,
+    /// Average bytes in a slot that is not among `large_slots`.
+    pub slot_bytes: u64,
+    /// Slots that are far above the average, such as those of unsharded databases.
+    pub large_slots: Vec<SlotSize>,
+}
+
+impl UnevictableMemory {
+    /// Returns whether the node has not measured its memory yet.
+    pub fn is_unknown(&self) -> bool {
+        self.limit_bytes == 0
+    }
+}
+
+/// The size of a slot's unevictable keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SlotSize {
+    /// The slot.
+    pub slot: Slot,
+    /// The memory of the keys.
+    pub bytes: u64,
 }
 
 /// The size of an unsharded database.
@@ -373,10 +406,12 @@ pub enum ToNode {
         target: NodeRef,
         /// The slots of the batch.
         slots: SlotSet,
+        /// Bytes by which the target may exceed its memory limit, so that a drain loses no keys.
+        overcommit_bytes: u64,
     },
     /// `GRANT`: answer to a heartbeat.
     Grant {
-        /// The number of the heartbeat.
+        /// The number of the heartbeat; 0 in a keepalive of a NameNode that waits for its disk.
         sequence: u64,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.

@@ -26,6 +26,7 @@ mod failure;
 mod losses;
 mod member;
 mod moves;
+mod placement;
 mod plan;
 mod rebalance;
 mod register;
@@ -93,6 +94,8 @@ pub const MOVE_OVERDUE_MS: u64 = 120_000;
 pub const MOVE_PAUSE_FIRST_MS: u64 = 1000;
 /// Longest pause after a move between two nodes was given up.
 pub const MOVE_PAUSE_MAX_MS: u64 = 60_000;
+/// Longest pause of moves during a drain, which may have little time.
+pub const DRAIN_PAUSE_MAX_MS: u64 = 4 * MOVE_PAUSE_FIRST_MS;
 /// A linked member without a heartbeat for this long is suspected: that is five heartbeats.
 pub const SILENCE_MS: u64 = 1000;
 /// Pause between two trials of a member that answers probes but has no link.

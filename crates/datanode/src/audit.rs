@@ -7,7 +7,7 @@ use std::time::Duration;
 use annulet_cluster::handoff::Promise;
 use annulet_cluster::message::Attempt;
 use annulet_cluster::slot::Slot as SlotRole;
-use annulet_net::{clock, sim};
+use annulet_net::sim;
 use annulet_resp::Args;
 use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::SlotGuard;
@@ -141,8 +141,7 @@ impl Audit {
             ("slots admitted to be in doubt", stats::get(&node.slots_in_doubt)),
             ("slots that leave", stats::get(&node.slots_leaving)),
             ("slots that arrive", stats::get(&node.slots_arriving)),
-            ("promised bytes", node.reservations.bytes(clock::boot_millis())),
-            ("promised bytes for kept keys", node.kept_reservations.bytes(clock::boot_millis())),
+            ("promised bytes", stats::get(&node.reserved_bytes)),
             ("bytes of logs", node.keyspace().log_bytes() as u64),
             ("waiting commands", stats::get(&node.stats.waiting)),
         ];

@@ -107,6 +107,8 @@ pub(crate) async fn run(
         };
         if joined {
             standing.send_replace(Standing::Away);
+            // Commands stop waiting without a deadline for slots in doubt.
+            node.changed();
         }
         if reason != told {
             tracing::warn!(namenode = %node.config.namenode, %reason, "no link to the NameNode; trying again");
@@ -324,6 +326,8 @@ impl Link<'_> {
             sent_keys_per_second: stats::get(&node.stats.sent_keys_per_second),
             sent_bytes_per_second: stats::get(&node.stats.sent_bytes_per_second),
             free_bytes: memory::free_bytes(node),
+            unevictable: node.unevictable.lock().clone(),
+            is_stopping: node.is_stopping.load(Relaxed),
             unreachable: node.unreachable.ids(),
             is_full: metrics::is_full(node, &databases),
             databases,
@@ -352,8 +356,8 @@ impl Link<'_> {
     /// Carries out a message other than a configuration.
     fn obey(&self, message: ToNode) -> Result<(), Ended> {
         match message {
-            ToNode::Move { attempt, target, slots } => {
-                handoff::source::start(self.node, attempt, target, slots);
+            ToNode::Move { attempt, target, slots, overcommit_bytes } => {
+                handoff::source::start(self.node, attempt, target, slots, overcommit_bytes);
             }
             ToNode::Leaving { refused: Some(reason), .. } => {
                 self.node.drain.send_replace(DrainState::Refused(reason));

@@ -3,12 +3,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use annulet_cluster::slot::Slot as SlotRole;
+use annulet_cluster::slot::{Access, Slot as SlotRole};
 use annulet_net::task;
 use annulet_ring::Slot;
 use annulet_store::SlotGuard;
 use parking_lot::Mutex;
 
+use crate::control::Standing;
 use crate::node::Node;
 use crate::slot_figures::SlotFigures;
 
@@ -118,6 +119,27 @@ impl Node {
             task::pause(tries);
         }
         None
+    }
+
+    /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
+    pub(crate) fn has_namenode(&self) -> bool {
+        *self.standing.borrow() == Standing::Linked
+    }
+
+    /// Returns whether a slot is closed for a reason that ends by itself: a long command, backpressure, or a commit that
+    /// the NameNode is working on. Commands wait for that without a deadline. Must not be called with a locked slot.
+    pub(crate) fn will_reopen(&self, slot: Slot) -> bool {
+        match self.lock(slot).map(|guard| guard.companion().access(true)) {
+            None => true,
+            Some(Access::Wait) => self.has_namenode(),
+            Some(Access::Run) => self.held.has(&[slot]) || self.occupied.has(&[slot]),
+            Some(Access::Elsewhere) => false,
+        }
+    }
+
+    /// Returns whether this node may write a slot, unless it is held. Must not be called with a locked slot.
+    pub(crate) fn is_open(&self, slot: Slot) -> bool {
+        self.lock(slot).is_none_or(|guard| guard.companion().may_write())
     }
 
     /// Waits while a long command occupies the slot.

@@ -147,6 +147,7 @@ fn measure(node: &Node) {
     node.stats.used_bytes.store(served.bytes, Relaxed);
     let databases = metrics::database_loads(node);
     *node.stats.databases.lock() = databases;
+    *node.unevictable.lock() = served.unevictable;
     node.stats.used_bytes_peak.fetch_max(memory::used_bytes(node), Relaxed);
 }
 

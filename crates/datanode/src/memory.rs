@@ -3,6 +3,7 @@
 //! Entries, their tables and the buffers of clients count; the memory of an empty node does not. A background thread
 //! keeps some memory free, so that writes do not wait. A write that finds none free evicts keys itself.
 
+pub(crate) mod capacity;
 mod headroom;
 mod policy;
 mod resident;
@@ -14,8 +15,7 @@ use std::time::Duration;
 use annulet_cluster::slot::Slot as SlotRole;
 use annulet_commands::Mode;
 use annulet_net::{clock, process, random};
-use annulet_ring::Slot;
-use annulet_store::{Db, EvictionRule, Evictor, UnixMillis, Wanted};
+use annulet_store::{EvictionRule, Evictor, UnixMillis, Wanted};
 use parking_lot::Mutex;
 
 use self::headroom::Headroom;
@@ -32,9 +32,6 @@ use crate::stats;
 pub(crate) const AUTO: &str = "auto";
 /// Percentage of the machine's memory that its DataNodes take together by default.
 const AUTO_PERCENT: u64 = 70;
-/// Percentage of the node's limit up to which slots of other nodes are accepted. The rest is for clients, and for
-/// memory that the allocator cannot use.
-const ARRIVALS_PERCENT: u64 = 75;
 /// How often the background thread checks for free memory, if nothing wakes it before.
 const INTERVAL: Duration = Duration::from_millis(10);
 /// How long the background thread evicts before its other tasks run, in milliseconds.
@@ -141,51 +138,6 @@ pub(crate) fn auto_max(node: &Node) -> u64 {
     let view = node.view();
     let neighbours = view.members().iter().filter(|member| host(&member.addresses.client) == here);
     limit / 100 * AUTO_PERCENT / neighbours.count().max(1) as u64
-}
-
-/// Returns how much memory may be in use before slots of other nodes are refused; `u64::MAX`: no limit. A node that can
-/// evict keys accepts slots and evicts as for writes.
-pub(crate) fn arrivals_max(node: &Node) -> u64 {
-    let system = match process::memory_limit_bytes() {
-        u64::MAX => u64::MAX,
-        limit => limit / 100 * ARRIVALS_PERCENT,
-    };
-    match (node.memory.policy(), node.memory.max()) {
-        (Policy::NoEviction, max) if max > 0 => max.min(system),
-        _ => system,
-    }
-}
-
-/// Returns how much memory keys that are never evicted may take before a node that evicts others refuses slots; `u64::MAX`: no
-/// limit of their own.
-pub(crate) fn kept_arrivals_max(node: &Node) -> u64 {
-    match node.memory.max() {
-        max if max > 0 && node.memory.policy().rule().is_some() => max,
-        _ => u64::MAX,
-    }
-}
-
-/// Returns whether a slot may have keys that the policy does not evict, though it evicts others.
-pub(crate) fn may_keep(node: &Node, slot: Slot) -> bool {
-    let rule = node.memory.policy().rule();
-    Db::is_unsharded_slot(slot) || rule.is_some_and(|rule| rule.volatile_only)
-}
-
-/// Returns approximately the bytes of keys that the policy does not evict, though it evicts others. Must not be called with a
-/// locked slot.
-pub(crate) fn kept_bytes(node: &Node) -> u64 {
-    let bytes = |slot| {
-        let mut guard = node.keyspace().lock(slot);
-        let entries = guard.entries();
-        let keys = entries.total_len() as u64;
-        let expire: usize = Db::default().siblings().map(|db| entries.expires(db)).sum();
-        match Db::is_unsharded_slot(slot) {
-            true => entries.used_bytes(),
-            // As if all keys of the slot were of the same size.
-            false => entries.entry_bytes() / keys.max(1) * (keys - expire as u64),
-        }
-    };
-    Slot::all().filter(|slot| may_keep(node, *slot)).map(bytes).sum()
 }
 
 /// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policy evicts nothing.

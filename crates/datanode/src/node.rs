@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use annulet_cluster::message::{Attempt, ClusterId, Config as Topology, ToNameNode};
+use annulet_cluster::message::{
+    Attempt, ClusterId, Config as Topology, SlotSize, ToNameNode, UnevictableMemory,
+};
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent};
 use annulet_cluster::view::{Unusable, View};
 use annulet_commands::ScriptCache;
-use annulet_net::process::{self, AllocatorStats};
+use annulet_net::process;
 use annulet_net::secret::{self, Secret};
 use annulet_net::{clock, random};
 use annulet_resp::Args;
-use annulet_ring::{Incarnation, NodeRef, Slot};
+use annulet_ring::{Incarnation, NodeRef, Slot, SlotSet};
 use annulet_store::{Detached, Keyspace};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -26,12 +28,13 @@ use crate::control::Standing;
 use crate::drain::DrainState;
 use crate::drain::shutdown::ClientService;
 use crate::given_away::GivenAway;
-use crate::handoff::{Rate, Reservations, ScriptsSent, Sockets};
+use crate::handoff::{Rate, ScriptsSent, Sockets};
 use crate::held::Held;
 use crate::key_events::KeyEvents;
 use crate::link::Unreachable;
 use crate::long;
 use crate::memory::MemoryLimit;
+use crate::memory::capacity::Capacity;
 use crate::settings::{self, Asked};
 use crate::stats::{self, Stats};
 use crate::waiting;
@@ -69,7 +72,7 @@ pub(crate) struct Node {
     pub(crate) stats: Stats,
     /// Limits how many commands that take long run at the same time.
     pub(crate) turns_for_long: Arc<Semaphore>,
-    /// Slots whose writes wait for such a command.
+    /// Slots whose writes wait for such a command, or for their migration.
     pub(crate) held: Held,
     /// Slots on which every command waits for a long one, such as a script.
     pub(crate) occupied: Held,
@@ -109,10 +112,14 @@ pub(crate) struct Node {
     pub(crate) copies_wait_until_ms: AtomicU64,
     /// Limits the speed at which copies leave.
     pub(crate) move_rate: Rate,
-    /// Memory reserved for copies that arrive.
-    pub(crate) reservations: Reservations,
-    /// The part of it for keys that are never evicted, if this node evicts others.
-    pub(crate) kept_reservations: Reservations,
+    /// Slots whose last migration failed because of writes to them.
+    pub(crate) overrun_slots: Mutex<SlotSet>,
+    /// Memory reserved for keys that have not arrived yet, in bytes.
+    pub(crate) reserved_bytes: AtomicU64,
+    /// The last measurement of unevictable keys, for heartbeats.
+    pub(crate) unevictable: Mutex<UnevictableMemory>,
+    /// Whether the process ends after its drain, even if that fails.
+    pub(crate) is_stopping: AtomicBool,
     identity: ArcSwap<NodeRef>,
     cluster: OnceLock<(ClusterId, Keyspace<SlotRole>)>,
     hash_seed: OnceLock<u64>,
@@ -135,6 +142,7 @@ pub(crate) struct Served {
     pub(crate) bytes: u64,
     /// Number of keys that have expired since the start, removed by commands or in the background.
     pub(crate) expired: u64,
+    pub(crate) unevictable: UnevictableMemory,
 }
 
 impl Node {
@@ -156,8 +164,10 @@ impl Node {
             channels: Channels::default(),
             waiting: waiting::Queues::default(),
             move_rate: Rate::new(config.move_rate_max),
-            reservations: Reservations::of_allocator(),
-            kept_reservations: Reservations::of_slots(),
+            overrun_slots: Mutex::default(),
+            reserved_bytes: AtomicU64::new(0),
+            unevictable: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
             idle_timeout_s: AtomicU32::new(config.timeout),
             is_protected: AtomicBool::new(config.protected_mode),
             key_events: KeyEvents::default(),
@@ -373,29 +383,20 @@ impl Node {
     /// Returns sums over the slots that this node serves, and the number of expired keys of all slots.
     pub(crate) fn served(&self) -> Served {
         let mut served = Served::default();
+        let (capacity, mut sizes, mut slots) = (Capacity::of(self), Vec::new(), 0);
         for slot in Slot::all() {
             let figures = self.slot_figures(slot);
             served.expired += figures.expired;
             if figures.serves {
                 served.keys += figures.keys;
                 served.bytes += figures.bytes;
+                slots += 1;
+                let bytes = capacity.slot_bytes(slot, &figures);
+                sizes.extend((bytes > 0).then_some(SlotSize { slot, bytes }));
             }
         }
+        served.unevictable = capacity.summary(&sizes, slots);
         served
-    }
-
-    /// Returns the figures of the allocator. Without an allocator that reports any, the bytes of the served slots stand
-    /// for all.
-    pub(crate) fn allocator(&self) -> AllocatorStats {
-        process::allocator().unwrap_or_else(|| {
-            let (resident_bytes, served) = (process::resident_bytes(), self.served().bytes);
-            AllocatorStats {
-                name: "unknown".to_owned(),
-                allocated_bytes: served,
-                active_bytes: resident_bytes,
-                resident_bytes,
-            }
-        })
     }
 
     /// The number of slots that this node owns or is in doubt about, by its view.

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_cluster::message::Addresses;
@@ -30,9 +31,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long clients may take to read their last replies when the node stops without a complete drain.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 static NOT_ACCEPTED: LogLimit = LogLimit::new();
-/// How long a drain before the end of the process waits for a NameNode that is down. It may be restarting, but when the
-/// whole cluster is being stopped no node is left to drain to.
-const NAMENODE_AWAY_MAX: Duration = Duration::from_millis(500);
+/// How often a stopping node that cannot drain checks whether a peer is left to wait for.
+const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why a DataNode cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -163,51 +163,60 @@ impl DataNode {
     /// Moves all slots to other nodes before the process ends. Waits until none is left, for `timeout` at most.
     ///
     /// # Errors
-    /// When the NameNode refuses or is down, or the timeout is reached; the node continues to serve.
-    pub async fn drain(&self, stay: bool, timeout: Duration) -> Result<(), DrainError> {
+    /// When the timeout is reached, or when the NameNode refuses or is down and no peer stays up to take the keys. The
+    /// node continues to serve.
+    pub async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
+        self.node.is_stopping.store(true, Ordering::Relaxed);
         let mut state = self.node.drain.subscribe();
         let ended = async {
-            drain::ask(&self.node, stay).await;
-            state.wait_for(DrainState::is_over).await.map(|state| state.clone())
-        };
-        let ended = tokio::select! {
-            ended = tokio::time::timeout(timeout, ended) => ended,
-            () = self.lose_namenode() => {
-                let namenode = self.node.config.namenode.clone();
-                return Err(DrainError::NameNodeAway { namenode });
+            drain::ask(&self.node, false).await;
+            tokio::select! {
+                biased;
+                _ = state.wait_for(|state| matches!(state, DrainState::Drained { .. })) => Ok(()),
+                error = self.retry_while_a_peer_stays() => Err(error),
             }
         };
-        let Ok(ended) = ended else {
+        tokio::time::timeout(timeout, ended).await.unwrap_or_else(|_| {
             if self.node.slots_owned() == 0 {
                 // Only clients are left.
                 return Ok(());
             }
             let (left, seconds) = (drain::status(&self.node), timeout.as_secs());
-            return Err(DrainError::Timeout { left, seconds });
-        };
-        match ended {
-            Ok(DrainState::Refused(reason)) => Err(DrainError::Refused(reason)),
-            Ok(
-                DrainState::Staying
-                | DrainState::Asked { .. }
-                | DrainState::Leaving { .. }
-                | DrainState::Drained { .. },
-            )
-            | Err(_) => Ok(()),
+            Err(self.drain_obstacle().unwrap_or(DrainError::Timeout { left, seconds }))
+        })
+    }
+
+    /// Repeats a drain that is refused. Returns when it cannot go on and two checks in a row have found no peer that
+    /// stays up: then the whole cluster is stopping.
+    async fn retry_while_a_peer_stays(&self) -> DrainError {
+        let (mut was_alone, mut is_logged) = (false, false);
+        loop {
+            tokio::time::sleep(PEER_CHECK_INTERVAL).await;
+            match self.drain_obstacle() {
+                Some(error) if !link::has_staying_peer(&self.node).await => {
+                    if std::mem::replace(&mut was_alone, true) {
+                        return error;
+                    }
+                }
+                Some(error) => {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        tracing::warn!("the drain waits, since other nodes stay up: {error}");
+                    }
+                    was_alone = false;
+                    drain::ask(&self.node, false).await;
+                }
+                None => was_alone = false,
+            }
         }
     }
 
-    /// Waits until there has been no link to the NameNode for [`NAMENODE_AWAY_MAX`].
-    async fn lose_namenode(&self) {
-        let mut standing = self.node.standing.subscribe();
-        loop {
-            // The node holds the sender.
-            let _ = standing.wait_for(|standing| *standing != Standing::Linked).await;
-            let back = standing.wait_for(|standing| *standing == Standing::Linked);
-            if tokio::time::timeout(NAMENODE_AWAY_MAX, back).await.is_err() {
-                return;
-            }
+    /// Returns why the drain cannot go on now.
+    fn drain_obstacle(&self) -> Option<DrainError> {
+        if let DrainState::Refused(reason) = &*self.node.drain.borrow() {
+            return Some(DrainError::Refused(reason.clone()));
         }
+        let namenode = self.node.config.namenode.clone();
+        (!self.node.has_namenode()).then_some(DrainError::NameNodeAway { namenode })
     }
 
     /// Waits until the node has left the cluster and nothing needs it any more. Returns one line that says so.

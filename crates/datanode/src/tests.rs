@@ -25,6 +25,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::config::Config;
+use crate::control::Standing;
+use crate::held::Hold;
 use crate::link;
 use crate::node::{Node, WAITING_BYTES_MAX};
 use crate::session;
@@ -262,4 +264,26 @@ async fn when_too_much_waits_what_another_node_forwards_goes_back_and_the_link_i
     member.waits(0).await;
     member.crowd(false);
     assert_eq!(stats::get(&member.node.stats.waiting_bytes), 0);
+}
+
+#[tokio::test]
+async fn commands_wait_beyond_their_deadline_for_backpressure_and_for_a_namenode_that_is_up() {
+    for is_backpressure in [false, true] {
+        let member = Member::with(Config { forward_timeout_ms: 100, ..Config::default() });
+        let node = &member.node;
+        let pause = is_backpressure.then(|| Hold::new(node, &node.held, &[Slot::of_key(b"a")]));
+        match is_backpressure {
+            true => member.thaw(),
+            false => drop(node.standing.send_replace(Standing::Linked)),
+        }
+        let mut client = Wire::to(&member.client).await;
+        client.send(&[CLOSED, &request(&["DEL", "a", "b"]), CLOSED].concat()).await;
+        member.waits(3).await;
+        // The sender of a forwarded command is told to wait on, each time after half of the timeout.
+        let mut link = Wire::link(&member).await;
+        link.send(&forward_within("100", 1, &[&request(&["PERSIST", "a"])])).await;
+        link.receives(&answer(1, &[0], b"").repeat(6)).await;
+        pause.map_or_else(|| member.thaw(), drop);
+        client.receives(b":1\r\n:1\r\n:1\r\n").await;
+    }
 }

@@ -246,6 +246,7 @@ async fn lock<'n>(node: &'n Node, slot: Slot, blocked: &Blocked) -> Lock<'n> {
                 unit.finish();
             }
             Lock::Occupied => {}
+            Lock::Wait if node.has_namenode() => {}
             lock => return lock,
         }
         tokio::select! {

@@ -1,16 +1,17 @@
 //! A control link: the connection of one DataNode after it has registered.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_cluster::message::{Registration, ToNameNode};
+use annulet_cluster::message::{Registration, ToNameNode, ToNode};
 use annulet_cluster::naming::Event;
 use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use annulet_net::{FrameReader, FrameWriter};
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
-use crate::machine::Input;
+use crate::machine::{self, Input};
 use crate::server::Shared;
 
 /// Capacity of a node's queue of messages. When it is full the link is closed; the node connects again and gets the
@@ -18,6 +19,9 @@ use crate::server::Shared;
 const LINK_MESSAGES_MAX: usize = 256;
 /// A link that takes no message for this long is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Heartbeats that the link answers by itself, counted since the machine's last message: from 1 s to 30 s by default. So a
+/// node does not take a NameNode that waits for a slow disk for one that is down.
+const KEEPALIVE_HEARTBEATS: Range<u64> = 5..150;
 
 /// Serves the link until it ends.
 pub(crate) async fn run(
@@ -32,17 +36,39 @@ pub(crate) async fn run(
     if shared.inbox.send(Input::Open { link, registration, outgoing }).await.is_err() {
         return;
     }
+    let heartbeats = Notify::new();
     tokio::select! {
-        () = write(writer, messages) => {}
-        reason = read(shared, &mut reader, link) => tracing::debug!(%node, %reason, "the control link ends"),
+        () = write(writer, messages, &heartbeats) => {}
+        reason = read(shared, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "the control link ends"),
     }
     // Fails only when the machine has stopped.
     let _ = shared.inbox.send(Input::Event(Event::LinkLost { link })).await;
 }
 
 /// Sends the messages for the node until there are no more.
-async fn write(mut writer: FrameWriter<OwnedWriteHalf>, mut messages: mpsc::Receiver<Bytes>) {
-    while let Some(frame) = messages.recv().await {
+async fn write(
+    mut writer: FrameWriter<OwnedWriteHalf>,
+    mut messages: mpsc::Receiver<Bytes>,
+    heartbeats: &Notify,
+) {
+    let mut unanswered = 0;
+    loop {
+        let frame = tokio::select! {
+            biased;
+            frame = messages.recv() => {
+                let Some(frame) = frame else { break };
+                unanswered = 0;
+                frame
+            }
+            () = heartbeats.notified() => {
+                unanswered += 1;
+                if !KEEPALIVE_HEARTBEATS.contains(&unanswered) {
+                    continue;
+                }
+                // No heartbeat has this number.
+                machine::frame(&ToNode::Grant { sequence: 0 })
+            }
+        };
         writer.buffer_mut().extend_from_slice(&frame);
         while let Ok(frame) = messages.try_recv() {
             writer.buffer_mut().extend_from_slice(&frame);
@@ -60,6 +86,7 @@ async fn read(
     shared: &Shared,
     reader: &mut FrameReader<OwnedReadHalf>,
     link: annulet_cluster::naming::LinkId,
+    heartbeats: &Notify,
 ) -> String {
     loop {
         let message = match reader.next().await {
@@ -74,6 +101,9 @@ async fn read(
                 return error.to_string();
             }
         };
+        if let ToNameNode::Heartbeat { .. } = message {
+            heartbeats.notify_one();
+        }
         if shared.inbox.send(Input::Event(Event::Message { link, message })).await.is_err() {
             return "the NameNode stops".to_owned();
         }

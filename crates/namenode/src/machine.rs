@@ -330,7 +330,8 @@ impl Machine {
     }
 }
 
-fn frame(message: &ToNode) -> Bytes {
+/// Encodes a message for a control link.
+pub(crate) fn frame(message: &ToNode) -> Bytes {
     let (verb, body) = message.encode();
     let mut frame = BytesMut::new();
     write_request(&mut frame, [verb.as_bytes(), body.as_bytes()]);

@@ -48,6 +48,8 @@ pub(crate) struct Copying {
     was_crowded_out: bool,
     /// The log exceeded its limit, so the copy must be given up.
     overrun: bool,
+    /// Bytes that writes have added to the log and the tails since [`Entries::take_added_bytes`].
+    added_bytes: u64,
 }
 
 impl Copying {
@@ -118,6 +120,19 @@ impl Entries<'_> {
         let tails = copying.tails.unsent_bytes(|db, key| self.string_len(db, key));
         let entries = if copying.cursor < PLACES { self.ledger.entry_bytes } else { 0 };
         copying.log.bytes() as u64 + tails + entries
+    }
+
+    /// Returns roughly how many bytes writes have added to the copy since the last call. A large value that is set,
+    /// renamed or copied counts in full, but the result is never more than the log and the tails hold now.
+    pub fn take_added_bytes(&mut self) -> u64 {
+        let Some(mut copying) = self.ledger.take_copying() else { return 0 };
+        let mut added = std::mem::take(&mut copying.added_bytes);
+        if added > 0 {
+            let tails = copying.tails.unsent_bytes(|db, key| self.string_len(db, key));
+            added = added.min(copying.log.bytes() as u64 + tails);
+        }
+        self.ledger.set_copying(copying);
+        added
     }
 
     /// Returns the bytes that wait in the logs of this copy.
@@ -270,6 +285,7 @@ impl Entries<'_> {
         if !self.is_sent(copying, effect.identity()) {
             return Ok(());
         }
+        copying.added_bytes += effect.encoded_bytes() as u64;
         let (Copying { log, tails, .. }, logs) = (copying, &self.common.logs);
         match effect {
             Effect::Put { db, key, value, .. } => {
@@ -333,6 +349,7 @@ impl Entries<'_> {
         self.note_change(Some((db, key)), ChangeKind::Changed);
         let Some(mut copying) = self.ledger.take_copying() else { return };
         if !copying.overrun && self.is_sent(&copying, Some((db, key))) {
+            copying.added_bytes += members.heap_bytes();
             let tail = Tail::Collection(Box::new(CollectionTail::new(members.clone(), expires_at)));
             copying.tails.set(db, key, tail, &self.common.logs);
         }

@@ -80,7 +80,7 @@ fn start_failure(error: StartError) -> Failure {
 
 /// Drains the node and prints the last line, or reports what was left.
 async fn leave(node: &DataNode, timeout: Duration) -> Outcome {
-    match node.drain(false, timeout).await {
+    match node.drain(timeout).await {
         Ok(()) => {
             // A node that was drained before and stayed up has no links to wait for.
             if let Ok(farewell) = tokio::time::timeout(FAREWELL_TIMEOUT, node.finished()).await {

@@ -105,7 +105,7 @@ fn flushall_is_refused_where_it_would_leave_the_other_databases() {
 
 #[test]
 fn a_list_that_is_moved_while_clients_append_to_it_loses_nothing_that_was_acknowledged() {
-    const DATABASES: [usize; 2] = [0, 8];
+    const DATABASES: [usize; 2] = [0, 1];
     /// Longer than a move takes: two changes during one of them leave the list in both databases.
     const BETWEEN_WRITES: Duration = Duration::from_millis(5);
     let cluster = Cluster::start(2);

@@ -204,18 +204,25 @@ fn the_last_node_is_told_why_it_cannot_leave_and_serves_on() {
 }
 
 #[test]
-fn sigterm_while_the_namenode_is_away_stops_at_once_and_says_so() {
-    let mut cluster = Cluster::start(2);
-    let port = cluster.ports()[0];
+fn sigterm_while_the_namenode_is_down_waits_for_it_as_long_as_a_peer_stays() {
+    let mut cluster = Cluster::start(3);
+    let ports = cluster.ports();
+    fill(ports[0], "k", 1000);
     cluster.namenode().kill();
-    let mut process = cluster.take_node(port);
-    wait::until("the node has noticed", Duration::from_secs(10), || {
-        process.log().contains("no link to the NameNode")
-    });
+    let mut process = cluster.take_node(ports[0]);
     process.signal(Signal::TERM);
-    let exit = process.wait_for_exit(Duration::from_secs(5));
-    assert_eq!(exit.code(), Some(1), "{}", process.log());
-    assert!(process.log().contains("is down"), "{}", process.log());
+    wait::until("the node waits", DRAIN_TIMEOUT, || process.log().contains("the drain waits"));
+    cluster.restart_namenode();
+    assert_eq!(process.wait_for_exit(DRAIN_TIMEOUT).code(), Some(0), "{}", process.log());
+    assert_holds(ports[1], "k", 1000);
+
+    cluster.namenode().kill();
+    let mut processes: Vec<_> = ports[1..].iter().map(|&port| cluster.take_node(port)).collect();
+    processes.iter().for_each(|process| process.signal(Signal::TERM));
+    for process in &mut processes {
+        assert_eq!(process.wait_for_exit(DRAIN_TIMEOUT / 2).code(), Some(1), "{}", process.log());
+        assert!(process.log().contains("stopped without a drain"), "{}", process.log());
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod connections;
 mod crash;
 mod databases;
 mod dev;
+mod drain_limits;
 mod drain_port;
 mod errors;
 mod hashes;

@@ -14,10 +14,6 @@ fn attempt(number: u64) -> Attempt {
     Attempt { generation: Generation(1), number }
 }
 
-fn progress(log_bytes: u64) -> MoveEvent {
-    MoveEvent::Progress { log_bytes, sent_bytes: 0, held_bytes: 0 }
-}
-
 /// A batch and its time.
 struct Story {
     now_ms: u64,
@@ -169,7 +165,7 @@ fn a_target_that_stands_still_costs_a_batch_its_turn_and_then_its_life() {
     let granted_ms = story.now_ms;
     assert_eq!(story.step(MoveEvent::Admitted), []);
     story.now_ms += FREEZE_MS_MAX / 2;
-    assert_eq!(story.step(progress(0)), [], "what trickles in keeps no turn");
+    assert_eq!(story.step(MoveEvent::Progress), [], "what trickles in keeps no turn");
     assert_eq!(story.tick(), [MoveEffect::Withdraw]);
     assert_eq!(story.now_ms, granted_ms + FREEZE_MS_MAX);
     let effects = story.tick();
@@ -197,19 +193,6 @@ fn nothing_freezes_before_it_is_near_however_long_it_takes() {
 }
 
 #[test]
-fn changes_without_bound_end_the_batch() {
-    let mut copying = Story::new();
-    copying.step(MoveEvent::Learning);
-    assert_eq!(copying.step(progress(LOG_BYTES_MAX)), []);
-    let effects = copying.step(progress(LOG_BYTES_MAX + 1));
-    copying.assert_given_up(&effects, "faster than the target");
-
-    let mut catching_up = Story::copied();
-    let effects = catching_up.step(marked(1, 0, LOG_BYTES_MAX + 1));
-    catching_up.assert_given_up(&effects, "faster than the target");
-}
-
-#[test]
 fn a_target_that_stands_still_is_given_up_in_time() {
     let mut connecting = Story::new();
     let effects = connecting.tick();
@@ -219,7 +202,7 @@ fn a_target_that_stands_still_is_given_up_in_time() {
     let mut copying = Story::new();
     copying.step(MoveEvent::Learning);
     copying.now_ms += STALL_MS_MAX - 1;
-    assert_eq!(copying.step(progress(0)), [], "it took something");
+    assert_eq!(copying.step(MoveEvent::Progress), [], "it took something");
     let effects = copying.tick();
     assert_eq!(copying.now_ms, 1000 + 2 * STALL_MS_MAX - 1);
     copying.assert_given_up(&effects, "took nothing");
@@ -284,19 +267,4 @@ fn a_batch_that_was_decided_about_in_part_is_not_committed() {
     story.step(ready(7, 2, 9));
     assert_eq!(story.step(MoveEvent::Asked { all: false }), [MoveEffect::Query]);
     assert_eq!(story.batch.phase(), &Phase::InDoubt);
-}
-
-#[test]
-fn a_first_copy_that_has_no_end_is_given_up_and_one_of_much_is_not() {
-    let sent = |sent_bytes| MoveEvent::Progress { log_bytes: 0, sent_bytes, held_bytes: 100 * MIB };
-    let mut story = Story::new();
-    assert_eq!(story.step(MoveEvent::Learning), [MoveEffect::Copy]);
-    let enough = COPIES_MAX * 100 * MIB + LOG_BYTES_MAX;
-    assert_eq!(story.step(sent(enough)), []);
-    let mut near = Story { now_ms: story.now_ms, batch: story.batch.clone() };
-    let effects = story.step(sent(enough + 1));
-    story.assert_given_up(&effects, "set anew faster");
-    // Afterwards there is a time for it.
-    assert_eq!(near.step(MoveEvent::Copied), [MoveEffect::SendChanges { mark: 1 }]);
-    assert_eq!(near.step(sent(u64::MAX)), []);
 }

@@ -74,6 +74,8 @@ struct MoveBody {
     attempt: Attempt,
     target: NodeRef,
     slots: SlotSet,
+    #[serde(default)]
+    overcommit_bytes: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -157,8 +159,8 @@ impl ToNode {
                 ("REFUSED", json(&RefusedBody { refusal, reason }))
             }
             Self::Config(config) => ("CONFIG", json(&config)),
-            Self::Move { attempt, target, slots } => {
-                ("MOVE", json(&MoveBody { attempt, target, slots }))
+            Self::Move { attempt, target, slots, overcommit_bytes } => {
+                ("MOVE", json(&MoveBody { attempt, target, slots, overcommit_bytes }))
             }
             Self::Grant { sequence } => ("GRANT", json(&GrantBody { sequence })),
             Self::Leaving { refused, stay, evicts_bytes } => {
@@ -188,8 +190,8 @@ impl ToNode {
             }
             b"CONFIG" => Self::Config(parse(verb, body)?),
             b"MOVE" => {
-                let MoveBody { attempt, target, slots } = parse(verb, body)?;
-                Self::Move { attempt, target, slots }
+                let MoveBody { attempt, target, slots, overcommit_bytes } = parse(verb, body)?;
+                Self::Move { attempt, target, slots, overcommit_bytes }
             }
             b"GRANT" => Self::Grant { sequence: parse::<GrantBody>(verb, body)?.sequence },
             b"LEAVING" => {

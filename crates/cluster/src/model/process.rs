@@ -157,7 +157,7 @@ impl World {
                 }
             }
             ToNode::Config(config) => drop(self.configure(n, config)),
-            ToNode::Move { attempt, target, slots } => self.start(n, *attempt, target, slots),
+            ToNode::Move { attempt, target, slots, .. } => self.start(n, *attempt, target, slots),
             ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => self.start_over(n),
             ToNode::Refused { .. } => self.leave_link(n),
             ToNode::Grant { .. }

@@ -66,6 +66,8 @@ impl Naming {
                 bytes.div_ceil(1_000_000)
             ),
         });
+        // Pauses after earlier failures may be longer than the time for the drain.
+        self.plan.forget_pauses();
         self.replan();
         Ok(true)
     }

@@ -8,8 +8,8 @@ use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 use super::plan::Batch;
 use super::{
     BATCH_BYTES, BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET,
-    BUSY_COMMANDS_PER_SECOND, LinkId, MOVE_OVERDUE_MS, Naming, SLOTS_PER_BATCH_MAX,
-    SLOTS_PER_BUSY_BATCH_MAX, SlotRecord,
+    BUSY_COMMANDS_PER_SECOND, DRAIN_PAUSE_MAX_MS, LinkId, MOVE_OVERDUE_MS, MOVE_PAUSE_MAX_MS,
+    Naming, SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX, SlotRecord,
 };
 use crate::message::{Attempt, Cause, Load, SlotsAtEpoch, ToNode};
 use crate::mutant::{self, Mutant};
@@ -42,6 +42,7 @@ impl Naming {
                 && !self.plan.is_paused(now_ms, pair)
                 && ready(source)
                 && ready(target)
+                && (self.members[source].has_share() || !self.plan.is_vacating(now_ms, target))
         };
         let pairs = self.plan.waiting.iter().filter(|(pair, _)| open(pair));
         let next =
@@ -55,13 +56,19 @@ impl Naming {
             return;
         };
         let slots_max = slots_per_batch(&source.load, self.slots.owned(&pair.0));
+        let overcommit_bytes = self.overcommit_bytes(source, target);
         let Some(link) = source.link else { return };
         let slots = self.plan.take_waiting(&pair, slots_max);
         debug_assert!(!slots.is_empty(), "only pairs with slots are chosen");
         self.plan.attempts += 1;
         let attempt = Attempt { generation: self.identity.generation, number: self.plan.attempts };
         let (source, target) = (source.node().clone(), target.node().clone());
-        let message = ToNode::Move { attempt, target: target.clone(), slots: slots.clone() };
+        let message = ToNode::Move {
+            attempt,
+            target: target.clone(),
+            slots: slots.clone(),
+            overcommit_bytes,
+        };
         let batch = Batch { source, target, slots, started_ms: now_ms, overdue_noted: false };
         self.plan.under_way.insert(attempt, batch);
         self.send(link, message);
@@ -164,15 +171,20 @@ impl Naming {
         };
         let (pair, target, slots) = (batch.pair(), batch.target.clone(), batch.slots.clone());
         let reason = reason.escape_debug().to_string();
-        let pause_ms = self.plan.pause(now_ms, pair, cause, reason.clone());
-        if cause == Cause::Trouble {
+        let max_ms =
+            if self.draining().is_empty() { MOVE_PAUSE_MAX_MS } else { DRAIN_PAUSE_MAX_MS };
+        let pause_ms = self.plan.pause(now_ms, pair, cause, max_ms, reason.clone());
+        if cause == Cause::Trouble || slots.intersects(&self.plan.placement.large) {
             self.plan.remember_trouble(attempt, &slots, pause_ms);
         }
         self.note(format!(
             "move {attempt} of {sender} to {target} was given up: {reason}; next try in {pause_ms} ms"
         ));
         self.abort_slots_where(|number, _| number == attempt);
-        self.plan_moves();
+        match cause {
+            Cause::Trouble => self.plan_moves(),
+            Cause::TargetFull => self.replan(),
+        }
         self.call_off_stuck_drains();
     }
 

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{NodeId, NodeRef, Ring, Slot, SlotSet, balance, moves};
+use annulet_ring::{NodeId, NodeRef, Ring, Slot, SlotSet, moves};
 
-use super::{Decision, MOVE_PAUSE_FIRST_MS, MOVE_PAUSE_MAX_MS, Naming};
+use super::placement::Placement;
+use super::{DRAIN_PAUSE_MAX_MS, Decision, MOVE_PAUSE_FIRST_MS, Naming};
 use crate::message::{Attempt, Cause, MemberState, ToNode};
 
 /// A target counts as permanently full when its pause has grown to this length: after three refusals in a row.
-const FULL_PAUSE_MS: u64 = 4 * MOVE_PAUSE_FIRST_MS;
+const FULL_PAUSE_MS: u64 = DRAIN_PAUSE_MAX_MS;
 
 /// The state of the first assignment of slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -47,6 +48,7 @@ pub(super) struct Plan {
     /// Slots of moves that were given up, with the number of the last one. They move after all others of their pair,
     /// one by one, and those that failed last at the end, so that a slot that cannot move does not delay others.
     pub(super) troubled: BTreeMap<Slot, u64>,
+    pub(super) placement: Placement,
     /// Number of attempts of this generation.
     pub(super) attempts: u64,
     /// Number of slots moved since the plan was last empty.
@@ -83,12 +85,12 @@ pub(super) struct Pause {
 impl Pause {
     /// Returns a pause twice as long as the one before. Moves that are given up during a pause failed together, and
     /// count once.
-    fn after(before: Option<&Self>, now_ms: u64, reason: String) -> Self {
+    fn after(before: Option<&Self>, now_ms: u64, max_ms: u64, reason: String) -> Self {
         if let Some(pause) = before.filter(|pause| now_ms < pause.until_ms) {
             return pause.clone();
         }
         let length_ms = before.map_or(MOVE_PAUSE_FIRST_MS, |pause| pause.length_ms * 2);
-        let length_ms = length_ms.min(MOVE_PAUSE_MAX_MS);
+        let length_ms = length_ms.min(max_ms);
         Self { length_ms, until_ms: now_ms + length_ms, reason }
     }
 }
@@ -104,13 +106,27 @@ impl Plan {
     /// Takes the slots of the next batch of a pair, up to `slots_max`.
     pub(super) fn take_waiting(&mut self, pair: &(NodeId, NodeId), slots_max: usize) -> SlotSet {
         let Some(waiting) = self.waiting.get_mut(pair) else { return SlotSet::new() };
-        let mut slots: SlotSet = waiting
-            .iter()
-            .filter(|slot| !self.troubled.contains_key(slot))
-            .take(slots_max)
-            .collect();
+        let Placement { large, unplaced, .. } = &self.placement;
+        let untroubled = || waiting.iter().filter(|slot| !self.troubled.contains_key(slot));
+        let placed = || untroubled().filter(|slot| !unplaced.contains(*slot));
+        let is_ready = |slot: &Slot| {
+            waiting.contains(*slot)
+                && !unplaced.contains(*slot)
+                && !self.troubled.contains_key(slot)
+        };
+        let mut slots: SlotSet = large.iter().filter(is_ready).take(1).collect();
         if slots.is_empty() {
-            slots.extend(waiting.iter().min_by_key(|slot| self.troubled.get(slot)));
+            slots.extend(placed().take(slots_max));
+        }
+        if slots.is_empty() {
+            slots.extend(untroubled().filter(|slot| !large.contains(*slot)).take(slots_max));
+        }
+        if slots.is_empty() {
+            slots.extend(
+                waiting
+                    .iter()
+                    .min_by_key(|slot| (unplaced.contains(*slot), self.troubled.get(slot))),
+            );
         }
         waiting.difference_with(&slots);
         if waiting.is_empty() {
@@ -145,21 +161,22 @@ impl Plan {
     }
 
     /// Begins a pause after a move was given up, each time twice as long: for the pair, or for all moves to a target
-    /// that is full. Returns its duration.
+    /// that is full. Returns its duration, which is at most `max_ms`.
     pub(super) fn pause(
         &mut self,
         now_ms: u64,
         pair: (NodeId, NodeId),
         cause: Cause,
+        max_ms: u64,
         reason: String,
     ) -> u64 {
         let pause = match cause {
             Cause::Trouble => {
-                let pause = Pause::after(self.pauses.get(&pair), now_ms, reason);
+                let pause = Pause::after(self.pauses.get(&pair), now_ms, max_ms, reason);
                 self.pauses.entry(pair).insert_entry(pause).get().until_ms
             }
             Cause::TargetFull => {
-                let pause = Pause::after(self.full.get(&pair.1), now_ms, reason);
+                let pause = Pause::after(self.full.get(&pair.1), now_ms, max_ms, reason);
                 self.full.entry(pair.1).insert_entry(pause).get().until_ms
             }
         };
@@ -170,6 +187,22 @@ impl Plan {
     pub(super) fn is_paused(&self, now_ms: u64, pair: &(NodeId, NodeId)) -> bool {
         let lasts = |pause: &Pause| now_ms < pause.until_ms;
         self.pauses.get(pair).is_some_and(lasts) || self.full.get(&pair.1).is_some_and(lasts)
+    }
+
+    /// Whether a target has just refused slots twice in a row for lack of memory, although the plan had room for all.
+    pub(super) fn is_refusing(&self, now_ms: u64, target: &NodeId) -> bool {
+        let lasts = |pause: &Pause| now_ms < pause.until_ms + FULL_PAUSE_MS;
+        self.full
+            .get(target)
+            .is_some_and(|pause| pause.length_ms > MOVE_PAUSE_FIRST_MS && lasts(pause))
+            && self.placement.unplaced.is_empty()
+    }
+
+    /// Whether a node is still giving away slots to make room for those of a draining one.
+    pub(super) fn is_vacating(&self, now_ms: u64, id: &NodeId) -> bool {
+        self.placement.vacating.contains(id)
+            && (self.under_way.values().any(|batch| batch.source.id == *id)
+                || self.waiting.keys().any(|pair| pair.0 == *id && !self.is_paused(now_ms, pair)))
     }
 
     /// Removes the pause of a pair after a move between the two was committed.
@@ -234,7 +267,15 @@ impl Naming {
             return;
         }
         self.call_off_hopeless_drains();
-        self.set_ring(balance(&self.places(), &self.sharers(&BTreeMap::new())));
+        let (ring, placement) = self.place(&BTreeMap::new());
+        if placement.redirected > 0 && ring != self.ring {
+            self.note(format!(
+                "{} slots are not placed by the weights: the nodes for them lack memory",
+                placement.redirected
+            ));
+        }
+        self.plan.placement = placement;
+        self.set_ring(ring);
         self.assign(&self.slots.slots_of(None));
         self.plan_moves();
     }
@@ -352,11 +393,13 @@ impl Naming {
         }
     }
 
-    /// Cancels drains whose slots no node has memory for; the keys stay where they are.
+    /// Cancels drains whose slots no node has memory for; the keys stay where they are. A node that is stopping
+    /// would lose them, so it goes on trying.
     pub(super) fn call_off_stuck_drains(&mut self) {
         let stuck: Vec<(NodeId, String)> = self
             .draining()
             .into_iter()
+            .filter(|id| !self.members[id].load.is_stopping)
             .filter_map(|id| Some((id.clone(), self.plan.obstacle_of(&id)?.to_owned())))
             .collect();
         for (id, reason) in &stuck {
@@ -368,7 +411,7 @@ impl Naming {
         }
     }
 
-    fn draining(&self) -> Vec<NodeId> {
+    pub(super) fn draining(&self) -> Vec<NodeId> {
         let draining = |member: &super::Member| member.info.state == MemberState::Draining;
         let members = self.members.iter().filter(|(_, member)| draining(member));
         members.map(|(id, _)| id.clone()).collect()

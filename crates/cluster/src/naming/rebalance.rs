@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_ring::{NodeId, Ring, Slot, balance, moves};
+use annulet_ring::{NodeId, Ring, Slot, moves};
 use serde::{Deserialize, Serialize};
 
 use super::plan::Formation;
@@ -75,7 +75,7 @@ impl Naming {
                 ));
             }
         }
-        let ring = balance(&self.places(), &self.sharers(weights));
+        let (ring, _) = self.place(weights);
         let rebalance = self.changes(&ring, weights);
         if !dry_run {
             for (id, &weight) in weights {

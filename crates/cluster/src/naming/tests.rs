@@ -10,6 +10,7 @@ mod formation;
 mod history;
 mod moves;
 mod overlap;
+mod placement;
 mod rebalance;
 mod register;
 mod restart;
@@ -59,7 +60,7 @@ impl Process {
 
     fn moves(&self) -> Vec<(Attempt, NodeRef, SlotSet)> {
         let as_move = |message: &ToNode| match message {
-            ToNode::Move { attempt, target, slots } => {
+            ToNode::Move { attempt, target, slots, .. } => {
                 Some((*attempt, target.clone(), slots.clone()))
             }
             _ => None,
@@ -348,7 +349,7 @@ impl World {
         if let ToNode::Welcome { config: Some(config), .. } | ToNode::Config(config) = &message {
             process.view = process.view.apply(config).expect("no gap and no outdated NameNode");
         }
-        if let ToNode::Move { attempt, target, slots } = &message {
+        if let ToNode::Move { attempt, target, slots, .. } = &message {
             for slot in slots.iter() {
                 assert_eq!(
                     process.view.owner(slot),

@@ -19,11 +19,13 @@ pub(super) struct Offer {
     pub(super) bytes: u64,
 }
 
-/// `LEARN attempt now-ms (epoch:slots sizes)...`
+/// `LEARN attempt now-ms overcommit (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Learn {
     pub(super) attempt: Attempt,
     pub(super) now: UnixMillis,
+    /// Bytes by which the target may exceed its memory limit.
+    pub(super) overcommit_bytes: u64,
     /// Slots grouped by epoch, in ascending order within each group.
     pub(super) offers: Vec<Offer>,
 }
@@ -37,6 +39,7 @@ impl Learn {
             b"LEARN".to_vec(),
             self.attempt.to_string().into_bytes(),
             self.now.0.to_string().into_bytes(),
+            self.overcommit_bytes.to_string().into_bytes(),
         ];
         for group in self.offers.chunk_by(|one, next| one.epoch == next.epoch) {
             let slots: SlotSet = group.iter().map(|offer| offer.slot).collect();
@@ -50,7 +53,7 @@ impl Learn {
 
     pub(super) fn decode(args: Args<'_>) -> Option<Self> {
         let mut offers = Vec::new();
-        for at in (3..args.len()).step_by(2) {
+        for at in (4..args.len()).step_by(2) {
             let (epoch, slots) = wire::text(args.at(at))?.split_once(':')?;
             let (epoch, slots) = (Epoch(epoch.parse().ok()?), slots.parse::<SlotSet>().ok()?);
             let (sizes, rest) = args.get(at + 1)?.as_chunks::<SIZE_BYTES>();
@@ -63,7 +66,8 @@ impl Learn {
             }
         }
         let now = UnixMillis(wire::number(args.get(2)?)?);
-        Some(Self { attempt: decode_attempt(args.get(1)?)?, now, offers })
+        let overcommit_bytes = wire::number(args.get(3)?)?;
+        Some(Self { attempt: decode_attempt(args.get(1)?)?, now, overcommit_bytes, offers })
     }
 }
 

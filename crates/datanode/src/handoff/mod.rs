@@ -5,7 +5,7 @@
 //! | frame | from | meaning |
 //! |---|---|---|
 //! | `SCRIPT text` | source | a script that clients may name by its SHA1 |
-//! | `LEARN attempt now-ms (epoch:slots sizes)...` | source | a copy of these slots begins |
+//! | `LEARN attempt now-ms overcommit (epoch:slots sizes)...` | source | a copy of these slots begins |
 //! | `LEARNING` or `REFUSED cause reason` | target | the target is ready for the copy, or refuses it |
 //! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |
 //! | `MARK number` | source | asks the target to confirm everything up to here |
@@ -15,11 +15,11 @@
 //! | `CANCEL` | source | forget the batch |
 
 mod admission;
+mod backpressure;
 mod frames;
 mod outgoing;
 mod rate;
-mod reservations;
-mod room;
+mod reservation;
 mod scripts;
 mod sender_clock;
 mod sockets;
@@ -27,7 +27,6 @@ pub(crate) mod source;
 pub(crate) mod target;
 
 pub(crate) use rate::Rate;
-pub(crate) use reservations::Reservations;
 pub(crate) use scripts::ScriptsSent;
 pub(crate) use sockets::Sockets;
 

@@ -1,6 +1,5 @@
 //! Sends the slots of a batch: a copy of each slot, its changes, and the end.
 
-use annulet_cluster::handoff as batch;
 use annulet_cluster::message::{Attempt, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
@@ -8,6 +7,7 @@ use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
 use annulet_store::{CopyProgress, Digest, UnixMillis};
 use bytes::BytesMut;
 
+use super::backpressure::note_overrun;
 use super::frames::{Data, Fin, Learn, Offer, encode_mark, encode_watched};
 use crate::lock_time::measured;
 use crate::node::Node;
@@ -27,8 +27,6 @@ pub(super) struct Outgoing<'a> {
     next: usize,
     /// Bytes of effects sent in this round.
     round_bytes: u64,
-    /// The most memory that the slots have taken, in bytes.
-    held_bytes: u64,
     data: Data,
 }
 
@@ -56,18 +54,18 @@ impl<'a> Outgoing<'a> {
         };
         let mut slots: Vec<Leaving> = slots.iter().map(leaving).collect();
         slots.sort_by_key(|leaving| (leaving.epoch, leaving.slot));
-        Self { node, attempt, slots, next: 0, round_bytes: 0, held_bytes: 0, data: Data::default() }
+        Self { node, attempt, slots, next: 0, round_bytes: 0, data: Data::default() }
     }
 
     /// Returns the frame that offers the slots to the target.
-    pub(super) fn learn(&self) -> Learn {
+    pub(super) fn learn(&self, overcommit_bytes: u64) -> Learn {
         let offers = self.slots.iter().map(|leaving| {
             let mut guard = self.node.keyspace().lock(leaving.slot);
             let entries = guard.entries();
             let (keys, bytes) = (entries.total_len() as u64, entries.used_bytes());
             Offer { slot: leaving.slot, epoch: leaving.epoch, keys, bytes }
         });
-        Learn { attempt: self.attempt, now: now(), offers: offers.collect() }
+        Learn { attempt: self.attempt, now: now(), overcommit_bytes, offers: offers.collect() }
     }
 
     /// Begins the copy of every slot.
@@ -100,7 +98,7 @@ impl<'a> Outgoing<'a> {
                 let mut guard = self.node.keyspace().lock(slot);
                 check(guard.companion().state(), attempt, slot)?;
                 data.part(slot, &mut leaving.digest, |out| guard.entries().copy_chunk(room, out))
-                    .map_err(|overrun| format!("slot {slot}: {overrun}"))
+                    .map_err(|_| note_overrun(self.node, slot))
             })?;
             task::give_way();
             let bytes = (self.data.len() - before) as u64;
@@ -127,30 +125,8 @@ impl<'a> Outgoing<'a> {
 
     /// Approximately how many bytes of changes have not been sent.
     pub(super) fn unsent_bytes(&self) -> u64 {
-        self.sum(|guard| guard.entries().unsent_bytes())
-    }
-
-    /// Returns the bytes of unsent changes and of sent effects, and the most memory that the slots have taken.
-    pub(super) fn progress(&mut self) -> batch::MoveEvent {
-        let mut log_bytes = 0;
-        let held_bytes = self.sum(|guard| {
-            let entries = guard.entries();
-            log_bytes += entries.log_bytes() as u64;
-            entries.used_bytes()
-        });
-        self.held_bytes = self.held_bytes.max(held_bytes);
-        batch::MoveEvent::Progress {
-            log_bytes,
-            sent_bytes: self.sent().1,
-            held_bytes: self.held_bytes,
-        }
-    }
-
-    fn sum(
-        &self,
-        mut of: impl FnMut(&mut annulet_store::SlotGuard<'_, annulet_cluster::slot::Slot>) -> u64,
-    ) -> u64 {
-        self.slots.iter().map(|leaving| of(&mut self.node.keyspace().lock(leaving.slot))).sum()
+        let unsent = |slot| self.node.keyspace().lock(slot).entries().unsent_bytes();
+        self.slots.iter().map(|leaving| unsent(leaving.slot)).sum()
     }
 
     /// Freezes every slot, and writes its last changes and its FIN. Returns the digest of the batch.
@@ -161,7 +137,7 @@ impl<'a> Outgoing<'a> {
             let mut guard = self.node.keyspace().lock(slot);
             check(guard.companion().state(), self.attempt, slot)?;
             if guard.entries().unsent_bytes() > FREEZE_BYTES_MAX {
-                return Err(format!("slot {slot} has changed too much at the last moment"));
+                return Err(note_overrun(self.node, slot));
             }
             guard
                 .companion_mut()
@@ -177,7 +153,7 @@ impl<'a> Outgoing<'a> {
                         }
                     }
                 })
-                .map_err(|overrun| format!("slot {slot}: {overrun}"))?;
+                .map_err(|_| note_overrun(self.node, slot))?;
             entries.complete_copy();
             leaving.keys = entries.total_len() as u64;
             let sequence = entries.sequence();

@@ -11,6 +11,7 @@ use annulet_ring::{NodeRef, SlotSet};
 use bytes::Buf;
 
 use super::admission::Admission;
+use super::backpressure::Backpressure;
 use super::frames::{Answer, Refusal};
 use super::outgoing::Outgoing;
 use crate::control::Standing;
@@ -26,25 +27,49 @@ const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 const IDLE_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a paused first copy checks whether it may continue.
 const STAND_BACK_MS: u64 = 1;
+/// How often backpressure is adjusted while the target takes nothing.
+const BACKPRESSURE_INTERVAL: Duration = Duration::from_millis(10);
 /// How long sending CANCEL may take. The target also learns from the configuration that the batch was given up.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts to move a batch of slots to `target`, as the NameNode has asked.
-pub(crate) fn start(node: &Arc<Node>, attempt: Attempt, target: NodeRef, slots: SlotSet) {
+/// Starts to move a batch of slots to `target`, as the NameNode has asked. The target may exceed its memory limit by
+/// `overcommit_bytes`.
+pub(crate) fn start(
+    node: &Arc<Node>,
+    attempt: Attempt,
+    target: NodeRef,
+    slots: SlotSet,
+    overcommit_bytes: u64,
+) {
     let (workers, node) = (Arc::clone(&node.workers), Arc::clone(node));
     tokio::spawn(async move {
-        workers.spawn_moving(move || run(node, attempt, target, slots)).await;
+        workers.spawn_moving(move || run(node, attempt, target, slots, overcommit_bytes)).await;
     });
 }
 
-async fn run(node: Arc<Node>, attempt: Attempt, target: NodeRef, slots: SlotSet) {
+async fn run(
+    node: Arc<Node>,
+    attempt: Attempt,
+    target: NodeRef,
+    slots: SlotSet,
+    overcommit_bytes: u64,
+) {
     if !node.attempts.lock().insert(attempt) {
         // The NameNode has repeated the request.
         return;
     }
     node.count_leaving(slots.len(), true);
     let outgoing = Outgoing::new(&node, attempt, &slots);
-    let stream = Stream { node: &node, target, outgoing, socket: None, task: Task::Nothing };
+    let backpressure = Backpressure::new(&node, &slots);
+    let stream = Stream {
+        node: &node,
+        target,
+        overcommit_bytes,
+        outgoing,
+        backpressure,
+        socket: None,
+        task: Task::Nothing,
+    };
     Source { stream, slots: slots.len(), attempt, admission: Admission::default() }.run().await;
     node.count_leaving(slots.len(), false);
     node.attempts.lock().remove(&attempt);
@@ -110,6 +135,7 @@ impl Source<'_> {
         match effect {
             MoveEffect::Connect => stream.task = Task::Connect,
             MoveEffect::Copy => {
+                stream.backpressure.adjust(0);
                 if let Err(reason) = stream.outgoing.start(&stream.target) {
                     return Some(failed(reason));
                 }
@@ -151,6 +177,7 @@ impl Source<'_> {
     async fn give_up(&mut self, reason: String, cause: Cause) {
         let (node, stream) = (self.stream.node, &mut self.stream);
         stream.outgoing.cancel();
+        stream.backpressure.release();
         self.admission.withdraw();
         stats::add(&node.stats.moves_given_up, 1);
         tracing::info!(attempt = %self.attempt, %reason, "gave up handing {} slots over to {}; this node keeps them", self.slots, stream.target);
@@ -196,7 +223,10 @@ enum Task {
 struct Stream<'a> {
     node: &'a Node,
     target: NodeRef,
+    /// Bytes by which the target may exceed its memory limit.
+    overcommit_bytes: u64,
     outgoing: Outgoing<'a>,
+    backpressure: Backpressure<'a>,
     /// The connection; `None` before it is established and after it has broken.
     socket: Option<Socket>,
     task: Task,
@@ -250,10 +280,11 @@ impl Stream<'_> {
             if let Some(answer) = take_answer(socket)? {
                 return Ok(event(answer, &self.outgoing));
             }
-            // Only first copies are slowed down. Slowed changes might never be complete.
+            self.backpressure.adjust(self.outgoing.sent().1);
+            // Only first copies are slowed down, while no write waits for them. Slowed changes might never be complete.
             let wait_ms = match self.task {
-                Task::Send(None) => copy_wait_ms(self.node),
-                Task::Send(Some(_)) | Task::Connect | Task::Nothing => 0,
+                Task::Send(None) if !self.backpressure.is_applied() => copy_wait_ms(self.node),
+                Task::Send(_) | Task::Connect | Task::Nothing => 0,
             };
             if let Task::Send(mark) = self.task
                 && socket.unsent_bytes() < OUTPUT_BYTES_MAX
@@ -284,12 +315,13 @@ impl Stream<'_> {
                 () = tokio::time::sleep(Duration::from_millis(wait_ms)), if wait_ms > 0 => Turn::Moved,
                 // Lets other tasks run, without waiting for the target.
                 () = tokio::task::yield_now(), if has_more => Turn::Moved,
+                () = tokio::time::sleep(BACKPRESSURE_INTERVAL), if !has_more => Turn::Moved,
             };
             if turn == Turn::Closed {
                 return Err("the target closed the connection".to_owned());
             }
             if socket.unsent_bytes() < unsent {
-                return Ok(self.outgoing.progress());
+                return Ok(MoveEvent::Progress);
             }
         }
     }
@@ -316,7 +348,7 @@ impl Stream<'_> {
             &self.target,
             &mut socket.output,
         );
-        self.outgoing.learn().encode(&mut socket.output);
+        self.outgoing.learn(self.overcommit_bytes).encode(&mut socket.output);
         loop {
             if let Some(answer) = take_answer(socket)? {
                 self.node.scripts_sent.note(&self.target, scripts);

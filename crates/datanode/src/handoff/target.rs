@@ -15,12 +15,12 @@ use annulet_store::{ClockShift, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
-use super::frames::{Data, Fin, Learn, Offer, Refusal, decode_watched, encode_mark, encode_ready};
-use super::room::Room;
+use super::frames::{Data, Fin, Learn, Refusal, decode_watched, encode_mark, encode_ready};
+use super::reservation::Reservation;
 use super::sender_clock::SenderClock;
 use crate::link::wire::{self, LIMITS};
 use crate::lock_time::measured;
-use crate::memory;
+use crate::memory::{self, capacity::Capacity};
 use crate::node::Node;
 use crate::socket::{Socket, Turn};
 use crate::stats;
@@ -61,12 +61,12 @@ async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), String> {
 
 struct Learner<'a> {
     node: &'a Node,
-    batch: Option<Batch>,
+    batch: Option<Batch<'a>>,
     clock: SenderClock,
 }
 
 /// The slots that are being received.
-struct Batch {
+struct Batch<'a> {
     attempt: Attempt,
     /// Slots without FIN, with the digest of their DATA so far.
     open: BTreeMap<Slot, Digest>,
@@ -74,9 +74,7 @@ struct Batch {
     keys: u64,
     /// Bytes of effects that have arrived.
     bytes: u64,
-    /// The memory for all keys, and for those that are never evicted.
-    room: Room,
-    kept_room: Room,
+    reservation: Reservation<'a>,
     /// Digest of all FINs.
     digest: Digest,
 }
@@ -142,6 +140,7 @@ impl Learner<'_> {
                     self.data(slot, effects, shift)?;
                     task::give_way();
                 }
+                self.make_room()?;
             }
             b"MARK" if args.len() == 2 => {
                 // Everything before it on this connection is applied.
@@ -167,20 +166,19 @@ impl Learner<'_> {
         self.clock = SenderClock::default();
         self.clock.heard(learn.now, now());
         let attempt = learn.attempt;
+        let capacity = Capacity::of(self.node);
+        let kept = learn.offers.iter().filter(|offer| capacity.may_keep(offer.slot));
+        let bytes = kept.map(|offer| offer.bytes).fold(0, u64::saturating_add);
+        let reservation = Reservation::new(self.node, bytes, learn.overcommit_bytes)?;
         let batch = self.batch.insert(Batch {
             attempt,
             open: BTreeMap::new(),
             sealed: Vec::new(),
             keys: 0,
             bytes: 0,
-            room: Room::for_all_keys(),
-            kept_room: Room::for_kept_keys(),
+            reservation,
             digest: Digest::default(),
         });
-        let add = |sum: u64, offer: &Offer| sum.saturating_add(offer.bytes);
-        batch.room.offer(self.node, learn.offers.iter().fold(0, add))?;
-        let kept = learn.offers.iter().filter(|offer| memory::may_keep(self.node, offer.slot));
-        batch.kept_room.offer(self.node, kept.fold(0, add))?;
         let mut refused = None;
         for offer in &learn.offers {
             let event = SlotEvent::Learn { attempt, epoch: offer.epoch };
@@ -202,7 +200,8 @@ impl Learner<'_> {
             entries.expect(keys as usize);
             let after = entries.used_bytes();
             drop(guard);
-            batch.grow(self.node, offer.slot, before, after)?;
+            batch.grow(self.node, offer.slot, before, after);
+            batch.reservation.cover_arrivals()?;
             task::give_way();
         }
         Ok(())
@@ -223,7 +222,17 @@ impl Learner<'_> {
             entries.apply(effects, shift).map_err(|error| format!("slot {slot}: {error}"))?;
             Ok((before, entries.used_bytes()))
         })?;
-        batch.grow(self.node, slot, before, after)
+        batch.grow(self.node, slot, before, after);
+        Ok(())
+    }
+
+    /// Evicts keys for what has arrived, as a write would: the background eviction may be slower than the source.
+    fn make_room(&mut self) -> Result<(), Refusal> {
+        if !memory::has_room(self.node) {
+            // If nothing can be evicted, the reservation decides.
+            memory::make_room(self.node);
+        }
+        self.batch.as_mut().map_or(Ok(()), |batch| batch.reservation.cover_arrivals())
     }
 
     /// Takes over the watched keys of a slot.
@@ -273,7 +282,7 @@ impl Learner<'_> {
         stats::add(&self.node.stats.keys_received, batch.keys);
         stats::add(&self.node.stats.bytes_received, batch.bytes);
         self.node.count_arriving(batch.sealed.len(), false);
-        batch.release(self.node);
+        batch.reservation.release();
         let (attempt, digest) = (batch.attempt, batch.digest.0);
         let promise = Promise { attempt, target: self.node.me(), digest };
         #[cfg(annulet_sim)]
@@ -284,16 +293,13 @@ impl Learner<'_> {
     /// Drops the batch after the source is gone or begins another one, unless READY was sent: then the slots wait for
     /// the NameNode.
     fn forget_unpromised(&mut self) {
-        match self.batch.take_if(|batch| batch.open.is_empty()) {
-            Some(mut promised) => promised.release(self.node),
-            None => self.forget_all(),
-        }
+        self.batch.take_if(|batch| batch.open.is_empty());
+        self.forget_all();
     }
 
     /// Drops the batch, which the source has given up.
     fn forget_all(&mut self) {
-        let Some(mut batch) = self.batch.take() else { return };
-        batch.release(self.node);
+        let Some(batch) = self.batch.take() else { return };
         if !batch.open.is_empty() {
             self.node.count_arriving(batch.open.len() + batch.sealed.len(), false);
         }
@@ -304,19 +310,12 @@ impl Learner<'_> {
     }
 }
 
-impl Batch {
+impl Batch<'_> {
     /// Notes that the memory of a slot has changed from `before` to `after` bytes.
-    fn grow(&mut self, node: &Node, slot: Slot, before: u64, after: u64) -> Result<(), Refusal> {
-        if memory::may_keep(node, slot) {
-            self.kept_room.grow(node, before, after)?;
+    fn grow(&mut self, node: &Node, slot: Slot, before: u64, after: u64) {
+        if Capacity::of(node).may_keep(slot) {
+            self.reservation.note_arrival(before, after);
         }
-        self.room.grow(node, before, after)
-    }
-
-    /// Releases what is left of the reservations.
-    fn release(&mut self, node: &Node) {
-        self.room.release(node);
-        self.kept_room.release(node);
     }
 }
 

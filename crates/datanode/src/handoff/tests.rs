@@ -138,7 +138,7 @@ fn slots_of(keys: &[&str]) -> SlotSet {
 
 fn start(source: &Member, target: &NodeRef, attempt: Attempt, slots: &SlotSet) {
     let node = Arc::clone(&source.node);
-    super::source::start(&node, attempt, target.clone(), slots.clone());
+    super::source::start(&node, attempt, target.clone(), slots.clone(), 0);
 }
 
 /// Waits until a condition holds.

@@ -452,7 +452,7 @@ pub(crate) async fn open(
 }
 
 /// Sends the output and waits for one frame.
-async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, String> {
+pub(super) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, String> {
     let mut parser = RequestParser::new(LIMITS);
     loop {
         if let Progress::Request { length, .. } =

@@ -14,6 +14,7 @@ use annulet_net::tcp::{self, TcpListener, TcpStream};
 use annulet_resp::{Args, Limits, Progress, RequestParser, write_request};
 use bytes::{Buf, BytesMut};
 
+use super::probe::answer_probe;
 use super::server::serve_link;
 use super::strangers::{STRANGERS_MAX, Seat, Strangers};
 use super::wire::{Greeting, Purpose};
@@ -179,12 +180,6 @@ async fn joined(node: &Node) {
     let welcomed = changes.wait_for(|_| node.cluster_id().is_some());
     // On a timeout the caller is refused with the reason.
     let _ = tokio::time::timeout(JOIN_TIMEOUT, welcomed).await;
-}
-
-/// Answers a PROBE with this node's identity.
-pub(super) fn answer_probe(node: &Node, out: &mut BytesMut) {
-    let me = node.me();
-    write_request(out, [b"ALIVE", me.id.as_str().as_bytes(), me.inc.to_string().as_bytes()]);
 }
 
 /// Answers one frame of the greeting. Returns the greeting after PEER, and `None` after a probe and between the parts of

@@ -93,9 +93,9 @@ impl Rest {
         (self.published > 0).then(|| (self.published, out.split_off(start)))
     }
 
-    /// Returns whether a request waits for a long command, which occupies its slot.
-    pub(super) fn waits_for_long(&self, node: &Node) -> bool {
-        self.stopped.0.iter().any(|(slot, _)| node.occupied.has(&[*slot]))
+    /// Returns whether a request waits for a slot that [will reopen](Node::will_reopen).
+    pub(super) fn may_wait_on(&self, node: &Node) -> bool {
+        self.stopped.0.iter().any(|(slot, _)| node.will_reopen(*slot))
     }
 
     /// Returns whether a request takes long, for [`Frame::run_long`].

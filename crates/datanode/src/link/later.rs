@@ -217,16 +217,17 @@ pub(super) async fn run_rest(
             tokio::task::yield_now().await;
             continue;
         }
-        // Also asked before the wait: the long command may end just at the deadline.
-        let waits_for_long = rest.waits_for_long(node);
-        if wait::for_change(&mut changes, deadline).await {
-            continue;
-        }
-        if !waits_for_long && !rest.waits_for_long(node) {
+        // Asked before the wait, since the slot may reopen just at the deadline.
+        let may_wait_on = rest.may_wait_on(node);
+        wait::for_change(&mut changes, deadline.min(clock::boot_millis() + patience_ms / 4)).await;
+        let now = clock::boot_millis();
+        // Early enough that the sender has time left to ask a new owner.
+        if now + patience_ms / 2 >= deadline && may_wait_on {
+            deadline = later.ask_for_patience((id, frame), patience_ms);
+        } else if now >= deadline {
             later.ready.borrow_mut().add(id, |out| frame.give_up(&rest, out));
             break;
         }
-        deadline = later.ask_for_patience((id, frame), patience_ms);
     }
     stats::follow(&node.stats.waiting_bytes, bytes, 0);
     node.stats.waiting.fetch_sub(1, Ordering::Relaxed);

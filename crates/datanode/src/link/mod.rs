@@ -8,6 +8,7 @@ mod gathered;
 mod later;
 mod pending;
 mod pieces;
+mod probe;
 mod reach;
 mod scanned;
 mod server;
@@ -21,5 +22,6 @@ pub(crate) use exchange::{Exchanged, Word, exchange};
 #[cfg(test)]
 pub(crate) use forwarded::{Hindrance, Stopped};
 pub(crate) use gathered::{Gathered, gather_here};
+pub(crate) use probe::has_staying_peer;
 pub(crate) use reach::{Unreachable, retry as retry_unreachable};
 pub(crate) use scanned::scan_here;

@@ -12,11 +12,11 @@ use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::Db;
 use bytes::Buf;
 
-use super::door::answer_probe;
 use super::forwarded::Frame;
 use super::gathered::{self, gather_here};
 use super::later::{Later, OUTPUT_BYTES_MAX, run_rest, spawn};
 use super::pieces::Incoming;
+use super::probe::answer_probe;
 use super::scanned::scan_here;
 use super::wire::{Forward, GatherRequest, Gathered, LIMITS, ScanRequest, number};
 use super::wire_waiting::{BlockRequest, BlockResult, ChannelRequest};
@@ -213,6 +213,8 @@ fn block(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<()> {
     let &[slot] = &slots[..] else { return None };
     let (node, budget_ms) = (Arc::clone(node), budget_ms.min(TURN_MS));
     let origin = later.caller().filter(|caller| node.view().knows(caller)).cloned();
+    // The sender waits for the budget and its timeout, and backpressure can keep the request here for longer.
+    let keepalive = Duration::from_millis(budget_ms + node.config.forward_timeout_ms / 2);
     // A DROP ends the wait, and is answered: an element may have been taken just before.
     let cancellation = later.dropped(id);
     spawn(later, async move |later| {
@@ -223,7 +225,7 @@ fn block(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<()> {
                 tokio::select! {
                     biased;
                     waited = &mut wait => return waited,
-                    () = tokio::time::sleep(CHECK_INTERVAL) => {
+                    () = tokio::time::sleep(keepalive.min(CHECK_INTERVAL)) => {
                         // An empty part of the answer, after which the sender waits on.
                         let part = Gathered { id, last: false, slots: SlotSet::new(), result: b"" };
                         later.ready.borrow_mut().add(id, |out| part.encode(out));

@@ -2,7 +2,6 @@
 
 use annulet_cluster::message::MemberState;
 use annulet_commands::Mode;
-use annulet_net::clock;
 
 use super::{Figure, Figures};
 use crate::control::Standing;
@@ -77,7 +76,7 @@ pub(super) const ANNULET: &[Figure] = &[
     Figure::gauge("annulet_received_bytes_per_sec", |it| {
         get(&it.node.stats.received_bytes_per_second)
     }),
-    Figure::gauge("annulet_reserved_bytes", |it| it.node.reservations.bytes(clock::boot_millis()))
+    Figure::gauge("annulet_reserved_bytes", |it| get(&it.node.reserved_bytes))
         .exported("annulet_reserved_bytes", "Memory promised to slots that arrive"),
     Figure::gauge("annulet_slots_in_doubt", |it| get(&it.node.slots_in_doubt)).exported(
         "annulet_slots_in_doubt",

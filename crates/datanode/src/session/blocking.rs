@@ -68,7 +68,8 @@ async fn run(
     }
     let mut args = command.args.clone();
     let mut changes = shared.node.changes();
-    let mut reached_ms = clock::boot_millis();
+    // Counted from the first failure: the owner may have kept the request for long before its slot moved.
+    let mut failing_since_ms = None;
     // The command runs at least once, however short its timeout is.
     let mut has_run = false;
     loop {
@@ -99,7 +100,8 @@ async fn run(
             Waited::Again(pinned) => {
                 has_run = true;
                 args = pinned;
-                reached_ms = clock::boot_millis();
+                failing_since_ms = None;
+                let reached_ms = clock::boot_millis();
                 if reached_ms < now + budget_ms {
                     // The slot has moved; this node may learn the new owner later than the old one did.
                     wait::for_change(&mut changes, reached_ms + RETRY_PAUSE_MS).await;
@@ -107,7 +109,9 @@ async fn run(
             }
             Waited::NotNow => {
                 let now = clock::boot_millis();
-                if now >= reached_ms + shared.node.config.forward_timeout_ms {
+                if now
+                    >= *failing_since_ms.get_or_insert(now) + shared.node.config.forward_timeout_ms
+                {
                     return Err(Error::TryAgain {
                         reason: format!("The owner of slot {slot} cannot be reached"),
                     });

@@ -98,7 +98,9 @@ async fn retry(shared: Rc<Shared>) {
 fn next_try(shared: &Shared, soon: u64) -> Option<u64> {
     let order = shared.order.borrow();
     let tries = order.obstacles().map(|(obstacle, deadline)| match obstacle {
-        Obstacle::Closed | Obstacle::NoOwner => deadline,
+        // In time to renew the deadline.
+        Obstacle::Closed => deadline.min(soon + shared.node.config.forward_timeout_ms / 4),
+        Obstacle::NoOwner => deadline,
         Obstacle::Promised => patience(shared, deadline),
         Obstacle::Unreachable(_) => deadline.min(soon),
     });
@@ -158,12 +160,15 @@ impl Ground<Rc<Link>> for Here<'_> {
                 }
             }
         };
-        if !is_late {
-            return Attempt::Blocked(obstacle);
+        let timeout_ms = shared.node.config.forward_timeout_ms;
+        // Renewed early enough that there is time left to ask a new owner.
+        let is_due = now + timeout_ms / 2 >= deadline;
+        // The slot may have reopened since the command was tried.
+        let is_passing = || shared.node.will_reopen(slot) || shared.node.is_open(slot);
+        if is_due && obstacle == Obstacle::Closed && is_passing() {
+            command.deadline.set(now + timeout_ms);
         }
-        if obstacle == Obstacle::Closed && shared.node.occupied.has(&[slot]) {
-            // A script ends without fail, and the client has asked for no limit.
-            command.deadline.set(now + shared.node.config.forward_timeout_ms);
+        if now < command.deadline.get() {
             return Attempt::Blocked(obstacle);
         }
         shared.fail(command.place, command.head.version, &obstacle.error(slot));
@@ -295,7 +300,12 @@ impl Shared {
                 Verdict::NoRoom | Verdict::Bad => {
                     self.tried_at(change(&self.node));
                     let reason = match verdict {
-                        Verdict::NoRoom => NO_ROOM,
+                        Verdict::NoRoom => {
+                            // Backpressure: the owner is up, and the commands that wait there end.
+                            let timeout_ms = self.node.config.forward_timeout_ms;
+                            order.extend_frame(id, clock::boot_millis() + timeout_ms);
+                            NO_ROOM
+                        }
                         _ => "it does not know the command",
                     };
                     Settled::Blocked(Obstacle::Unreachable(reason.to_owned()))

@@ -3,6 +3,9 @@
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
+use crate::link::wire::NO_ROOM;
+use crate::node::Node;
+
 /// The reason why a command cannot run now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Obstacle {
@@ -29,6 +32,29 @@ impl Obstacle {
                     "The owner of slot {slot} cannot be reached ({reason}); the command did not run"
                 ),
             },
+        }
+    }
+}
+
+/// How often a command gets a new deadline for a slot that is closed on another node. That node may be cut off from the
+/// NameNode, which this one cannot see.
+const REMOTE_RENEWALS_MAX: u32 = 12;
+
+/// Decides whether a command that asks owners by itself gets a new deadline.
+#[derive(Default)]
+pub(super) struct DeadlineRenewals(u32);
+
+impl DeadlineRenewals {
+    /// Returns whether the obstacle at `slot` ends by itself, so that the command should go on waiting.
+    pub(super) fn grant(&mut self, node: &Node, slot: Slot, obstacle: &Obstacle) -> bool {
+        match obstacle {
+            Obstacle::Closed if node.will_reopen(slot) => true,
+            Obstacle::Closed => {
+                self.0 += 1;
+                self.0 <= REMOTE_RENEWALS_MAX && node.has_namenode()
+            }
+            Obstacle::Unreachable(reason) => reason == NO_ROOM,
+            Obstacle::Promised | Obstacle::NoOwner => false,
         }
     }
 }

@@ -236,6 +236,7 @@ impl<O: PartialEq> Order<O> {
             }
             return false;
         }
+        let deadline = command.deadline.get();
         match ground.attempt(slot, &command, lane.last.as_ref()) {
             Attempt::Settled => {
                 lane.queue.pop_front();
@@ -249,16 +250,15 @@ impl<O: PartialEq> Order<O> {
                 false
             }
             Attempt::Blocked(obstacle) => {
+                if command.deadline.get() > deadline {
+                    lane.extend(command.deadline.get());
+                }
                 lane.holder = Holder::Obstacle(obstacle);
                 self.block(slot);
                 false
             }
             Attempt::Elsewhere(route) => {
-                let id = self.open_frame(
-                    route,
-                    (command.head, command.request.len()),
-                    command.deadline.get(),
-                );
+                let id = self.open_frame(route, (command.head, command.request.len()), deadline);
                 self.load(slot, id);
                 false
             }

@@ -15,7 +15,7 @@ use bytes::BytesMut;
 
 use super::alone::{self, Alone};
 use super::forward;
-use super::obstacle::Obstacle;
+use super::obstacle::{DeadlineRenewals, Obstacle};
 use super::shared::{Request, Shared};
 use crate::link::wire::ScanRequest;
 use crate::link::{Word, exchange, scan_here};
@@ -44,8 +44,9 @@ async fn run(shared: &Shared, command: &Alone) -> Result<Scanned, Error> {
         scanned.next = Some(ScanCursor::at(slot));
     }
     let last = only.unwrap_or(Slot::LAST);
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let mut deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     let mut changes = shared.node.changes();
+    let mut renewals = DeadlineRenewals::default();
     while let Some(cursor) = scanned.next
         && !scan.is_done(&scanned)
     {
@@ -66,7 +67,9 @@ async fn run(shared: &Shared, command: &Alone) -> Result<Scanned, Error> {
             break;
         }
         let now = clock::boot_millis();
-        if now >= deadline {
+        if now >= deadline && renewals.grant(&shared.node, cursor.slot(), &obstacle) {
+            deadline = now + shared.node.config.forward_timeout_ms;
+        } else if now >= deadline {
             return Err(obstacle.error(cursor.slot()));
         }
         wait::for_change(&mut changes, deadline.min(now + RETRY_PAUSE_MS)).await;

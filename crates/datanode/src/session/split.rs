@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use super::forward;
 use super::frame::{Head, Route};
 use super::merged::Merged;
-use super::obstacle::Obstacle;
+use super::obstacle::{DeadlineRenewals, Obstacle};
 use super::order::{Command, Slots};
 use super::owners::{Owners, by_owner};
 use super::shared::Shared;
@@ -59,6 +59,11 @@ async fn run(shared: &Shared, command: &Command, args: Args<'_>) {
         Err(error) => return shared.fail(place, head.version, &error),
     }
     shared.replies.borrow_mut().fill(place, &out);
+    let (now, timeout_ms) = (clock::boot_millis(), shared.node.config.forward_timeout_ms);
+    if now + timeout_ms / 2 >= split.deadline {
+        // The time for which the command has waited does not count for those behind it.
+        shared.order.borrow_mut().extend(command, now + timeout_ms);
+    }
 }
 
 /// Runs the command for some of its keys, on all their owners concurrently.
@@ -71,6 +76,7 @@ pub(super) async fn run_parts(
     let mut merged = Merged::new(&split.head.spec.run, keys.clone());
     let mut todo: KeyIndices = keys.clone().collect();
     let mut changes = shared.node.changes();
+    let mut renewals = DeadlineRenewals::default();
     loop {
         changes.mark_unchanged();
         let Round { left, obstacle, refusal } = round(shared, &split, &todo, &mut merged).await?;
@@ -80,9 +86,6 @@ pub(super) async fn run_parts(
             return Err(split.failure(ran, error));
         }
         let Some(&first) = todo.first() else { return Ok(merged) };
-        if obstacle == Obstacle::Closed && shared.node.occupied.has(&[split.slot(first)]) {
-            split.renew_deadline(shared);
-        }
         let deadline = split.deadline;
         let until = match obstacle {
             Obstacle::Unreachable(_) => {
@@ -92,6 +95,10 @@ pub(super) async fn run_parts(
         };
         wait::for_change(&mut changes, until).await;
         if clock::boot_millis() >= deadline {
+            if renewals.grant(&shared.node, split.slot(first), &obstacle) {
+                split.renew_deadline(shared);
+                continue;
+            }
             return Err(split.failure(ran, obstacle.error(split.slot(first))));
         }
     }

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use super::alone::{self, Alone};
 use super::forward;
 use super::frame::Head;
-use super::obstacle::Obstacle;
+use super::obstacle::{DeadlineRenewals, Obstacle};
 use super::shared::{Request, Shared};
 use super::split::{self, Split};
 use super::watch::{self, Registration};
@@ -43,6 +43,7 @@ pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
         let slots = execute::slots_of(command.head.spec, command.head.db, command.args.as_args());
         let mut deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
         let mut changes = shared.node.changes();
+        let mut renewals = DeadlineRenewals::default();
         loop {
             changes.mark_unchanged();
             let obstacle = match run_together(shared, command, (&slots, deadline), out).await? {
@@ -51,7 +52,9 @@ pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
                 Together::NotNow(obstacle) => obstacle,
             };
             let now = clock::boot_millis();
-            if obstacle == Obstacle::Closed && shared.node.occupied.has(&slots) {
+            if now >= deadline
+                && slots.iter().any(|slot| renewals.grant(&shared.node, *slot, &obstacle))
+            {
                 deadline = now + shared.node.config.forward_timeout_ms;
             }
             if now >= deadline {

@@ -302,7 +302,7 @@ impl Link {
                 }
             }
             ToNode::Config(config) => seen.view = seen.view.apply(&config).expect("no gap"),
-            ToNode::Move { attempt, target, slots } => {
+            ToNode::Move { attempt, target, slots, .. } => {
                 seen.moves += 1;
                 let at = |slot| SlotsAtEpoch {
                     slots: SlotSet::from_iter([slot]),

@@ -119,7 +119,12 @@ fn all_to_node() -> Vec<ToNode> {
         },
         ToNode::Refused { refusal: Refusal::IdTaken, reason: "choose another id".into() },
         ToNode::Config(config()),
-        ToNode::Move { attempt: attempt(), target: node("b:2", 5), slots: slots(&[1, 2, 3]) },
+        ToNode::Move {
+            attempt: attempt(),
+            target: node("b:2", 5),
+            slots: slots(&[1, 2, 3]),
+            overcommit_bytes: 9,
+        },
         ToNode::Grant { sequence: 12 },
         ToNode::Leaving { refused: Some("the last one".into()), stay: false, evicts_bytes: 0 },
         ToNode::Leaving { refused: None, stay: true, evicts_bytes: 7 },

@@ -173,7 +173,27 @@ async fn an_idle_connection_that_is_dead_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slot_that_changes_more_than_may_wait_ends_the_batch() {
+async fn writes_that_outrun_a_migration_wait_until_it_ends_and_those_of_other_slots_do_not() {
+    let mut world = World { slots: slots_of(&["{a}", "{b}"]), ..World::new() };
+    let node = Arc::clone(&world.source.node);
+    let waits = |key: &str| node.held.has(&[Slot::of_key(key.as_bytes())]);
+    world.start(ATTEMPT);
+    let mut hand = world.called().await;
+    hand.until("LEARN").await;
+    hand.send(&["LEARNING"]).await;
+    hand.until("MARK").await;
+    assert!(!waits("{a}"));
+    world.source.put("{b}", b"small");
+    world.source.put("{a}", &vec![0; 5_000_000]);
+    until("writes wait", || waits("{a}")).await;
+    assert!(!waits("{b}"));
+    hand.send(&["REFUSED", "trouble", "no"]).await;
+    world.source.gives_up().await;
+    assert!(!waits("{a}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_overflows_ends_the_batch_and_a_drain_pauses_writes_for_the_next_attempt() {
     let mut world = World::new();
     world.start(ATTEMPT);
     let mut hand = world.called().await;
@@ -189,4 +209,12 @@ async fn a_slot_that_changes_more_than_may_wait_ends_the_batch() {
     assert!(reason.contains("faster than"), "{reason}");
     world.is_cancelled(&mut hand).await;
     assert_eq!(world.source.node.keyspace().log_bytes(), 0);
+
+    world.source.node.drain.send_if_modified(|state| state.leaving(false, 0));
+    world.start(NEXT);
+    let mut hand = world.called().await;
+    hand.until("LEARN").await;
+    hand.send(&["LEARNING"]).await;
+    hand.until("DATA").await;
+    assert!(world.source.node.held.has(&[Slot::of_key(b"{a}")]));
 }

@@ -22,7 +22,8 @@ fn put<'a>(key: &'a str, value: &'a [u8], expires_at: Option<UnixMillis>) -> Eff
 
 impl Hand {
     async fn learn(&mut self, attempt: Attempt, now: u64, offers: Vec<Offer>) {
-        Learn { attempt, now: UnixMillis(now), offers }.encode(&mut self.0.output);
+        Learn { attempt, now: UnixMillis(now), overcommit_bytes: 0, offers }
+            .encode(&mut self.0.output);
         self.flush().await;
     }
 
@@ -164,23 +165,21 @@ async fn a_deadline_is_not_late_by_the_time_its_frame_has_waited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_takes_no_more_than_it_has_memory_for() {
-    // The tests run without the statistics of an allocator: the bytes of served slots replace them, which are none.
     let config = || Config {
         maxmemory: "1000000".to_owned(),
         maxmemory_policy: "noeviction".to_owned(),
         ..Config::default()
     };
     let (source, target) = (Member::serving(1, Config::default()), Member::serving(2, config()));
-    let lent = target.node.allocator().allocated_bytes;
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
     let mut hand = Hand::call(&source, &target).await;
     let large = |bytes| Offer { keys: 1_000, bytes, ..offer("{a}", 1) };
-    hand.learn(ATTEMPT, now(), vec![large(1_000_000 - lent)]).await;
+    hand.learn(ATTEMPT, now(), vec![large(1_000_001)]).await;
     let refused = hand.next().await.expect("an answer");
     let words: Vec<_> = refused.as_args().iter().take(2).collect();
-    assert_eq!(words, [b"REFUSED".as_slice(), b"full"], "there has to be room to grow");
+    assert_eq!(words, [b"REFUSED".as_slice(), b"full"]);
     assert_eq!((target.state(Slot::of_key(b"{a}")), target.keys()), (SlotState::None, 0));
-    hand.learn(NEXT, now(), vec![large(500_000)]).await;
+    hand.learn(NEXT, now(), vec![large(990_000)]).await;
     hand.answer_is(&["LEARNING"]).await;
     let table = target.node.keyspace().lock(Slot::of_key(b"{a}")).entries().used_bytes();
     assert!(table > 7_000, "{table} bytes of table for 1000 keys");
@@ -236,7 +235,7 @@ async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict
         hand.data(now(), slots[0], &arriving).await;
         hand.send(&["MARK", "1"]).await;
         hand.answer_is(&["MARKED", "1"]).await;
-        second.learn(NEXT, now(), vec![large(slots[1], 500_000)]).await;
+        second.learn(NEXT, now(), vec![large(slots[1], 600_000)]).await;
         assert_eq!(second.next().await.expect("an answer").as_args().at(1), b"full");
         second.learn(NEXT, now(), vec![large(slots[1], 300_000)]).await;
         second.answer_is(&["LEARNING"]).await;
