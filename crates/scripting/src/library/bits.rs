@@ -47,7 +47,7 @@ fn shift(args: &Arguments<'_>, operation: fn(i32, u32) -> i32) -> mlua::Result<i
 /// `tohex(bits, digits)`: capital letters for a negative number of digits.
 fn to_hex(args: &Arguments<'_>) -> mlua::Result<String> {
     let bits = integer(args, 0)?;
-    let digits = if args.get(1).is_nil() { DIGITS_MAX as i32 } else { integer(args, 1)? };
+    let digits = if args.len() < 2 { DIGITS_MAX as i32 } else { integer(args, 1)? };
     let text = if digits < 0 { format!("{bits:08X}") } else { format!("{bits:08x}") };
     let digits = (digits.unsigned_abs() as usize).min(DIGITS_MAX);
     Ok(text[DIGITS_MAX - digits..].to_owned())
