@@ -91,9 +91,7 @@ fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>)
         }
         Run::PubSub(PubSub::Publish(kind)) => {
             let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
-            cx.publish(Message { kind, channel, text })?;
-            // The message is published later, so the number of receivers is unknown.
-            reply.integer(0);
+            reply.integer(cx.publish(Message { kind, channel, text })? as i64);
             Ok(())
         }
         Run::Session(_) => without_session(cx, spec, args, reply),

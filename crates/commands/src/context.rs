@@ -20,7 +20,7 @@ use crate::random::Random;
 use inner::Inner;
 use long::Patience;
 
-pub use inner::{Allowance, InnerCalls, Message};
+pub use inner::{Allowance, InnerCalls, Message, ReceiverCounter};
 pub use slot::SlotContext;
 
 /// The slots that a command may use, at one moment, in one database.

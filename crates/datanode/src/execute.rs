@@ -82,7 +82,7 @@ pub(crate) fn run_keys(
         Lock::Wait | Lock::Occupied => return Ran::Wait,
         Lock::Elsewhere => return Ran::Elsewhere,
     };
-    if command.write && node.held.has(slots) {
+    if command.write && node.held.has(slots) || command.is_throttled(node) {
         unit.finish();
         return Ran::Wait;
     }

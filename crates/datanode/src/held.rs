@@ -132,7 +132,11 @@ impl Node {
         match self.lock(slot).map(|guard| guard.companion().access(true)) {
             None => true,
             Some(Access::Wait) => self.has_namenode(),
-            Some(Access::Run) => self.held.has(&[slot]) || self.occupied.has(&[slot]),
+            Some(Access::Run) => {
+                self.held.has(&[slot])
+                    || self.occupied.has(&[slot])
+                    || self.channels.has_backpressure()
+            }
             Some(Access::Elsewhere) => false,
         }
     }

@@ -115,8 +115,11 @@ impl Rounds {
     }
 }
 
-/// Removes the expired entries of a few buckets of one slot. False: this node may not change the slot.
+/// Removes the expired entries of a few buckets of one slot. False: this node may not change the slot now.
 fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
+    if node.key_events.is_on() && node.channels.is_full() {
+        return false;
+    }
     measured(&node.stats, || {
         let Some(mut guard) = node.lock(slot) else { return false };
         // Only owners expire (R12).

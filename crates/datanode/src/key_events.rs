@@ -1,52 +1,31 @@
 //! Keyspace notifications: publishes events of keys to the subscribers of all nodes.
 //!
-//! The owner of a key queues its events while the slot is locked, so that they stay in order. One task takes them from the
-//! queue, gives them to the subscribers of this node and sends them to the others. Events that cannot be delivered are lost,
-//! as in Redis.
+//! The owner of a key publishes its events while the slot is locked, so that they stay in order. From there on they are
+//! messages like those of PUBLISH.
 
-use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 
-use annulet_commands::{ChannelKind, EventClass, EventClasses, Events, KeyEvent, Message};
-use annulet_resp::{Args, parse_integer};
+use annulet_commands::{EventClass, EventClasses, Events, KeyEvent};
 use annulet_store::{Db, Entries};
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
 
-use crate::channels;
-use crate::node::Node;
-use crate::workers::Worker;
+use crate::channels::{Audience, Channels, Publication};
 
-/// The name of the request that brings events to another node.
-pub(crate) const REQUEST: &[u8] = b"KEYEVENTS";
-/// Events that are sent to other nodes in one request.
-const EVENTS_PER_REQUEST_MAX: usize = 256;
-/// Memory that events in the queue may take, in bytes. Further ones are lost.
-const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-
-/// Which events are published, and those that are not published yet.
+/// Which events are published, and where.
 #[derive(Debug)]
 pub(crate) struct KeyEvents {
     classes: AtomicU16,
     /// Whether any events are published with these classes.
     is_on: AtomicBool,
-    sender: mpsc::UnboundedSender<KeyEvent>,
-    /// Memory of the events in the queue, in bytes.
-    bytes: AtomicUsize,
-    /// The receiving end, until the publishing task takes it.
-    queue: Mutex<Option<mpsc::UnboundedReceiver<KeyEvent>>>,
-}
-
-impl Default for KeyEvents {
-    fn default() -> Self {
-        let (sender, queue) = mpsc::unbounded_channel();
-        let (classes, is_on, bytes) = Default::default();
-        Self { classes, is_on, sender, bytes, queue: Mutex::new(Some(queue)) }
-    }
+    channels: Arc<Channels>,
 }
 
 impl KeyEvents {
+    /// Returns the state in which no events are published.
+    pub(crate) fn new(channels: Arc<Channels>) -> Self {
+        Self { classes: AtomicU16::default(), is_on: AtomicBool::default(), channels }
+    }
+
     /// Returns whether any events are published.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
@@ -69,14 +48,21 @@ impl KeyEvents {
         Box::new(Events::of(self.classes()))
     }
 
-    /// Queues events. The slots of their keys must be locked.
+    /// Queues events for their subscribers. The slots of their keys must be locked.
     pub(crate) fn queue(&self, events: Vec<KeyEvent>) {
-        for event in events {
-            let bytes = held_bytes(&event);
-            if self.bytes.fetch_add(bytes, Relaxed) > QUEUE_BYTES_MAX
-                || self.sender.send(event).is_err()
-            {
-                self.bytes.fetch_sub(bytes, Relaxed);
+        let classes = self.classes();
+        for KeyEvent { db, name, key } in events {
+            let audience =
+                if db.is_unsharded() { Audience::UnshardedEvent } else { Audience::ShardedEvent };
+            let publish = |prefix: &str, channel: &[u8], text: &[u8]| {
+                let channel = [format!("{prefix}@{db}__:").as_bytes(), channel].concat();
+                self.channels.publish(Publication { audience, channel, text: text.to_vec() });
+            };
+            if classes.contains(EventClass::Keyspace) {
+                publish("__keyspace", &key, name.as_bytes());
+            }
+            if classes.contains(EventClass::Keyevent) {
+                publish("__keyevent", name.as_bytes(), &key);
             }
         }
     }
@@ -102,54 +88,5 @@ impl KeyEvents {
             keys.for_each(|(db, key)| events.add(EventClass::Evicted, db, "evicted", key));
             self.queue(events.list);
         }
-    }
-}
-
-/// Returns the memory that an event takes in the queue, in bytes.
-fn held_bytes(event: &KeyEvent) -> usize {
-    size_of::<KeyEvent>() + event.key.len()
-}
-
-/// Publishes queued events in order, until the node ends.
-pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
-    let Some(mut queue) = node.key_events.queue.lock().take() else { return };
-    let mut events = Vec::new();
-    while queue.recv_many(&mut events, EVENTS_PER_REQUEST_MAX).await > 0 {
-        node.key_events.bytes.fetch_sub(events.iter().map(held_bytes).sum(), Relaxed);
-        let classes = node.key_events.classes();
-        let codes: Vec<String> = events.iter().map(|event| event.db.code().to_string()).collect();
-        let classes_text = classes.to_string();
-        let mut words = vec![REQUEST, classes_text.as_bytes()];
-        for (event, code) in events.iter().zip(&codes) {
-            deliver(&node, classes, event.db, (event.name.as_bytes(), &event.key));
-            words.extend([code.as_bytes(), event.name.as_bytes(), &event.key]);
-        }
-        channels::tell_all(&node, &worker, &words).await;
-        events.clear();
-    }
-}
-
-/// Gives events of another node to the subscribers of this one. Returns `None` if the request is damaged.
-pub(crate) fn take(node: &Node, args: Args<'_>) -> Option<()> {
-    let classes = EventClasses::parse(std::str::from_utf8(args.get(1)?).ok()?)?;
-    for at in (2..args.len()).step_by(3) {
-        let code = parse_integer(args.at(at)).and_then(|code| u8::try_from(code).ok())?;
-        deliver(node, classes, Db::of_code(code)?, (args.get(at + 1)?, args.get(at + 2)?));
-    }
-    Some(())
-}
-
-/// Gives an event to the subscribers of this node that use databases of the same kind.
-fn deliver(node: &Node, classes: EventClasses, db: Db, (name, key): (&[u8], &[u8])) {
-    let send = |begin: &str, channel: &[u8], text: &[u8]| {
-        let channel = [format!("{begin}@{db}__:").as_bytes(), channel].concat();
-        let message = Message { kind: ChannelKind::Named, channel, text: text.to_vec() };
-        node.channels.deliver_to(&message, |mailbox| mailbox.is_unsharded == db.is_unsharded());
-    };
-    if classes.contains(EventClass::Keyspace) {
-        send("__keyspace", key, name);
-    }
-    if classes.contains(EventClass::Keyevent) {
-        send("__keyevent", name, key);
     }
 }

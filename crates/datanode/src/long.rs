@@ -151,6 +151,10 @@ impl Long {
         let Some(command) = command.admitted(has_room) else {
             return self.fail(&Error::OutOfMemory, out);
         };
+        // This thread serves no client and holds no lock. The simulator has no other thread that could empty the queue.
+        while command.is_throttled(node) && !cfg!(annulet_sim) && !*node.stop.borrow() {
+            task::pause(u32::MAX);
+        }
         let mut unit = match unit::occupy(node, &self.slots, command.write) {
             Lock::Ready(unit) => unit,
             Lock::Wait | Lock::Occupied => return Ran::Wait,

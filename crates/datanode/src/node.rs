@@ -58,7 +58,7 @@ pub(crate) struct Node {
     /// Clients that wait in blocking commands such as BLPOP.
     pub(crate) waiting: waiting::Queues,
     /// Subscribers of channels, and the messages for them.
-    pub(crate) channels: Channels,
+    pub(crate) channels: Arc<Channels>,
     /// Refuses clients of other machines while no password is set.
     pub(crate) is_protected: AtomicBool,
     /// The scripts that this node knows.
@@ -154,6 +154,7 @@ impl Node {
     ) -> Self {
         let inc = if mutant::is(Mutant::M11) { 1 } else { random::u128() };
         let identity = NodeRef { id: resolved.id.clone(), inc: Incarnation(inc) };
+        let channels = Arc::<Channels>::default();
         Self {
             clients: Clients::new(
                 config.maxclients,
@@ -161,7 +162,7 @@ impl Node {
                 clients::buffers_max(config.client_buffers_max),
             ),
             memory: MemoryLimit::of(&config),
-            channels: Channels::default(),
+            channels: Arc::clone(&channels),
             waiting: waiting::Queues::default(),
             move_rate: Rate::new(config.move_rate_max),
             overrun_slots: Mutex::default(),
@@ -170,7 +171,7 @@ impl Node {
             is_stopping: AtomicBool::new(false),
             idle_timeout_s: AtomicU32::new(config.timeout),
             is_protected: AtomicBool::new(config.protected_mode),
-            key_events: KeyEvents::default(),
+            key_events: KeyEvents::new(channels),
             asked: Asked::default(),
             scripts: ScriptCache::default(),
             config,
@@ -306,6 +307,8 @@ impl Node {
         let before = self.view();
         let view = before.apply(topology)?;
         let (me, now_ms) = (self.me(), clock::boot_millis());
+        let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
+        self.channels.set_members(&me, &members);
         let mut effects = Vec::new();
         let mut dropped = Vec::new();
         for change in &topology.slots {

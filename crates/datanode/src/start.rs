@@ -24,7 +24,7 @@ use crate::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
 use crate::session;
 use crate::slot_work::SlotWork;
 use crate::workers::Workers;
-use crate::{housekeeping, key_events, link, memory, metrics, scripts};
+use crate::{housekeeping, link, memory, metrics, scripts};
 
 /// After a failed accept (no file descriptors left) the listener waits before it tries again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -226,7 +226,7 @@ impl DataNode {
         drain::farewell(&self.node)
     }
 
-    /// Closes the connections of clients after the replies that are under way, within half a second.
+    /// Closes the connections of clients after the replies that are under way, within a second.
     pub async fn close_clients(&self) {
         shutdown::close_clients(&self.node, CLOSE_TIMEOUT).await;
     }
@@ -258,6 +258,8 @@ async fn open(
         opened.send_replace(Some(Err(reason)));
         return;
     }
+    let publishing = Arc::clone(&node);
+    node.workers.spawn(move |worker| channels::run(publishing, worker)).await;
     let early = async {
         if let Some(drain) = drain {
             tokio::spawn(drain::listen(Arc::clone(&node), drain));
@@ -271,10 +273,7 @@ async fn open(
         memory::share(&node);
         let syncing = Arc::clone(&node);
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
-        let publishing = Arc::clone(&node);
-        node.workers.spawn(move |worker| channels::run_elsewhere(publishing, worker)).await;
-        let notifying = Arc::clone(&node);
-        node.workers.spawn(move |worker| key_events::run(notifying, worker)).await;
+        node.channels.snapshots_received().await;
         for port in clients {
             let mode = port.mode;
             accept(&node, port.listen()?, move |node, worker, stream| {

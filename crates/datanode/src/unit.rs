@@ -15,7 +15,6 @@ use annulet_store::{Db, KeyChange, SlotGuard, Snapshot, UnixMillis};
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
-use crate::channels;
 use crate::garbage;
 use crate::held::Hold;
 use crate::lock_time::{measured, recent_cpu_micros};
@@ -166,6 +165,7 @@ impl<'n> Unit<'n> {
                 context.set_scripts(&node.scripts);
                 // Rate limiters make unique names of the time in scripts.
                 context.limit(allowance, clock::unix_micros());
+                context.count_receivers_with(&*node.channels);
             }
             run_in(node, context, command, args, reply, published, work)
         };
@@ -309,7 +309,7 @@ impl<'n> Unit<'n> {
         if events.is_some() || !changed.is_empty() {
             changed = queue_events(node, &mut guards, events, changed);
         }
-        let published = if messages.is_empty() { 0 } else { channels::publish(node, messages) };
+        let published = if messages.is_empty() { 0 } else { node.channels.publish_all(messages) };
         if guards.iter().any(SlotGuard::has_garbage) {
             let garbage = guards.iter_mut().flat_map(SlotGuard::take_garbage).collect();
             drop(guards);

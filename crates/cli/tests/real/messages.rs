@@ -3,7 +3,9 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cluster::info;
+use rustix::process::Signal;
+
+use crate::support::cluster::{CLUSTER, info};
 use crate::support::resp::request;
 use crate::support::{Client, Cluster, Value, wait};
 use crate::unsharded::UNSHARDED;
@@ -12,7 +14,7 @@ const WAIT: Duration = Duration::from_secs(10);
 /// A script that publishes its argument.
 const PUBLISH: &str = "redis.call('SET', KEYS[1], 1) redis.call('PUBLISH', 'news', ARGV[1])";
 
-/// Subscribes a client of each port to a channel. They get "first" at least once before anything else.
+/// Subscribes a client of each port to a channel., and waits until all nodes count them.
 fn subscribe(ports: &[u16]) -> Vec<Client> {
     let mut clients: Vec<_> = ports.iter().map(|port| Client::connect(*port)).collect();
     for client in &mut clients {
@@ -20,22 +22,17 @@ fn subscribe(ports: &[u16]) -> Vec<Client> {
     }
     for port in ports {
         let mut publisher = Client::connect(*port);
-        // The first messages may be sent before the links between the nodes are open.
-        wait::until("all nodes take messages", WAIT, || {
-            publisher.call(&["PUBLISH", "news", "first"]).integer() == ports.len() as i64
+        // An overloaded node may take longer than SUBSCRIBE waits for it.
+        wait::until("the node counts all", WAIT, || {
+            publisher.call(&["PUBSUB", "NUMSUB", "news"]).items()[1].integer() == ports.len() as i64
         });
     }
     clients
 }
 
-/// Returns the text of the next message that is not "first".
+/// Returns the text of the next message.
 fn next(subscriber: &mut Client) -> String {
-    loop {
-        let text = subscriber.read().expect("a message").items()[2].text();
-        if text != "first" {
-            return text;
-        }
-    }
+    subscriber.read().expect("a message").items()[2].text()
 }
 
 /// The ports for unsharded databases.
@@ -56,7 +53,7 @@ fn what_a_client_publishes_by_scripts_transactions_and_itself_arrives_in_this_or
             client.call(&["MULTI"]);
             client.call(&["PUBLISH", "news", &transaction]);
             client.call(&["SET", "key", "1"]);
-            assert_eq!(client.call(&["EXEC"]).items().len(), 2);
+            assert_eq!(client.call(&["EXEC"]).items(), [Value::Integer(3), Value::ok()]);
             assert_eq!(client.call(&["PUBLISH", "news", &plain]).integer(), 3);
         }
         for subscriber in &mut subscribers {
@@ -136,36 +133,65 @@ fn a_client_that_waits_for_an_element_gets_its_messages_meanwhile() {
 }
 
 #[test]
-fn a_message_reaches_the_subscribers_of_every_node_once() {
-    let cluster = Cluster::start(3);
-    let ports = cluster.ports();
-    let mut subscribers: Vec<_> = ports
-        .iter()
-        .map(|port| {
-            let mut client = Client::connect(*port);
-            assert_eq!(client.call(&["SUBSCRIBE", "news"]).items()[2].integer(), 1);
-            client
-        })
-        .collect();
-    let mut publisher = Client::connect(ports[0]);
-    // The first messages may be sent before the links between the nodes are open.
-    wait::until("all nodes take messages", Duration::from_secs(10), || {
-        publisher.call(&["PUBLISH", "news", "first"]).integer() == 3
-    });
-    for number in 0..100 {
-        assert_eq!(publisher.call(&["PUBLISH", "news", &number.to_string()]).integer(), 3);
+fn bursts_that_fill_the_queues_arrive_whole_and_before_the_confirmation_of_unsubscribe() {
+    const BURST: &str =
+        "local n = 0 for i = 1, 50 do n = n + redis.call('PUBLISH', 'news', ARGV[1]) end return n";
+    let cluster = Cluster::start(2);
+    let ports = unsharded(&cluster);
+    let mut subscribers = subscribe(&ports);
+    let text = "x".repeat(20_000);
+    for port in ports {
+        let mut client = Client::connect(port);
+        let counts = client.pipeline(&vec![vec!["EVAL", BURST, "0", &text]; 5]);
+        assert_eq!(counts, vec![Value::Integer(100); 5]);
+        let counts = client.pipeline(&vec![vec!["PUBLISH", "news", &text]; 200]);
+        assert_eq!(counts, vec![Value::Integer(2); 200]);
     }
     for subscriber in &mut subscribers {
-        let mut next = || subscriber.read().expect("a message").items()[2].text();
-        let mut message = next();
-        while message == "first" {
-            message = next();
-        }
-        for number in 0..100 {
-            assert_eq!(message, number.to_string());
-            if number < 99 {
-                message = next();
-            }
+        subscriber.send(&request(&["UNSUBSCRIBE"])).expect("it is sent");
+        (0..900).for_each(|_| assert_eq!(next(subscriber).len(), text.len()));
+        assert_eq!(subscriber.read().expect("a confirmation").items()[0].text(), "unsubscribe");
+    }
+}
+
+#[test]
+fn a_message_right_behind_subscribe_arrives_also_from_and_at_a_node_that_joins_or_drains() {
+    let mut cluster = Cluster::start(1);
+    let old = cluster.ports()[0];
+    let mut early = subscribe(&[old]).remove(0);
+    let new = cluster.add_node();
+    let mut publishers = [old, new].map(Client::connect);
+    publishers[1].call(&["PUBLISH", "news", "joined"]);
+    assert_eq!(next(&mut early), "joined");
+    for (publisher, port) in publishers.iter_mut().zip([new, old]) {
+        let mut subscriber = Client::connect(port);
+        for channel in (0..50).map(|number| format!("{port}:{number}")) {
+            subscriber.call(&["SUBSCRIBE", &channel]);
+            publisher.call(&["PUBLISH", &channel, &channel]);
+            assert_eq!(next(&mut subscriber), channel);
         }
     }
+    let mut process = cluster.take_node(new);
+    process.signal(Signal::TERM);
+    while publishers[1].try_call(&["PUBLISH", "news", "draining"]).is_ok() {
+        assert_eq!(next(&mut early), "draining");
+    }
+    process.wait_for_exit(6 * WAIT);
+    publishers[0].call(&["PUBLISH", "news", "left"]);
+    assert_eq!(next(&mut early), "left");
+}
+
+#[test]
+fn the_cluster_port_counts_the_subscribers_of_one_node() {
+    let cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let mut subscribers = subscribe(&ports);
+    subscribers[1].call(&["PSUBSCRIBE", "other*"]);
+    subscribers[1].call(&["SUBSCRIBE", "other"]);
+    let mut client = Client::connect(ports[0] + CLUSTER);
+    assert_eq!(client.call(&["PUBSUB", "NUMSUB", "news"]).items()[1].integer(), 1);
+    assert_eq!(client.call(&["PUBSUB", "NUMPAT"]).integer(), 0);
+    assert_eq!(client.call(&["PUBSUB", "CHANNELS"]).items(), [Value::bulk("news")]);
+    assert_eq!(client.call(&["PUBLISH", "news", "all"]).integer(), 1);
+    subscribers.iter_mut().for_each(|subscriber| assert_eq!(next(subscriber), "all"));
 }

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::key_of_each;
+use rustix::process::Signal;
+
+use crate::support::cluster::{CLUSTER, info, key_of_each};
 use crate::support::{Client, Cluster, Value, wait};
 
 const WAIT: Duration = Duration::from_secs(10);
@@ -94,4 +96,33 @@ fn a_key_that_goes_to_another_unsharded_database_has_the_events_of_redis_on_one_
         let moved_to = format!("__keyevent@{database}__:move_to key");
         assert_eq!(hear(2), ["__keyevent@0__:move_from key".to_owned(), moved_to]);
     }
+}
+
+#[test]
+fn the_cluster_port_tells_of_the_keys_of_its_own_node_only() {
+    let cluster = start(2);
+    let (ports, keys) = (cluster.ports(), key_of_each(&cluster));
+    let [mut all, mut own] = [0, CLUSTER].map(|offset| subscribe(ports[0] + offset, "__keyevent*"));
+    for port in [ports[1], ports[0]] {
+        Client::connect(port).call(&["SET", &keys[&port], "value"]);
+        assert_eq!(next(&mut all).1, keys[&port]);
+    }
+    assert_eq!(next(&mut own).1, keys[&ports[0]]);
+}
+
+#[test]
+fn writes_wait_for_a_silent_node_with_subscribers_until_the_loss_is_counted_and_those_are_closed() {
+    let mut cluster = start(2);
+    let (writer, silent) = (cluster.ports()[0], cluster.ports()[1]);
+    let key = format!("{{{}}}{}", key_of_each(&cluster)[&writer], "x".repeat(20_000));
+    let (mut subscriber, mut client) = (subscribe(silent, "__keyevent*"), Client::connect(writer));
+    wait::until("it is known", WAIT, || client.call(&["PUBSUB", "NUMPAT"]).integer() == 1);
+    // Without the NameNode the silent node stays a member.
+    cluster.namenode().kill();
+    cluster.node(silent).signal(Signal::STOP);
+    assert_eq!(client.pipeline(&vec![vec!["SET", &key, "v"]; 200]), vec![Value::ok(); 200]);
+    assert!(info(writer, "annulet_pubsub_lost_messages") > 0);
+    cluster.node(silent).signal(Signal::CONT);
+    wait::until("it is closed", WAIT, || info(silent, "annulet_pubsub_closed_subscribers") == 1);
+    assert!(std::iter::from_fn(|| subscriber.read().ok()).count() < 200);
 }

@@ -25,6 +25,7 @@ pub(super) struct Inner<'a> {
     /// Number of short commands that have run.
     short: u32,
     messages: Vec<Message>,
+    receivers: Option<&'a dyn ReceiverCounter>,
     /// Length of the messages in bytes.
     messages_bytes: usize,
     calls: Vec<InnerCalls>,
@@ -67,6 +68,12 @@ pub struct Message {
     pub channel: Vec<u8>,
     /// The message that the channel's subscribers get.
     pub text: Vec<u8>,
+}
+
+/// Knows the subscribers of the cluster.
+pub trait ReceiverCounter {
+    /// Returns the number of subscriptions that would get the message now.
+    fn receivers(&self, message: &Message) -> u64;
 }
 
 impl<'a> Context<'a> {
@@ -148,11 +155,16 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Queues a message, to be published at the end.
+    /// Sets what counts the receivers for PUBLISH in a script or a transaction. Without it there are none.
+    pub fn count_receivers_with(&mut self, counter: &'a dyn ReceiverCounter) {
+        self.inner().receivers = Some(counter);
+    }
+
+    /// Queues a message, to be published at the end. Returns the number of its receivers.
     ///
     /// # Errors
     /// When the messages take too much memory.
-    pub(crate) fn publish(&mut self, message: Message) -> Outcome {
+    pub(crate) fn publish(&mut self, message: Message) -> Result<u64, Error> {
         let inner = self.inner();
         inner.messages_bytes += size_of::<Message>() + message.channel.len() + message.text.len();
         if inner.messages_bytes > MESSAGES_BYTES_MAX {
@@ -161,8 +173,9 @@ impl<'a> Context<'a> {
             );
             return Err(Error::Other(text));
         }
+        let receivers = inner.receivers.map_or(0, |it| it.receivers(&message));
         inner.messages.push(message);
-        Ok(())
+        Ok(receivers)
     }
 
     /// Notes a call within a transaction or a script.

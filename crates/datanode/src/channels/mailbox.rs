@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
+use annulet_commands::Mode;
 use annulet_resp::{Reply, Version};
 use bytes::BytesMut;
 use parking_lot::Mutex;
@@ -34,8 +35,8 @@ impl Push {
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     client: Arc<Client>,
-    /// Whether the client is connected to the port for unsharded databases.
-    pub(crate) is_unsharded: bool,
+    /// The port to which the client is connected.
+    pub(super) mode: Mode,
     messages: Mutex<VecDeque<Push>>,
     bytes: AtomicUsize,
     /// Whether the client gets no further messages.
@@ -44,9 +45,9 @@ pub(crate) struct Mailbox {
 
 impl Mailbox {
     /// Returns the empty mailbox of a client.
-    pub(crate) fn new(client: Arc<Client>, is_unsharded: bool) -> Self {
+    pub(crate) fn new(client: Arc<Client>, mode: Mode) -> Self {
         let (messages, bytes, is_closed) = Default::default();
-        Self { client, is_unsharded, messages, bytes, is_closed }
+        Self { client, mode, messages, bytes, is_closed }
     }
 
     /// Takes the client out of the subscribers, while its subscriptions are ended.
@@ -54,9 +55,14 @@ impl Mailbox {
         self.is_closed.store(true, Relaxed);
     }
 
-    /// Returns whether the client gets messages.
+    /// Closes the connection after the messages that are in the mailbox.
+    pub(super) fn disconnect(&self) {
+        self.client.close();
+    }
+
+    /// Returns whether the client gets messages. One that is closing gets none, so that it never sees a gap.
     pub(super) fn is_open(&self) -> bool {
-        !self.is_closed.load(Relaxed)
+        !self.is_closed.load(Relaxed) && !self.client.is_closing()
     }
 
     /// Adds a message and wakes the connection, or closes it if the mailbox is full.
@@ -81,9 +87,18 @@ impl Mailbox {
 
     /// Moves the next messages to the output of the connection.
     pub(crate) fn take(&self, reply: &mut Reply<'_>) {
+        self.take_up_to(TAKEN_BYTES, reply);
+    }
+
+    /// Moves all messages to the output of the connection.
+    pub(crate) fn take_all(&self, reply: &mut Reply<'_>) {
+        self.take_up_to(usize::MAX, reply);
+    }
+
+    fn take_up_to(&self, bytes: usize, reply: &mut Reply<'_>) {
         let mut messages = self.messages.lock();
         let mut taken = 0;
-        while taken < TAKEN_BYTES
+        while taken < bytes
             && let Some(push) = messages.pop_front()
         {
             taken += held_bytes(&push);

@@ -95,11 +95,12 @@ async fn until_empty(node: &Node) {
 }
 
 /// Closes the client ports, and each connection after the replies to its commands under way. Blocking commands are
-/// cancelled without a reply. Waits for `timeout` at most.
+/// cancelled without a reply. Then delivers the queued messages. Each of the two takes `timeout` at most.
 pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
     node.client_service.send_replace(ClientService::Closing);
     node.clients.close_all();
     until_none(timeout, || node.clients.count()).await;
+    let _ = tokio::time::timeout(timeout, node.channels.flushed()).await;
     node.client_service.send_replace(ClientService::Closed);
 }
 

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use annulet_net::clock;
 use annulet_ring::NodeRef;
@@ -92,9 +93,18 @@ impl Later {
         }
     }
 
-    /// Adds an answer when the message with this number has arrived at all nodes.
-    pub(super) async fn add_held(&self, node: &Node, id: u64, (last, answer): (u64, BytesMut)) {
-        node.channels.arrived(last).await;
+    /// Adds an answer when the message with this number has reached its subscribers: the client may publish through
+    /// another node next.
+    pub(super) async fn add_held(
+        &self,
+        node: &Node,
+        (id, frame): (u64, Frame),
+        (last, answer): (u64, BytesMut),
+    ) {
+        let interval = Duration::from_millis(PATIENCE_MS_MIN);
+        while tokio::time::timeout(interval, node.channels.arrived(last)).await.is_err() {
+            self.ask_for_patience((id, frame), 0);
+        }
         self.ready.borrow_mut().add(id, |out| out.extend_from_slice(&answer));
     }
 
@@ -202,7 +212,7 @@ pub(super) async fn run_rest(
             (rest, held)
         });
         if let Some(held) = held {
-            later.add_held(node, id, held).await;
+            later.add_held(node, (id, frame), held).await;
         }
         stats::follow(&node.stats.waiting_bytes, bytes, rest.bytes());
         bytes = rest.bytes();

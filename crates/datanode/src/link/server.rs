@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_commands::{Gather, Message, PubSub, Run, Scan, Scanned, Spec};
+use annulet_commands::{Gather, Run, Scan, Scanned, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, OwnedArgs, Progress, RequestParser};
 use annulet_ring::{NodeRef, SlotSet};
@@ -19,10 +19,10 @@ use super::pieces::Incoming;
 use super::probe::answer_probe;
 use super::scanned::scan_here;
 use super::wire::{Forward, GatherRequest, Gathered, LIMITS, ScanRequest, number};
-use super::wire_waiting::{BlockRequest, BlockResult, ChannelRequest};
+use super::wire_waiting::{BlockRequest, BlockResult};
+use crate::channels::MessageBatch;
 use crate::execute;
 use crate::fair;
-use crate::key_events;
 use crate::metrics::UnshardedCounts;
 use crate::node::Node;
 use crate::scripts;
@@ -153,7 +153,7 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<(
             });
             if let Some(held) = held {
                 let (node, id) = (Arc::clone(node), forward.id);
-                spawn(later, async move |later| later.add_held(&node, id, held).await);
+                spawn(later, async move |later| later.add_held(&node, (id, frame), held).await);
             }
             if !rest.is_empty() {
                 // Counted before the next frame is read.
@@ -195,8 +195,8 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<(
             });
         }
         b"BLOCK" => block(node, args, later)?,
-        b"CHANNEL" => channel(node, args, later)?,
-        b"SCRIPTS" => answer_channel(number(args.get(1)?)?, &scripts::answer(node, args)?, later)?,
+        b"SCRIPTS" => answer_gather(number(args.get(1)?)?, &scripts::answer(node, args)?, later)?,
+        b"MESSAGES" => messages(node, args, later)?,
         b"PROBE" => later.ready.borrow_mut().add(0, |out| answer_probe(node, out)),
         _ => return None,
     }
@@ -242,29 +242,17 @@ fn block(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<()> {
     Some(())
 }
 
-/// Gives a message to the subscribers of this node, or answers a question about them.
-fn channel(node: &Arc<Node>, args: Args<'_>, later: &Rc<Later>) -> Option<()> {
-    let ChannelRequest { id, request } = ChannelRequest::decode(args)?;
-    let request = parse_one(request)?;
-    let args = request.as_args();
-    if args.name() == key_events::REQUEST {
-        key_events::take(node, args)?;
-        return answer_channel(id, &Gather::new(), later);
-    }
-    let spec = annulet_commands::resolve(args).ok()?;
-    let gather = match spec.run {
-        Run::PubSub(PubSub::Publish(kind)) => {
-            let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
-            let mut gather = Gather::new();
-            gather.count = node.channels.deliver(&Message { kind, channel, text }) as i64;
-            gather
-        }
-        _ => node.channels.answer(&spec.run, args)?,
-    };
-    answer_channel(id, &gather, later)
+/// Delivers a batch of messages, and acknowledges it.
+fn messages(node: &Node, args: Args<'_>, later: &Later) -> Option<()> {
+    let (id, batch) = (number(args.get(1)?)?, MessageBatch::decode(args)?);
+    let acknowledgement = node.channels.receive(later.caller()?, &batch);
+    let result = acknowledgement.map(|it| it.encode()).unwrap_or_default();
+    let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
+    later.ready.borrow_mut().add(id, |out| answer.encode(out));
+    Some(())
 }
 
-fn answer_channel(id: u64, gather: &Gather, later: &Later) -> Option<()> {
+fn answer_gather(id: u64, gather: &Gather, later: &Later) -> Option<()> {
     let mut result = Vec::new();
     gather.encode(&mut result);
     let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };

@@ -12,7 +12,7 @@
 //! | `GATHER id db slots request` | caller | run this on those of the slots that the callee owns |
 //! | `GATHERED id more\|last slots result` | callee | the slots on which it ran, and the result |
 //! | `BLOCK id db resp since random budget-ms request` | caller | run this blocking command, and wait; the answer is GATHERED |
-//! | `CHANNEL id request` | caller | a message for the subscribers, or a question about them; the answer is GATHERED |
+//! | `MESSAGES id header records` | caller | messages and subscription counts; the answer is GATHERED |
 //! | `SCAN id db request` | caller | continue this scan on the callee's slots; the answer is GATHERED |
 
 use annulet_cluster::message::{ClusterId, PROTOCOL_VERSION};

@@ -1,4 +1,4 @@
-//! The frames of the node link for blocking commands, and for channels.
+//! The frames of the node link for blocking commands.
 
 use annulet_resp::{Args, Progress, RequestParser, Version};
 use annulet_store::Db;
@@ -98,25 +98,5 @@ impl BlockResult {
 
     pub(crate) fn into_waited(self) -> Waited {
         self.0
-    }
-}
-
-/// A message for the receiver's subscribers, or a question about them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ChannelRequest<'a> {
-    pub(crate) id: u64,
-    /// PUBLISH, SPUBLISH or PUBSUB, as clients write it.
-    pub(crate) request: &'a [u8],
-}
-
-impl<'a> ChannelRequest<'a> {
-    pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut id = [0; DIGITS_MAX];
-        annulet_resp::write_request(out, [b"CHANNEL", decimal(&mut id, self.id), self.request]);
-    }
-
-    pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (args.len() == 3).then_some(())?;
-        Some(Self { id: number(args.at(1))?, request: args.at(2) })
     }
 }

@@ -101,6 +101,18 @@ pub(super) const ANNULET: &[Figure] = &[
     ),
     Figure::counter("annulet_served_for_others", |it| get(&it.node.stats.served_for_others))
         .exported("annulet_served_for_others_total", "Commands that other nodes have sent here"),
+    Figure::counter("annulet_pubsub_lost_messages", |it| get(&it.node.channels.lost_messages))
+        .exported(
+            "annulet_pubsub_lost_messages_total",
+            "Messages given up for silent or dead nodes",
+        ),
+    Figure::counter("annulet_pubsub_closed_subscribers", |it| {
+        get(&it.node.channels.closed_subscribers)
+    })
+    .exported(
+        "annulet_pubsub_closed_subscribers_total",
+        "Subscribers closed because they may have missed a message",
+    ),
     Figure::gauge("annulet_commands_waiting", |it| get(&it.node.stats.waiting))
         .exported("annulet_commands_waiting", "Commands that wait for a slot or for another node"),
     Figure::gauge("annulet_commands_waiting_bytes", |it| get(&it.node.stats.waiting_bytes))

@@ -281,6 +281,9 @@ impl Connection {
             self.reject(Some(spec), &error);
             return Next::Continue;
         }
+        if self.shared.published.get() > 0 && self.waits_for_messages(request) {
+            return Next::Hold;
+        }
         if let Run::Transaction(step) = spec.run {
             self.tally.commands += 1;
             // EXEC and WATCH are counted where they run.
@@ -309,23 +312,42 @@ impl Connection {
                 Some((slot, _)) if spec.keys.is_single() => {
                     self.keys_command(node, command, request, &[slot], now);
                 }
-                _ => match Size::of(spec, args, parsed.length) {
-                    Size::TooLarge => self.fail(&stretches::too_large(spec)),
-                    _ if matches!(spec.run, Run::Blocking(_)) => {
-                        return self.blocking_command(node, command, request, now);
-                    }
-                    Size::Small => {
-                        let slots = execute::slots_of(spec, db, args);
-                        self.keys_command(node, command, request, &slots, now);
-                    }
-                    Size::Large if !self.shared.is_idle() => return Next::Hold,
-                    Size::Large => stretches::spawn(&self.shared, request),
-                },
+                _ => return self.multi_key_command(node, command, request, parsed.length, now),
             }
         } else if matches!(spec.run, Run::Session(_)) && !info::needs_other_nodes(&request) {
             self.session_command(node, request, now_micros);
         } else if self.spread(node, request) == Next::Hold {
             return Next::Hold;
+        }
+        self.tally.commands += 1;
+        Next::Continue
+    }
+
+    /// Runs a command that takes any number of keys. `length` is that of the encoded request in bytes.
+    fn multi_key_command(
+        &mut self,
+        node: &Node,
+        command: KeysCommand,
+        request: Request<'_>,
+        length: usize,
+        now: UnixMillis,
+    ) -> Next {
+        let Request { spec, args, db, .. } = request;
+        match Size::of(spec, args, length) {
+            Size::TooLarge => self.fail(&stretches::too_large(spec)),
+            _ if matches!(spec.run, Run::Blocking(_)) => {
+                return self.blocking_command(node, command, request, now);
+            }
+            Size::Small => {
+                let slots = execute::slots_of(spec, db, args);
+                // No slot keeps a script without keys, and so its messages, behind earlier commands.
+                if slots.is_empty() && !self.shared.is_idle() {
+                    return Next::Hold;
+                }
+                self.keys_command(node, command, request, &slots, now);
+            }
+            Size::Large if !self.shared.is_idle() => return Next::Hold,
+            Size::Large => stretches::spawn(&self.shared, request),
         }
         self.tally.commands += 1;
         Next::Continue
@@ -364,10 +386,7 @@ impl Connection {
             if !self.shared.is_idle() {
                 return Next::Hold;
             }
-            if matches!(command, PubSub::Subscribe(_) | PubSub::Unsubscribe(_)) {
-                node.stats.calls.count(annulet_commands::number(spec), 1);
-            }
-            self.pub_sub(node, command, request);
+            return self.pub_sub(node, command, request);
         } else if let Run::Scan = spec.run {
             if let Err(error) = Scan::parse(args) {
                 self.fail(&error);
@@ -411,7 +430,7 @@ impl Connection {
                 self.tally.misses += u64::from(lookups.misses);
                 drop(replies);
                 if lookups.published > 0 {
-                    scripts::wait_for_messages(&self.shared, lookups.published);
+                    self.shared.note_published(lookups.published);
                 }
                 return;
             }

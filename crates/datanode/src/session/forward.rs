@@ -15,7 +15,7 @@ use super::frame::Route;
 use super::obstacle::Obstacle;
 use super::order::{Attempt, Command, FrameId, Ground, Settled};
 use super::shared::Shared;
-use super::{long, scripts, split};
+use super::{long, split};
 use crate::execute::{self, KeysCommand, Ran};
 use crate::link::wire::{Forward, LIMITS, NO_ROOM, Verdict};
 use crate::link::{Answer, Asker, Link};
@@ -48,9 +48,7 @@ pub(super) fn advance(shared: &Rc<Shared>) {
     }
     let newly_blocked = order.take_newly_blocked();
     drop(order);
-    if published > 0 {
-        scripts::wait_for_messages(shared, published);
-    }
+    shared.note_published(published);
     for command in started {
         match command.slots.len() {
             0 | 1 => long::spawn(shared, command),

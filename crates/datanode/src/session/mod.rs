@@ -203,7 +203,7 @@ impl Connection {
             let has_room = self.has_room();
             let ending =
                 self.session.closing || (self.shared.has_hung_up() && !self.blocked && has_room);
-            if ending && self.shared.is_idle() && self.socket.unsent_bytes() == 0 {
+            if ending && self.has_sent_all() {
                 break;
             }
             self.shared.rest();
@@ -230,6 +230,16 @@ impl Connection {
                 Err(_) => return,
             }
         }
+        self.finish().await;
+    }
+
+    /// Returns whether the client is owed no reply and no message.
+    fn has_sent_all(&self) -> bool {
+        self.shared.is_idle() && self.socket.unsent_bytes() == 0 && !self.has_messages()
+    }
+
+    /// Closes the connection after its last reply.
+    async fn finish(&mut self) {
         match self.is_node_closing() {
             true => Box::pin(self.socket.linger()).await,
             false => self.socket.finish().await,

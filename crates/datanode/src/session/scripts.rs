@@ -1,7 +1,5 @@
 //! Requests of a client that concern the script caches of all nodes: see [`crate::scripts`].
 
-use std::rc::Rc;
-
 use annulet_commands::{Killed, ScriptSource, Sha1, Spec};
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
@@ -54,18 +52,4 @@ pub(super) async fn run(
             Ok(reply)
         }
     }
-}
-
-/// Lets the next request of the connection wait until the messages of a script or transaction have arrived at all nodes.
-#[cold]
-pub(super) fn wait_for_messages(shared: &Rc<Shared>, last: u64) {
-    let shared = Rc::clone(shared);
-    shared.everywhere.set(true);
-    shared.count();
-    tokio::task::spawn_local(async move {
-        shared.node.channels.arrived(last).await;
-        shared.everywhere.set(false);
-        shared.count();
-        shared.wake.raise();
-    });
 }

@@ -81,6 +81,8 @@ pub(super) struct Shared {
     pub(super) everywhere: Cell<bool>,
     /// Whether the client waits in a blocking command. Messages for it do not wait for the reply.
     pub(super) is_blocked: Cell<bool>,
+    /// The number of the last message of this client that may not have reached other nodes yet; 0 if none.
+    pub(super) published: Cell<u64>,
     /// The blocking command that waits at another node.
     pub(super) remote_wait: Cell<Option<Box<RemoteWait>>>,
     pub(super) order: RefCell<Order<Rc<Link>>>,
@@ -131,6 +133,7 @@ impl Shared {
             wake: Signal::default(),
             everywhere: Cell::new(false),
             is_blocked: Cell::new(false),
+            published: Cell::new(0),
             remote_wait: Cell::new(None),
             order: RefCell::default(),
             retrying: Cell::new(false),
@@ -149,6 +152,11 @@ impl Shared {
             turn_for_long: OnceCell::new(),
             counted: Cell::default(),
         }
+    }
+
+    /// Notes the number of a message that the client has published on this node.
+    pub(super) fn note_published(&self, number: u64) {
+        self.published.set(self.published.get().max(number));
     }
 
     /// Notes that the client has closed its sending side. A blocking command is cancelled.

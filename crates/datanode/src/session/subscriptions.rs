@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{ChannelKind, Gather, Message, Mode, PubSub, Spec};
-use annulet_resp::{Error, Reply, Version};
+use annulet_commands::{ChannelKind, Glob, Group, Message, Mode, PubSub, Run, Spec, Transaction};
+use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
-use tokio::sync::oneshot;
 
+use super::batch::Next;
 use super::shared::{Request, Shared};
 use super::{Connection, alone};
-use crate::channels::{self, Mailbox};
+use crate::channels::{Channels, Mailbox};
 use crate::clients::Client;
+use crate::execute;
 use crate::fair::Stretch;
 use crate::node::Node;
 
@@ -27,12 +28,20 @@ pub(super) struct Subscriptions {
     counts: [u32; 3],
     /// Memory of the channels' names, here and in the node's list of channels.
     names_bytes: usize,
+    /// Whether the next request, which ends subscriptions, has waited for the messages that were published before it.
+    has_caught_up: bool,
 }
 
 impl Subscriptions {
     fn new(client: &Arc<Client>, mode: Mode) -> Box<Self> {
-        let mailbox = Arc::new(Mailbox::new(Arc::clone(client), mode == Mode::Unsharded));
-        Box::new(Self { mailbox, channels: BTreeSet::new(), counts: [0; 3], names_bytes: 0 })
+        let mailbox = Arc::new(Mailbox::new(Arc::clone(client), mode));
+        Box::new(Self {
+            mailbox,
+            channels: BTreeSet::new(),
+            counts: [0; 3],
+            names_bytes: 0,
+            has_caught_up: false,
+        })
     }
 
     /// Returns the number of subscriptions for a reply: Redis counts sharded channels separately.
@@ -83,22 +92,113 @@ fn name_bytes(channel: &[u8]) -> usize {
 
 impl Connection {
     /// Runs a command on channels. No other request of the connection is under way.
-    pub(super) fn pub_sub(&mut self, node: &Arc<Node>, command: PubSub, request: Request<'_>) {
+    pub(super) fn pub_sub(
+        &mut self,
+        node: &Arc<Node>,
+        command: PubSub,
+        request: Request<'_>,
+    ) -> Next {
+        let (channels, args, mode) = (&node.channels, request.args, self.shared.mode);
+        if self.has_to_wait(command) {
+            return Next::Hold;
+        }
+        let mut confirmation = None;
         match command {
-            PubSub::Subscribe(kind) => self.subscribe(node, kind, request),
-            PubSub::Unsubscribe(kind) => self.unsubscribe(node, kind, request),
-            PubSub::Publish(kind) => publish(&self.shared, kind, request),
-            PubSub::Channels(_) if request.args.len() > 3 => {
-                let subcommand = annulet_resp::typed(request.args.at(1));
+            PubSub::Subscribe(kind) => confirmation = Some(self.subscribe(node, kind, request)),
+            PubSub::Unsubscribe(kind) => confirmation = Some(self.unsubscribe(node, kind, request)),
+            PubSub::Publish(kind) => self.publish(channels, kind, args),
+            PubSub::Channels(_) if args.len() > 3 => {
+                let subcommand = annulet_resp::typed(args.at(1));
                 self.fail(&Error::SubcommandArguments { command: "pubsub", subcommand });
             }
-            PubSub::Channels(_) | PubSub::Count(_) | PubSub::Patterns => {
-                ask(&self.shared, command, request);
+            PubSub::Channels(kind) => match args.get(2).map(Glob::new).transpose() {
+                Err(error) => self.fail(&error),
+                Ok(pattern) => self.reply(|reply| {
+                    let names = channels.names(kind, pattern.as_ref(), mode);
+                    reply.array(names.len());
+                    names.iter().for_each(|name| reply.bulk(name));
+                }),
+            },
+            PubSub::Count(kind) => self.reply(|reply| {
+                reply.array(2 * (args.len() - 2));
+                for channel in args.iter().skip(2) {
+                    reply.bulk(channel);
+                    reply.integer(channels.subscribers(kind, channel, mode) as i64);
+                }
+            }),
+            PubSub::Patterns => {
+                let patterns = channels.names(ChannelKind::Pattern, None, mode);
+                self.reply(|reply| reply.integer(patterns.len() as i64));
             }
+        }
+        node.stats.calls.count(annulet_commands::number(request.spec), 1);
+        match confirmation {
+            Some(confirmation) if channels.has_peers() => {
+                // Messages that arrive meanwhile are queued behind the confirmation.
+                alone::spawn(&self.shared, request, async move |shared, _, out| {
+                    shared.node.channels.replicated().await;
+                    *out = confirmation;
+                    Ok(())
+                });
+            }
+            Some(confirmation) => self.reply(|reply| reply.raw(&confirmation)),
+            None => {}
+        }
+        Next::Continue
+    }
+
+    /// Returns whether a command on channels has to wait, and pauses the connection for that time.
+    fn has_to_wait(&mut self, command: PubSub) -> bool {
+        let channels = &self.shared.node.channels;
+        match (command, &mut self.subscriptions) {
+            (PubSub::Publish(_), _) if channels.is_full() => {
+                pause(&self.shared, async |channels| channels.room().await);
+            }
+            // PUBLISH on other nodes has counted this client as a receiver of the messages that are on their way.
+            (PubSub::Unsubscribe(_), Some(it)) if !it.has_caught_up && channels.has_peers() => {
+                it.has_caught_up = true;
+                pause(&self.shared, async |channels| channels.caught_up().await);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns whether a request may publish on another node, and pauses the connection until the messages that the
+    /// client has published here have arrived: they must not be overtaken.
+    #[cold]
+    pub(super) fn waits_for_messages(&self, Request { spec, args, db, .. }: Request<'_>) -> bool {
+        let is_exec = matches!(spec.run, Run::Transaction(Transaction::Exec));
+        if !is_exec && spec.group != Group::Scripting || self.shared.mode == Mode::Cluster {
+            return false;
+        }
+        let (view, me) = (self.shared.node.view(), self.shared.node.me());
+        let slots = execute::slots_of(spec, db, args);
+        let may_leave =
+            is_exec && slots.is_empty() || slots.iter().any(|slot| view.owner(*slot) != Some(&me));
+        if may_leave {
+            let last = self.shared.published.take();
+            pause(&self.shared, async move |channels| channels.arrived(last).await);
+        }
+        may_leave
+    }
+
+    fn publish(&mut self, channels: &Channels, kind: ChannelKind, args: Args<'_>) {
+        let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
+        let receipt = channels.publish(Message { kind, channel, text }.into());
+        self.shared.note_published(receipt.number);
+        // Redis Cluster counts the subscribers of one node, which for a sharded channel are all.
+        let is_local = self.shared.mode == Mode::Cluster && kind == ChannelKind::Named;
+        let count = receipt.local + if is_local { 0 } else { receipt.remote };
+        self.reply(|reply| reply.integer(count as i64));
+        // What is written for a request whose reply is not wanted is discarded.
+        if self.session.wants_every_reply() {
+            self.take_messages();
         }
     }
 
-    fn subscribe(&mut self, node: &Arc<Node>, kind: ChannelKind, request: Request<'_>) {
+    /// Begins subscriptions, and returns their confirmations.
+    fn subscribe(&mut self, node: &Arc<Node>, kind: ChannelKind, request: Request<'_>) -> BytesMut {
         let mode = self.shared.mode;
         let subscriptions =
             self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.record, mode));
@@ -114,10 +214,16 @@ impl Connection {
             write_change((word, Some(channel), count), request.version, &mut out);
         }
         self.session.subscriptions = subscriptions.shown_counts();
-        self.reply(|reply| reply.raw(&out));
+        out
     }
 
-    fn unsubscribe(&mut self, node: &Arc<Node>, kind: ChannelKind, request: Request<'_>) {
+    /// Ends subscriptions, and returns their confirmations.
+    fn unsubscribe(
+        &mut self,
+        node: &Arc<Node>,
+        kind: ChannelKind,
+        request: Request<'_>,
+    ) -> BytesMut {
         let word: &[u8] = match kind {
             ChannelKind::Named => b"unsubscribe",
             ChannelKind::Pattern => b"punsubscribe",
@@ -143,13 +249,16 @@ impl Connection {
             let count = self.subscriptions.as_ref().map_or(0, |it| it.count(kind));
             write_change((word, None, count), request.version, &mut out);
         }
-        while self.has_messages() {
-            self.take_messages();
+        if let Some(subscriptions) = &mut self.subscriptions {
+            subscriptions.has_caught_up = false;
+            // The messages of these channels go before the confirmations, however much the client has yet to read.
+            self.shared.replies.borrow_mut().drain_into(&mut self.socket.output);
+            subscriptions.mailbox.take_all(&mut self.socket.reply(request.version));
         }
         self.subscriptions.take_if(|subscriptions| subscriptions.channels.is_empty());
         self.session.subscriptions =
             self.subscriptions.as_ref().map_or([0; 3], |it| it.shown_counts());
-        self.reply(|reply| reply.raw(&out));
+        out
     }
 
     /// Checks whether a client with subscriptions may send this command. In RESP2 it could not distinguish replies from
@@ -235,43 +344,15 @@ fn write_change(
     reply.integer(count as i64);
 }
 
-fn publish(shared: &Rc<Shared>, kind: ChannelKind, request: Request<'_>) {
-    let (channel, text) = (request.args.at(1).to_vec(), request.args.at(2).to_vec());
-    let (counted, count) = oneshot::channel();
-    shared.node.channels.publish(Message { kind, channel, text }, Some(counted));
-    alone::spawn(shared, request, async move |_, command, out| {
-        let count = count.await.unwrap_or_default();
-        Reply::new(out, command.head.version).integer(count as i64);
-        Ok(())
-    });
-}
-
-/// Asks all nodes about their subscribers and merges the answers.
-fn ask(shared: &Rc<Shared>, question: PubSub, request: Request<'_>) {
-    alone::spawn(shared, request, async move |shared, command, out| {
-        let args = command.args.as_args();
-        let words: Vec<&[u8]> = args.iter().collect();
-        let mut gathers = channels::ask_all(&shared.node, &shared.worker, &words).await;
-        gathers.extend(shared.node.channels.answer(&command.head.spec.run, args));
-        let mut reply = Reply::new(out, command.head.version);
-        let items = |gather: &Gather| gather.items().map(<[u8]>::to_vec).collect::<Vec<_>>();
-        let different: BTreeSet<Vec<u8>> = gathers.iter().flat_map(items).collect();
-        match question {
-            PubSub::Count(_) => {
-                reply.array(2 * (words.len() - 2));
-                for (index, channel) in words.iter().skip(2).enumerate() {
-                    let count =
-                        |gather: &Gather| annulet_resp::parse_integer(gather.items().nth(index)?);
-                    reply.bulk(channel);
-                    reply.integer(gathers.iter().filter_map(count).sum());
-                }
-            }
-            PubSub::Patterns => reply.integer(different.len() as i64),
-            _ => {
-                reply.array(different.len());
-                different.iter().for_each(|channel| reply.bulk(channel));
-            }
-        }
-        Ok(())
+/// Runs no further request of the connection until `wait` has ended.
+fn pause(shared: &Rc<Shared>, wait: impl AsyncFnOnce(&Channels) + 'static) {
+    let shared = Rc::clone(shared);
+    shared.everywhere.set(true);
+    shared.count();
+    tokio::task::spawn_local(async move {
+        wait(&shared.node.channels).await;
+        shared.everywhere.set(false);
+        shared.count();
+        shared.wake.raise();
     });
 }

@@ -92,7 +92,7 @@ async fn a_message_takes_memory_once_however_many_clients_do_not_read_it() {
     let before = process::resident_bytes();
     for _ in 0..8 {
         let (kind, channel, text) = (ChannelKind::Named, b"news".to_vec(), vec![b'x'; 2_000_000]);
-        member.node.channels.publish(Message { kind, channel, text }, None);
+        member.node.channels.publish(Message { kind, channel, text }.into());
     }
     for client in &mut subscribers {
         client.receives(b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2000000\r\nxxx").await;
@@ -170,7 +170,11 @@ async fn leave_with_subscriptions(member: &Member) -> Vec<usize> {
         other.receives(b"$-1\r\n").await;
         seen.push(subscribed());
         if subscribed() < CHANNELS {
-            assert_eq!(member.node.channels.deliver(&last), 0, "the client has left");
+            assert_eq!(
+                member.node.channels.publish(last.clone().into()).local,
+                0,
+                "the client has left"
+            );
         }
     }
     seen.dedup();

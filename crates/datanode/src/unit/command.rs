@@ -1,7 +1,9 @@
 //! A command on keys, as the unit of execution runs it.
 
-use annulet_commands::{Blocking, Flags, Group, Keys, KeysRun, Run, Spec, TABLE};
+use annulet_commands::{Blocking, EventClass, Flags, Group, Keys, KeysRun, Run, Spec, TABLE};
 use annulet_resp::Args;
+
+use crate::node::Node;
 
 /// A command of any kind that works on keys.
 #[derive(Clone, Copy)]
@@ -60,6 +62,15 @@ impl KeysCommand {
     /// Returns the command with the number of the connection that has sent it.
     pub(crate) fn sent_by(self, client: u64) -> Self {
         Self { client, ..self }
+    }
+
+    /// Returns whether the command may publish messages or events, and has to wait because a queue for them is full.
+    #[inline]
+    pub(crate) fn is_throttled(self, node: &Node) -> bool {
+        let events = &node.key_events;
+        let has_events =
+            || events.is_on() && (self.write || events.classes().contains(EventClass::Miss));
+        node.channels.is_full() && (self.runs_others || has_events())
     }
 
     /// Returns the command for a thread on which it may take long.
