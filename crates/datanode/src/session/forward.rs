@@ -250,7 +250,14 @@ pub(super) fn send(shared: &Rc<Shared>, id: FrameId) {
 impl Asker for Shared {
     fn answered(&self, id: usize, answer: Answer<'_>) -> bool {
         match answer {
-            Answer::Results(table, replies) => self.settle(id, table.verdicts(replies)),
+            Answer::Results(table, replies) => {
+                if !replies.is_empty() {
+                    // The owner makes progress: the rest of a pipeline that it slows down must not time out.
+                    let deadline = clock::boot_millis() + self.node.config.forward_timeout_ms;
+                    self.waits_until(id, deadline);
+                }
+                self.settle(id, table.verdicts(replies));
+            }
             Answer::Unsent(reason) => self.send_back(id, reason),
             Answer::Unknown(reason) => self.give_up(id, reason),
             Answer::Gathered(_) => self.give_up(id, "it answered something else"),

@@ -364,9 +364,10 @@ impl<O: PartialEq> Order<O> {
         unsettled.into_iter().map(judge).collect()
     }
 
-    /// Gives the commands of a frame more time, because its owner works on one that takes long.
+    /// Gives the commands of a frame, and of the frames that wait to be sent, more time: its owner works on them.
     pub(crate) fn extend_frame(&mut self, id: FrameId, deadline: u64) {
-        if let Some(Some(frame)) = self.frames.get_mut(id) {
+        for &id in self.open.iter().chain([&id]) {
+            let Some(Some(frame)) = self.frames.get_mut(id) else { continue };
             frame.deadline = frame.deadline.max(deadline);
         }
     }
