@@ -146,7 +146,7 @@ fn read_first_line(text: &[u8]) -> Result<(ScriptFlags, usize), Error> {
         let Some(names) = word.strip_prefix("flags=") else {
             return Err(error(format!("Unknown lua shebang option: {word}")));
         };
-        for name in names.split(',').filter(|name| !name.is_empty()) {
+        for name in names.split(',').filter(|_| !names.is_empty()) {
             *flag_of(&mut flags, name)? = true;
         }
     }
@@ -197,6 +197,7 @@ mod tests {
             ("#!lua", "ERR Invalid script shebang"),
             ("#!lux\n", "ERR Unexpected engine in script shebang: #!lux"),
             ("#!lua flags=foo\n", "ERR Unexpected flag in script shebang: foo"),
+            ("#!lua flags=no-writes,\n", "ERR Unexpected flag in script shebang: "),
             ("#!lua name=x\n", "ERR Unknown lua shebang option: name=x"),
         ] {
             assert_eq!(Script::new(text.as_bytes()).unwrap_err().to_string(), expected);
