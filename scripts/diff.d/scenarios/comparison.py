@@ -5,6 +5,8 @@ import shlex
 import compare
 import resp
 
+from . import explained
+
 CLIENTS = 4
 
 
@@ -48,9 +50,13 @@ class Comparison:
         """Counts a case, and prints its first difference."""
         self.cases += 1
         differing = [(index, *pair) for index, pair in enumerate(zip(ours, theirs, strict=True)) if pair[0] != pair[1]]
-        if differing:
+        if not differing:
+            return
+        index, our, their = differing[0]
+        if why := explained.reason(self.oracle_name, name, our, their):
+            self.exceptions[why] += 1
+        else:
             self.differences += 1
-            index, our, their = differing[0]
             print(f"diff: result {index + 1} differs: {name:.1000}\n    annulet: {our!r:.300}\n    {self.oracle_name}: {their!r:.300}")
 
     def close(self):
