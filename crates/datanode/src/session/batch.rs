@@ -20,7 +20,7 @@ use bytes::{Buf, BytesMut};
 use super::order::Slots;
 use super::shared::Request;
 use super::stretches::{self, Size};
-use super::{Connection, blocking, everywhere, info, lcs, scan, scripts, transaction, transfer};
+use super::{Connection, everywhere, info, lcs, scan, scripts, transaction, transfer};
 use crate::execute::{self, KeysCommand, Ran};
 use crate::node::Node;
 use crate::socket::Lender;
@@ -436,29 +436,6 @@ impl Connection {
             }
         }
         self.shared.queue(Slots::from_slice(slots), request);
-    }
-
-    /// Runs a command that may wait for an element in its keys.
-    fn blocking_command(
-        &mut self,
-        node: &Node,
-        command: KeysCommand,
-        request: Request<'_>,
-        now: UnixMillis,
-    ) -> Next {
-        let slots = execute::slots_of(request.spec, request.db, request.args);
-        match (blocking::timeout(request.spec, request.args), &slots[..]) {
-            (Err(error), _) => self.fail(&error),
-            (Ok(Some(timeout_ms)), &[slot]) => {
-                if !self.shared.is_idle() {
-                    return Next::Hold;
-                }
-                blocking::spawn(&self.shared, slot, timeout_ms, request);
-            }
-            (Ok(_), _) => self.keys_command(node, command, request, &slots, now),
-        }
-        self.tally.commands += 1;
-        Next::Continue
     }
 
     /// Closes the connection of a client that speaks another protocol. It gets no reply.

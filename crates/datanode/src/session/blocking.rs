@@ -7,14 +7,18 @@ use annulet_commands::{Blocking, Run, Spec, Unblocked};
 use annulet_net::{clock, random};
 use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
 use annulet_ring::Slot;
+use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
 use super::alone::{self, Alone};
-use super::forward;
+use super::batch::Next;
 use super::frame::Head;
 use super::shared::{Request, Shared};
+use super::{Connection, forward};
+use crate::execute::{self, KeysCommand};
 use crate::link::wire_waiting::{BlockRequest, BlockResult};
 use crate::link::{Link, Word, exchange};
+use crate::node::Node;
 use crate::wait::{self, Cancellation};
 use crate::waiting::{self, Blocked, CHECK_INTERVAL, Since, TURN_MS, Waited};
 
@@ -30,8 +34,33 @@ pub(super) struct RemoteWait {
     pub(super) id: u64,
 }
 
+impl Connection {
+    /// Runs a command that may wait for an element in its keys.
+    pub(super) fn blocking_command(
+        &mut self,
+        node: &Node,
+        command: KeysCommand,
+        request: Request<'_>,
+        now: UnixMillis,
+    ) -> Next {
+        let slots = execute::slots_of(request.spec, request.db, request.args);
+        match (timeout(request.spec, request.args), &slots[..]) {
+            (Err(error), _) => self.fail(&error),
+            (Ok(Some(timeout_ms)), &[slot]) => {
+                if !self.shared.is_idle() {
+                    return Next::Hold;
+                }
+                spawn(&self.shared, slot, timeout_ms, request);
+            }
+            (Ok(_), _) => self.keys_command(node, command, request, &slots, now),
+        }
+        self.tally.commands += 1;
+        Next::Continue
+    }
+}
+
 /// Returns the client's timeout in milliseconds: 0 for no limit, `None` if the command does not block.
-pub(super) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
+fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
     match spec.run {
         Run::Blocking(Blocking { timeout, .. }) => timeout(args),
         _ => Ok(None),
@@ -39,7 +68,7 @@ pub(super) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error>
 }
 
 /// Runs a blocking command whose keys are all in `slot`, with a timeout in milliseconds.
-pub(super) fn spawn(shared: &Rc<Shared>, slot: Slot, timeout_ms: u64, request: Request<'_>) {
+fn spawn(shared: &Rc<Shared>, slot: Slot, timeout_ms: u64, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
     shared.is_blocked.set(true);
     alone::spawn(shared, request, async move |shared, command, out| {
@@ -50,6 +79,7 @@ pub(super) fn spawn(shared: &Rc<Shared>, slot: Slot, timeout_ms: u64, request: R
     shared.set_more_aside(keys * WAITING_KEY_BYTES);
 }
 
+/// Runs the command until it has a reply or is cancelled: at least once, however short its timeout is.
 async fn run(
     shared: &Shared,
     command: &Alone,
@@ -70,7 +100,6 @@ async fn run(
     let mut changes = shared.node.changes();
     // Counted from the first failure: the owner may have kept the request for long before its slot moved.
     let mut failing_since_ms = None;
-    // The command runs at least once, however short its timeout is.
     let mut has_run = false;
     loop {
         changes.mark_unchanged();
