@@ -250,9 +250,10 @@ impl<'a> Context<'a> {
         self.peek(key).map(|entry| entry.idle(now))
     }
 
-    /// Returns how often the key is used, as a logarithm from 0 to 255, if it exists.
+    /// Returns how often the key is used, as a logarithm from 0 to 255, if it exists and the policy is LFU.
     pub fn frequency(&mut self, key: &[u8]) -> Option<u8> {
-        self.peek(key).map(EntryRef::frequency)
+        let index = self.index(key);
+        self.locked[index].frequency(self.now, self.db, key)
     }
 
     /// Returns the memory that the key and its value take, in bytes, if the key exists.

@@ -82,11 +82,13 @@ pub struct Config {
     pub forward_timeout_ms: u64,
     /// How long a drain after SIGTERM may take, in seconds.
     pub drain_timeout_s: u64,
-    /// Memory that entries, their tables and the buffers of clients may take: "2gb", "70%" of the memory that the
+    /// Memory that entries and their tables may take: "2gb", "70%" of the memory that the
     /// process may use, "0" for no limit, or "auto" for 70 % of it, shared by the DataNodes of the machine.
     pub maxmemory: String,
-    /// Which keys are evicted when memory is full: a policy by its name in Redis.
+    /// Which keys of the sharded port are evicted when memory is full: a policy by its name in Redis.
     pub maxmemory_policy: String,
+    /// Which keys of the unsharded port are evicted when memory is full: a policy by its name in Redis.
+    pub unsharded_maxmemory_policy: String,
     /// Limit for the copies of slots that leave this node, in bytes a second; 0 = none.
     pub move_rate_max: u64,
     /// The process has other nodes (`annulet dev`), so that no message may advise to stop it. Not a key of the settings
@@ -123,6 +125,7 @@ impl Default for Config {
             drain_timeout_s: 30,
             maxmemory: "auto".to_owned(),
             maxmemory_policy: Policy::default().name().to_owned(),
+            unsharded_maxmemory_policy: Policy::NoEviction.name().to_owned(),
             move_rate_max: 0,
             shares_process: false,
         }
@@ -222,8 +225,10 @@ pub enum ConfigError {
     )]
     MaxMemory(String),
     /// The setting names no eviction policy.
-    #[error("maxmemory_policy = {value:?} is unknown: there are {names}", names = Policy::names())]
+    #[error("{key} = {value:?} is unknown: there are {names}", names = Policy::names())]
     MaxMemoryPolicy {
+        /// The setting's key.
+        key: &'static str,
         /// The setting's value.
         value: String,
     },
@@ -272,8 +277,13 @@ impl Config {
         if self.maxmemory != memory::AUTO && memory_or_percent(&self.maxmemory, 1).is_none() {
             return Err(ConfigError::MaxMemory(self.maxmemory.clone()));
         }
-        if Policy::parse(&self.maxmemory_policy).is_none() {
-            return Err(ConfigError::MaxMemoryPolicy { value: self.maxmemory_policy.clone() });
+        for (key, value) in [
+            ("maxmemory_policy", &self.maxmemory_policy),
+            ("unsharded_maxmemory_policy", &self.unsharded_maxmemory_policy),
+        ] {
+            if Policy::parse(value).is_none() {
+                return Err(ConfigError::MaxMemoryPolicy { key, value: value.clone() });
+            }
         }
         if self.maxclients == 0 {
             return Err(ConfigError::NoClients);

@@ -147,7 +147,8 @@ impl Long {
 
     fn occupy(&self, args: Args<'_>, out: &mut BytesMut) -> Ran {
         let (node, command) = (&*self.node, self.command);
-        let has_room = !command.grows || memory::has_room(node) || memory::make_room(node);
+        let has_room =
+            !command.grows || memory::has_room(node, self.db) || memory::make_room(node, self.db);
         let Some(command) = command.admitted(has_room) else {
             return self.fail(&Error::OutOfMemory, out);
         };
@@ -221,7 +222,7 @@ impl Long {
 
     fn run(&self, args: Args<'_>, out: &mut BytesMut) -> Ran {
         let (node, command) = (&*self.node, self.command);
-        if command.grows && !memory::has_room(node) && !memory::make_room(node) {
+        if command.grows && !memory::has_room(node, self.db) && !memory::make_room(node, self.db) {
             return self.fail(&Error::OutOfMemory, out);
         }
         let mut hold = None;

@@ -1,26 +1,32 @@
 //! The memory limit of a node: what counts, what is evicted to keep it, and when a write is refused.
 //!
-//! Entries, their tables and the buffers of clients count; the memory of an empty node does not. A background thread
-//! keeps some memory free, so that writes do not wait. A write that finds none free evicts keys itself.
+//! Entries and their tables count. Requests, replies and scripts have limits of their own, and no key is evicted for them.
+//! A background thread keeps some memory free, so that writes do not wait. A write that finds none free evicts keys itself.
+//!
+//! The sharded and the unsharded keyspace share the limit. Each has its own policy, and a reserve that the other cannot
+//! take (decision 0045).
 
 pub(crate) mod capacity;
 mod headroom;
 mod policy;
 mod resident;
+mod usage;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use annulet_cluster::slot::Slot as SlotRole;
 use annulet_commands::Mode;
 use annulet_net::{clock, process, random};
-use annulet_store::{EvictionRule, Evictor, UnixMillis, Wanted};
+use annulet_store::{Db, DbKind, Evictor, UnixMillis, Wanted};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use self::headroom::Headroom;
 pub(crate) use self::policy::Policy;
 use self::resident::Resident;
+use self::usage::{RESERVE_SHARE, Usage};
 use crate::clients::Clients;
 use crate::config::Config;
 use crate::garbage::free_here;
@@ -34,6 +40,10 @@ pub(crate) const AUTO: &str = "auto";
 const AUTO_PERCENT: u64 = 70;
 /// How often the background thread checks for free memory, if nothing wakes it before.
 const INTERVAL: Duration = Duration::from_millis(10);
+/// How often the background thread checks while the memory of the keys does not change.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Writes may exceed the limit by 1/8 while the keys that would be evicted are in busy or migrating slots.
+const OVERDRAFT_SHARE: u64 = 8;
 /// How long the background thread evicts before its other tasks run, in milliseconds.
 const TURN_MS: u64 = 5;
 /// With how many random entries an evicted one is compared, in effect: `maxmemory-samples` of Redis.
@@ -48,11 +58,11 @@ const ROUND_BYTES_MAX: u64 = 1024 * 1024;
 pub(crate) struct MemoryLimit {
     /// The limit in bytes; 0: none.
     max: AtomicU64,
-    policy: AtomicU8,
+    /// The eviction of each keyspace, by its [`DbKind`].
+    evictions: [Eviction; 2],
     samples: AtomicU32,
-    evictor: Mutex<Evictor>,
-    /// Writes look for no key to evict until this boot time in milliseconds, since there was none just before.
-    in_vain_until_ms: AtomicU64,
+    /// Wakes the idle background thread when a write has found no free memory.
+    shortage: Notify,
     /// Number of evicted keys.
     pub(crate) evicted: AtomicU64,
     /// Bytes of the evicted keys.
@@ -61,16 +71,39 @@ pub(crate) struct MemoryLimit {
     pub(crate) resident: Resident,
 }
 
+/// The eviction policy of one keyspace, and the progress of its eviction.
+#[derive(Debug)]
+struct Eviction {
+    policy: AtomicU8,
+    evictor: Mutex<Evictor>,
+    /// No key to evict is looked for until this boot time in milliseconds, since there was none just before.
+    in_vain_until_ms: AtomicU64,
+    /// Whether the latest round has skipped a busy or migrating slot.
+    has_skipped: AtomicBool,
+}
+
+impl Eviction {
+    fn new(kind: DbKind, policy: &str) -> Self {
+        Self {
+            policy: AtomicU8::new(Policy::parse(policy).unwrap_or_default() as u8),
+            evictor: Mutex::new(Evictor::new(kind, random::u64())),
+            in_vain_until_ms: AtomicU64::new(0),
+            has_skipped: AtomicBool::new(false),
+        }
+    }
+}
+
 impl MemoryLimit {
     /// Creates the limit that the settings name. "auto" means none until [`share`] has worked it out.
     pub(crate) fn of(config: &Config) -> Self {
         let max = memory_or_percent(&config.maxmemory, process::memory_limit_bytes());
-        let policy = Policy::parse(&config.maxmemory_policy).unwrap_or_default();
         Self {
             max: AtomicU64::new(max.unwrap_or(0)),
-            policy: AtomicU8::new(policy as u8),
-            evictor: Mutex::new(Evictor::new(random::u64())),
-            in_vain_until_ms: AtomicU64::new(0),
+            evictions: [
+                Eviction::new(DbKind::Sharded, &config.maxmemory_policy),
+                Eviction::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
+            ],
+            shortage: Notify::new(),
             samples: AtomicU32::new(SAMPLES),
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
@@ -89,21 +122,14 @@ impl MemoryLimit {
         clients.follow_memory_limit(bytes);
     }
 
-    pub(crate) fn policy(&self) -> Policy {
-        Policy::of(u64::from(self.policy.load(Relaxed)))
+    /// Returns the eviction policy of a keyspace.
+    pub(crate) fn policy(&self, kind: DbKind) -> Policy {
+        Policy::of(u64::from(self.evictions[kind as usize].policy.load(Relaxed)))
     }
 
-    /// Returns the eviction policy for the databases of a port. Unsharded databases are never evicted: queue libraries
-    /// check for `noeviction`.
+    /// Returns the eviction policy for the databases of a port.
     pub(crate) fn policy_of(&self, mode: Mode) -> Policy {
-        match mode {
-            Mode::Standalone | Mode::Cluster => self.policy(),
-            Mode::Unsharded => Policy::NoEviction,
-        }
-    }
-
-    pub(crate) fn set_policy(&self, policy: Policy) {
-        self.policy.store(policy as u8, Relaxed);
+        self.policy(mode.first_db().kind())
     }
 
     /// Returns with how many random entries an evicted one is compared, in effect.
@@ -114,6 +140,14 @@ impl MemoryLimit {
     pub(crate) fn set_samples(&self, samples: u32) {
         self.samples.store(samples, Relaxed);
     }
+}
+
+/// Sets the eviction policy of one keyspace. The node must have joined a cluster.
+pub(crate) fn set_policy(node: &Node, kind: DbKind, policy: Policy) {
+    let eviction = &node.memory.evictions[kind as usize];
+    eviction.policy.store(policy as u8, Relaxed);
+    eviction.in_vain_until_ms.store(0, Relaxed);
+    node.keyspace().track_frequency(kind, policy.is_lfu());
 }
 
 /// Sets the limit of a node whose `maxmemory` is "auto", once it knows the other members. A cluster setting overrides the
@@ -143,73 +177,89 @@ pub(crate) fn auto_max(node: &Node) -> u64 {
 /// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policy evicts nothing.
 pub(crate) fn free_bytes(node: &Node) -> Option<u64> {
     let max = node.memory.max();
-    let evicts = max > 0 && node.memory.policy().rule().is_some();
-    (evicts && node.cluster_id().is_some()).then(|| max.saturating_sub(used_bytes(node)))
+    let evicts = max > 0 && node.memory.policy(DbKind::Sharded).rule().is_some();
+    (evicts && node.cluster_id().is_some())
+        .then(|| max.saturating_sub(node.keyspace().used_bytes()))
 }
 
-/// Returns the bytes that count towards the limit.
+/// Returns the bytes of the keys and of the buffers of clients: `used_memory` of INFO.
 pub(crate) fn used_bytes(node: &Node) -> u64 {
-    node.keyspace().used_bytes() + node.clients.buffer_bytes() + scripts_bytes(node)
+    node.keyspace().used_bytes() + node.clients.buffer_bytes()
 }
 
-/// Returns the bytes that scripts and Lua take between the runs of scripts. A process with several nodes has them once, and they
-/// count for none of its nodes.
-fn scripts_bytes(node: &Node) -> u64 {
-    match node.config.shares_process {
-        true => 0,
-        false => (annulet_commands::lua_bytes() + node.scripts.memory_bytes()) as u64,
-    }
-}
-
-/// Returns the bytes that must not exceed the limit: those in use, and those that removed keys have left unused in pages
-/// which the system cannot get back yet.
+/// Returns the bytes that must not exceed the limit: those of the keys, and those that removed keys have left unused in
+/// pages which the system cannot get back yet.
 #[inline]
 fn taken_bytes(node: &Node) -> u64 {
-    used_bytes(node) + node.memory.resident.wasted()
+    node.keyspace().used_bytes() + node.memory.resident.wasted()
 }
 
-/// Returns whether a command that needs memory may run without evicting.
+/// Returns whether a command that needs memory in `db` may run without evicting.
 #[inline]
-pub(crate) fn has_room(node: &Node) -> bool {
+pub(crate) fn has_room(node: &Node, db: Db) -> bool {
     let max = node.memory.max();
-    max == 0 || taken_bytes(node) <= max
+    max == 0
+        || taken_bytes(node) <= max - max / RESERVE_SHARE
+        || Usage::of(node).excess_bytes(db.kind(), max) == 0
 }
 
-/// Evicts until a command that needs memory may run; false if no key can be evicted. Must not be called with a locked
-/// slot.
+/// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
+/// locked slot.
 #[cold]
-pub(crate) fn make_room(node: &Node) -> bool {
-    let max = node.memory.max();
+pub(crate) fn make_room(node: &Node, db: Db) -> bool {
+    let (max, kind) = (node.memory.max(), db.kind());
     if max == 0 {
         // The limit was removed after the command had checked it.
         return true;
     }
-    let Some(rule) = node.memory.policy().rule() else {
-        // Memory that is resident but unused does not count: no client could free it.
-        return used_bytes(node) <= max;
-    };
+    node.memory.shortage.notify_one();
     let started_ms = clock::boot_millis();
-    if started_ms < node.memory.in_vain_until_ms.load(Relaxed) {
-        return used_bytes(node) <= max;
-    }
-    while taken_bytes(node) > max && clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
-        if !evict(node, rule, max) {
-            return used_bytes(node) <= max;
+    while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
+        // One measurement for all decisions: writes of other threads in between must not cause a refusal.
+        let usage = Usage::of(node);
+        if usage.excess_bytes(kind, max) == 0 {
+            break;
+        }
+        if !evict(node, usage, max) {
+            let evicts_later = node.memory.policy(kind) != Policy::NoEviction
+                && node.memory.evictions[kind as usize].has_skipped.load(Relaxed);
+            let max = max.saturating_add(if evicts_later { max / OVERDRAFT_SHARE } else { 0 });
+            // Memory that is resident but unused does not count: no client could free it.
+            let fits = |usage| Usage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
+            return fits(usage) || fits(Usage::of(node));
         }
     }
     true
 }
 
-/// Evicts some entries, until at most `target` bytes are in use. False: no key can be evicted.
-fn evict(node: &Node, rule: EvictionRule, target: u64) -> bool {
+/// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
+/// evicted, or none can be.
+fn evict(node: &Node, usage: Usage, target: u64) -> bool {
+    let mut kinds = DbKind::ALL;
+    if usage.unsharded > usage.sharded {
+        kinds.reverse();
+    }
+    kinds.into_iter().any(|kind| evict_from(node, kind, usage.excess_bytes(kind, target)))
+}
+
+/// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.
+fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
+    let Some(rule) = node.memory.policy(kind).rule() else { return false };
+    let eviction = &node.memory.evictions[kind as usize];
+    if bytes == 0 || clock::boot_millis() < eviction.in_vain_until_ms.load(Relaxed) {
+        return false;
+    }
+    let mut evictor = eviction.evictor.lock();
+    // Waits for short commands only, which never take the evictor's lock while they hold a slot.
+    let lock = |slot| node.lock(slot).filter(|guard| guard.companion().may_write());
+    let wanted = Wanted { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
     let now = UnixMillis(clock::unix_millis());
-    let may_change = |role: &SlotRole| role.may_write();
-    let bytes = taken_bytes(node).saturating_sub(target).min(ROUND_BYTES_MAX);
-    let wanted = Wanted { bytes, samples: node.memory.samples() };
-    let round = node.memory.evictor.lock().round(node.keyspace(), (rule, now), may_change, wanted);
+    let round = evictor.round(node.keyspace(), (rule, now), lock, wanted);
     // To find nothing takes long: all slots are examined.
     let rest_ms = if round.is_all { INTERVAL.as_millis() as u64 } else { 0 };
-    node.memory.in_vain_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
+    eviction.in_vain_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
+    eviction.has_skipped.store(round.has_skipped, Relaxed);
+    drop(evictor);
     stats::add(&node.memory.evicted, round.garbage.len() as u64);
     stats::add(&node.memory.evicted_bytes, round.bytes);
     node.key_events.queue_evicted(round.garbage.evicted());
@@ -222,30 +272,39 @@ pub(crate) async fn keep_free(node: Arc<Node>) {
     if !node.joined().await {
         return;
     }
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut stop = node.stop.subscribe();
     let mut headroom = Headroom::default();
     node.memory.resident.note_empty(process::resident_bytes());
+    let (mut key_bytes, mut active_at) = (0, Instant::now());
+    let mut woken_at = active_at;
     loop {
+        let is_idle = active_at.elapsed() >= IDLE_INTERVAL;
         tokio::select! {
-            _ = ticks.tick() => {}
-            () = node.clients.large_request() => {}
+            biased;
             _ = stop.wait_for(|stop| *stop) => return,
+            () = tokio::time::sleep_until(woken_at + if is_idle { IDLE_INTERVAL } else { INTERVAL }) => {}
+            () = node.memory.shortage.notified(), if is_idle => active_at = Instant::now(),
+            () = node.clients.large_request() => {}
         }
+        woken_at = Instant::now();
         let max = node.memory.max();
         if max == 0 {
-            node.memory.resident.measure_waste(0, 0, max);
+            node.memory.resident.measure_waste(0, 0, max, || 0);
             continue;
         }
-        // Before waste is measured: no key is evicted for pages that are merely free.
-        release_free_pages(&node, max);
-        measure_waste(&node, max);
-        let Some(rule) = node.memory.policy().rule() else { continue };
-        let written = used_bytes(&node) + stats::get(&node.memory.evicted_bytes);
-        let target = max - headroom.bytes(written, max);
+        if is_idle {
+            // Growth during a long pause says nothing about that between two short ones.
+            headroom = Headroom::default();
+        }
+        follow_resident_memory(&node, max);
+        let before = std::mem::replace(&mut key_bytes, node.keyspace().used_bytes());
+        if key_bytes != before {
+            active_at = woken_at;
+        }
+        let target = max - headroom.bytes(key_bytes + stats::get(&node.memory.evicted_bytes), max);
         let started_ms = clock::boot_millis();
-        while taken_bytes(&node) > target && evict(&node, rule, target) {
+        while evict(&node, Usage::of(&node), target) {
+            active_at = woken_at;
             if clock::boot_millis() >= started_ms + TURN_MS {
                 tokio::task::yield_now().await;
                 break;
@@ -254,23 +313,24 @@ pub(crate) async fn keep_free(node: Arc<Node>) {
     }
 }
 
-/// Measures the resident memory that nothing uses. It is known only for a node that has a process to itself.
-fn measure_waste(node: &Node, max: u64) {
-    let used = used_bytes(node);
-    let may_waste = !node.config.shares_process && used >= max / 4;
-    let resident = if may_waste { process::resident_bytes() } else { 0 };
-    node.memory.resident.measure_waste(resident, used, max);
-}
-
-/// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may.
-fn release_free_pages(node: &Node, max: u64) {
-    let (now, used) = (process::resident_bytes(), used_bytes(node));
+/// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
+/// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
+fn follow_resident_memory(node: &Node, max: u64) {
+    let (mut now, used) = (process::resident_bytes(), used_bytes(node));
     let own = if node.config.shares_process { used } else { now };
     let resident = &node.memory.resident;
     if own >= max / 4 * 3 && resident.is_release_due(now, used, max) {
         process::release_free_memory();
-        resident.released(process::resident_bytes());
+        now = process::resident_bytes();
+        resident.released(now);
     }
+    let may_waste = !node.config.shares_process && used >= max / 4;
+    resident.measure_waste(
+        if may_waste { now } else { 0 },
+        used,
+        max,
+        process::fragmentation_bytes,
+    );
 }
 
 /// Returns whether entries should be packed because evictions have left room in many pages. To be called about once a

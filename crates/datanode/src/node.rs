@@ -33,8 +33,8 @@ use crate::held::Held;
 use crate::key_events::KeyEvents;
 use crate::link::Unreachable;
 use crate::long;
-use crate::memory::MemoryLimit;
 use crate::memory::capacity::Capacity;
+use crate::memory::{self, MemoryLimit};
 use crate::settings::{self, Asked};
 use crate::stats::{self, Stats};
 use crate::waiting;
@@ -229,6 +229,9 @@ impl Node {
         annulet_store::value::set_member_seed(hash_seed);
         self.cluster
             .get_or_init(|| (cluster_id, Keyspace::new(hash_seed, |_| SlotRole::default())));
+        for kind in annulet_store::DbKind::ALL {
+            memory::set_policy(self, kind, self.memory.policy(kind));
+        }
     }
 
     pub(crate) fn cluster_id(&self) -> Option<&ClusterId> {

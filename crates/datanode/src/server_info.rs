@@ -109,7 +109,7 @@ impl Server for ServerView<'_> {
     }
 
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
-        let change = Change::check(self.node, settings)?;
+        let change = Change::check(self.node, self.mode, settings)?;
         match self.mode {
             Mode::Standalone | Mode::Unsharded => self.change.set(Some(change)),
             Mode::Cluster => change.apply(self.node),

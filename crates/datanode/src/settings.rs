@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::settings::DEFAULT;
-use annulet_commands::{EventClass, EventClasses};
+use annulet_commands::{EventClass, EventClasses, Mode};
 use annulet_resp::Error;
+use annulet_store::DbKind;
 
 pub(crate) use self::asked::{Asked, change_cluster};
 use crate::clients;
@@ -47,6 +48,11 @@ impl Setting {
     }
 }
 
+/// The name of the eviction policy of the port that is asked.
+const POLICY: &str = "maxmemory-policy";
+/// The name of the eviction policy of the unsharded port, on every port and at the NameNode.
+const UNSHARDED_POLICY: &str = "unsharded-maxmemory-policy";
+
 /// All settings that can change.
 pub(crate) const TABLE: &[Setting] = &[
     Setting {
@@ -71,15 +77,18 @@ pub(crate) const TABLE: &[Setting] = &[
         set: |node, bytes| node.memory.set_max(bytes, &node.clients),
     },
     Setting {
-        name: "maxmemory-policy",
-        default: |node| Policy::parse(&node.config.maxmemory_policy).unwrap_or_default().number(),
-        read: |node| node.memory.policy().name().to_owned(),
-        parse: |_, text| {
-            Policy::parse(text).map(Policy::number).ok_or_else(|| {
-                format!("argument(s) must be one of the following: {}", Policy::names())
-            })
-        },
-        set: |node, number| node.memory.set_policy(Policy::of(number)),
+        name: POLICY,
+        default: |node| policy(&node.config.maxmemory_policy).unwrap_or_default(),
+        read: |node| node.memory.policy(DbKind::Sharded).name().to_owned(),
+        parse: |_, text| policy(text),
+        set: |node, number| memory::set_policy(node, DbKind::Sharded, Policy::of(number)),
+    },
+    Setting {
+        name: UNSHARDED_POLICY,
+        default: |node| policy(&node.config.unsharded_maxmemory_policy).unwrap_or_default(),
+        read: |node| node.memory.policy(DbKind::Unsharded).name().to_owned(),
+        parse: |_, text| policy(text),
+        set: |node, number| memory::set_policy(node, DbKind::Unsharded, Policy::of(number)),
     },
     Setting {
         name: "maxmemory-samples",
@@ -167,16 +176,22 @@ const SAMPLES_MAX: i64 = 64;
 pub(crate) struct Change(Vec<(&'static Setting, String, u64)>);
 
 impl Change {
-    /// Checks all new values; changes nothing.
+    /// Checks all new values that a client on a port of this mode has sent; changes nothing.
     ///
     /// # Errors
     /// [`Error::ConfigSet`] for the first value that is not valid.
-    pub(crate) fn check(node: &Node, settings: &[(&str, &[u8])]) -> Result<Self, Error> {
+    pub(crate) fn check(
+        node: &Node,
+        mode: Mode,
+        settings: &[(&str, &[u8])],
+    ) -> Result<Self, Error> {
         let checked = settings.iter().map(|&(name, value)| {
             // The value of every setting is text, so that a replaced character is refused like any invalid one.
             let text = String::from_utf8_lossy(value).into_owned();
+            let meant =
+                if mode == Mode::Unsharded && name == POLICY { UNSHARDED_POLICY } else { name };
             let immutable = || why_immutable(name).to_owned();
-            let parsed = find(name).ok_or_else(immutable).and_then(|setting| {
+            let parsed = find(meant).ok_or_else(immutable).and_then(|setting| {
                 let value = setting.value_of(node, &text)?;
                 Ok((setting, text, value))
             });
@@ -265,6 +280,11 @@ fn number(text: &str, min: i64, max: i64) -> Result<i64, String> {
         true => Ok(number),
         false => Err(format!("argument must be between {min} and {max} inclusive")),
     }
+}
+
+fn policy(text: &str) -> Result<u64, String> {
+    let unknown = || format!("argument(s) must be one of the following: {}", Policy::names());
+    Policy::parse(text).map(Policy::number).ok_or_else(unknown)
 }
 
 fn yes_or_no(text: &str) -> Result<u64, String> {

@@ -59,6 +59,13 @@ pub fn release_free_memory() {
     }
 }
 
+/// Returns the bytes between allocations in the pages that the allocator uses now; 0 when [`ask_allocator`] was not called.
+/// Takes tens of microseconds.
+pub fn fragmentation_bytes() -> u64 {
+    let stats = ASK.get().and_then(|ask| ask());
+    stats.map_or(0, |stats| stats.active_bytes.saturating_sub(stats.allocated_bytes))
+}
+
 /// Returns the allocator's statistics, which are at most a second old; `None` when [`ask_allocator`] was not called.
 pub fn allocator() -> Option<AllocatorStats> {
     let ask = ASK.get()?;

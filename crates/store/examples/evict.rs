@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulet_ring::Slot;
 use annulet_store::heap::Heap;
-use annulet_store::{Db, EvictFirst, EvictionRule, Evictor, Keyspace, UnixMillis, Wanted};
+use annulet_store::{Db, DbKind, EvictFirst, EvictionRule, Evictor, Keyspace, UnixMillis, Wanted};
 use tikv_jemalloc_ctl::{epoch, stats};
 use tikv_jemallocator::Jemalloc;
 
@@ -55,14 +55,17 @@ fn run(keys: u64, first: EvictFirst, samples: u32) {
         );
     }
     let rule = EvictionRule { volatile_only: false, first };
-    let (mut evictor, before) = (Evictor::new(7), keyspace.used_bytes());
+    let (mut evictor, before) = (Evictor::new(DbKind::Sharded, 7), keyspace.used_bytes());
     let mut now = UnixMillis(START_MS + FILLING_MS);
     let (mut took, mut evicted) = (Duration::ZERO, 0);
     while keyspace.used_bytes() > before / 4 {
         let (start, target) = (thread_time(), keyspace.used_bytes() - STEP_BYTES);
         while keyspace.used_bytes() > target {
             let wanted = Wanted { bytes: keyspace.used_bytes() - target, samples };
-            evicted += evictor.round(&keyspace, (rule, now), |()| true, wanted).garbage.len();
+            evicted += evictor
+                .round(&keyspace, (rule, now), |slot| keyspace.try_lock(slot), wanted)
+                .garbage
+                .len();
         }
         took += thread_time() - start;
         now.0 += STEP_MS;

@@ -10,6 +10,9 @@ use crate::UnixMillis;
 
 const HEAT_BITS: u32 = 8;
 const SECONDS_MASK: u32 = u32::MAX >> HEAT_BITS;
+/// A longer idle time means that the access lies up to an hour ahead: another thread has read the clock later, or the clock
+/// was set back.
+const IDLE_SECONDS_MAX: u32 = SECONDS_MASK - 3600;
 
 /// When and how often one entry was accessed: 24 bits of seconds, 8 bits of heat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,15 +38,10 @@ impl Access {
         self.0 as u8
     }
 
-    /// Returns the whole seconds since the last access. Wraps after 194 days; a clock that was set back makes the
-    /// result very large.
+    /// Returns the whole seconds since the last access. Wraps after 194 days.
     pub(crate) fn idle_seconds(self, now: UnixMillis) -> u32 {
-        seconds(now).wrapping_sub(self.0 >> HEAT_BITS) & SECONDS_MASK
-    }
-
-    /// Returns pseudo-random bits that depend on the entry's access time and on `now`, for random rounding.
-    pub(crate) fn noise(self, now: UnixMillis) -> u8 {
-        ((now.0 as u32 ^ self.0).wrapping_mul(0x9e37_79b1) >> 24) as u8
+        let idle = seconds(now).wrapping_sub(self.0 >> HEAT_BITS) & SECONDS_MASK;
+        if idle > IDLE_SECONDS_MAX { 0 } else { idle }
     }
 }
 
@@ -60,7 +58,8 @@ mod tests {
         let turn = (u64::from(SECONDS_MASK) + 1) * 1000;
         for start in [0, 999, 1_000, turn - 1_000, turn * 77 - 1] {
             let access = Access::at(UnixMillis(start));
-            for idle in [0, 1, 59, 86_400, u64::from(SECONDS_MASK)] {
+            assert_eq!(Access::at(UnixMillis(start + 1000)).idle_seconds(UnixMillis(start)), 0);
+            for idle in [0, 1, 59, 86_400, u64::from(IDLE_SECONDS_MAX)] {
                 assert_eq!(access.idle_seconds(UnixMillis(start + idle * 1000)), idle as u32);
             }
         }

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use crate::DbKind;
 use crate::heat::Heat;
 use crate::log::Logs;
 
@@ -14,12 +15,23 @@ const PART_BYTES_MAX: i64 = 16 * 1024;
 #[derive(Debug, Default)]
 pub(crate) struct Common {
     pub(crate) logs: Logs,
-    pub(crate) heat: Heat,
+    /// The eviction rule of each kind of databases.
+    pub(crate) heats: [Heat; 2],
     pub(crate) used: Used,
+    /// The part of `used` that unsharded databases take.
+    pub(crate) unsharded_used: Used,
     /// Whether expired keys are removed without delay, however much scanning that takes.
     pub(crate) expires_promptly: AtomicBool,
     /// Number of random numbers drawn so far.
     pub(crate) draws: AtomicU64,
+}
+
+impl Common {
+    /// Returns the eviction rule of one kind of databases.
+    #[inline]
+    pub(crate) fn heat(&self, kind: DbKind) -> &Heat {
+        &self.heats[kind as usize]
+    }
 }
 
 /// The memory of all entries and tables in bytes. Each thread counts separately, to avoid contention on one cache line.

@@ -17,6 +17,25 @@ pub(crate) const ALL_DATABASES: u8 = 2 * DATABASES;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Db(u8);
 
+/// The two kinds of databases. Each has its own keys and its own eviction policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DbKind {
+    /// The databases of the sharded port and the cluster port.
+    Sharded,
+    /// The databases of the unsharded port.
+    Unsharded,
+}
+
+impl DbKind {
+    /// Both kinds, in the order of their numbers (`kind as usize`).
+    pub const ALL: [DbKind; 2] = [DbKind::Sharded, DbKind::Unsharded];
+
+    /// Returns all databases of this kind.
+    pub fn databases(self) -> impl Iterator<Item = Db> + Clone {
+        Db(self as u8 * DATABASES).siblings()
+    }
+}
+
 impl Db {
     /// Returns the sharded database of that number, if there is one.
     pub const fn new(number: u8) -> Option<Db> {
@@ -36,6 +55,11 @@ impl Db {
     /// Returns whether all keys of the database are in a single slot.
     pub const fn is_unsharded(self) -> bool {
         self.0 >= DATABASES
+    }
+
+    /// Returns whether the database is sharded or unsharded.
+    pub const fn kind(self) -> DbKind {
+        if self.is_unsharded() { DbKind::Unsharded } else { DbKind::Sharded }
     }
 
     /// Returns the number that clients use in SELECT.

@@ -4,6 +4,7 @@ use std::mem::ManuallyDrop;
 
 use crate::entries::KeyBucket;
 use crate::entry::{Entry, Front};
+use crate::ledger::Ledger;
 use crate::value::{AnyCollection, Collection, Hash, HashEdit, Type};
 use crate::{ChangeKind, Db, Effect, Entries, UnixMillis};
 
@@ -67,7 +68,7 @@ impl<'b> Entries<'b> {
     ) -> Result<Editing<'e, 'b, T>, OtherType> {
         let value = match place.bucket.and_then(|index| self.tables.get_mut(index)) {
             None => T::default(),
-            Some(entry) => take_value(entry, &mut self.ledger.entry_bytes).ok_or(OtherType)?,
+            Some(entry) => take_value(entry, self.ledger).ok_or(OtherType)?,
         };
         let value = ManuallyDrop::new(value);
         Ok(Editing { entries: self, now, db, key, place, value, is_changed: false })
@@ -93,12 +94,12 @@ impl<'b> Entries<'b> {
     }
 }
 
-/// Takes a large collection out of its entry, or copies a small one. Adjusts `entry_bytes`.
-fn take_value<T: Collection>(entry: &mut Entry, entry_bytes: &mut u64) -> Option<T> {
+/// Takes a large collection out of its entry, or copies a small one. Adjusts the bytes in `ledger`.
+fn take_value<T: Collection>(entry: &mut Entry, ledger: &mut Ledger) -> Option<T> {
     match entry.large_collection_mut() {
         Some(members) => {
             let value = T::take(members)?;
-            *entry_bytes -= value.heap_bytes();
+            ledger.subtract_bytes(entry.db(), value.heap_bytes());
             Some(value)
         }
         None => entry.value().packed_bytes(T::TYPE).map(T::from_packed),
@@ -172,7 +173,7 @@ impl Entries<'_> {
     pub(crate) fn expire_fields(&mut self, now: UnixMillis, index: usize) -> Option<UnixMillis> {
         let entry = self.tables.get_mut(index)?;
         let (db, key) = (entry.db(), entry.key().to_vec());
-        let mut hash: Hash = take_value(entry, &mut self.ledger.entry_bytes)?;
+        let mut hash: Hash = take_value(entry, self.ledger)?;
         let due = hash.view().due(now, FIELDS_PER_CALL);
         let due: Vec<Vec<u8>> = due.into_iter().map(|field| field.name.to_vec()).collect();
         for field in &due {
@@ -215,7 +216,7 @@ impl Entries<'_> {
             return;
         }
         if let Some(entry) = self.tables.get_mut(index) {
-            entry.touch(now, &self.common.heat);
+            entry.touch(now, self.common.heat(db.kind()));
         }
         self.set_value(index, value, is_changed);
     }
@@ -225,14 +226,15 @@ impl Entries<'_> {
         let Some(entry) = self.tables.get_mut(index) else { return };
         match entry.large_collection_mut() {
             Some(members) if value.packed().is_none() => {
-                self.ledger.entry_bytes += value.heap_bytes();
+                let bytes = value.heap_bytes();
                 *members = value.into();
+                self.ledger.add_bytes(entry.db(), bytes);
             }
             None if !is_changed => {}
             _ => {
-                self.ledger.entry_bytes -= entry.allocated_bytes();
+                self.ledger.subtract_bytes(entry.db(), entry.allocated_bytes());
                 *entry = Entry::of_collection(entry.front(), value.into());
-                self.ledger.entry_bytes += entry.allocated_bytes();
+                self.ledger.add_bytes(entry.db(), entry.allocated_bytes());
             }
         }
         if is_changed && T::TYPE == Type::Hash {

@@ -58,7 +58,7 @@ impl Entries<'_> {
     pub fn get(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<EntryRef<'_>> {
         let index = self.live(now, db, key)?;
         let entry = self.tables.get_mut(index)?;
-        entry.touch(now, &self.common.heat);
+        entry.touch(now, self.common.heat(db.kind()));
         Some(EntryRef(entry))
     }
 
@@ -122,7 +122,7 @@ impl Entries<'_> {
         self.record(Effect::WriteAt { db, key, offset, part });
         self.change_part(index, offset, part);
         if let Some(entry) = self.tables.get_mut(index) {
-            entry.touch(now, &self.common.heat);
+            entry.touch(now, self.common.heat(db.kind()));
         }
         true
     }
@@ -324,7 +324,7 @@ impl Entries<'_> {
         };
         self.ledger.subtract(entry);
         entry.append(suffix);
-        entry.touch(now, &self.common.heat);
+        entry.touch(now, self.common.heat(db.kind()));
         self.ledger.add(entry);
         entry.string().len()
     }
@@ -332,7 +332,9 @@ impl Entries<'_> {
     /// Returns the access bytes for an access at `now`: those of the existing entry updated, or those of a new entry.
     pub(crate) fn accessed(&self, place: KeyBucket, now: UnixMillis) -> Access {
         let old = place.bucket.and_then(|index| self.tables.get(index));
-        old.map_or(Access::at(now), |entry| self.common.heat.accessed(entry.access(), now))
+        old.map_or(Access::at(now), |entry| {
+            self.common.heat(entry.db().kind()).accessed(entry.access(), now)
+        })
     }
 
     /// Returns whether the string in this bucket has at least `offset + part.len()` bytes.

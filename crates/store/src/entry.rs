@@ -107,15 +107,9 @@ impl<'e> EntryRef<'e> {
         self.0.shared_value()
     }
 
-    /// Returns the whole seconds since the last access. Wraps after 194 days; a clock that was set back makes the
-    /// result very large.
+    /// Returns the whole seconds since the last access. Wraps after 194 days.
     pub fn idle(self, now: UnixMillis) -> u32 {
         self.0.idle_seconds(now)
-    }
-
-    /// Returns how often the entry is accessed, from 0 to 255 on a logarithmic scale, as OBJECT FREQ shows it.
-    pub fn frequency(self) -> u8 {
-        self.0.access().heat()
     }
 
     /// Returns the memory of the entry in bytes: key, value and its bucket in the table.

@@ -1,12 +1,14 @@
 //! Eviction: visits the slots in turn and removes the least valuable of the entries that it looks at.
 
-use annulet_ring::{SLOT_COUNT, Slot};
+use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 
 use crate::entry::Entry;
 use crate::heat::{Heat, HeatTuner};
 use crate::tables::{index_of, parts_of};
 use crate::threshold::{RANKS, Threshold};
-use crate::{Db, Detached, Effect, Entries, Keyspace, UnixMillis, bucket, prefetch};
+use crate::{
+    Db, DbKind, Detached, Effect, Entries, Keyspace, SlotGuard, UnixMillis, bucket, prefetch,
+};
 
 /// Entries that one round looks at, unless it frees enough memory before.
 const ENTRIES_PER_ROUND: usize = 4096;
@@ -65,11 +67,16 @@ pub struct Evicted {
     pub bytes: u64,
     /// Whether no other entry can be evicted.
     pub is_all: bool,
+    /// Whether the round has skipped a slot that could not be changed, so that more may be evictable later.
+    pub has_skipped: bool,
 }
 
-/// Evicts entries of one keyspace and learns which are worth keeping.
+/// Evicts entries of one kind of databases and learns which are worth keeping.
 #[derive(Debug)]
 pub struct Evictor {
+    kind: DbKind,
+    /// The slots that may have keys of that kind.
+    slots: SlotSet,
     /// Selects which of equally cold entries are evicted. Changes after each pass over all slots.
     salt: u64,
     heat_tuner: HeatTuner,
@@ -88,8 +95,14 @@ pub struct Evictor {
 
 impl Evictor {
     /// Makes an evictor that has learned nothing yet. `seed` selects the first slot.
-    pub fn new(seed: u64) -> Evictor {
+    pub fn new(kind: DbKind, seed: u64) -> Evictor {
+        let slots = match kind {
+            DbKind::Sharded => Slot::all().collect(),
+            DbKind::Unsharded => kind.databases().filter_map(Db::slot).collect(),
+        };
         Evictor {
+            kind,
+            slots,
             salt: seed,
             heat_tuner: HeatTuner::default(),
             threshold: Threshold::default(),
@@ -102,14 +115,14 @@ impl Evictor {
     }
 
     /// Runs one round: looks at up to 4,096 entries and evicts the least valuable until enough memory is free. Skips
-    /// slots for whose companion `may_change` returns false.
+    /// slots for which `lock` returns `None`.
     ///
     /// Locks one slot at a time, for some hundred entries each.
-    pub fn round<S>(
+    pub fn round<'k, S>(
         &mut self,
-        keyspace: &Keyspace<S>,
+        keyspace: &'k Keyspace<S>,
         (rule, now): (EvictionRule, UnixMillis),
-        may_change: impl Fn(&S) -> bool,
+        lock: impl Fn(Slot) -> Option<SlotGuard<'k, S>>,
         wanted: Wanted,
     ) -> Evicted {
         let is_fresh = |(latest, at): (EvictionRule, UnixMillis)| {
@@ -124,22 +137,24 @@ impl Evictor {
         while round.goes_on() && self.slots_in_vain < SLOTS_IN_VAIN_MAX {
             let (number, place) = self.next;
             let Some(slot) = Slot::new(number as u16) else { break };
-            if !keyspace.may_hold(slot, rule.volatile_only) {
+            if !self.slots.contains(slot) || !keyspace.may_hold(slot, rule.volatile_only) {
                 self.pass(wanted);
                 continue;
             }
             if let Some(ahead) = Slot::new((number + SLOTS_AHEAD) as u16) {
                 keyspace.prefetch_slot(ahead);
             }
-            // A script may hold it for long.
-            let Some(mut guard) = keyspace.try_lock(slot) else {
+            let Some(mut guard) = lock(slot) else {
+                round.evicted.has_skipped = true;
                 self.pass(wanted);
                 continue;
             };
-            let next = match may_change(guard.companion()) {
-                true => self.look(&mut guard.entries(), place, &mut round),
-                false => None,
-            };
+            let mut entries = guard.entries();
+            let next = self.look(&mut entries, place, &mut round);
+            if entries.is_empty() {
+                // The empty tables of all slots take megabytes, which a small cache needs for keys.
+                drop(entries.take_all(None));
+            }
             drop(guard);
             match next {
                 Some(place) => self.next.1 = place,
@@ -153,14 +168,17 @@ impl Evictor {
         if round.evicted.is_all {
             self.slots_in_vain = 0;
         }
-        self.heat_tuner.adjust(&keyspace.common.heat);
+        self.heat_tuner.adjust(keyspace.common.heat(self.kind));
         round.evicted
     }
 
     /// Examines some buckets of a slot and evicts the least valuable entries. Returns the bucket to continue with,
     /// `None` at the end of the slot.
     fn look(&mut self, slot: &mut Entries<'_>, from: usize, round: &mut Round) -> Option<usize> {
-        if !is_cache(slot) {
+        // The slot may have millions of keys that the rule does not evict.
+        let candidates =
+            |db| if round.rule.volatile_only { slot.expires(db) } else { slot.len(db) };
+        if self.kind.databases().all(|db| candidates(db) == 0) {
             return None;
         }
         let (number, first) = parts_of(from);
@@ -171,7 +189,7 @@ impl Evictor {
         while place < end && round.evicted.bytes < round.wanted.bytes {
             prefetch::head_ahead_of(rows, place);
             if let Some(entry) = bucket::get(rows, place)
-                && self.evicts(&slot.common.heat, entry, round)
+                && self.evicts(slot.common.heat(self.kind), entry, round)
             {
                 self.found.push(index_of(number, place));
             }
@@ -198,8 +216,7 @@ impl Evictor {
     fn evicts(&mut self, heat: &Heat, entry: &Entry, round: &mut Round) -> bool {
         let Round { rule, now, .. } = *round;
         round.entries += 1;
-        // Unsharded databases are not used as caches.
-        if entry.db().is_unsharded() {
+        if entry.db().kind() != self.kind {
             return false;
         }
         let deadline = entry.expires_at();
@@ -273,11 +290,6 @@ impl Round {
     fn goes_on(&self) -> bool {
         self.evicted.bytes < self.wanted.bytes && self.entries < ENTRIES_PER_ROUND
     }
-}
-
-/// Returns whether the slot has keys of sharded databases: unsharded ones are not evicted, and may have millions of keys.
-fn is_cache(slot: &Entries<'_>) -> bool {
-    Db::default().siblings().any(|db| slot.len(db) > 0)
 }
 
 /// Returns a pseudo-random number that is equal for all entries of one memory region.

@@ -187,6 +187,10 @@ impl<S> Drop for SlotGuard<'_, S> {
         }
         if change != 0 {
             self.common.used.add(change);
+            let unsharded = parts.ledger.take_unsharded_change(parts.counted_table_bytes);
+            if unsharded != 0 {
+                self.common.unsharded_used.add(unsharded);
+            }
         }
     }
 }

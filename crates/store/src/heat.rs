@@ -8,18 +8,24 @@
 //! access:    heat = 1 + log2(1 + 2^(-coldness - (1 if it was accessed before)))
 //! ```
 //! All logarithms are in sixteenths of a doubling.
+//!
+//! One access per second counts, so that most reads write nothing. Under an LFU policy every access counts, and the
+//! half-life is at least a minute: then heat is a frequency that clients can compare.
 
-use std::sync::atomic::{AtomicI32, AtomicU32, Ordering::Relaxed};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering::Relaxed};
 
-use crate::UnixMillis;
 use crate::access::Access;
+use crate::{Db, Entries, UnixMillis};
 
 /// Sixteenths in one doubling.
 const STEP: i64 = 16;
 /// The shortest half-life in seconds.
 const HALF_LIFE_MIN: f64 = 0.5;
-/// `GROWTH[d]` is 256 * 16 * log2(1 + 2^(-d / 16)): what an access adds to the higher of two heats that differ by `d`.
-const GROWTHS: usize = 128;
+/// The shortest half-life in seconds under an LFU policy.
+const LFU_HALF_LIFE_MIN: f64 = 60.0;
+/// `GROWTH[d]` is 65536 * 16 * log2(1 + 2^(-d / 16)): what an access adds to the higher of two heats that differ by `d`.
+const GROWTHS: usize = 256;
 /// The value of [`Heat::bar`] before anything was evicted.
 const NO_BAR: i32 = i32::MAX;
 /// Evictions between two adjustments of the half-life.
@@ -28,22 +34,25 @@ const EVICTIONS_PER_ADJUSTMENT: u32 = 500;
 /// The parameters of the rule, and statistics of accesses. Shared by all slots of a node.
 #[derive(Debug)]
 pub(crate) struct Heat {
+    /// Whether every access counts, instead of one per second.
+    tracks_frequency: AtomicBool,
     /// How much an entry cools per second, in sixteenths of a doubling times 65536.
     cooling: AtomicU32,
     /// Entries colder than this are close to eviction, in sixteenths of a doubling.
     bar: AtomicI32,
     /// Accesses to entries close to eviction: to those accessed once before, and to those accessed more often.
     hits: [AtomicU32; 2],
-    growth: [u16; GROWTHS],
+    growth: [u32; GROWTHS],
 }
 
 impl Default for Heat {
     fn default() -> Heat {
         let growth = |distance: usize| {
             let ratio = (-(distance as f64) / STEP as f64).exp2();
-            (256.0 * STEP as f64 * (1.0 + ratio).log2()).round() as u16
+            (65536.0 * STEP as f64 * (1.0 + ratio).log2()).round() as u32
         };
         Heat {
+            tracks_frequency: AtomicBool::new(false),
             cooling: AtomicU32::new(cooling(HALF_LIFE_MIN)),
             bar: AtomicI32::new(NO_BAR),
             hits: Default::default(),
@@ -53,15 +62,47 @@ impl Default for Heat {
 }
 
 fn cooling(half_life: f64) -> u32 {
-    (STEP as f64 * 65536.0 / half_life.max(HALF_LIFE_MIN)) as u32
+    (STEP as f64 * 65536.0 / half_life) as u32
+}
+
+/// Returns pseudo-random bits for rounding.
+fn noise() -> u16 {
+    thread_local! { static STATE: Cell<u64> = const { Cell::new(0) }; }
+    let state = STATE.get().wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+    STATE.set(state);
+    (state >> 48) as u16
+}
+
+impl Entries<'_> {
+    /// Returns how often `key` has been accessed lately, from 0 to 255 on a logarithmic scale. `None`: the key does not
+    /// exist, or frequencies are not [tracked](crate::Keyspace::track_frequency).
+    pub fn frequency(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<u8> {
+        let heat = self.common.heat(db.kind());
+        let coldness = heat.coldness(self.peek(now, db, key)?.0.access(), now);
+        heat.tracks_frequency.load(Relaxed).then_some((-coldness).max(0) as u8)
+    }
 }
 
 impl Heat {
-    /// Returns the access bytes after one more access at `now`. They change at most once a second.
+    /// Sets whether every access counts, instead of one per second.
+    pub(crate) fn track_frequency(&self, is_on: bool) {
+        if self.tracks_frequency.swap(is_on, Relaxed) != is_on {
+            self.set_half_life(0.0);
+        }
+    }
+
+    /// Sets the half-life to `seconds`, or to the shortest one that the policy allows.
+    fn set_half_life(&self, seconds: f64) {
+        let min =
+            if self.tracks_frequency.load(Relaxed) { LFU_HALF_LIFE_MIN } else { HALF_LIFE_MIN };
+        self.cooling.store(cooling(seconds.max(min)), Relaxed);
+    }
+
+    /// Returns the access bytes after one more access at `now`.
     #[inline]
     pub(crate) fn accessed(&self, access: Access, now: UnixMillis) -> Access {
         match access.idle_seconds(now) {
-            0 if access.heat() > 0 => access,
+            0 if access.heat() > 0 && !self.tracks_frequency.load(Relaxed) => access,
             _ => self.warmed(access, now),
         }
     }
@@ -74,8 +115,8 @@ impl Heat {
         }
         let before = -coldness - if is_known { STEP } else { 0 };
         let growth = self.growth.get(before.unsigned_abs() as usize).copied().unwrap_or(0);
-        let after = (STEP + before.max(0)) * 256 + i64::from(growth);
-        let rounded = (after + i64::from(access.noise(now))) >> 8;
+        let after = (STEP + before.max(0)) * 65536 + i64::from(growth);
+        let rounded = (after + i64::from(noise())) >> 16;
         Access::new(now, rounded.clamp(1, 255) as u8)
     }
 
@@ -132,7 +173,7 @@ impl HeatTuner {
             self.evictions = 0;
             self.learn(heat);
         }
-        heat.cooling.store(cooling(self.idle_seconds * self.factor), Relaxed);
+        heat.set_half_life(self.idle_seconds * self.factor);
         heat.bar.store((self.bar - STEP as f64) as i32, Relaxed);
     }
 

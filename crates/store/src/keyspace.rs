@@ -12,7 +12,7 @@ use crate::expiry::NO_EXPIRY;
 use crate::guard::SlotData;
 use crate::hash::SlotHash;
 use crate::log::{LogLimits, Logs};
-use crate::{SlotGuard, UnixMillis};
+use crate::{DbKind, SlotGuard, UnixMillis};
 
 /// The entries of all slots, and a companion value of type `S` for each slot.
 ///
@@ -56,6 +56,20 @@ impl<S> Keyspace<S> {
     /// to 16 KiB of changes.
     pub fn used_bytes(&self) -> u64 {
         self.common.used.bytes()
+    }
+
+    /// Returns the part of [`used_bytes`](Self::used_bytes) that one kind of databases takes. Takes no lock.
+    pub fn used_bytes_of(&self, kind: DbKind) -> u64 {
+        let unsharded = self.common.unsharded_used.bytes();
+        match kind {
+            DbKind::Sharded => self.used_bytes().saturating_sub(unsharded),
+            DbKind::Unsharded => unsharded,
+        }
+    }
+
+    /// Sets whether every access to a key of this kind is counted, as the LFU policies need, or one access per second.
+    pub fn track_frequency(&self, kind: DbKind, is_on: bool) {
+        self.common.heat(kind).track_frequency(is_on);
     }
 
     /// Locks one slot and waits while another thread holds it. Lock several slots in ascending order. Locking a slot

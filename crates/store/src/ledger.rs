@@ -56,6 +56,16 @@ struct Rare {
     watched: Option<Watched>,
     /// The counts of the other databases.
     others: [Count; ALL_DATABASES as usize - 1],
+    unsharded: UnshardedBytes,
+}
+
+/// The memory of the unsharded database that lies in a slot.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct UnshardedBytes {
+    /// Bytes of the allocations of its entries.
+    entries: u64,
+    /// Bytes of entries and tables that are included in the keyspace's total for unsharded databases.
+    counted: u64,
 }
 
 /// The number of keys of one database in one slot.
@@ -76,7 +86,7 @@ impl Ledger {
 
     /// Counts an entry that was added.
     pub(crate) fn add(&mut self, entry: &Entry) {
-        self.entry_bytes += entry.allocated_bytes();
+        self.add_bytes(entry.db(), entry.allocated_bytes());
         let expires = u32::from(entry.expires_at().is_some());
         let count = self.count_mut(entry.db());
         count.keys += 1;
@@ -85,11 +95,40 @@ impl Ledger {
 
     /// Subtracts an entry that is removed or about to change.
     pub(crate) fn subtract(&mut self, entry: &Entry) {
-        self.entry_bytes -= entry.allocated_bytes();
+        self.subtract_bytes(entry.db(), entry.allocated_bytes());
         let expires = u32::from(entry.expires_at().is_some());
         let count = self.count_mut(entry.db());
         count.keys -= 1;
         count.expires -= expires;
+    }
+
+    /// Counts bytes by which the entries of `db` have grown.
+    #[inline]
+    pub(crate) fn add_bytes(&mut self, db: Db, bytes: u64) {
+        self.entry_bytes += bytes;
+        if db.is_unsharded() {
+            self.rare.get_or_insert_default().unsharded.entries += bytes;
+        }
+    }
+
+    /// Subtracts bytes by which the entries of `db` have shrunk.
+    #[inline]
+    pub(crate) fn subtract_bytes(&mut self, db: Db, bytes: u64) {
+        self.entry_bytes -= bytes;
+        if db.is_unsharded() {
+            self.rare.get_or_insert_default().unsharded.entries -= bytes;
+        }
+    }
+
+    /// Returns by how many bytes the slot's unsharded database has changed since the last call. The slot's tables, which take
+    /// `table_bytes`, count for that database while it has most of the slot's memory.
+    #[inline]
+    pub(crate) fn take_unsharded_change(&mut self, table_bytes: u64) -> i64 {
+        let Some(rare) = &mut self.rare else { return 0 };
+        let UnshardedBytes { entries, counted } = rare.unsharded;
+        let bytes = entries + if entries > self.entry_bytes / 2 { table_bytes } else { 0 };
+        rare.unsharded.counted = bytes;
+        bytes as i64 - counted as i64
     }
 
     /// Resets the counters after all entries were removed.
@@ -99,6 +138,7 @@ impl Ledger {
         if let Some(rare) = &mut self.rare {
             rare.scan = None;
             rare.others = Default::default();
+            rare.unsharded.entries = 0;
         }
         self.drop_rare_if_unused();
     }
@@ -193,6 +233,9 @@ impl Ledger {
     fn drop_rare_if_unused(&mut self) {
         let none = [Count::default(); ALL_DATABASES as usize - 1];
         let is_unused = |rare: &Rare| {
+            if rare.unsharded != UnshardedBytes::default() {
+                return false;
+            }
             let is_idle = rare.scan.is_none() && rare.copying.is_none();
             is_idle && rare.watched.is_none() && rare.changed.is_none() && rare.others == none
         };

@@ -45,7 +45,7 @@ mod walk;
 mod watch;
 
 pub use copy::CopyProgress;
-pub use db::{DATABASES, Db};
+pub use db::{DATABASES, Db, DbKind};
 pub use detached::Detached;
 pub use digest::Digest;
 pub use edit::{Editing, OtherType};

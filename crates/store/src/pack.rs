@@ -33,8 +33,8 @@ impl Entries<'_> {
             };
             if let Some(fresh) = fresh {
                 // A value that has grown by APPEND gives back its spare capacity.
-                self.ledger.entry_bytes -= entry.allocated_bytes();
-                self.ledger.entry_bytes += fresh.allocated_bytes();
+                self.ledger.subtract_bytes(entry.db(), entry.allocated_bytes());
+                self.ledger.add_bytes(entry.db(), fresh.allocated_bytes());
                 old.entries.push(std::mem::replace(entry, fresh));
             }
         }

@@ -141,3 +141,21 @@ fn a_move_keeps_to_the_rate_that_its_source_is_given_and_the_status_shows_it() {
     assert!(possible.contains(&shown), "the status has shown {shown} bytes a second");
     assert_holds(target, VALUES);
 }
+
+#[test]
+fn an_eviction_policy_applies_to_the_port_that_was_asked_on_every_node() {
+    let cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let [mut sharded, mut unsharded] = [0, UNSHARDED].map(|add| Client::connect(ports[0] + add));
+    assert_eq!(unsharded.call(&["CONFIG", "SET", "maxmemory-policy", "volatile-lfu"]), Value::ok());
+    for port in ports {
+        wait::until("every node knows the policy", Duration::from_secs(30), || {
+            info_text(port + UNSHARDED, "maxmemory_policy") == "volatile-lfu"
+        });
+        assert_eq!(info_text(port, "maxmemory_policy"), "allkeys-lru");
+    }
+    for (client, is_lfu) in [(&mut sharded, false), (&mut unsharded, true)] {
+        assert_eq!(client.call(&["SET", "key", "value"]), Value::ok());
+        assert_eq!(client.call(&["OBJECT", "FREQ", "key"]) == Value::Integer(0), is_lfu);
+    }
+}

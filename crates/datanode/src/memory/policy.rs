@@ -8,7 +8,7 @@ use annulet_store::{EvictFirst, EvictionRule};
 pub(crate) enum Policy {
     /// No keys: writes that need memory are refused.
     NoEviction,
-    /// The keys that are least likely to be used again. Both names mean this policy.
+    /// The keys that are least likely to be used again.
     #[default]
     AllKeysLru,
     AllKeysLfu,
@@ -60,6 +60,11 @@ impl Policy {
     /// Returns the name of the policy in Redis.
     pub(crate) fn name(self) -> &'static str {
         Self::ALL.iter().find(|(policy, _)| *policy == self).map_or("", |(_, name)| name)
+    }
+
+    /// Returns whether every access to a key is counted.
+    pub(super) fn is_lfu(self) -> bool {
+        matches!(self, Policy::AllKeysLfu | Policy::VolatileLfu)
     }
 
     /// Returns the rule by which keys are selected; `None`: nothing is evicted.

@@ -46,9 +46,18 @@ impl Resident {
         now.saturating_sub(self.empty.load(Relaxed) + used)
     }
 
-    /// Measures wasted memory: resident bytes that nothing uses, beyond a small part of the limit `max`.
-    pub(crate) fn measure_waste(&self, now: u64, used: u64, max: u64) {
-        let wasted = self.excess(now, used).saturating_sub(max / FREE_SHARE);
+    /// Measures wasted memory: resident bytes that nothing uses, beyond a small part of the limit `max`. No more counts
+    /// than `fragmentation` returns: the rest is free pages, or memory of replies and scripts, which eviction cannot free.
+    pub(crate) fn measure_waste(
+        &self,
+        now: u64,
+        used: u64,
+        max: u64,
+        fragmentation: impl FnOnce() -> u64,
+    ) {
+        let (excess, tolerated) = (self.excess(now, used), max / FREE_SHARE);
+        let unused = if excess > tolerated { excess.min(fragmentation()) } else { 0 };
+        let wasted = unused.saturating_sub(tolerated);
         self.wasted.store(wasted.min(max / WASTE_SHARE_MAX), Relaxed);
     }
 
@@ -142,9 +151,11 @@ mod tests {
     fn memory_that_nothing_uses_counts_when_it_is_much() {
         let resident = resident();
         let wasted = |now: u64| {
-            resident.measure_waste(now * MB, 60 * MB, 60 * MB);
+            resident.measure_waste(now * MB, 60 * MB, 60 * MB, || u64::MAX);
             resident.wasted() / MB
         };
         assert_eq!([70, 84, 90, 200].map(wasted), [0, 1, 7, 30]);
+        resident.measure_waste(200 * MB, 60 * MB, 60 * MB, || 2 * MB);
+        assert_eq!(resident.wasted(), 0, "a large reply is being written");
     }
 }

@@ -62,7 +62,7 @@ fn write_instance(figures: &Figures, exposition: &mut Exposition) {
         ("redis_version", REDIS_VERSION),
         ("redis_mode", Mode::Standalone.name()),
         ("os", &process::operating_system()),
-        ("maxmemory_policy", node.memory.policy().name()),
+        ("maxmemory_policy", node.memory.policy(annulet_store::DbKind::Sharded).name()),
         ("tcp_port", &port),
         ("run_id", &node.run_id),
         ("process_id", &process_id),

@@ -1,7 +1,7 @@
 //! Rows about memory.
 //!
-//! `used_memory` is the memory that counts towards `maxmemory`: entries, their tables, the buffers of clients, and
-//! scripts. The memory of an empty process does not count; it is part of the figures of the allocator and of the resident memory.
+//! `used_memory` is the memory of entries and their tables, which counts towards `maxmemory`, and of the buffers of
+//! clients. The memory of an empty process does not count; it is part of the figures of the allocator and of the resident memory.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,7 +12,7 @@ use super::{Figure, Figures};
 
 pub(super) const MEMORY: &[Figure] = &[
     Figure::gauge("used_memory", Figures::used_bytes)
-        .exported("redis_memory_used_bytes", "Memory that counts towards maxmemory"),
+        .exported("redis_memory_used_bytes", "Memory of keys and of the buffers of clients"),
     Figure::text("used_memory_human", |it| human(it.used_bytes())),
     Figure::gauge("used_memory_rss", Figures::resident_bytes)
         .exported("redis_memory_used_rss_bytes", "Resident memory of the process"),
@@ -68,7 +68,7 @@ pub(super) const MEMORY: &[Figure] = &[
         .exported("redis_mem_fragmentation_ratio", "Resident to allocated memory"),
     Figure::difference("mem_fragmentation_bytes", |it| excess(it.resident_bytes(), allocated(it)))
         .exported("redis_mem_fragmentation_bytes", "Resident memory beyond what is allocated"),
-    Figure::fixed("mem_not_counted_for_evict", "0"),
+    Figure::gauge("mem_not_counted_for_evict", |it| it.node.clients.buffer_bytes()),
     Figure::fixed("mem_replication_backlog", "0"),
     Figure::fixed("mem_total_replication_buffers", "0"),
     Figure::fixed("mem_clients_slaves", "0"),

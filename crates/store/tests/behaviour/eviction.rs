@@ -1,7 +1,8 @@
 //! Eviction: which entries are removed, and the memory counters.
 
 use annulet_ring::Slot;
-use annulet_store::{Db, EvictFirst, EvictionRule, Evictor, Keyspace, UnixMillis, Wanted};
+use annulet_store::value::{Set, SetEdit};
+use annulet_store::{Db, DbKind, EvictFirst, EvictionRule, Evictor, Keyspace, UnixMillis, Wanted};
 
 const COLDEST: EvictionRule = EvictionRule { volatile_only: false, first: EvictFirst::Coldest };
 
@@ -40,7 +41,7 @@ fn evict(
     while keyspace.used_bytes() > bytes_max {
         let evicted = {
             let wanted = Wanted { bytes: keyspace.used_bytes() - bytes_max, samples: 16 };
-            evictor.round(keyspace, (rule, now), |()| true, wanted)
+            evictor.round(keyspace, (rule, now), |slot| keyspace.try_lock(slot), wanted)
         };
         if evicted.is_all {
             return false;
@@ -58,7 +59,7 @@ fn the_account_of_memory_follows_every_change() {
     }
     assert!(keyspace.used_bytes().abs_diff(exact_bytes(&keyspace)) <= 16 * 1024);
     let half = exact_bytes(&keyspace) / 2;
-    assert!(evict(&keyspace, &mut Evictor::new(7), (COLDEST, now), half));
+    assert!(evict(&keyspace, &mut Evictor::new(DbKind::Sharded, 7), (COLDEST, now), half));
     assert!(keyspace.used_bytes().abs_diff(exact_bytes(&keyspace)) <= 16 * 1024);
     for slot in Slot::all() {
         drop(keyspace.lock(slot).entries().flush(None));
@@ -69,7 +70,7 @@ fn the_account_of_memory_follows_every_change() {
 #[test]
 fn keys_that_are_used_stay_and_keys_that_are_not_go() {
     let keyspace = Keyspace::new(1, |_| ());
-    let mut evictor = Evictor::new(7);
+    let mut evictor = Evictor::new(DbKind::Sharded, 7);
     let second = |second: u64| UnixMillis(1_000_000 + 1000 * second);
     for number in 0..2_000 {
         put(&keyspace, second(0), number, None);
@@ -99,13 +100,16 @@ fn only_keys_with_a_deadline_go_if_the_rule_says_so_and_the_next_to_expire_first
     }
     let rule = EvictionRule { volatile_only: true, first: EvictFirst::SoonestToExpire };
     let bytes_max = keyspace.used_bytes() * 3 / 4;
-    assert!(evict(&keyspace, &mut Evictor::new(7), (rule, now), bytes_max));
+    assert!(evict(&keyspace, &mut Evictor::new(DbKind::Sharded, 7), (rule, now), bytes_max));
     assert!((0..5_000).all(|number| get(&keyspace, now, number)));
     let left = |numbers: std::ops::Range<u64>| {
         numbers.filter(|&number| get(&keyspace, now, number)).count()
     };
     assert!(left(9_000..10_000) > 2 * left(5_000..6_000), "the later, the longer it stays");
-    assert!(!evict(&keyspace, &mut Evictor::new(7), (rule, now), 0), "the others stay");
+    assert!(
+        !evict(&keyspace, &mut Evictor::new(DbKind::Sharded, 7), (rule, now), 0),
+        "the others stay"
+    );
     assert_eq!(left(0..10_000), 5_000);
 }
 
@@ -118,7 +122,7 @@ fn a_few_large_values_are_evicted_one_by_one_and_the_coldest_first() {
         let mut guard = keyspace.lock(Slot::of_key(&key));
         guard.entries().put(second(number), Db::default(), &key, &[b'v'; 100_000], None);
     }
-    let mut evictor = Evictor::new(7);
+    let mut evictor = Evictor::new(DbKind::Sharded, 7);
     for left in (0..40).rev() {
         let bytes_max = keyspace.used_bytes() - 50_000;
         assert!(evict(&keyspace, &mut evictor, (COLDEST, second(50)), bytes_max), "{left}");
@@ -146,7 +150,12 @@ fn cold_large_values_make_room_for_most_small_entries_that_are_hotter() {
         put(&keyspace, second(90), number, None);
     }
     let bytes_max = keyspace.used_bytes() - 10_000_000;
-    assert!(evict(&keyspace, &mut Evictor::new(7), (COLDEST, second(100)), bytes_max));
+    assert!(evict(
+        &keyspace,
+        &mut Evictor::new(DbKind::Sharded, 7),
+        (COLDEST, second(100)),
+        bytes_max
+    ));
     let kept = (0..10_000).filter(|&number| peek(&keyspace, second(100), number)).count();
     assert!(kept > 8_000, "{kept} of 10000");
 }
@@ -159,9 +168,60 @@ fn a_round_passes_unsharded_databases_without_looking_at_their_keys() {
     (0..100_000).for_each(|number| guard.entries().put(now, db, &key(number), b"value", None));
     drop(guard);
     let wanted = Wanted { bytes: 1_000, samples: 16 };
-    let evicted = Evictor::new(7).round(&keyspace, (COLDEST, now), |()| true, wanted);
+    let evicted = Evictor::new(DbKind::Sharded, 7).round(
+        &keyspace,
+        (COLDEST, now),
+        |slot| keyspace.try_lock(slot),
+        wanted,
+    );
     assert!(evicted.is_all, "nothing can be evicted");
     (0..1_000).for_each(|number| put(&keyspace, now, number, None));
     let bytes = keyspace.used_bytes() - 50_000;
-    assert!(evict(&keyspace, &mut Evictor::new(7), (COLDEST, now), bytes), "other keys can be");
+    assert!(
+        evict(&keyspace, &mut Evictor::new(DbKind::Sharded, 7), (COLDEST, now), bytes),
+        "other keys can be"
+    );
+}
+
+#[test]
+fn the_two_kinds_of_databases_are_counted_and_evicted_separately_also_in_one_slot() {
+    let keyspace = Keyspace::new(1, |_| ());
+    let (now, db) = (UnixMillis(1_000_000), Db::unsharded(0).unwrap());
+    let slot = db.slot().unwrap();
+    let neighbour = (0..1_000_000).map(key).find(|key| Slot::of_key(key) == slot).unwrap();
+    let mut guard = keyspace.lock(slot);
+    let mut entries = guard.entries();
+    entries.put(now, Db::default(), &neighbour, &[0; 200_000], None);
+    for number in 0..10_000 {
+        entries.put(now, db, &key(number), &[0; 100], None);
+        entries.edit::<Set>(now, db, b"set").unwrap().apply(SetEdit::Add(&key(number)));
+    }
+    drop(guard);
+    let is_exact = || keyspace.used_bytes_of(DbKind::Sharded).abs_diff(200_000) < 40_000;
+    assert!(is_exact() && keyspace.used_bytes_of(DbKind::Unsharded) > 1_000_000);
+    assert!(!evict(&keyspace, &mut Evictor::new(DbKind::Unsharded, 7), (COLDEST, now), 0));
+    assert!(is_exact() && keyspace.used_bytes_of(DbKind::Unsharded) < 20_000);
+    keyspace.lock(slot).entries().put(now, db, b"large", &[0; 200_000], None);
+    drop(keyspace.lock(slot).entries().detach());
+    assert!(keyspace.used_bytes_of(DbKind::Unsharded) < 20_000);
+}
+
+#[test]
+fn frequencies_order_keys_by_their_accesses_within_a_second_too_or_are_unknown() {
+    let keyspace = Keyspace::new(1, |_| ());
+    let now = UnixMillis(1_000_000);
+    let frequency = |number, seconds: u64| {
+        let (key, later) = (key(number), UnixMillis(now.0 + 1000 * seconds));
+        keyspace.lock(Slot::of_key(&key)).entries().frequency(later, Db::default(), &key)
+    };
+    put(&keyspace, now, 0, None);
+    assert_eq!(frequency(0, 0), None);
+    keyspace.track_frequency(DbKind::Sharded, true);
+    let frequencies = [0, 5, 50, 500, 8_000].map(|reads| {
+        put(&keyspace, now, reads + 1, None);
+        (0..reads).for_each(|_| assert!(get(&keyspace, now, reads + 1)));
+        frequency(reads + 1, 10).unwrap()
+    });
+    assert!(frequencies.is_sorted_by(|less, more| less < more), "{frequencies:?}");
+    assert_eq!(frequency(8_001, 3600), Some(0), "it fades");
 }

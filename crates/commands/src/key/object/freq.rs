@@ -1,12 +1,8 @@
 //! OBJECT FREQ key
 //!
-//! How often a key is used, as a logarithm from 0 to 255. Null when it does not exist. It is known under every policy, where Redis
-//! knows it under an LFU policy only.
+//! How often a key is used, as a logarithm from 0 to 255. Null when it does not exist. As in Redis, it is known under an LFU
+//! policy only.
 //!
-//! > SET one 1
-//! OK
-//! > OBJECT FREQ one
-//! (integer) 0
 //! > OBJECT FREQ nobody
 //! (nil)
 
@@ -24,10 +20,14 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Keys(run),
 };
 
+const NOT_TRACKED: &str = "ERR An LFU maxmemory policy is not selected, so accesses are not counted; set maxmemory-policy to allkeys-lfu or volatile-lfu";
+
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    match cx.frequency(args.at(2)) {
-        Some(frequency) => reply.integer(i64::from(frequency)),
-        None => reply.null(),
+    let key = args.at(2);
+    match (cx.exists(key), cx.frequency(key)) {
+        (_, Some(frequency)) => reply.integer(i64::from(frequency)),
+        (false, None) => reply.null(),
+        (true, None) => return Err(Error::Other(NOT_TRACKED.to_owned())),
     }
     Ok(())
 }
