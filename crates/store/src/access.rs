@@ -6,7 +6,7 @@
 //! Heat is a logarithm of the number of accesses, in sixteenths of a doubling. It is 0 until the second access and
 //! falls with time: see [`Heat`](crate::heat::Heat).
 
-use crate::UnixMillis;
+use crate::{ClockShift, Effect, UnixMillis};
 
 const HEAT_BITS: u32 = 8;
 const SECONDS_MASK: u32 = u32::MAX >> HEAT_BITS;
@@ -31,6 +31,18 @@ impl Access {
     /// Returns the access bytes of an entry that was last accessed at `now`.
     pub(crate) fn new(now: UnixMillis, heat: u8) -> Access {
         Access(seconds(now) << HEAT_BITS | u32::from(heat))
+    }
+
+    /// Returns the effect that sends these statistics to another node.
+    pub(crate) fn effect(self) -> Effect<'static> {
+        Effect::Access { statistics: self.0 }
+    }
+
+    /// Returns statistics that another node has sent, on this node's clock.
+    pub(crate) fn received(statistics: u32, shift: ClockShift) -> Access {
+        // Whole seconds only: the delay of the network must not change idle times.
+        let ahead = shift.receiver_now.0.wrapping_sub(shift.sender_now.0).cast_signed() / 1000;
+        Access(statistics.wrapping_add((ahead as u32) << HEAT_BITS))
     }
 
     /// Returns the heat as it was at the last access, in sixteenths of a doubling.

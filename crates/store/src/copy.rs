@@ -323,7 +323,7 @@ impl Entries<'_> {
                     return later.push(effect, logs);
                 }
             }
-            Effect::Reserve { .. } => {}
+            Effect::Reserve { .. } | Effect::Access { .. } => {}
         }
         log.push(effect, logs)
     }
@@ -376,6 +376,7 @@ fn write_entry(entry: &Entry, out: &mut Vec<u8>) {
             write_members(&members, (db, key), expires_at, out);
         }
     }
+    entry.access().effect().encode(out);
 }
 
 fn write_members(

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! effect        = [kind u8][database u8][deadline u64?][key]?[number, LEB128]?[bytes]?
+//! access        = [kind u8][statistics u32]
 //! key, bytes    = [length, LEB128][bytes]
 //! ```
 //!
@@ -90,6 +91,11 @@ pub enum Effect<'a> {
         /// The change as [`Collection::encode`](crate::value::Collection::encode) writes it.
         edit: &'a [u8],
     },
+    /// Sets idle time and frequency of the key of the preceding effect, which must be in the same chunk. Never logged.
+    Access {
+        /// The second of the last access on the sender's clock (24 bits), and the heat (8 bits).
+        statistics: u32,
+    },
     /// Deletes all keys of one database, or of all.
     Flush {
         /// The database, or `None` for all.
@@ -121,6 +127,7 @@ const PERSIST: u8 = 6;
 const FLUSH: u8 = 7;
 const WRITE_AT: u8 = 8;
 const RESERVE: u8 = 9;
+const ACCESS: u8 = 15;
 /// The kind of [`Effect::Edit`] is this number plus the number of the type.
 const EDIT: u8 = 16;
 /// The database byte of an [`Effect::Flush`] of all databases.
@@ -179,6 +186,10 @@ impl<'a> Effect<'a> {
                 encode_bytes(out, key);
                 encode_bytes(out, edit);
             }
+            Effect::Access { statistics } => {
+                out.push(ACCESS);
+                out.extend_from_slice(&statistics.to_le_bytes());
+            }
             Effect::Flush { db } => {
                 out.extend_from_slice(&[FLUSH, db.map_or(ALL_DATABASES, Db::code)]);
             }
@@ -190,7 +201,7 @@ impl<'a> Effect<'a> {
         Decode { bytes, offset: 0 }
     }
 
-    /// Returns the database and key that are changed, `None` for a flush.
+    /// Returns the database and key that are changed, `None` if the effect names no key.
     pub fn identity(&self) -> Option<(Db, &'a [u8])> {
         match *self {
             Effect::Put { db, key, .. }
@@ -201,11 +212,11 @@ impl<'a> Effect<'a> {
             | Effect::Expire { db, key, .. }
             | Effect::Edit { db, key, .. }
             | Effect::Persist { db, key } => Some((db, key)),
-            Effect::Flush { .. } => None,
+            Effect::Access { .. } | Effect::Flush { .. } => None,
         }
     }
 
-    /// Returns the key that is changed, `None` for a flush.
+    /// Returns the key that is changed, `None` if the effect names no key.
     pub fn key(&self) -> Option<&'a [u8]> {
         self.identity().map(|(_, key)| key)
     }
@@ -221,6 +232,7 @@ impl<'a> Effect<'a> {
             Effect::Edit { edit, .. } => bytes(edit),
             Effect::WriteAt { offset, part, .. } => length_bytes(offset) + bytes(part),
             Effect::Reserve { length, .. } => length_bytes(length),
+            Effect::Access { statistics } => return 1 + size_of_val(&statistics),
             Effect::Expire { .. } => DEADLINE_BYTES,
             Effect::Delete { .. } | Effect::Persist { .. } | Effect::Flush { .. } => 0,
         };
@@ -289,7 +301,11 @@ pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
     fn effect(&mut self) -> Option<Effect<'a>> {
-        let [kind, db] = self.array()?;
+        let [kind] = self.array()?;
+        if kind == ACCESS {
+            return Some(Effect::Access { statistics: u32::from_le_bytes(self.array()?) });
+        }
+        let [db] = self.array()?;
         if kind == FLUSH {
             let db = if db == ALL_DATABASES { None } else { Some(Db::of_code(db)?) };
             return Some(Effect::Flush { db });

@@ -1,5 +1,6 @@
 //! The target's side of moving a slot: applies the effects that the source sends.
 
+use crate::access::Access;
 use crate::value::{Collection, OnType};
 use crate::{ClockShift, CorruptEffects, Db, Effect, Entries};
 
@@ -21,13 +22,15 @@ impl Entries<'_> {
     pub fn apply(&mut self, effects: &[u8], shift: ClockShift) -> Result<usize, CorruptEffects> {
         let mut decode = Effect::decode(effects);
         let mut applied = 0;
+        let mut previous = None;
         loop {
             let offset = decode.offset();
             let Some(effect) = decode.next().transpose()? else { return Ok(applied) };
             if effect.identity().is_some_and(|(db, key)| db.slot_of(key) != self.slot) {
                 return Err(CorruptEffects { offset });
             }
-            self.apply_one(effect, shift).ok_or(CorruptEffects { offset })?;
+            self.apply_one(effect, previous, shift).ok_or(CorruptEffects { offset })?;
+            previous = Some(effect);
             applied += 1;
         }
     }
@@ -37,12 +40,16 @@ impl Entries<'_> {
         self.ledger.sequence = sequence;
     }
 
-    /// Applies one effect. Returns `None` when it does not fit the existing value.
-    fn apply_one(&mut self, effect: Effect<'_>, shift: ClockShift) -> Option<()> {
+    /// Applies the effect that follows `previous`. Returns `None` when it does not fit the existing value.
+    fn apply_one(
+        &mut self,
+        effect: Effect<'_>,
+        previous: Option<Effect<'_>>,
+        shift: ClockShift,
+    ) -> Option<()> {
         match effect {
             Effect::Put { db, key, value, expires_at } => {
                 let expires_at = expires_at.map(|deadline| shift.shift(deadline));
-                // The access time is not sent: the entry counts as accessed now.
                 self.store(shift.receiver_now, (db, key, expires_at), value);
             }
             Effect::Append { db, key, suffix } => {
@@ -76,6 +83,12 @@ impl Entries<'_> {
             }
             Effect::Edit { db, key, of, edit } => {
                 of.with(ApplyEdit { entries: self, db, key, edit, shift })??;
+            }
+            Effect::Access { statistics } => {
+                let (db, key) = previous?.identity()?;
+                if let Some(entry) = self.find(db, key).and_then(|at| self.tables.get_mut(at)) {
+                    entry.set_access(Access::received(statistics, shift));
+                }
             }
             Effect::Flush { db } => {
                 let all = self.take_all(db);

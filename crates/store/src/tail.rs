@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
 use std::iter;
 
+use crate::access::Access;
 use crate::copy::{Chunk, PIECE_BYTES_MAX, piece_bytes};
 use crate::entry::Entry;
 use crate::log::{Log, Logs};
@@ -29,6 +30,8 @@ pub(crate) enum Tail {
 pub(crate) struct CollectionTail {
     clone: AnyCollection,
     expires_at: Option<UnixMillis>,
+    /// The access statistics of the key; `None` if it was written during the copy.
+    access: Option<Access>,
     /// The position of the next piece; `None` when all members have been sent.
     position: Option<u64>,
     sent_bytes: u64,
@@ -46,6 +49,7 @@ impl Tail {
             Value::Packed(..) => None,
             Value::Large(members) => (members.heap_bytes() > PIECE_BYTES_MAX as u64)
                 .then(|| CollectionTail::new(members.clone(), entry.expires_at()))
+                .map(|tail| CollectionTail { access: Some(entry.access()), ..tail })
                 .map(|tail| Tail::Collection(Box::new(tail))),
         }
     }
@@ -56,6 +60,7 @@ impl CollectionTail {
         CollectionTail {
             clone,
             expires_at,
+            access: None,
             position: Some(0),
             sent_bytes: 0,
             later: Log::default(),
@@ -74,7 +79,7 @@ impl CollectionTail {
             let put = Effect::Edit { db, key, of: self.clone.type_of(), edit: &edit };
             let expires_at = self.expires_at.filter(|_| next.is_none());
             let expire = expires_at.map(|at| Effect::Expire { db, key, at });
-            if !chunk.put(iter::once(put).chain(expire)) {
+            if !chunk.put(iter::once(put).chain(expire).chain(self.access.map(Access::effect))) {
                 return false;
             }
             self.sent_bytes += edit.len() as u64;
@@ -215,7 +220,7 @@ fn write_string(entry: &Entry, sent: &mut usize, chunk: &mut Chunk<'_>) -> bool 
         };
         let is_first_of_many = *sent == 0 && piece.len() < rest.len();
         let reserve = is_first_of_many.then_some(Effect::Reserve { db, key, length: rest.len() });
-        if !chunk.put(iter::once(effect).chain(reserve)) {
+        if !chunk.put(iter::once(effect).chain(reserve).chain([entry.access().effect()])) {
             return false;
         }
         *sent += piece.len();

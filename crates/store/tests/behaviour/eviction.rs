@@ -2,7 +2,10 @@
 
 use annulet_ring::Slot;
 use annulet_store::value::{Set, SetEdit};
-use annulet_store::{Db, DbKind, EvictFirst, EvictionRule, Evictor, Keyspace, UnixMillis, Wanted};
+use annulet_store::{
+    ClockShift, CopyProgress, Db, DbKind, EvictFirst, EvictionRule, Evictor, Keyspace, UnixMillis,
+    Wanted,
+};
 
 const COLDEST: EvictionRule = EvictionRule { volatile_only: false, first: EvictFirst::Coldest };
 
@@ -224,4 +227,35 @@ fn frequencies_order_keys_by_their_accesses_within_a_second_too_or_are_unknown()
     });
     assert!(frequencies.is_sorted_by(|less, more| less < more), "{frequencies:?}");
     assert_eq!(frequency(8_001, 3600), Some(0), "it fades");
+}
+
+#[test]
+fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_with_another_clock() {
+    let [source, target] = [(); 2].map(|()| Keyspace::new(1, |_| ()));
+    let (written, db) = (UnixMillis(1_000_000), Db::unsharded(0).unwrap());
+    let shift = ClockShift { sender_now: UnixMillis(1_020_000), receiver_now: UnixMillis(70_000) };
+    let [mut source, mut target] = [&source, &target].map(|keyspace| {
+        keyspace.track_frequency(DbKind::Unsharded, true);
+        keyspace.lock(db.slot().unwrap())
+    });
+    let (mut source, mut target) = (source.entries(), target.entries());
+    let keys = [0, 1, 2, 3].map(key);
+    for (pair, size) in keys.chunks(2).zip([1, 200]) {
+        source.put(written, db, &pair[0], &vec![0; 1000 * size], None);
+        let mut set = source.edit::<Set>(written, db, &pair[1]).unwrap();
+        (0..size).for_each(|member| _ = set.apply(SetEdit::Add(&[member as u8; 1000])));
+    }
+    keys.iter().cycle().take(400).for_each(|key| assert!(source.get(written, db, key).is_some()));
+    source.start_copy();
+    let mut progress = CopyProgress::More;
+    while progress == CopyProgress::More {
+        let mut chunk = Vec::new();
+        progress = source.copy_chunk(70_000, &mut chunk).unwrap();
+        target.apply(&chunk, shift).unwrap();
+    }
+    let now = shift.receiver_now;
+    for key in &keys {
+        assert_eq!(target.peek(now, db, key).unwrap().idle(now), 20);
+        assert_eq!(target.frequency(now, db, key), source.frequency(shift.sender_now, db, key));
+    }
 }

@@ -123,7 +123,10 @@ fn what_stands_behind_the_cursor_leaves_nothing_to_be_sent() {
     entries.remove(DAWN, db(0), &key(2));
     let (_, stream) = chunk(&mut entries, 1_000);
     let put = Effect::Put { db: db(0), key: &key(1), value: b"ab", expires_at: None };
-    assert_eq!(Effect::decode(&stream).collect::<Vec<_>>(), [Ok(put)]);
+    assert_eq!(
+        Effect::decode(&stream).collect::<Vec<_>>(),
+        [Ok(put), Ok(Effect::Access { statistics: 32 })]
+    );
     entries.append(DAWN, db(0), &key(1), b"c");
     let append = Effect::Append { db: db(0), key: &key(1), suffix: b"c" };
     assert_eq!(Effect::decode(&sent(&mut entries)).collect::<Vec<_>>(), [Ok(append)]);
