@@ -1,7 +1,7 @@
 //! Runs a command on slots that are locked already, for transactions and scripts.
 
 use annulet_catalogue::Flags;
-use annulet_resp::{Args, Error, Reply};
+use annulet_resp::{Args, Error, Reply, reply_too_large};
 
 use crate::connection::ping;
 use crate::context::{Context, Message, SlotContext};
@@ -24,6 +24,10 @@ pub(crate) const TOO_LONG: &str = "the script or transaction has computed for to
 pub fn call(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> bool {
     let start = reply.position();
     let mut outcome = run(cx, spec, args, reply);
+    // Writes check before they change anything.
+    if spec.flags.contains(Flags::READ) {
+        outcome = outcome.and_then(|()| reply.check_room(0));
+    }
     if reply.is_too_long() {
         outcome = Err(reply_too_large());
     }
@@ -34,11 +38,6 @@ pub fn call(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply
         reply.error(error);
     }
     outcome.is_ok()
-}
-
-/// Returns the error for a reply that would take too much memory.
-pub fn reply_too_large() -> Error {
-    Error::Other("ERR the reply is larger than 512 MiB; ask for less at a time".to_owned())
 }
 
 fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -52,7 +52,7 @@ mod table;
 pub use annulet_catalogue::{Flags, Keys, Merge, Positions};
 pub use annulet_scripting::Sha1;
 pub use awaited::Awaited;
-pub use call::{call, check_in_transaction, reply_too_large};
+pub use call::{call, check_in_transaction};
 pub use context::{Allowance, Cloned, Context, InnerCalls, Message, ReceiverCounter, SlotContext};
 pub use database::{check_flush_within_reach, only_alone};
 pub use events::{EventClass, EventClasses, Events, KeyEvent};

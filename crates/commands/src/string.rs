@@ -24,7 +24,7 @@ pub(crate) mod setrange;
 pub(crate) mod strlen;
 pub(crate) mod substr;
 
-use crate::spec::Spec;
+use crate::prelude::*;
 
 /// The rows of these commands, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
@@ -54,3 +54,17 @@ pub(crate) const ROWS: &[&Spec] = &[
 
 /// The longest string, in bytes: the longest argument (`proto-max-bulk-len`).
 const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
+
+/// Writes the value of a string key that is about to change, or null. Returns whether the key exists.
+///
+/// # Errors
+/// When the key holds another type, or the reply would be too large.
+fn reply_before_change(
+    cx: &mut Context<'_>,
+    key: &[u8],
+    reply: &mut Reply<'_>,
+) -> Result<bool, Error> {
+    let exists = cx.reply_string(key, reply)?;
+    reply.check_room(0)?;
+    Ok(exists)
+}

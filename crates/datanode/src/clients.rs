@@ -1,5 +1,6 @@
 //! The registry of client connections: for CLIENT LIST and CLIENT KILL, and for the limits on their number and memory.
 
+mod protected;
 mod unblock;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use tokio::sync::Notify;
 
 use crate::stats;
 
+pub(crate) use protected::BufferUsage;
 use unblock::BlockState;
 
 /// The buffers of all clients may take 1/16 of the memory limit of the process.
@@ -55,11 +57,15 @@ pub(crate) struct Client {
 /// The memory of one connection's buffers.
 #[derive(Debug, Default)]
 struct Buffers {
-    /// Bytes of the buffers when the connection last measured them.
+    /// Bytes of the buffers when the connection last measured them, without `protected_bytes`.
     bytes: usize,
+    /// Bytes of [`protected`] replies.
+    protected_bytes: usize,
+    /// Some of the unread replies answer writes.
+    answers_writes: bool,
     /// The client has unread replies.
     has_unread: bool,
-    /// When the size of the buffers last changed, in boot milliseconds.
+    /// When the client last read replies or its buffers changed, in boot milliseconds.
     changed_ms: u64,
     /// The client has not authenticated.
     is_stranger: bool,
@@ -119,6 +125,8 @@ pub(crate) struct Clients {
     known: BufferAccount,
     /// Buffers of the other clients.
     strangers: BufferAccount,
+    /// Bytes of the [`protected`] replies of all clients.
+    protected_bytes: AtomicU64,
     /// Number of connections closed to free their buffers.
     evicted: AtomicU64,
     /// When all clients may be examined again because of the limit, in boot milliseconds.
@@ -180,6 +188,7 @@ impl Clients {
             blocked: AtomicUsize::new(0),
             known: BufferAccount::new(buffers_max),
             strangers: BufferAccount::new(buffers_max / STRANGERS_SHARE),
+            protected_bytes: AtomicU64::new(0),
             evicted: AtomicU64::new(0),
             next_look_ms: AtomicU64::new(0),
             large_request: Notify::new(),
@@ -188,7 +197,9 @@ impl Clients {
 
     /// Bytes of the buffers of all clients.
     pub(crate) fn buffer_bytes(&self) -> u64 {
-        stats::get(&self.known.bytes) + stats::get(&self.strangers.bytes)
+        stats::get(&self.known.bytes)
+            + stats::get(&self.strangers.bytes)
+            + stats::get(&self.protected_bytes)
     }
 
     /// The limit in bytes for the buffers of all clients.
@@ -205,10 +216,11 @@ impl Clients {
     /// Whether buffers take more than half of their limit, so that clients should get fewer replies ahead of their
     /// reading.
     pub(crate) fn is_memory_short(&self) -> bool {
-        stats::get(&self.known.bytes) > self.known.bytes_max() as u64 / 2
+        stats::get(&self.known.bytes) + stats::get(&self.protected_bytes)
+            > self.known.bytes_max() as u64 / 2
     }
 
-    /// Limits buffers to a part of the node's memory limit, so that they leave room for keys. 0: there is no limit.
+    /// Limits buffers to a part of the node's memory limit. 0: there is no limit.
     pub(crate) fn follow_memory_limit(&self, memory_max: u64) {
         let ceiling = match memory_max {
             0 => usize::MAX,
@@ -225,12 +237,8 @@ impl Clients {
 
     /// Notes how many bytes a client's buffers take now, and whether it has unread replies. If all clients' buffers take too much
     /// together, connections are closed: see [`keep_to_limit`](Self::keep_to_limit).
-    pub(crate) fn measured(
-        &self,
-        client: &Client,
-        (bytes, has_unread): (usize, bool),
-        is_stranger: bool,
-    ) {
+    pub(crate) fn measured(&self, client: &Client, usage: BufferUsage, is_stranger: bool) {
+        let has_grown;
         let account = {
             let mut buffers = client.buffers.lock();
             if buffers.is_evicted {
@@ -241,14 +249,23 @@ impl Clients {
                 *buffers = Buffers::default();
             }
             let account = self.account(buffers.is_stranger);
+            let protected_bytes = self.bytes_to_protect(&buffers, usage);
+            has_grown = protected_bytes >= buffers.protected_bytes + LARGE_GROWTH_BYTES;
+            stats::follow(&self.protected_bytes, buffers.protected_bytes, protected_bytes);
+            buffers.protected_bytes = protected_bytes;
+            buffers.answers_writes = usage.answers_writes;
+            let bytes = usage.bytes - protected_bytes;
             stats::follow(&account.bytes, buffers.bytes, bytes);
             if bytes >= buffers.bytes + LARGE_GROWTH_BYTES {
                 self.large_request.notify_one();
             }
-            (buffers.bytes, buffers.has_unread) = (bytes, has_unread);
+            (buffers.bytes, buffers.has_unread) = (bytes, usage.unsent_bytes > 0);
             buffers.changed_ms = clock::boot_millis();
             account
         };
+        if has_grown {
+            self.limit_protected();
+        }
         // Examining all clients takes long: not for each measurement, unless a client has to be closed at once.
         let now_ms = clock::boot_millis();
         if account.is_over()
@@ -272,6 +289,7 @@ impl Clients {
     /// Closes clients while the buffers of all take too much: those that have not read for a while, the largest first.
     /// Others are closed only when the limit is exceeded by a quarter.
     pub(crate) fn keep_to_limit(&self) {
+        self.limit_protected();
         for strangers in [false, true] {
             while self.account(strangers).is_over() && self.evict_largest(strangers) {}
         }
@@ -285,7 +303,9 @@ impl Clients {
         let now_ms = clock::boot_millis();
         let candidates = open.clients.values().filter_map(|client| {
             let buffers = client.buffers.lock();
-            let is_stuck = buffers.has_unread && now_ms >= buffers.changed_ms + STUCK_MS;
+            let is_stuck = buffers.has_unread
+                && buffers.protected_bytes == 0
+                && now_ms >= buffers.changed_ms + STUCK_MS;
             let counts = buffers.is_stranger == strangers && !buffers.is_evicted;
             let may_go = counts && buffers.bytes > 0 && (is_stuck || is_urgent);
             may_go.then_some((is_stuck, buffers.bytes, client))
@@ -295,10 +315,14 @@ impl Clients {
         let largest = Arc::clone(largest);
         // Heartbeats take this lock to count the clients: a slow log must not hold them up.
         drop(open);
-        let bytes = self.evict(&largest);
+        self.evict_and_log(&largest, account.bytes_max())
+    }
+
+    /// Closes a connection because buffers exceed `limit` bytes. False: its buffers were freed already.
+    fn evict_and_log(&self, largest: &Client, limit: usize) -> bool {
+        let bytes = self.evict(largest);
         if bytes > 0 {
             let client = largest.session().remote.clone();
-            let limit = self.account(strangers).bytes_max();
             EVICTED.log(|others| tracing::warn!(
                 %client,
                 bytes,
@@ -315,13 +339,18 @@ impl Clients {
         let bytes = {
             let mut buffers = client.buffers.lock();
             buffers.is_evicted = true;
-            let bytes = std::mem::take(&mut buffers.bytes);
-            stats::follow(&self.account(buffers.is_stranger).bytes, bytes, 0);
-            bytes
+            self.release(&mut buffers)
         };
         stats::add(&self.evicted, 1);
         client.close();
         bytes
+    }
+
+    /// Removes the buffers of a connection from the totals; returns their bytes.
+    fn release(&self, buffers: &mut Buffers) -> usize {
+        stats::follow(&self.account(buffers.is_stranger).bytes, buffers.bytes, 0);
+        stats::follow(&self.protected_bytes, buffers.protected_bytes, 0);
+        std::mem::take(&mut buffers.bytes) + std::mem::take(&mut buffers.protected_bytes)
     }
 
     /// The setting `maxclients`.
@@ -384,8 +413,7 @@ impl Clients {
     pub(crate) fn forget(&self, id: u64) {
         let client = self.open.lock().clients.remove(&id);
         if let Some(client) = client {
-            let buffers = client.buffers.lock();
-            stats::follow(&self.account(buffers.is_stranger).bytes, buffers.bytes, 0);
+            self.release(&mut client.buffers.lock());
         }
     }
 
@@ -427,65 +455,4 @@ impl Clients {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn client(clients: &Clients, authenticated: bool) -> Arc<Client> {
-        let mut session = Session::new(clients.next_id(), "127.0.0.1:1".into(), String::new(), 0);
-        session.authenticated = authenticated;
-        clients.admit(&session).expect("there is room")
-    }
-
-    #[test]
-    fn the_client_with_the_largest_buffers_is_closed_when_all_together_take_too_much() {
-        let clients = Clients::new(10, 10, 1 << 20);
-        let [small, large, last] = [(); 3].map(|()| client(&clients, true));
-        let max = clients.buffer_bytes_max();
-        clients.measured(&small, (max / 4, false), false);
-        clients.measured(&large, (max / 4 * 3, false), false);
-        assert_eq!(clients.evicted(), 0, "all may be about to read");
-        clients.measured(&last, (max / 2, false), false);
-        assert!(large.is_evicted() && !small.is_evicted() && !last.is_evicted());
-        assert_eq!(clients.buffer_bytes(), (max / 4 + max / 2) as u64);
-        clients.measured(&large, (max, false), false);
-        assert_eq!(clients.evicted(), 1, "its buffers are as good as freed");
-    }
-
-    #[test]
-    fn strangers_have_a_small_account_of_their_own() {
-        let clients = Clients::new(10, 10, 1 << 20);
-        let (known, stranger, other) =
-            (client(&clients, true), client(&clients, false), client(&clients, false));
-        let max = clients.buffer_bytes_max();
-        clients.measured(&known, (max - 10, false), false);
-        clients.measured(&other, (max / 10, false), true);
-        clients.measured(&stranger, (max / 5, false), true);
-        assert!(stranger.is_evicted() && !known.is_evicted() && !other.is_evicted());
-        clients.measured(&other, (10, false), false);
-        assert_eq!(clients.buffer_bytes(), max as u64, "it has shown the password");
-        clients.forget(other.session().id);
-        assert_eq!(clients.buffer_bytes(), max as u64 - 10);
-    }
-
-    #[test]
-    fn blocked_clients_are_counted_while_the_registry_is_locked() {
-        let clients = Clients::new(2, 2, 1 << 20);
-        let both = [(); 2].map(|()| client(&clients, true));
-        let [first, second] = both.each_ref().map(|client| clients.begin_to_block(client));
-        let registry = clients.open.lock();
-        assert_eq!(clients.count_blocked(), 2);
-        drop((first, second));
-        assert_eq!(clients.count_blocked(), 0);
-        drop(registry);
-    }
-
-    #[test]
-    fn a_client_without_password_gives_its_place_to_a_newcomer() {
-        let clients = Clients::new(2, 2, 1 << 20);
-        let (known, stranger) = (client(&clients, true), client(&clients, false));
-        client(&clients, true);
-        assert!(stranger.is_evicted() && !known.is_evicted());
-        let session = Session::new(9, "127.0.0.1:1".into(), String::new(), 0);
-        assert!(clients.admit(&session).is_none(), "all have shown the password");
-    }
-}
+mod tests;

@@ -1,8 +1,8 @@
 //! Runs a command on the slots of this node, or returns why it cannot run here now.
 
 use annulet_cluster::slot::Access;
-use annulet_commands::{Gather, Run, SlotContext, Spec, Transfer, reply_too_large};
-use annulet_resp::{Args, Attached, Error, OwnedArgs, Reply, Version};
+use annulet_commands::{Gather, Run, SlotContext, Spec, Transfer};
+use annulet_resp::{Args, Attached, Error, OwnedArgs, Reply, Version, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
 use bytes::BytesMut;
@@ -14,8 +14,6 @@ use crate::session::order::Slots;
 use crate::unit::{self, Lock};
 pub(crate) use crate::unit::{KeysCommand, Lookups};
 
-/// The largest reply in bytes: the longest value and its frame.
-pub(crate) const REPLY_BYTES_MAX: usize = 512 * 1024 * 1024 + 1024;
 /// Size of an argument from which on it is copied before the slot is locked, if it has no buffer of its own.
 const LARGE_ARGUMENT_BYTES_MIN: usize = 64 * 1024;
 /// Largest number of words of a request whose arguments are copied before the slot is locked.
@@ -135,7 +133,8 @@ pub(crate) fn run_keys_apart(
     if attached.is_empty() {
         return ran;
     }
-    if out.len() - start + attached.bytes() > REPLY_BYTES_MAX {
+    // A write has checked the size of its reply before it changed anything.
+    if !command.write && out.len() - start + attached.bytes() > node.memory.read_reply_bytes_max() {
         out.truncate(start);
         Reply::new(out, version).error(&reply_too_large());
     } else {

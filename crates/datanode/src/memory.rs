@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use annulet_commands::Mode;
 use annulet_net::{clock, process, random};
+use annulet_resp::REPLY_BYTES_MAX;
 use annulet_store::{Db, DbKind, Evictor, UnixMillis, Wanted};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -50,6 +51,8 @@ const TURN_MS: u64 = 5;
 pub(crate) const SAMPLES: u32 = 16;
 /// A write that has evicted for this long runs even if no memory is free, in milliseconds.
 const EVICTING_WRITE_MS: u64 = 250;
+/// The reply to a read may take this many bytes, however low the limit is.
+const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
 /// The most that one round of eviction frees, in bytes.
 const ROUND_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -114,6 +117,14 @@ impl MemoryLimit {
     /// Returns the limit in bytes; 0: none.
     pub(crate) fn max(&self) -> u64 {
         self.max.load(Relaxed)
+    }
+
+    /// Returns the largest reply to a read in bytes: twice the limit.
+    pub(crate) fn read_reply_bytes_max(&self) -> usize {
+        match self.max() as usize {
+            0 => REPLY_BYTES_MAX,
+            max => max.saturating_mul(2).clamp(READ_REPLY_BYTES_MIN, REPLY_BYTES_MAX),
+        }
     }
 
     /// Sets the limit, and from it the limit for the buffers of `clients`.

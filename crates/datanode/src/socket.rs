@@ -129,7 +129,12 @@ impl Socket {
 
     /// Bytes of memory that the buffers take. A value that several connections are sending counts in equal parts.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.input.capacity() + self.output.capacity() + self.backlog.held_bytes()
+        self.input.capacity() + self.held_output_bytes()
+    }
+
+    /// Returns the part of [`held_bytes`](Self::held_bytes) that replies take.
+    pub(crate) fn held_output_bytes(&self) -> usize {
+        self.output.capacity() + self.backlog.held_bytes()
     }
 
     /// Whether [`held_bytes`](Self::held_bytes) may grow without a read or a write.

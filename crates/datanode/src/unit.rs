@@ -409,10 +409,13 @@ fn run_in(
     if command.may_be_put_off {
         context.put_off_long();
     }
+    if command.is_measured && !command.write {
+        reply.limit(node.memory.read_reply_bytes_max());
+    }
     let start = reply.position();
     let mut outcome = run(&mut context, args, reply);
     if reply.is_too_long() {
-        outcome = Err(annulet_commands::reply_too_large());
+        outcome = Err(annulet_resp::reply_too_large());
     }
     let mut is_put_off = false;
     if let Err(error) = &outcome {

@@ -33,7 +33,7 @@ pub use large::LargeArg;
 pub use limits::Limits;
 pub use number::parse_integer;
 pub use protocol_error::ProtocolError;
-pub use reply::Reply;
+pub use reply::{REPLY_BYTES_MAX, Reply, reply_too_large};
 pub use request::{Batch, Form, Progress, RequestParser};
 pub use version::Version;
 pub use write::write_request;

@@ -10,9 +10,19 @@ use memchr::memchr2;
 use crate::write::{write_bulk, write_count, write_integer};
 use crate::{Attached, Error, Version, double};
 
-/// Length of the output behind which no more strings are written, in bytes: the longest value, and unsent replies before it.
-/// Some commands may name one value millions of times.
-const OUTPUT_BYTES_MAX: usize = (512 + 32) << 20;
+/// The largest reply in bytes: the longest value and its frame.
+pub const REPLY_BYTES_MAX: usize = (512 << 20) + 1024;
+/// Bytes beyond the limit up to which strings are still written: for the short replies to the remaining writes of a
+/// transaction. Then they are left out, because some commands may name one value millions of times.
+const SLACK_BYTES: usize = 32 << 20;
+
+/// Returns the error for a reply that would take too much memory.
+pub fn reply_too_large() -> Error {
+    Error::Other(
+        "ERR the reply is larger than 512 MiB or than twice maxmemory; ask for less at a time"
+            .to_owned(),
+    )
+}
 
 /// Writes one reply. Commands choose types and values; only this type depends on the protocol version.
 #[derive(Debug)]
@@ -20,17 +30,57 @@ pub struct Reply<'a> {
     out: &'a mut BytesMut,
     attached: Option<&'a mut Attached>,
     version: Version,
+    /// The length of `out` and of the attached values at which the reply reaches its limit.
+    end: usize,
+    /// Whether [`Reply::check_room`] has failed.
+    has_overflowed: bool,
 }
 
 impl<'a> Reply<'a> {
     /// Creates a reply that is appended to `out`.
     pub fn new(out: &'a mut BytesMut, version: Version) -> Self {
-        Self { out, attached: None, version }
+        let end = out.len() + REPLY_BYTES_MAX;
+        Self { out, attached: None, version, end, has_overflowed: false }
     }
 
     /// Creates a reply whose large shared values may be attached to the output instead of being copied.
     pub fn attaching(out: &'a mut BytesMut, attached: &'a mut Attached, version: Version) -> Self {
-        Self { out, attached: Some(attached), version }
+        let end = out.len() + attached.bytes() + REPLY_BYTES_MAX;
+        Self { out, attached: Some(attached), version, end, has_overflowed: false }
+    }
+
+    /// Lowers the limit of the reply to `bytes` more than what has been written.
+    pub fn limit(&mut self, bytes: usize) {
+        self.end = self.end.min(self.output_bytes().saturating_add(bytes));
+    }
+
+    /// Checks that the reply keeps its limit with `more_bytes` added. A command whose reply may be large calls this before
+    /// it changes anything: afterwards the reply is not refused.
+    ///
+    /// # Errors
+    /// [`reply_too_large`]. The caller has to [truncate](Self::truncate) the reply.
+    #[inline]
+    pub fn check_room(&mut self, more_bytes: usize) -> Result<(), Error> {
+        if self.output_bytes() + more_bytes <= self.end {
+            return Ok(());
+        }
+        self.has_overflowed = true;
+        Err(reply_too_large())
+    }
+
+    /// Returns whether [`check_room`](Self::check_room) has ever failed.
+    pub fn has_overflowed(&self) -> bool {
+        self.has_overflowed
+    }
+
+    /// Returns how many bytes [`bulk`](Self::bulk) writes for a string at most.
+    pub fn bulk_bytes(string: &[u8]) -> usize {
+        string.len() + "$536870912\r\n\r\n".len()
+    }
+
+    #[inline]
+    fn output_bytes(&self) -> usize {
+        self.out.len() + self.attached.as_ref().map_or(0, |attached| attached.bytes())
     }
 
     /// Returns the protocol version, for replies that differ by more than the type of a value, such as nested pairs.
@@ -88,7 +138,7 @@ impl<'a> Reply<'a> {
     /// by an error.
     #[inline]
     pub fn is_too_long(&self) -> bool {
-        self.out.len() > OUTPUT_BYTES_MAX
+        self.out.len() > self.end + SLACK_BYTES
     }
 
     /// Writes a shared string. A large one is attached to the output instead of being copied, if the output allows it.

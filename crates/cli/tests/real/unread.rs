@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::support::cluster::{Cluster, info};
 use crate::support::resp::request;
 use crate::support::{Client, Value, wait};
+use crate::unsharded::UNSHARDED;
 
 const MIB: u64 = 1024 * 1024;
 
@@ -58,4 +59,36 @@ fn clients_that_read_nothing_are_closed_when_their_requests_fill_the_room_of_all
     assert_eq!(reader.call(&["STRLEN", "key"]), Value::Integer(15_000));
     let held = info(port, "mem_clients_normal");
     assert!(held <= 64_000_000, "{held} bytes");
+}
+
+#[test]
+fn large_replies_arrive_through_every_node_and_evict_nothing() {
+    let cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let mut cache = Client::connect(ports[0]);
+    assert_eq!(cache.call(&["CONFIG", "SET", "maxmemory", "32mb"]), Value::ok());
+    wait::until("every node knows its limit", Duration::from_secs(30), || {
+        ports.iter().all(|port| info(*port, "maxmemory") == 32 * MIB)
+    });
+    let value = "v".repeat(100_000);
+    for key in 0..80 {
+        assert_eq!(cache.call(&["SET", &key.to_string(), &value]), Value::ok());
+    }
+    let all = Value::Array(vec![Value::bulk(&value); 200]);
+    for &port in &ports {
+        let mut client = Client::connect(port + UNSHARDED);
+        (1..=200)
+            .for_each(|len| assert_eq!(client.call(&["RPUSH", "list", &value]).integer(), len));
+        assert!(client.call(&["LRANGE", "list", "0", "-1"]) == all);
+        let _silent = [(); 4].map(|()| {
+            let mut reader = Client::connect(port + UNSHARDED);
+            reader.send(&request(&["LRANGE", "list", "0", "-1"])).expect("a connection");
+            reader
+        });
+        wait::until("readers are closed", Duration::from_secs(60), || {
+            info(port, "evicted_clients") >= 3
+        });
+        assert!(client.call(&["LPOP", "list", "200"]) == all);
+    }
+    assert_eq!(cache.call(&["DBSIZE"]), Value::Integer(80));
 }

@@ -30,12 +30,12 @@ impl End {
 }
 
 /// Pops up to `count` elements from one end of the list. `write` gets their number first, then each in order. Returns false,
-/// and writes nothing, when there is no such key.
+/// and writes nothing, when there is no such key. Nothing is popped if `write` fails.
 pub(super) fn pop(
     cx: &mut Context<'_>,
     key: &[u8],
     (end, count): (End, usize),
-    write: impl FnOnce(usize, &mut dyn Iterator<Item = &[u8]>),
+    write: impl FnOnce(usize, &mut dyn Iterator<Item = &[u8]>) -> Outcome,
 ) -> Result<bool, Error> {
     cx.check_removal(key, count, POPPED_AT_ONCE_MAX)?;
     let mut list = cx.edit::<List>(key)?;
@@ -50,8 +50,8 @@ pub(super) fn pop(
     };
     let mut members = list.view().range(position..position + count);
     match end {
-        End::Left => write(count, &mut members),
-        End::Right => write(count, &mut members.rev()),
+        End::Left => write(count, &mut members)?,
+        End::Right => write(count, &mut members.rev())?,
     }
     if count > 0 {
         list.remove(count, ListEdit::Remove { position, count });

@@ -85,6 +85,7 @@ fn pop_one(cx: &mut Context<'_>, args: Args<'_>, end: End, reply: &mut Reply<'_>
             reply.array(2);
             reply.bulk(key);
             members.for_each(|member| reply.bulk(member));
+            reply.check_room(0)
         })?;
         if found {
             return Ok(());
@@ -106,6 +107,7 @@ fn pop_many(cx: &mut Context<'_>, args: Args<'_>, at: usize, reply: &mut Reply<'
             reply.bulk(key);
             reply.array(count);
             members.for_each(|member| reply.bulk(member));
+            reply.check_room(0)
         })?;
         return Ok(());
     }

@@ -102,7 +102,10 @@ fn move_one(
     // Refuses a destination of another type before anything is popped.
     cx.view::<List>(destination)?;
     let mut moved = Vec::new();
-    pop(cx, source, (from, 1), |_, members| members.for_each(|member| moved = member.to_vec()))?;
+    pop(cx, source, (from, 1), |_, members| {
+        members.for_each(|member| moved = member.to_vec());
+        reply.check_room(Reply::bulk_bytes(&moved))
+    })?;
     cx.edit::<List>(destination)?.apply(push(to, &[&moved[..]]));
     reply.bulk(&moved);
     Ok(())
@@ -119,6 +122,7 @@ fn move_within(
     let mut list = cx.edit::<List>(key)?;
     let position = if from == End::Left { 0 } else { list.view().len() - 1 };
     let moved = list.view().get(position).unwrap_or_default().to_vec();
+    reply.check_room(Reply::bulk_bytes(&moved))?;
     list.apply(push(to, &[&moved[..]]));
     let position = if to == End::Left { position + 1 } else { position };
     list.apply(ListEdit::Remove { position, count: 1 });

@@ -42,6 +42,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: End) ->
     let Some(count) = args.get(2) else {
         let found = pop(cx, args.at(1), (end, 1), |_, members| {
             members.for_each(|member| reply.bulk(member));
+            reply.check_room(0)
         })?;
         if !found {
             reply.null();
@@ -53,6 +54,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: End) ->
     let found = pop(cx, args.at(1), (end, count), |count, members| {
         reply.array(count);
         members.for_each(|member| reply.bulk(member));
+        reply.check_room(0)
     })?;
     if !found {
         reply.null_array();

@@ -65,9 +65,10 @@ fn pop(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     } else if chosen.is_empty() {
         reply.null();
     }
+    chosen.iter().for_each(|member| reply.bulk(member));
+    reply.check_room(0)?;
     for member in &chosen {
         set.apply(SetEdit::Remove(member));
-        reply.bulk(member);
     }
     Ok(())
 }

@@ -103,6 +103,8 @@ pub(crate) const BZMPOP: Spec = Spec {
 
 /// Most members that are popped while clients wait for the slot.
 const POPPED_AT_ONCE_MAX: usize = 10_000;
+/// Most bytes that a score, and the pair around it, add to a reply.
+const SCORE_BYTES_MAX: usize = 40;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Side {
@@ -121,12 +123,13 @@ impl Side {
     }
 }
 
-/// Pops up to `count` members, the outermost first; none when there is no such key.
+/// Pops up to `count` members, the outermost first; none when there is no such key, or if they would not fit into `reply`.
 fn take(
     cx: &mut Context<'_>,
     key: &[u8],
     side: Side,
     count: usize,
+    reply: &mut Reply<'_>,
 ) -> Result<Vec<(Vec<u8>, f64)>, Error> {
     cx.check_removal(key, count, POPPED_AT_ONCE_MAX)?;
     let mut set = cx.edit::<SortedSet>(key)?;
@@ -137,6 +140,8 @@ fn take(
         Side::Min => set.view().range(0..count).map(owned).collect(),
         Side::Max => set.view().range(len - count..len).rev().map(owned).collect(),
     };
+    let bytes = taken.iter().map(|(member, _)| Reply::bulk_bytes(member) + SCORE_BYTES_MAX);
+    reply.check_room(Reply::bulk_bytes(key) + bytes.sum::<usize>())?;
     match &taken[..] {
         [] => {}
         [(member, _)] => _ = set.apply(SortedSetEdit::Remove(ByteStrings::Given(&[member]))),
@@ -159,7 +164,7 @@ fn pop(cx: &mut Context<'_>, args: Args<'_>, side: Side, reply: &mut Reply<'_>) 
         count.ok_or(Error::NotPositive)
     });
     let count = count.transpose()?;
-    let taken = take(cx, args.at(1), side, count.unwrap_or(1))?;
+    let taken = take(cx, args.at(1), side, count.unwrap_or(1), reply)?;
     let in_pairs = count.is_some() && reply.version() == Version::Resp3;
     reply.array(if in_pairs { taken.len() } else { 2 * taken.len() });
     for (member, score) in &taken {
@@ -174,7 +179,7 @@ fn pop(cx: &mut Context<'_>, args: Args<'_>, side: Side, reply: &mut Reply<'_>) 
 
 fn pop_one(cx: &mut Context<'_>, args: Args<'_>, side: Side, reply: &mut Reply<'_>) -> Outcome {
     for key in args.iter().take(args.len() - 1).skip(1) {
-        if let Some((member, score)) = take(cx, key, side, 1)?.first() {
+        if let Some((member, score)) = take(cx, key, side, 1, reply)?.first() {
             reply.array(3);
             reply.bulk(key);
             reply.bulk(member);
@@ -190,7 +195,7 @@ fn pop_one(cx: &mut Context<'_>, args: Args<'_>, side: Side, reply: &mut Reply<'
 fn pop_many(cx: &mut Context<'_>, args: Args<'_>, at: usize, reply: &mut Reply<'_>) -> Outcome {
     let PopArgs { keys, side, count } = PopArgs::parse(args, at, Side::parse)?;
     for key in keys.map(|at| args.at(at)) {
-        let taken = take(cx, key, side, count)?;
+        let taken = take(cx, key, side, count, reply)?;
         if taken.is_empty() {
             continue;
         }

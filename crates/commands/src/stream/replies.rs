@@ -46,6 +46,16 @@ pub(super) fn entry(entry: StreamEntry<'_>, reply: &mut Reply<'_>) {
     }
 }
 
+/// Returns how many bytes [`entry`] writes at most.
+pub(super) fn entry_bytes(entry: StreamEntry<'_>) -> usize {
+    const ID_AND_HEADERS_BYTES: usize = 64;
+    let fields = entry
+        .fields
+        .into_iter()
+        .map(|(name, value)| Reply::bulk_bytes(name) + Reply::bulk_bytes(value));
+    ID_AND_HEADERS_BYTES + fields.sum::<usize>()
+}
+
 /// Writes entries.
 pub(super) fn entries<'v>(
     entries: impl Iterator<Item = StreamEntry<'v>> + Clone,

@@ -59,6 +59,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     replies::id(next, reply);
     write_claimed(stream.view(), &claimed, request.is_just_id, reply);
     replies::ids(&deleted, reply);
+    reply.check_room(0)?;
     Claims { group, consumer, claimed, deleted }.apply(now, |edit| {
         stream.apply(edit);
     });

@@ -48,13 +48,14 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = Request::parse(args, now)?;
     report_consumer(cx, key, (name, consumer));
     let mut stream = cx.edit::<Stream>(key)?;
+    let (claimed, deleted) = request.find(stream.view(), name, now);
+    write_claimed(stream.view(), &claimed, request.is_just_id, reply);
+    reply.check_room(0)?;
     if request.last_id > last_id {
         let entries_read = stream.view().group(name).and_then(|group| group.entries_read());
         let last_id = request.last_id;
         stream.apply(StreamEdit::SetGroup { group: name, last_id, entries_read });
     }
-    let (claimed, deleted) = request.find(stream.view(), name, now);
-    write_claimed(stream.view(), &claimed, request.is_just_id, reply);
     Claims { group: name, consumer, claimed, deleted }.apply(now, |edit| {
         stream.apply(edit);
     });

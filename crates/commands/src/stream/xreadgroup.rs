@@ -59,10 +59,20 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         streams.push((key, parse_from(id)?));
     }
     let (now, mut found) = (cx.now(), Vec::new());
+    let mut reply_bytes = 0;
     for (key, from) in streams {
+        let Some(view) = cx.view::<Stream>(key)? else { continue };
+        let Some(delivery) = Delivery::find(view, &request, from, now) else { continue };
+        reply_bytes += Reply::bulk_bytes(key) + delivery.entries.reply_bytes(view);
+        if let Err(error) = reply.check_room(reply_bytes) {
+            // New entries of earlier streams are delivered already. Those of this one stay for the next read.
+            if found.iter().any(|(_, entries)| matches!(entries, Entries::New(..))) {
+                break;
+            }
+            return Err(error);
+        }
         report_consumer(cx, key, (group, consumer));
         let mut stream = cx.edit::<Stream>(key)?;
-        let Some(delivery) = Delivery::find(stream.view(), &request, from, now) else { continue };
         let is_active = !delivery.pending.is_empty() && from.is_none();
         let active = is_active.then_some(now);
         stream.apply(StreamEdit::SetConsumer { group, consumer, seen: now, active });
@@ -185,6 +195,17 @@ impl Delivery {
 }
 
 impl Entries {
+    /// Returns about how many bytes [`Self::write`] writes.
+    fn reply_bytes(&self, stream: StreamView<'_>) -> usize {
+        match self {
+            Self::None => 0,
+            Self::New(first, last) => stream.range(*first, *last).map(replies::entry_bytes).sum(),
+            Self::Pending(ids) => {
+                ids.iter().filter_map(|id| stream.get(*id)).map(replies::entry_bytes).sum()
+            }
+        }
+    }
+
     fn write(&self, stream: StreamView<'_>, reply: &mut Reply<'_>) {
         match self {
             Self::None => reply.array(0),

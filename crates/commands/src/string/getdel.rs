@@ -23,7 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    if cx.reply_string(args.at(1), reply)? {
+    if super::reply_before_change(cx, args.at(1), reply)? {
         cx.remove(args.at(1));
     }
     Ok(())

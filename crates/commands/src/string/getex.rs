@@ -35,7 +35,7 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let change = Change::parse(args)?;
     let (key, now) = (args.at(1), cx.now());
-    if !cx.reply_string(key, reply)? {
+    if !super::reply_before_change(cx, key, reply)? {
         return Ok(());
     }
     match change {

@@ -23,7 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    cx.reply_string(args.at(1), reply)?;
+    super::reply_before_change(cx, args.at(1), reply)?;
     cx.put_arg(args.at(1), args, 2, Expiry::Never);
     Ok(())
 }

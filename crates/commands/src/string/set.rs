@@ -43,7 +43,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
 
     let old = match get {
-        true => cx.reply_string(key, reply)?,
+        true => super::reply_before_change(cx, key, reply)?,
         false => condition != Condition::Always && cx.exists(key),
     };
     let wanted = match condition {

@@ -81,14 +81,21 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             Part::Watched(watcher) => is_unchanged &= cx.is_unchanged(key, watcher),
         }
     }
+    let mut outcome = Ok(());
     if is_unchanged {
+        let mut may_have_changed = false;
         reply.array(args.len() / 2);
         for (_, part) in pairs() {
             match Part::decode(part) {
-                Some(Part::Request(request)) => run_one(cx, request, reply),
+                Some(Part::Request(request)) => may_have_changed |= run_one(cx, request, reply),
                 Some(Part::Watched(_)) | None => reply.ok(),
             }
             cx.check_put_off()?;
+            if reply.has_overflowed() && !may_have_changed {
+                // A later command may delete what this one could not return.
+                outcome = Err(annulet_resp::reply_too_large());
+                break;
+            }
         }
     } else {
         reply.null_array();
@@ -99,7 +106,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             cx.unwatch(key, watcher);
         }
     }
-    Ok(())
+    outcome
 }
 
 /// Checks one request before the transaction begins, and changes nothing. Returns the cached script that it names by SHA1.
@@ -159,12 +166,17 @@ fn parse(request: &[u8]) -> OwnedArgs {
     }
 }
 
-fn run_one(cx: &mut Context<'_>, request: &[u8], reply: &mut Reply<'_>) {
+/// Runs one request. Returns whether it may have changed something.
+fn run_one(cx: &mut Context<'_>, request: &[u8], reply: &mut Reply<'_>) -> bool {
     let args = parse(request);
     match table::resolve(args.as_args()) {
         Ok(spec) => {
-            call(cx, spec, args.as_args(), reply);
+            let has_run = call(cx, spec, args.as_args(), reply);
+            spec.group == Group::Scripting || has_run && !spec.flags.contains(Flags::READ)
         }
-        Err(error) => reply.error(&error),
+        Err(error) => {
+            reply.error(&error);
+            false
+        }
     }
 }

@@ -94,6 +94,8 @@ struct State {
     given: u64,
     /// When the last bytes arrived, or when there was last no request to answer, in boot milliseconds.
     heard_ms: u64,
+    /// No request times out before this boot time in milliseconds: its answer may be, or wait behind, a long one that is arriving.
+    receiving_until_ms: u64,
     /// A PROBE was sent and is not answered.
     probed: bool,
     broken: Option<String>,
@@ -292,6 +294,8 @@ impl Link {
                         let whole =
                             pieces.take(args).ok_or("it sent an unexpected piece of a frame")?;
                         input.advance(length);
+                        self.state.borrow_mut().receiving_until_ms =
+                            clock::boot_millis() + SILENCE_MS;
                         if let Some(mut whole) = whole {
                             self.take_answers(&mut whole, &mut RequestParser::new(LIMITS), None)?;
                             (whole.is_empty())
@@ -358,6 +362,9 @@ impl Link {
                 state.output.drop_request(id);
             }
             self.wake.raise();
+        }
+        if now < self.state.borrow().receiving_until_ms {
+            return;
         }
         let late = self.state.borrow().pending.ids(|asked| asked.deadline <= now);
         for id in late {

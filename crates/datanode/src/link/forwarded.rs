@@ -13,6 +13,7 @@ use annulet_store::{Db, UnixMillis};
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
+use super::later::fills_link;
 use super::wire::{Cell, Forward, LIMITS, Results};
 use crate::execute::{self, KeysCommand, Lookups, Ran};
 use crate::long::{self, Until};
@@ -215,7 +216,9 @@ impl Frame {
             };
             let (request, behind) = requests.split_at(length);
             requests = behind;
-            let has_room = !is_over && out.len() - start < REPLIES_BYTES_MAX;
+            let has_room = !is_over
+                && out.len() - start < REPLIES_BYTES_MAX
+                && !fills_link(node, out.len() - start);
             let room = Room { to_answer: has_room, to_wait: may_wait };
             let state = (&mut stopped, &mut lookups);
             match self.step(node, parser.args(request), (now, room), state, out) {

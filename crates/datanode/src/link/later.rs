@@ -21,7 +21,18 @@ use crate::stats;
 use crate::wait::{self, CancelGuard, Cancellation, Signal};
 
 /// Unsent bytes of answers on one link, above which the link is not read and waiting requests do not run.
-pub(super) const OUTPUT_BYTES_MAX: usize = 32 * 1024 * 1024;
+const OUTPUT_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Unsent bytes of answers that one link may have, however little memory the node has.
+const OUTPUT_BYTES_MIN: usize = 1024 * 1024;
+
+/// Returns whether `bytes` of answers fill the share of one link. The links from all workers of all other nodes together
+/// may hold as much as the buffers of all clients.
+pub(super) fn fills_link(node: &Node, bytes: usize) -> bool {
+    bytes >= OUTPUT_BYTES_MIN && {
+        let links = node.view().members().len().saturating_sub(1) * node.workers.count();
+        bytes >= (node.clients.buffer_bytes_max() / links.max(1)).min(OUTPUT_BYTES_MAX)
+    }
+}
 
 /// How long the sender of a request that takes long waits on after each answer at least, in milliseconds. It allows somewhat more.
 const PATIENCE_MS_MIN: u64 = 100;

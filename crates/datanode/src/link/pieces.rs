@@ -65,6 +65,10 @@ impl Outgoing {
                 self.long.push_back(Long { id, bytes, begun: false });
             }
         }
+        if length > PIECE_BYTES {
+            // The short frames must not keep the memory of the long one alive.
+            self.short = BytesMut::from(&self.short[..]);
+        }
         self.long_bytes += length;
         written
     }

@@ -14,7 +14,7 @@ use bytes::Buf;
 
 use super::forwarded::Frame;
 use super::gathered::{self, gather_here};
-use super::later::{Later, OUTPUT_BYTES_MAX, run_rest, spawn};
+use super::later::{Later, fills_link, run_rest, spawn};
 use super::pieces::Incoming;
 use super::probe::answer_probe;
 use super::scanned::scan_here;
@@ -59,7 +59,7 @@ async fn answer_link(
     let mut stopped = pin!(stop.wait_for(|stop| *stop));
     let (mut missing, mut pieces) = (None, Incoming::default());
     loop {
-        let full = is_full(&socket, later);
+        let full = is_full(node, &socket, later);
         if !full {
             missing = take_requests(node, &mut socket, (&mut parser, &mut pieces), later)?;
         }
@@ -86,9 +86,9 @@ async fn answer_link(
     }
 }
 
-fn is_full(socket: &Socket, later: &Later) -> bool {
+fn is_full(node: &Node, socket: &Socket, later: &Later) -> bool {
     let unsent_bytes = socket.output.len() + later.ready.borrow().len();
-    unsent_bytes >= OUTPUT_BYTES_MAX || later.frames.get() >= FRAMES_MAX
+    fills_link(node, unsent_bytes) || later.frames.get() >= FRAMES_MAX
 }
 
 /// Takes the frames in the input, and runs what they ask for. Returns how many bytes are missing of the next frame; `None` if there
@@ -100,7 +100,9 @@ fn take_requests(
     later: &Rc<Later>,
 ) -> Result<Option<usize>, String> {
     let began_micros = clock::unix_micros();
-    while !is_full(socket, later) && clock::unix_micros().abs_diff(began_micros) < TURN_MICROS_MAX {
+    while !is_full(node, socket, later)
+        && clock::unix_micros().abs_diff(began_micros) < TURN_MICROS_MAX
+    {
         let input = &mut socket.input;
         match parser.parse(input).map_err(|error| error.to_string())? {
             Progress::Incomplete { missing_bytes_min } => return Ok(Some(missing_bytes_min)),

@@ -273,6 +273,7 @@ impl Connection {
             return Next::Continue;
         };
         self.session.command = spec.name;
+        self.has_written |= spec.is_write();
         let (db, version) = (self.session.db, self.session.version);
         let request = Request { spec, args, encoded, db, version };
         if self.subscriptions.is_some()

@@ -126,6 +126,14 @@ impl Ground<Rc<Link>> for Here<'_> {
         last: Option<&Obstacle>,
     ) -> Attempt<Rc<Link>> {
         let (shared, now) = (self.shared, clock::boot_millis());
+        let node = &shared.node;
+        if !shared.has_room_at(command.place) && node.view().owner(slot) == Some(&node.me()) {
+            // Backpressure: tried again after a pause, for as long as the client needs.
+            command.deadline.set(now + node.config.forward_timeout_ms);
+            return Attempt::Blocked(Obstacle::Unreachable(
+                "earlier replies are unread".to_owned(),
+            ));
+        }
         let deadline = command.deadline.get();
         let is_late = now >= deadline;
         let obstacle = match (run_here(shared, slot, command), shared.mode) {
@@ -216,7 +224,7 @@ fn run_here(shared: &Shared, slot: Slot, command: &Command) -> Ran {
     let ran = execute::run_keys_apart(&shared.node, keys, (head.db, now), args, &slots, out_of);
     if let Ran::Done(lookups) = ran {
         shared.node.stats.look(lookups);
-        shared.replies.borrow_mut().fill(command.place, &out);
+        shared.answer(command.place, &out);
     }
     ran
 }

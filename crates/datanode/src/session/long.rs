@@ -51,6 +51,6 @@ async fn run(shared: &Shared, command: &Command) -> Option<()> {
     };
     let Ran::Done(lookups) = ran else { return None };
     shared.node.stats.look(lookups);
-    shared.replies.borrow_mut().fill(command.place, &out);
+    shared.answer(command.place, &out);
     Some(())
 }

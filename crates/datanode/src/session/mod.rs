@@ -42,7 +42,7 @@ pub(crate) use self::batch::Workbench;
 use self::shared::Shared;
 use self::subscriptions::Subscriptions;
 use self::transaction::Queue;
-use crate::clients::Client;
+use crate::clients::{BufferUsage, Client};
 use crate::drain::shutdown::ClientService;
 use crate::node::Node;
 use crate::socket::{Read, Socket, Traffic, Turn};
@@ -112,7 +112,8 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
         blocked: false,
         full: false,
         batches: 0,
-        held_bytes: 0,
+        usage: BufferUsage::default(),
+        has_written: false,
         stranger_until_ms: None,
         idle_timeout_s: 0,
     };
@@ -158,7 +159,9 @@ struct Connection {
     /// Batches that have run since other connections had their turn.
     batches: usize,
     /// Size of the buffers, as the registry of clients knows it.
-    held_bytes: usize,
+    usage: BufferUsage,
+    /// The client has sent a write since it last had all of its replies.
+    has_written: bool,
     /// When the connection is closed unless it has authenticated, in boot milliseconds.
     stranger_until_ms: Option<u64>,
     /// The setting `timeout` as the connection last read it, in seconds.
@@ -355,11 +358,19 @@ impl Connection {
             + 2 * self.session.names_bytes()
             + self.subscriptions_bytes()
             + self.transaction_bytes();
-        if held != self.held_bytes {
-            self.held_bytes = held;
-            let is_stranger = !self.session.authenticated;
-            let has_unread = self.socket.unsent_bytes() > 0;
-            self.shared.node.clients.measured(&self.record, (held, has_unread), is_stranger);
+        let unsent_bytes = self.socket.unsent_bytes();
+        let replies = self.shared.replies.borrow();
+        self.has_written &= unsent_bytes > 0 || !replies.is_empty() || self.queue.is_some();
+        let reply_bytes = self.socket.held_output_bytes() + replies.held_bytes();
+        let usage = BufferUsage {
+            bytes: held,
+            reply_bytes,
+            unsent_bytes,
+            answers_writes: self.has_written,
+        };
+        if usage != self.usage {
+            self.usage = usage;
+            self.shared.node.clients.measured(&self.record, usage, !self.session.authenticated);
         }
     }
 
@@ -452,6 +463,6 @@ mod tests {
     #[test]
     fn ten_thousand_idle_connections_take_little() {
         let each = future_bytes(serve) + size_of::<Shared>() + size_of::<Client>();
-        assert!(each <= 2400, "{each} bytes, without what tokio and the kernel keep");
+        assert!(each <= 2464, "{each} bytes, without what tokio and the kernel keep");
     }
 }

@@ -73,6 +73,11 @@ impl Replies {
         self.front.len()
     }
 
+    /// Returns whether no earlier reply is missing before the one at `place`.
+    pub(crate) fn is_next(&self, place: Place) -> bool {
+        place.0 == self.left
+    }
+
     /// Appends a ready reply.
     pub(crate) fn push(&mut self, reply: &[u8]) {
         self.push_with(|out| out.extend_from_slice(reply));

@@ -256,6 +256,21 @@ impl Shared {
         true
     }
 
+    /// Returns whether a queued command may add its reply at `place`. Later replies do not count against the next one: the
+    /// client cannot read them before it.
+    pub(super) fn has_room_at(&self, place: Place) -> bool {
+        let replies = self.replies.borrow();
+        let ready =
+            if replies.is_next(place) { replies.front_bytes() } else { replies.ready_bytes() };
+        let limit = (self.node.clients.buffer_bytes_max() / 4).min(super::OUTPUT_BYTES_MAX);
+        self.unsent_bytes.get() + ready <= limit || self.is_abandoned.get()
+    }
+
+    /// Stores the reply to a queued command, unless the connection has ended.
+    pub(super) fn answer(&self, place: Place, reply: &[u8]) {
+        self.replies.borrow_mut().fill(place, if self.is_abandoned.get() { &[] } else { reply });
+    }
+
     /// Returns the bytes of replies that the client could read now.
     fn owed_bytes(&self) -> usize {
         self.unsent_bytes.get() + self.replies.borrow().front_bytes()

@@ -120,7 +120,7 @@ async fn read(
                 let bytes_each = (out.len() - before) / count + 1;
                 keys_max = (STRETCH_REPLY_BYTES / bytes_each).clamp(1, KEYS_MAX);
             }
-            Err(error) if count > 1 && error == annulet_commands::reply_too_large() => {
+            Err(error) if count > 1 && error == annulet_resp::reply_too_large() => {
                 keys_max = count / 2;
                 continue;
             }

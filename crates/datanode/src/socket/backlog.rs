@@ -22,6 +22,8 @@ pub(super) struct Backlog {
     pieces: VecDeque<Piece>,
     bytes: usize,
     shared: usize,
+    /// Bytes of the first piece that were sent, if it is not shared. They are freed with its rest.
+    sent_bytes: usize,
 }
 
 enum Piece {
@@ -62,13 +64,13 @@ impl Backlog {
     /// Returns the bytes of memory that the pieces take. A value with several holders counts in equal parts.
     pub(super) fn held_bytes(&self) -> usize {
         if self.shared == 0 {
-            return self.bytes;
+            return self.bytes + self.sent_bytes;
         }
         let held = self.pieces.iter().map(|piece| match piece {
             Piece::Bytes(bytes) => bytes.len(),
             Piece::Shared { value, .. } => value.len() / Arc::strong_count(value),
         });
-        held.sum()
+        held.sum::<usize>() + self.sent_bytes
     }
 
     /// Whether the backlog has values that other holders may drop, after which they count in full.
@@ -127,8 +129,12 @@ impl Backlog {
             count -= taken;
             front.advance(taken);
             if !front.rest().is_empty() {
+                if let Piece::Bytes(_) = front {
+                    self.sent_bytes += taken;
+                }
                 break;
             }
+            self.sent_bytes = 0;
             if let Some(Piece::Shared { .. }) = self.pieces.pop_front() {
                 self.shared -= 1;
             }

@@ -3,6 +3,7 @@
 use annulet_store::{Db, DbKind, UnixMillis};
 
 use super::*;
+use crate::execute::{KeysCommand, run_keys};
 use crate::memory::{self, Policy};
 
 const LIMIT: u64 = 8_000_000;
@@ -85,7 +86,7 @@ async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_wri
     guard.entries().put(UnixMillis(1), queue, b"large", &vec![0; LIMIT as usize / 4], None);
     drop(guard);
     assert_eq!(overfill(node, Db::default()), 0, "the queue has overshot the limit");
-    assert!(matches!(shares(node), [2..=3, 121..]), "{:?}", shares(node));
+    assert!(matches!(shares(node), [2..=3, 121..=123]), "{:?}", shares(node));
 }
 
 #[tokio::test]
@@ -98,4 +99,66 @@ async fn two_keyspaces_that_evict_share_the_memory_and_refuse_nothing() {
     memory::set_policy(node, DbKind::Sharded, Policy::NoEviction);
     assert!(overfill(node, Db::default()) > 0);
     assert_eq!(overfill(node, unsharded), 0, "it has a reserve, too");
+}
+
+#[tokio::test]
+async fn reads_that_have_waited_for_a_slot_run_as_fast_as_the_client_takes_their_replies() {
+    let member = Member::with(Config { client_buffers_max: LIMIT, ..Config::default() });
+    let value = "v".repeat(1_000_000);
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["SET", "a", &value])).await;
+    client.send(&request(&["GET", "a"]).repeat(100)).await;
+    member.waits(101).await;
+    member.thaw();
+    client.receives(b"+OK\r\n").await;
+    assert!(stats::get(&member.node.stats.waiting) > 0, "all replies are in memory");
+    let mut reply = vec![0; value.len() + 2];
+    for _ in 0..100 {
+        assert_eq!(client.line().await, "$1000000\r\n");
+        client.0.read_exact(&mut reply).await.expect("a connection");
+    }
+}
+
+#[tokio::test]
+async fn nothing_changes_for_a_reply_that_is_refused() {
+    let member = Member::new();
+    let db = Db::unsharded(0).expect("a database");
+    let slot = db.slot_of(b"");
+    let value = "v".repeat(2000);
+    // Returns the reply, and whether anything has changed.
+    let run = |words: Vec<Vec<u8>>| {
+        let mut args = annulet_resp::OwnedArgs::default();
+        words.iter().for_each(|word| args.push(word));
+        let args = args.as_args();
+        let spec = annulet_commands::resolve(args)
+            .ok()
+            .or_else(|| annulet_commands::find_internal(args.name()));
+        let command = spec.and_then(KeysCommand::of).expect("a command");
+        let mut out = bytes::BytesMut::new();
+        let mut reply = annulet_resp::Reply::new(&mut out, annulet_resp::Version::Resp2);
+        reply.limit(1000);
+        let sequence = || member.node.keyspace().lock(slot).entries().sequence();
+        let before = sequence();
+        run_keys(&member.node, command, (db, UnixMillis(1)), args, &[slot], &mut reply);
+        (text(&out), sequence() != before)
+    };
+    let words = |line: &str| line.replace('#', &value).split(' ').map(Vec::from).collect();
+    let transaction = |first: &[&str], second: &[&str]| {
+        vec![b"*exec".to_vec(), b"l".to_vec(), request(first), b"l".to_vec(), request(second)]
+    };
+    let fill =
+        "RPUSH l a #,SADD s #,ZADD z 1 #,SET k #,HSET h f #,XADD x 1 f #,XGROUP CREATE x g 0";
+    fill.split(',').for_each(|line| assert!(run(words(line)).1, "{line}"));
+    let pops = "RPOP l,LPOP l 2,LMPOP 1 l RIGHT,BRPOP l 0,RPOPLPUSH l m,RPOPLPUSH l l,SPOP s,ZPOPMIN z,BZPOPMAX z 0,\
+                ZMPOP 1 z MIN,GETDEL k,GETSET k 1,SET k 1 GET,GETEX k EX 1,HGETDEL h FIELDS 1 f,\
+                XREADGROUP GROUP g c NOACK STREAMS x >,XCLAIM x g c 0 1 FORCE";
+    let read = ["LRANGE", "l", "0", "-1"];
+    for (index, words) in
+        pops.split(',').map(words).chain([transaction(&read, &["DEL", "l"])]).enumerate()
+    {
+        let (reply, has_changed) = run(words);
+        assert!(reply.contains("the reply is larger") && !has_changed, "{index}: {reply}");
+    }
+    let (reply, _) = run(transaction(&["LPOP", "l"], &read));
+    assert!(reply.starts_with(&text(b"*2\r\n$1\r\na\r\n-ERR the reply")), "{reply}");
 }

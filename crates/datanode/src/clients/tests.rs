@@ -1,0 +1,87 @@
+//! Which clients are closed when their buffers take too much memory.
+
+use super::*;
+
+fn client(clients: &Clients, authenticated: bool) -> Arc<Client> {
+    let mut session = Session::new(clients.next_id(), "127.0.0.1:1".into(), String::new(), 0);
+    session.authenticated = authenticated;
+    clients.admit(&session).expect("there is room")
+}
+
+#[test]
+fn the_client_with_the_largest_buffers_is_closed_when_all_together_take_too_much() {
+    let clients = Clients::new(10, 10, 1 << 20);
+    let [small, large, last] = [(); 3].map(|()| client(&clients, true));
+    let max = clients.buffer_bytes_max();
+    clients.measured(&small, requests(max / 4), false);
+    clients.measured(&large, requests(max / 4 * 3), false);
+    assert_eq!(clients.evicted(), 0, "all may be about to read");
+    clients.measured(&last, requests(max / 2), false);
+    assert!(large.is_evicted() && !small.is_evicted() && !last.is_evicted());
+    assert_eq!(clients.buffer_bytes(), (max / 4 + max / 2) as u64);
+    clients.measured(&large, requests(max), false);
+    assert_eq!(clients.evicted(), 1, "its buffers are as good as freed");
+}
+
+#[test]
+fn strangers_have_a_small_account_of_their_own() {
+    let clients = Clients::new(10, 10, 1 << 20);
+    let (known, stranger, other) =
+        (client(&clients, true), client(&clients, false), client(&clients, false));
+    let max = clients.buffer_bytes_max();
+    clients.measured(&known, requests(max - 10), false);
+    clients.measured(&other, requests(max / 10), true);
+    clients.measured(&stranger, requests(max / 5), true);
+    assert!(stranger.is_evicted() && !known.is_evicted() && !other.is_evicted());
+    clients.measured(&other, requests(10), false);
+    assert_eq!(clients.buffer_bytes(), max as u64, "it has shown the password");
+    clients.forget(other.session().id);
+    assert_eq!(clients.buffer_bytes(), max as u64 - 10);
+}
+
+#[test]
+fn blocked_clients_are_counted_while_the_registry_is_locked() {
+    let clients = Clients::new(2, 2, 1 << 20);
+    let both = [(); 2].map(|()| client(&clients, true));
+    let [first, second] = both.each_ref().map(|client| clients.begin_to_block(client));
+    let registry = clients.open.lock();
+    assert_eq!(clients.count_blocked(), 2);
+    drop((first, second));
+    assert_eq!(clients.count_blocked(), 0);
+    drop(registry);
+}
+
+#[test]
+fn a_client_without_password_gives_its_place_to_a_newcomer() {
+    let clients = Clients::new(2, 2, 1 << 20);
+    let (known, stranger) = (client(&clients, true), client(&clients, false));
+    client(&clients, true);
+    assert!(stranger.is_evicted() && !known.is_evicted());
+    let session = Session::new(9, "127.0.0.1:1".into(), String::new(), 0);
+    assert!(clients.admit(&session).is_none(), "all have shown the password");
+}
+
+fn requests(bytes: usize) -> BufferUsage {
+    BufferUsage { bytes, ..BufferUsage::default() }
+}
+
+fn replies(bytes: usize, answers_writes: bool) -> BufferUsage {
+    BufferUsage { bytes, reply_bytes: bytes, unsent_bytes: bytes, answers_writes }
+}
+
+#[test]
+fn one_large_read_is_sent_and_replies_to_writes_are_dropped_last() {
+    let clients = Clients::new(10, 10, 1 << 20);
+    let max = clients.buffer_bytes_max();
+    let [reader, second, poppers @ .., last] = [(); 6].map(|()| client(&clients, true));
+    clients.measured(&reader, replies(2 * max, false), false);
+    clients.measured(&second, replies(2 * max, false), false);
+    assert!(second.is_evicted() && !reader.is_evicted());
+    for (popper, bytes) in poppers.iter().zip([10 * max, 2 * max, 2 * max]) {
+        clients.measured(popper, replies(bytes, true), false);
+    }
+    assert!(reader.is_evicted());
+    assert_eq!((clients.evicted(), clients.buffer_bytes()), (2, 14 * max as u64));
+    clients.measured(&last, replies(max, true), false);
+    assert_eq!(clients.buffer_bytes(), 5 * max as u64, "they have a limit, too");
+}
