@@ -18,7 +18,6 @@ use smallvec::SmallVec;
 use crate::garbage;
 use crate::held::Hold;
 use crate::lock_time::{measured, recent_cpu_micros};
-use crate::memory;
 use crate::node::Node;
 use crate::slot_figures::SlotFigures;
 
@@ -326,7 +325,7 @@ impl<'n> Unit<'n> {
 fn growth_bytes_max(node: &Node) -> u64 {
     match node.memory.max() {
         0 => u64::MAX,
-        max => max.saturating_sub(memory::used_bytes(node)).saturating_add(OVERSHOOT_BYTES_MAX),
+        max => max.saturating_sub(node.keyspace().used_bytes()).saturating_add(OVERSHOOT_BYTES_MAX),
     }
 }
 

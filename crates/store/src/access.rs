@@ -10,9 +10,8 @@ use crate::{ClockShift, Effect, UnixMillis};
 
 const HEAT_BITS: u32 = 8;
 const SECONDS_MASK: u32 = u32::MAX >> HEAT_BITS;
-/// A longer idle time means that the access lies up to an hour ahead: another thread has read the clock later, or the clock
-/// was set back.
-const IDLE_SECONDS_MAX: u32 = SECONDS_MASK - 3600;
+/// A longer idle time means that the access lies a few seconds ahead: another thread or node has read its clock later.
+const IDLE_SECONDS_MAX: u32 = SECONDS_MASK - 10;
 
 /// When and how often one entry was accessed: 24 bits of seconds, 8 bits of heat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

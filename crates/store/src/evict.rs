@@ -227,9 +227,7 @@ impl Evictor {
         let coldness = heat.coldness(access, now);
         let noise = noise(entry, self.salt);
         let rank = match (rule.first, deadline) {
-            (EvictFirst::Coldest, _) => {
-                (coldness + COLDNESS_MIN).clamp(0, RANK_MAX as i64) as usize
-            }
+            (EvictFirst::Coldest, _) => rank_of_coldness(coldness),
             (EvictFirst::SoonestToExpire, Some(deadline)) => rank_of_deadline(deadline, now),
             (EvictFirst::SoonestToExpire, None) => 0,
             (EvictFirst::Random, _) => noise as usize % RANKS,
@@ -302,16 +300,35 @@ fn noise(entry: &Entry, salt: u64) -> u64 {
 
 /// Returns the eviction rank for a deadline: higher for an earlier one, in 16 steps per doubling of the remaining time.
 fn rank_of_deadline(deadline: UnixMillis, now: UnixMillis) -> usize {
+    RANK_MAX - logarithm(deadline.0.saturating_sub(now.0))
+}
+
+/// Returns the eviction rank for a coldness. The upper half of the ranks is logarithmic, so that idle times of minutes and
+/// days differ even before the half-life has been learned.
+fn rank_of_coldness(coldness: i64) -> usize {
+    let rank = (coldness + COLDNESS_MIN).max(0) as usize;
+    rank.checked_sub(RANKS / 2)
+        .map_or(rank, |rest| RANKS / 2 + logarithm(rest as u64))
+        .min(RANK_MAX)
+}
+
+/// Returns about `16 * log2(1 + number / 16)`.
+fn logarithm(number: u64) -> usize {
+    let number = number.saturating_add(16);
+    let doublings = number.ilog2() - 4;
     // The four bits after the highest one select the sixteenth of a doubling.
-    let left = deadline.0.saturating_sub(now.0).saturating_add(16);
-    let doublings = left.ilog2();
-    let sixteenths = (left >> (doublings - 4)) & 15;
-    RANK_MAX - (doublings as usize * 16 + sixteenths as usize)
+    doublings as usize * 16 + ((number >> doublings) & 15) as usize
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn very_cold_entries_have_different_ranks() {
+        let ranks = [-255, 0, 256, 257, 258, 2_000, 3_000, 1 << 20, 1 << 29].map(rank_of_coldness);
+        assert!(ranks.is_sorted_by(|one, other| one < other), "{ranks:?}");
+    }
 
     #[test]
     fn the_sooner_an_entry_expires_the_higher_is_its_rank() {

@@ -67,7 +67,8 @@ async fn answer_link(
         let has_more =
             later.ready.borrow_mut().write(&mut socket).map_err(|error| error.to_string())?;
         later.follow(socket.output.len());
-        let more = has_more || !full && missing.is_none();
+        let more =
+            has_more || if full { !is_full(node, &socket, later) } else { missing.is_none() };
         tokio::select! {
             biased;
             turn = socket.turn(!full, missing.unwrap_or(0)) => {

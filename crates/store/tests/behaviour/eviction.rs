@@ -137,7 +137,7 @@ fn a_few_large_values_are_evicted_one_by_one_and_the_coldest_first() {
             "{left} are left, of {mean} on average"
         );
     }
-    assert!(!evict(&keyspace, &mut evictor, (COLDEST, second(50)), 0), "nothing is left");
+    assert_eq!(exact_bytes(&keyspace), 0, "not even an empty table is left");
 }
 
 #[test]
