@@ -33,6 +33,8 @@ const PACK_RATIO: u64 = 10;
 const PACKING_HELPS_SHARE: u64 = 100;
 /// Upper bound for the duration of packing, in milliseconds.
 const PACKING_MS_MAX: u64 = 3_600_000;
+/// Rounds of expiry between two counts of the keys on an idle node. Each count locks all slots.
+const IDLE_ROUNDS_PER_MEASUREMENT: u32 = 50;
 /// Rounds of expiry between two measurements.
 const ROUNDS_PER_MEASUREMENT: u32 = 10;
 /// How long the watchers (WATCH) of a node stay after it has left, in milliseconds: a drained node still finishes the
@@ -48,6 +50,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut round, mut counted, mut measured_at) = (0, Counted::default(), clock::boot_millis());
+    let mut last_activity = None;
     let mut expire_next = Slot::FIRST;
     let mut version = node.view().version();
     let mut last_seen_ms = BTreeMap::new();
@@ -56,7 +59,10 @@ pub(crate) async fn run(node: Arc<Node>) {
             _ = ticks.tick() => {}
             _ = stop.wait_for(|stop| *stop) => return,
         }
-        expire_next = expire(&node, expire_next).await;
+        if node.keyspace().due(UnixMillis(clock::unix_millis()), Slot::FIRST).is_some() {
+            expire_next = expire(&node, expire_next).await;
+            last_activity = None;
+        }
         round += 1;
         // While slots move, the numbers of keys change fast, and `annulet status` and the drain port show them.
         let is_leaving = !matches!(*node.drain.borrow(), DrainState::Staying);
@@ -69,12 +75,23 @@ pub(crate) async fn run(node: Arc<Node>) {
             let now = clock::boot_millis();
             node.stats.measure(&mut counted, now.saturating_sub(measured_at));
             measured_at = now;
-            measure(&node);
+            let activity = activity(&node);
+            if last_activity.replace(activity) != Some(activity)
+                || round % IDLE_ROUNDS_PER_MEASUREMENT == 0
+            {
+                measure(&node);
+            }
             node.clients.keep_to_limit();
             pack_if_worth_it(&node);
             remove_orphaned_watchers(&node, &mut last_seen_ms, now);
         }
     }
+}
+
+/// Returns counters that stay the same while the node is idle.
+fn activity(node: &Node) -> [u64; 4] {
+    let forwarded = stats::get(&node.stats.served_for_others);
+    [node.stats.commands(), forwarded, *node.changes().borrow(), node.keyspace().used_bytes()]
 }
 
 /// Removes expired entries from the slots that this node owns, beginning at `first`, until there are none or the time
