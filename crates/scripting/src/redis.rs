@@ -71,9 +71,9 @@ fn call(lua: &Lua, state: &State, args: MultiValue, raises: bool) -> mlua::Resul
             let request = state.request.borrow();
             let mut out = state.reply.borrow_mut();
             out.clear();
-            with_host(|host| {
-                host.call(request.as_args(), &mut Reply::new(&mut out, state.version.get()));
-            });
+            let mut reply = Reply::new(&mut out, state.version.get());
+            reply.limit(state.memory.bytes_max());
+            with_host(|host| host.call(request.as_args(), &mut reply));
             state.memory.make_room(lua, out.len())?;
             let bytes = out.len().saturating_mul(REPLY_GROWTH_MAX);
             state.memory.allocating(lua, bytes, || to_lua::answer(lua, &out))?

@@ -308,3 +308,17 @@ fn a_message_for_the_log_is_cut_off() {
     evaluate_on(&mut engine(8 << 20), &mut host, script, Version::Resp2);
     assert_eq!(host.logged_bytes, 1024);
 }
+
+#[test]
+fn a_command_is_told_that_its_reply_must_fit_the_memory_limit() {
+    struct LargeReplyHost;
+    impl Host for LargeReplyHost {
+        fn call(&mut self, _: Args<'_>, reply: &mut Reply<'_>) {
+            let fits = reply.check_room(9 << 20).is_ok();
+            reply.integer(fits.into());
+        }
+    }
+    let script = b"return redis.call('get', 'k')";
+    let reply = evaluate_on(&mut engine(8 << 20), &mut LargeReplyHost, script, Version::Resp2);
+    assert_eq!(reply, ":0\\r\\n");
+}

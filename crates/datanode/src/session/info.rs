@@ -18,7 +18,7 @@ use crate::server_info::host_and_port;
 
 /// How long INFO waits for other nodes. It then leaves their databases out and does not fail, because clients send INFO to
 /// check a new connection.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT_MS: u64 = 1000;
 /// Pause before a database that is changing its owner is asked for again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The request that makes another node count its unsharded databases.
@@ -47,9 +47,9 @@ pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>, local: &str) {
     });
 }
 
-/// Counts the keys of all unsharded databases whose owners answer within [`TIMEOUT`].
+/// Counts the keys of all unsharded databases whose owners answer within [`TIMEOUT_MS`].
 async fn count(shared: &Shared) -> UnshardedCounts {
-    let until = tokio::time::Instant::now() + TIMEOUT;
+    let until_ms = clock::boot_millis() + TIMEOUT_MS;
     let link_deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     let (db, mut counts) = (Mode::Unsharded.first_db(), UnshardedCounts::default());
     loop {
@@ -62,12 +62,13 @@ async fn count(shared: &Shared) -> UnshardedCounts {
             }));
         }
         for answer in answers {
+            let left = Duration::from_millis(until_ms.saturating_sub(clock::boot_millis()));
             // An answer that has arrived is taken also after the timeout.
-            if let Ok(Word::Gathered(parts)) = tokio::time::timeout_at(until, answer.word()).await {
+            if let Ok(Word::Gathered(parts)) = tokio::time::timeout(left, answer.word()).await {
                 parts.iter().for_each(|(_, part)| counts.merge_encoded(part));
             }
         }
-        if counts.missing_slots().next().is_none() || tokio::time::Instant::now() >= until {
+        if counts.missing_slots().next().is_none() || clock::boot_millis() >= until_ms {
             return counts;
         }
         tokio::time::sleep(RETRY_PAUSE).await;
