@@ -84,7 +84,7 @@ pub(crate) fn run_keys(
         unit.finish();
         return Ran::Wait;
     }
-    if command.grows && !memory::has_room(node, at.0) {
+    if command.grows && !memory::has_room(node, at.0, Some(args)) {
         unit.finish();
         return run_when_full(node, command, at, args, slots, reply);
     }
@@ -162,7 +162,7 @@ fn run_when_full(
     slots: &[Slot],
     reply: &mut Reply<'_>,
 ) -> Ran {
-    if let Some(command) = command.admitted(memory::make_room(node, at.0)) {
+    if let Some(command) = command.admitted(memory::make_room(node, at.0, Some(args))) {
         return run_keys(node, command, at, args, slots, reply);
     }
     reply.error(&Error::OutOfMemory);

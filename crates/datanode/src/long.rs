@@ -147,8 +147,9 @@ impl Long {
 
     fn occupy(&self, args: Args<'_>, out: &mut BytesMut) -> Ran {
         let (node, command) = (&*self.node, self.command);
-        let has_room =
-            !command.grows || memory::has_room(node, self.db) || memory::make_room(node, self.db);
+        let has_room = !command.grows
+            || memory::has_room(node, self.db, Some(args))
+            || memory::make_room(node, self.db, Some(args));
         let Some(command) = command.admitted(has_room) else {
             return self.fail(&Error::OutOfMemory, out);
         };
@@ -222,7 +223,10 @@ impl Long {
 
     fn run(&self, args: Args<'_>, out: &mut BytesMut) -> Ran {
         let (node, command) = (&*self.node, self.command);
-        if command.grows && !memory::has_room(node, self.db) && !memory::make_room(node, self.db) {
+        if command.grows
+            && !memory::has_room(node, self.db, Some(args))
+            && !memory::make_room(node, self.db, Some(args))
+        {
             return self.fail(&Error::OutOfMemory, out);
         }
         let mut hold = None;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use annulet_commands::Mode;
 use annulet_net::{clock, process, random};
-use annulet_resp::REPLY_BYTES_MAX;
+use annulet_resp::{Args, REPLY_BYTES_MAX};
 use annulet_store::{Db, DbKind, Evictor, UnixMillis, Wanted};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -45,6 +45,8 @@ const INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Writes may exceed the limit by 1/8 while the keys that would be evicted are in busy or migrating slots.
 const OVERDRAFT_SHARE: u64 = 8;
+/// A request counts as at most 1/8 of the limit: see [`limit_for`].
+const REQUEST_SHARE: u64 = 8;
 /// How long the background thread evicts before its other tasks run, in milliseconds.
 const TURN_MS: u64 = 5;
 /// With how many random entries an evicted one is compared, in effect: `maxmemory-samples` of Redis.
@@ -205,20 +207,32 @@ fn taken_bytes(node: &Node) -> u64 {
     node.keyspace().used_bytes() + node.memory.resident.wasted()
 }
 
+/// Returns the limit in bytes up to which a request is admitted, if that of the node is `max`.
+///
+/// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
+/// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
+fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
+    if node.memory.policy(db.kind()) != Policy::NoEviction {
+        return max;
+    }
+    let request_bytes: usize = request.into_iter().flat_map(Args::iter).map(<[u8]>::len).sum();
+    max - (2 * request_bytes as u64).min(max / REQUEST_SHARE)
+}
+
 /// Returns whether a command that needs memory in `db` may run without evicting.
 #[inline]
-pub(crate) fn has_room(node: &Node, db: Db) -> bool {
+pub(crate) fn has_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
     let max = node.memory.max();
     max == 0
-        || taken_bytes(node) <= max - max / RESERVE_SHARE
-        || Usage::of(node).excess_bytes(db.kind(), max) == 0
+        || taken_bytes(node) <= max - max / RESERVE_SHARE - max / REQUEST_SHARE
+        || Usage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
 }
 
 /// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
 /// locked slot.
 #[cold]
-pub(crate) fn make_room(node: &Node, db: Db) -> bool {
-    let (max, kind) = (node.memory.max(), db.kind());
+pub(crate) fn make_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
+    let (max, kind) = (limit_for(node, db, request, node.memory.max()), db.kind());
     if max == 0 {
         // The limit was removed after the command had checked it.
         return true;

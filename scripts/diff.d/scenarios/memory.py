@@ -1,4 +1,5 @@
 """A node at its memory limit: which commands, transactions and scripts are refused, and that those have no effect."""
+import os
 import time
 
 import compare
@@ -24,6 +25,7 @@ def run(comparison, _random):
             comparison.case(f"the limit is reached within {commands[-2:]}", lambda clients: crossing(clients[node], commands))
         for command in ("INCR @n", "DEL @s", *(writes.in_script("INCR @n", flags) for flags in FLAGS[:3])):
             comparison.case(f"the node fills up between {command!r} and EXEC", lambda clients: before_exec(clients, node, command))
+    comparison.case("a small write after a large one was refused", after_a_refused_job)
     comparison.same("CONFIG SET maxmemory 0")
 
 
@@ -49,6 +51,13 @@ def on_a_full_node(comparison):
         commands = writes.prefixed(f"{{m}}{number}", request + writes.READS)
         # Of a transaction only the reply to EXEC counts: the node that queues it need not be the one that is full.
         comparison.case(f"full, through node {node}: {request}", lambda clients: clients[node].run(*commands)[len(request) - 1 :])
+
+
+def after_a_refused_job(clients):
+    """Workers of a queue that its producers have filled need small writes to finish their jobs."""
+    empty(clients[0])
+    is_refused = any(clients[0].call("RPUSH", "{m}jobs", os.urandom(1_000_000))[:1] == b"-" for _ in BALLAST)
+    return [is_refused, clients[1].call("SET", "{m}status", "done")]
 
 
 def crossing(client, commands):

@@ -45,11 +45,11 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
     };
     let unsharded = Db::unsharded(0).expect("a database");
     put(unsharded, b"queue", &vec![0; LIMIT as usize]);
-    assert!((0..100).all(|_| !memory::make_room(node, unsharded)), "unsharded keys are kept");
+    assert!((0..100).all(|_| !memory::make_room(node, unsharded, None)), "unsharded keys are kept");
     put(Db::default(), b"b", &vec![0; 1_000_000]);
     let evicted = async {
         while stats::get(&node.memory.evicted) == 0 {
-            assert!(!memory::make_room(node, unsharded));
+            assert!(!memory::make_room(node, unsharded, None));
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -59,7 +59,7 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
 /// Writes values of 10 kB, as much as twice the limit. Returns how many were refused.
 fn overfill(node: &Node, db: Db) -> usize {
     let is_refused = |number: &u64| {
-        let has_room = memory::has_room(node, db) || memory::make_room(node, db);
+        let has_room = memory::has_room(node, db, None) || memory::make_room(node, db, None);
         if has_room {
             let key = number.to_string().into_bytes();
             let mut guard = node.keyspace().lock(db.slot_of(&key));
