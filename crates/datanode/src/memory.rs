@@ -22,7 +22,6 @@ use annulet_resp::{Args, REPLY_BYTES_MAX};
 use annulet_store::{Db, DbKind, Evictor, UnixMillis, Wanted};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use self::headroom::Headroom;
 pub(crate) use self::policy::Policy;
@@ -33,7 +32,7 @@ use crate::config::Config;
 use crate::garbage::free_here;
 use crate::node::Node;
 use crate::settings::size::memory_or_percent;
-use crate::stats;
+use crate::{stats, wait};
 
 /// The value of `maxmemory` by which a node works out its limit itself.
 pub(crate) const AUTO: &str = "auto";
@@ -300,18 +299,19 @@ pub(crate) async fn keep_free(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut headroom = Headroom::default();
     node.memory.resident.note_empty(process::resident_bytes());
-    let (mut key_bytes, mut active_at) = (0, Instant::now());
+    let (mut key_bytes, mut active_at) = (0, clock::boot_millis());
     let mut woken_at = active_at;
     loop {
-        let is_idle = active_at.elapsed() >= IDLE_INTERVAL;
+        let is_idle = Duration::from_millis(clock::boot_millis() - active_at) >= IDLE_INTERVAL;
+        let pause = if is_idle { IDLE_INTERVAL } else { INTERVAL };
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep_until(woken_at + if is_idle { IDLE_INTERVAL } else { INTERVAL }) => {}
-            () = node.memory.shortage.notified(), if is_idle => active_at = Instant::now(),
+            () = tokio::time::sleep(wait::until(woken_at + pause.as_millis() as u64)) => {}
+            () = node.memory.shortage.notified(), if is_idle => active_at = clock::boot_millis(),
             () = node.clients.large_request() => {}
         }
-        woken_at = Instant::now();
+        woken_at = clock::boot_millis();
         let max = node.memory.max();
         if max == 0 {
             node.memory.resident.measure_waste(0, 0, max, || 0);

@@ -259,6 +259,10 @@ impl Host for Inside<'_, '_> {
         self.cx.random_seed()
     }
 
+    fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
+        table::find(args.name()).map(|_| true)
+    }
+
     fn must_stop(&mut self) -> Option<&'static str> {
         if self.cx.computed_micros() > PUT_OFF_MICROS {
             if self.cx.check_long().is_err() {

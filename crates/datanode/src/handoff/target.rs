@@ -8,6 +8,7 @@ use std::time::Duration;
 use annulet_cluster::handoff::{Promise, STALL_MS_MAX};
 use annulet_cluster::message::Attempt;
 use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
+use annulet_commands::Mode;
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Progress, RequestParser, write_request};
 use annulet_ring::Slot;
@@ -228,9 +229,11 @@ impl Learner<'_> {
 
     /// Evicts keys for what has arrived, as a write would: the background eviction may be slower than the source.
     fn make_room(&mut self) -> Result<(), Refusal> {
-        if !memory::has_room(self.node) {
+        for db in [Mode::Standalone, Mode::Unsharded].map(Mode::first_db) {
             // If nothing can be evicted, the reservation decides.
-            memory::make_room(self.node);
+            if !memory::has_room(self.node, db, None) {
+                memory::make_room(self.node, db, None);
+            }
         }
         self.batch.as_mut().map_or(Ok(()), |batch| batch.reservation.cover_arrivals())
     }

@@ -208,8 +208,7 @@ pub(super) async fn run_rest(
             break;
         }
         if rest.takes_long() {
-            let time = (&mut deadline, patience_ms);
-            run_long(node, (id, frame), &mut rest, time, later).await;
+            run_long(node, (id, frame), &mut rest, (&mut deadline, patience_ms), later).await;
             if later.closed.get() {
                 break;
             }
