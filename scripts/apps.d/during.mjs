@@ -4,7 +4,7 @@ import path from "node:path";
 
 const folder = process.env.APP_FOLDER;
 export const host = "127.0.0.1";
-export const plain = Number(process.env.PLAIN_PORT);
+export const plain = Number(process.env.SHARDED_PORT);
 export const cluster = Number(process.env.CLUSTER_PORT);
 export const unsharded = Number(process.env.UNSHARDED_PORT);
 

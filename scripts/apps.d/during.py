@@ -4,7 +4,7 @@ import pathlib
 from concurrent.futures import ThreadPoolExecutor
 
 HOST = "127.0.0.1"
-PLAIN, CLUSTER, UNSHARDED = (int(os.environ[name]) for name in ("PLAIN_PORT", "CLUSTER_PORT", "UNSHARDED_PORT"))
+PLAIN, CLUSTER, UNSHARDED = (int(os.environ[name]) for name in ("SHARDED_PORT", "CLUSTER_PORT", "UNSHARDED_PORT"))
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
 
 

@@ -198,7 +198,7 @@ impl Channels {
     }
 
     /// Checks whether a queue is still full. Returns true if one was and none is: waiting commands have to be woken.
-    fn relieve(&self, state: &State) -> bool {
+    fn update_backpressure(&self, state: &State) -> bool {
         let is_relieved = self.is_full() && !state.peers.values().any(Peer::is_full);
         if is_relieved {
             self.backpressure_until_ms.store(clock::boot_millis() + BACKPRESSURE_MS, Relaxed);
@@ -219,7 +219,7 @@ impl Channels {
             if !stays {
                 has_missed |= peer.is_publishing;
                 stats::add(&self.lost_messages, peer.owed_messages());
-                owed.extend(peer.is_owed().then(|| node.clone()));
+                owed.extend(peer.has_unacknowledged().then(|| node.clone()));
                 peer.wake.notify_one();
             }
             stays
@@ -240,7 +240,7 @@ impl Channels {
         if has_missed {
             self.close_subscribers(state);
         }
-        self.relieve(state);
+        self.update_backpressure(state);
     }
 
     /// Applies a batch of another node. `None`: this node does not know the sender as a member, which has to retry.

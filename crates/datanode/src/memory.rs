@@ -245,8 +245,11 @@ pub(crate) fn make_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool 
             break;
         }
         if !evict(node, usage, max) {
-            let evicts_later = node.memory.policy(kind) != Policy::NoEviction
-                && node.memory.evictions[kind as usize].has_skipped.load(Relaxed);
+            let evicts_later = DbKind::ALL.into_iter().any(|kind| {
+                node.memory.policy(kind) != Policy::NoEviction
+                    && usage.excess_bytes(kind, max) > 0
+                    && node.memory.evictions[kind as usize].has_skipped.load(Relaxed)
+            });
             let max = max.saturating_add(if evicts_later { max / OVERDRAFT_SHARE } else { 0 });
             // Memory that is resident but unused does not count: no client could free it.
             let fits = |usage| Usage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;

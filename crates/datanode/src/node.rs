@@ -26,7 +26,7 @@ use crate::clients::{self, Clients};
 use crate::config::{Config, Resolved};
 use crate::control::Standing;
 use crate::drain::DrainState;
-use crate::drain::shutdown::ClientService;
+use crate::drain::shutdown::ClientPortState;
 use crate::given_away::GivenAway;
 use crate::handoff::{Rate, ScriptsSent, Sockets};
 use crate::held::Held;
@@ -86,7 +86,7 @@ pub(crate) struct Node {
     /// The state of a drain.
     pub(crate) drain: watch::Sender<DrainState>,
     /// Whether the node still serves clients.
-    pub(crate) client_service: watch::Sender<ClientService>,
+    pub(crate) client_ports: watch::Sender<ClientPortState>,
     /// Set once, when the node stops: all tasks end.
     pub(crate) stop: watch::Sender<bool>,
     /// The state of the link to the NameNode.
@@ -186,7 +186,7 @@ impl Node {
             started_at_millis: clock::unix_millis(),
             control,
             drain: watch::Sender::new(DrainState::default()),
-            client_service: watch::Sender::default(),
+            client_ports: watch::Sender::default(),
             stop: watch::Sender::new(false),
             standing: watch::Sender::new(Standing::New),
             peers_inbound: AtomicUsize::new(0),

@@ -5,6 +5,7 @@
 //! - A node that joins [copies](sync) the loaded scripts of the others, and a migration sends all scripts ahead of its slots.
 //! - A node that still lacks a script [fetches](fetch) it from the others before it answers `-NOSCRIPT`.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use annulet_commands::{CachedScript, Gather, Sha1};
 use annulet_net::clock;
 use annulet_resp::{Args, write_request};
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 use crate::link::wire::number;
 use crate::link::{Exchanged, Word, exchange};
@@ -102,8 +104,20 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
         for sha1s in missing.chunks(FETCHED_MAX).take_while(|_| !sender.is_closed()) {
             let mut words: Vec<&[u8]> = vec![b"GET"];
             words.extend(sha1s.iter().map(String::as_bytes));
-            let answers = broadcast(&node, &worker, &words).await;
-            found.extend(answers.iter().flat_map(Gather::items).filter_map(|it| store(&node, it)));
+            let mut answers = JoinSet::new();
+            for peer in peers(&node) {
+                answers.spawn_local(receive(send(&node, &worker, &peer, &words)));
+            }
+            // A node that is silent delays only scripts that no other node has.
+            let mut fetched = BTreeMap::new();
+            while fetched.len() < sha1s.len()
+                && let Some(answer) = answers.join_next().await
+            {
+                let Ok(Some(answer)) = answer else { continue };
+                let stored = answer.items().filter_map(|encoded| store(&node, encoded));
+                fetched.extend(stored.map(|cached| (cached.script.sha1(), cached)));
+            }
+            found.extend(fetched.into_values());
         }
         // Fails only if the command was cancelled.
         let _ = sender.send(found);

@@ -18,7 +18,7 @@ use self::ports::{BoundPorts, ClientPort};
 use crate::channels;
 use crate::config::{Config, ConfigError};
 use crate::control::{self, Standing};
-use crate::drain::shutdown::{self, ClientService};
+use crate::drain::shutdown::{self, ClientPortState};
 use crate::drain::{self, DrainState};
 use crate::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
 use crate::session;
@@ -296,7 +296,7 @@ where
     F: Future<Output = ()> + 'static,
 {
     let node = Arc::clone(node);
-    let mut service = node.client_service.subscribe();
+    let mut service = node.client_ports.subscribe();
     let accept = async move {
         while let Some(stream) = next_connection(&node, &listener).await {
             let Ok(stream) = Parked::new(stream) else { continue };
@@ -314,7 +314,7 @@ where
         tokio::select! {
             biased;
             // A load balancer tries another node when a connection is refused.
-            _ = service.wait_for(|service| *service != ClientService::Open) => {}
+            _ = service.wait_for(|service| *service != ClientPortState::Open) => {}
             () = accept => {}
         }
     });

@@ -94,4 +94,4 @@ def _start_haproxy(processes, server):
     path.write_text(text)
     processes.start([*peers.haproxy(), "-db", "-f", path], os.sched_getaffinity(0), port)
     # Cluster clients do not use a load balancer.
-    return {"PLAIN_PORT": port, "CLUSTER_PORT": 0, "UNSHARDED_PORT": port + UNSHARDED_OFFSET}
+    return {"SHARDED_PORT": port, "CLUSTER_PORT": 0, "UNSHARDED_PORT": port + UNSHARDED_OFFSET}

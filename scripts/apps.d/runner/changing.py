@@ -39,7 +39,7 @@ class OneValkey:
         """The ports for applications, in an empty database."""
         for port in (self._port, self._cluster_port):
             Client(port).ask(b"FLUSHALL\r\n", b"+OK\r\n")
-        return {"PLAIN_PORT": self._port, "CLUSTER_PORT": self._cluster_port, "UNSHARDED_PORT": self._port}
+        return {"SHARDED_PORT": self._port, "CLUSTER_PORT": self._cluster_port, "UNSHARDED_PORT": self._port}
 
     def change(self):
         """Gives the application time to work."""
@@ -65,7 +65,7 @@ class ChangingCluster:
         port = next(port for port in self.ports if (port == self._holder()) == holder)
         for offset in (0, UNSHARDED_OFFSET):
             Client(port + offset).ask(b"FLUSHALL\r\n", b"+OK\r\n")
-        return {"PLAIN_PORT": port, "CLUSTER_PORT": port + CLUSTER_OFFSET, "UNSHARDED_PORT": port + UNSHARDED_OFFSET}
+        return {"SHARDED_PORT": port, "CLUSTER_PORT": port + CLUSTER_OFFSET, "UNSHARDED_PORT": port + UNSHARDED_OFFSET}
 
     def change(self):
         """A node joins; when it has its share, the node that holds database 0 drains and leaves."""

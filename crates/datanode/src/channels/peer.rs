@@ -194,13 +194,13 @@ impl Peer {
     }
 
     /// Returns whether the peer has yet to acknowledge a message for its subscribers, or the loss of one.
-    pub(super) fn is_owed(&self) -> bool {
+    pub(super) fn has_unacknowledged(&self) -> bool {
         self.has_lost || self.acknowledged < self.last_wanted
     }
 
     /// Returns whether this node could leave without the peer closing its subscribers.
     pub(super) fn is_flushed(&self) -> bool {
-        !self.is_owed() && !self.expects_more
+        !self.has_unacknowledged() && !self.expects_more
     }
 
     /// Returns the number of unacknowledged messages for known subscribers.

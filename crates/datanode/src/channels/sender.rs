@@ -93,7 +93,7 @@ impl BatchSender {
         let peer = state.peers.get_mut(&self.to).filter(|peer| peer.session == self.session)?;
         let result = change(peer, sequence);
         channels.shed(peer);
-        let is_relieved = channels.relieve(&state);
+        let is_relieved = channels.update_backpressure(&state);
         drop(state);
         if is_relieved {
             self.node.changed();

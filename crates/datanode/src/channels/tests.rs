@@ -54,7 +54,7 @@ impl TestNode {
         let peer = state.peers.values_mut().next().expect("a peer");
         let result = change(peer, state.sequence);
         self.channels.shed(peer);
-        self.channels.relieve(state);
+        self.channels.update_backpressure(state);
         result
     }
 

@@ -15,8 +15,8 @@ use crate::node::Node;
 
 /// How long a node without slots waits for active clients, and later for other nodes, to close their connections.
 const GRACE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long clients may take to read their last replies.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long clients may take to read their last replies, if `drain_timeout_s` is shorter.
+const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// How often the conditions of a shutdown are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A client that has sent a request within this time may be about to send the next one, in microseconds.
@@ -24,7 +24,7 @@ const ACTIVE_WITHIN_MICROS: u64 = 300_000;
 
 /// Whether a node serves clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum ClientService {
+pub(crate) enum ClientPortState {
     /// Clients are accepted, or will be once the ports are open.
     #[default]
     Open,
@@ -38,7 +38,7 @@ pub(crate) enum ClientService {
 pub(crate) fn serves_clients(node: &Node) -> bool {
     // A node that believes its drain refused would never close its clients.
     let is_refused = matches!(*node.drain.borrow(), DrainState::Refused(_));
-    !is_refused && *node.client_service.borrow() != ClientService::Closed
+    !is_refused && *node.client_ports.borrow() != ClientPortState::Closed
 }
 
 /// Stops the node after a drain, and then sets `ended`.
@@ -62,7 +62,8 @@ async fn leave(node: &Node) {
     // a command cannot know that the command did not run.
     let since = || clock::unix_micros().saturating_sub(ACTIVE_WITHIN_MICROS);
     until_none(GRACE_TIMEOUT, || node.clients.count_active_since(since())).await;
-    close_clients(node, CLOSE_TIMEOUT).await;
+    close_clients(node, Duration::from_secs(node.config.drain_timeout_s).max(CLOSE_TIMEOUT_MIN))
+        .await;
     let mut state = node.drain.subscribe();
     let is_drained = |state: &DrainState| matches!(state, DrainState::Drained { .. });
     while state.wait_for(is_drained).await.is_ok_and(|state| state.stays()) {
@@ -97,11 +98,11 @@ async fn until_empty(node: &Node) {
 /// Closes the client ports, and each connection after the replies to its commands under way. Blocking commands are
 /// cancelled without a reply. Then delivers the queued messages. Each of the two takes `timeout` at most.
 pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
-    node.client_service.send_replace(ClientService::Closing);
+    node.client_ports.send_replace(ClientPortState::Closing);
     node.clients.close_all();
     until_none(timeout, || node.clients.count()).await;
     let _ = tokio::time::timeout(timeout, node.channels.flushed()).await;
-    node.client_service.send_replace(ClientService::Closed);
+    node.client_ports.send_replace(ClientPortState::Closed);
 }
 
 /// Waits until the count is zero, for `timeout` at most.

@@ -95,7 +95,7 @@ impl Rest {
     }
 
     /// Returns whether a request waits for a slot that [will reopen](Node::will_reopen).
-    pub(super) fn may_wait_on(&self, node: &Node) -> bool {
+    pub(super) fn may_extend_deadline(&self, node: &Node) -> bool {
         self.stopped.0.iter().any(|(slot, _)| node.will_reopen(*slot))
     }
 

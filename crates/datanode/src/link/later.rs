@@ -238,11 +238,11 @@ pub(super) async fn run_rest(
             continue;
         }
         // Asked before the wait, since the slot may reopen just at the deadline.
-        let may_wait_on = rest.may_wait_on(node);
+        let may_extend_deadline = rest.may_extend_deadline(node);
         wait::for_change(&mut changes, deadline.min(clock::boot_millis() + patience_ms / 4)).await;
         let now = clock::boot_millis();
         // Early enough that the sender has time left to ask a new owner.
-        if now + patience_ms / 2 >= deadline && may_wait_on {
+        if now + patience_ms / 2 >= deadline && may_extend_deadline {
             deadline = later.ask_for_patience((id, frame), patience_ms);
         } else if now >= deadline {
             later.ready.borrow_mut().add(id, |out| frame.give_up(&rest, out));

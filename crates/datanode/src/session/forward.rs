@@ -127,6 +127,12 @@ impl Ground<Rc<Link>> for Here<'_> {
     ) -> Attempt<Rc<Link>> {
         let (shared, now) = (self.shared, clock::boot_millis());
         let node = &shared.node;
+        if shared.is_abandoned() {
+            // Dropped like the unread input of the connection: what it popped would be lost, and what it wrote might overwrite a
+            // later write of the same client on a new connection.
+            shared.answer(command.place, &[]);
+            return Attempt::Settled;
+        }
         if !shared.has_room_at(command.place) && node.view().owner(slot) == Some(&node.me()) {
             // Backpressure: tried again after a pause, for as long as the client needs.
             command.deadline.set(now + node.config.forward_timeout_ms);

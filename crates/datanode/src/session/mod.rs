@@ -43,7 +43,7 @@ use self::shared::Shared;
 use self::subscriptions::Subscriptions;
 use self::transaction::Queue;
 use crate::clients::{BufferUsage, Client};
-use crate::drain::shutdown::ClientService;
+use crate::drain::shutdown::ClientPortState;
 use crate::node::Node;
 use crate::socket::{Read, Socket, Traffic, Turn};
 use crate::stats::Tally;
@@ -252,7 +252,7 @@ impl Connection {
 
     /// Returns whether the node closes all its clients, which do not expect that and may go on sending.
     fn is_node_closing(&self) -> bool {
-        *self.shared.node.client_service.borrow() != ClientService::Open
+        *self.shared.node.client_ports.borrow() != ClientPortState::Open
     }
 
     /// Drops the requests of a closing connection that will not run. Returns whether to read on: some clients read

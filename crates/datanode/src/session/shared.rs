@@ -263,7 +263,7 @@ impl Shared {
         let ready =
             if replies.is_next(place) { replies.front_bytes() } else { replies.ready_bytes() };
         let limit = (self.node.clients.buffer_bytes_max() / 4).min(super::OUTPUT_BYTES_MAX);
-        self.unsent_bytes.get() + ready <= limit || self.is_abandoned.get()
+        self.unsent_bytes.get() + ready <= limit
     }
 
     /// Stores the reply to a queued command, unless the connection has ended.

@@ -79,7 +79,8 @@ pub(super) async fn run_parts(
     let mut renewals = DeadlineRenewals::default();
     loop {
         changes.mark_unchanged();
-        let Round { left, obstacle, refusal } = round(shared, &split, &todo, &mut merged).await?;
+        let SplitAttempt { left, obstacle, refusal } =
+            round(shared, &split, &todo, &mut merged).await?;
         todo = left;
         let ran = keys.end - todo.len();
         if let Some(error) = refusal {
@@ -105,7 +106,7 @@ pub(super) async fn run_parts(
 }
 
 /// The outcome of trying all remaining keys once.
-struct Round {
+struct SplitAttempt {
     /// The keys for which the command has not run.
     left: KeyIndices,
     obstacle: Obstacle,
@@ -119,7 +120,7 @@ async fn round(
     split: &Split<'_>,
     todo: &[usize],
     merged: &mut Merged,
-) -> Result<Round, Error> {
+) -> Result<SplitAttempt, Error> {
     let spec = split.head.spec;
     let keys = todo.iter().map(|&key| (split.slot(key), key));
     let Owners { here, there, nowhere: mut left } = by_owner::<KeyIndices, usize>(shared, keys);
@@ -161,7 +162,7 @@ async fn round(
         }
     }
     left.sort_unstable();
-    Ok(Round { left, obstacle, refusal })
+    Ok(SplitAttempt { left, obstacle, refusal })
 }
 
 /// Sends a command to the owner of its slots.
