@@ -208,7 +208,7 @@ pub struct Load {
     pub sent_keys_per_second: u64,
     /// Bytes of keys sent in the last second.
     pub sent_bytes_per_second: u64,
-    /// Bytes that still fit before the node evicts keys; `None`: it has no limit, or its policy evicts none.
+    /// Bytes that still fit before the node evicts keys; `None`: it has no limit, or its policies evict none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,
     /// Members that the node cannot reach, or some of them if there are many.
@@ -250,13 +250,23 @@ impl UnevictableMemory {
     }
 }
 
-/// The size of a slot's unevictable keys.
+/// The size of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SlotSize {
     /// The slot.
     pub slot: Slot,
-    /// The memory of the keys.
+    /// The memory of the unevictable keys.
     pub bytes: u64,
+    /// The memory of the evictable keys, if the slot holds an unsharded database; else 0.
+    #[serde(default)]
+    pub evictable_bytes: u64,
+}
+
+impl SlotSize {
+    /// Returns the bytes that the slot needs if none of a database's keys is evicted.
+    pub fn total_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.evictable_bytes)
+    }
 }
 
 /// The size of an unsharded database.

@@ -186,10 +186,11 @@ pub(crate) fn auto_max(node: &Node) -> u64 {
     limit / 100 * AUTO_PERCENT / neighbours.count().max(1) as u64
 }
 
-/// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policy evicts nothing.
+/// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policies evict nothing.
 pub(crate) fn free_bytes(node: &Node) -> Option<u64> {
     let max = node.memory.max();
-    let evicts = max > 0 && node.memory.policy(DbKind::Sharded).rule().is_some();
+    let evicts =
+        max > 0 && DbKind::ALL.iter().any(|kind| node.memory.policy(*kind).rule().is_some());
     (evicts && node.cluster_id().is_some())
         .then(|| max.saturating_sub(node.keyspace().used_bytes()))
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock};
 
 use annulet_cluster::message::{
-    Attempt, ClusterId, Config as Topology, SlotSize, ToNameNode, UnevictableMemory,
+    Attempt, ClusterId, Config as Topology, ToNameNode, UnevictableMemory,
 };
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent};
@@ -397,8 +397,8 @@ impl Node {
                 served.keys += figures.keys;
                 served.bytes += figures.bytes;
                 slots += 1;
-                let bytes = capacity.slot_bytes(slot, &figures);
-                sizes.extend((bytes > 0).then_some(SlotSize { slot, bytes }));
+                let size = capacity.slot_size(slot, &figures);
+                sizes.extend((size.total_bytes() > 0).then_some(size));
             }
         }
         served.unevictable = capacity.summary(&sizes, slots);

@@ -56,10 +56,10 @@ impl Naming {
             return;
         };
         let slots_max = slots_per_batch(&source.load, self.slots.owned(&pair.0));
-        let overcommit_bytes = self.overcommit_bytes(source, target);
         let Some(link) = source.link else { return };
         let slots = self.plan.take_waiting(&pair, slots_max);
         debug_assert!(!slots.is_empty(), "only pairs with slots are chosen");
+        let overcommit_bytes = self.overcommit_bytes(source, target, &slots);
         self.plan.attempts += 1;
         let attempt = Attempt { generation: self.identity.generation, number: self.plan.attempts };
         let (source, target) = (source.node().clone(), target.node().clone());

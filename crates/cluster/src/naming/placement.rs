@@ -11,7 +11,7 @@ use annulet_ring::{NodeId, Ring, Slot, SlotSet, balance};
 
 use self::packing::{Bin, Item, Packing};
 use super::{Member, Naming};
-use crate::message::MemberState;
+use crate::message::{MemberState, SlotSize};
 
 /// If possible, 1/16 of a node's memory is left free, so that it still takes writes.
 const HEADROOM_SHARE: u64 = 16;
@@ -44,14 +44,20 @@ impl Naming {
         let ring = balance(&places, &self.sharers(weights));
         let sharers = self.members.iter().filter(|(_, member)| member.has_share());
         let ids: Vec<&NodeId> = sharers.map(|(id, _)| id).collect();
-        let items = self.sized_slots(&ids, &places, &ring);
+        let items = self.sized_slots(&ids, &places, &ring, SlotSize::total_bytes);
         let mut placement = Placement { excess_bytes: self.excess_bytes(), ..Placement::default() };
         if items.is_empty() {
             return (ring, placement);
         }
-        let packing = self.pack(&ids, &items, placement.excess_bytes);
+        let mut packing = self.pack(&ids, &items, placement.excess_bytes);
+        let unevictable;
+        if packing.choices.contains(&None) {
+            // As a last resort, databases lose their evictable keys.
+            unevictable = self.sized_slots(&ids, &places, &ring, |size| size.bytes.max(1));
+            packing = self.pack(&ids, &unevictable, placement.excess_bytes);
+        }
         let mut redirected = BTreeMap::new();
-        for (item, bin) in items.iter().zip(&packing.choices) {
+        for (item, bin) in packing.items.iter().zip(&packing.choices) {
             placement.large.extend(item.is_large.then_some(item.slot));
             placement.unplaced.extend(bin.is_none().then_some(item.slot));
             // A slot without room is still offered: the sizes may be wrong.
@@ -66,15 +72,23 @@ impl Naming {
         (Ring::of_owners(owner), placement)
     }
 
-    /// Returns the slots that have unevictable keys, the largest first. Bins are indices into `ids`.
-    fn sized_slots(&self, ids: &[&NodeId], places: &Ring, ring: &Ring) -> Vec<Item> {
+    /// Returns the slots that need room, the largest first. Bins are indices into `ids`. `needed_bytes` gives the room
+    /// for a large slot.
+    fn sized_slots(
+        &self,
+        ids: &[&NodeId],
+        places: &Ring,
+        ring: &Ring,
+        needed_bytes: fn(&SlotSize) -> u64,
+    ) -> Vec<Item> {
         // From all members: the new owner of a slot may not have reported it yet.
         let large = self.members.values().flat_map(|member| &member.load.unevictable.large_slots);
-        let large: BTreeMap<Slot, u64> = large.map(|size| (size.slot, size.bytes)).collect();
+        let large: BTreeMap<Slot, SlotSize> = large.map(|size| (size.slot, *size)).collect();
         let bin = |ring: &Ring, slot| ids.binary_search(&ring.owner(slot)?).ok();
         let item = |slot| {
             let owner = self.members.get(&self.slots.get(slot).owner.as_ref()?.id)?;
-            let bytes = large.get(&slot).copied().unwrap_or(owner.load.unevictable.slot_bytes);
+            let size = large.get(&slot);
+            let bytes = size.map_or(owner.load.unevictable.slot_bytes, needed_bytes);
             let preferred = bin(ring, slot)?;
             // Policies may differ: a node that evicts nothing needs room for slots whose owner would evict them.
             let needs_room = self.members[ids[preferred]].load.unevictable.slot_bytes > 0;
@@ -82,13 +96,14 @@ impl Naming {
             Some(Item {
                 slot,
                 bytes: (bytes > 0).then_some(bytes.min(BYTES_MAX))?,
-                is_large: large.contains_key(&slot),
+                total_bytes: size.map_or(bytes, SlotSize::total_bytes).min(BYTES_MAX),
+                is_large: size.is_some(),
                 current: bin(places, slot),
                 preferred,
             })
         };
         let mut items: Vec<Item> = Slot::all().filter_map(item).collect();
-        items.sort_by_key(|item| std::cmp::Reverse((item.is_large, item.bytes)));
+        items.sort_by_key(|item| std::cmp::Reverse((item.is_large, item.bytes, item.total_bytes)));
         items
     }
 
@@ -129,14 +144,27 @@ impl Naming {
         draining.map(excess).max().unwrap_or(0)
     }
 
-    /// Returns by how many bytes `target` may exceed its limit for slots of `source`: only in a drain that can succeed,
+    /// Returns by how many bytes `target` may exceed its limit for `slots` of `source`: only in a drain that can succeed,
     /// or whose keys would be lost otherwise.
-    pub(super) fn overcommit_bytes(&self, source: &Member, target: &Member) -> u64 {
+    pub(super) fn overcommit_bytes(
+        &self,
+        source: &Member,
+        target: &Member,
+        slots: &SlotSet,
+    ) -> u64 {
         let placement = &self.plan.placement;
         let helps = placement.unplaced.is_empty() || source.load.is_stopping;
         let limit = target.load.unevictable.limit_bytes.min(BYTES_MAX);
+        // The target reserves a whole database, since it can evict from it only after the migration.
+        let large = source.load.unevictable.large_slots.iter();
+        let moving = large.filter(|size| slots.contains(size.slot));
+        let evictable = moving.map(|size| size.evictable_bytes).fold(0, u64::saturating_add);
         match source.info.state == MemberState::Draining && helps {
-            true => limit / OVERCOMMIT_SHARE + placement.excess_bytes.min(limit),
+            true => {
+                limit / OVERCOMMIT_SHARE
+                    + placement.excess_bytes.min(limit)
+                    + evictable.min(BYTES_MAX)
+            }
             false => 0,
         }
     }

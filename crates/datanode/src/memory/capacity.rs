@@ -72,8 +72,8 @@ impl<'a> Capacity<'a> {
         let bytes = |slot| self.slot_bytes(slot, &figures(slot));
         match self.sharded {
             None => {
-                let evictable = databases.filter(|slot| !self.may_keep(*slot));
-                let evictable = evictable.map(|slot| figures(slot).bytes).sum();
+                let evictable = databases.map(|slot| self.slot_size(slot, &figures(slot)));
+                let evictable = evictable.map(|size| size.evictable_bytes).sum();
                 self.node.keyspace().used_bytes().saturating_sub(evictable)
             }
             Some(rule) if rule.volatile_only => Slot::all().map(bytes).sum(),
@@ -81,27 +81,39 @@ impl<'a> Capacity<'a> {
         }
     }
 
+    /// Returns approximately the size of a slot, for its placement.
+    pub(crate) fn slot_size(&self, slot: Slot, figures: &SlotFigures) -> SlotSize {
+        let bytes = self.slot_bytes(slot, figures);
+        let is_database = figures.keys > 0 && Db::is_unsharded_slot(slot);
+        let evictable_bytes = if is_database { figures.bytes - bytes } else { 0 };
+        SlotSize { slot, bytes, evictable_bytes }
+    }
+
     /// Returns approximately the bytes of a slot's unevictable keys.
-    pub(crate) fn slot_bytes(&self, slot: Slot, figures: &SlotFigures) -> u64 {
+    fn slot_bytes(&self, slot: Slot, figures: &SlotFigures) -> u64 {
         if figures.keys == 0 || !self.may_keep(slot) {
             return 0;
         }
-        if self.sharded.is_none() || Db::is_unsharded_slot(slot) {
+        let (rule, mode) = match Db::is_unsharded_slot(slot) {
+            true => (self.unsharded, Mode::Unsharded),
+            false => (self.sharded, Mode::Standalone),
+        };
+        if rule.is_none() {
             return figures.bytes;
         }
         // As if all keys of the slot were of the same size.
-        let volatile = Db::default().siblings().map(|db| figures.database(db).expires).sum();
+        let volatile = mode.first_db().siblings().map(|db| figures.database(db).expires).sum();
         figures.bytes / figures.keys * figures.keys.saturating_sub(volatile)
     }
 
-    /// Returns the summary for the NameNode. The node serves `served` slots, of which `slots` have unevictable keys.
+    /// Returns the summary for the NameNode. The node serves `served` slots, of which `slots` have a size.
     pub(crate) fn summary(&self, slots: &[SlotSize], served: u64) -> UnevictableMemory {
         let total: u64 = slots.iter().map(|slot| slot.bytes).sum();
         let (mut large_slots, mut other_bytes) = (Vec::new(), 0);
         for slot in slots {
             let is_database = Db::is_unsharded_slot(slot.slot);
             let stands_out = is_database || slot.bytes >= total / LARGE_SLOT_SHARE;
-            if stands_out && slot.bytes >= LARGE_SLOT_BYTES_MIN {
+            if stands_out && slot.total_bytes() >= LARGE_SLOT_BYTES_MIN {
                 large_slots.push(*slot);
             } else if !is_database {
                 other_bytes += slot.bytes;

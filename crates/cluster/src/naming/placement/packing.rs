@@ -11,10 +11,13 @@ const SEARCH_STEPS_MAX: usize = 100_000;
 /// Small slots that are redirected go to one node in runs of this length, which keeps the ring short.
 const RUN_SLOTS: usize = 64;
 
-/// A slot with unevictable keys.
+/// A slot that needs room.
 pub(super) struct Item {
     pub(super) slot: Slot,
+    /// Bytes that must fit.
     pub(super) bytes: u64,
+    /// Bytes that move, with the evictable keys of a database.
+    pub(super) total_bytes: u64,
     /// Whether `bytes` is the slot's own size, and not an average.
     pub(super) is_large: bool,
     /// The bin in which the slot is; `None`: its node drains.
@@ -44,12 +47,14 @@ struct BinContents {
     assigned: u64,
     /// Assigned slots that have to move there.
     arriving: u64,
+    /// The same slots, with the evictable keys of databases.
+    arriving_total: u64,
 }
 
 /// An assignment of slots to nodes.
 pub(super) struct Packing<'a> {
     /// The slots, the largest first.
-    items: &'a [Item],
+    pub(super) items: &'a [Item],
     bins: Vec<Bin>,
     contents: Vec<BinContents>,
     /// The bin of each item; `None`: there is no room for it.
@@ -141,9 +146,9 @@ impl<'a> Packing<'a> {
             (0..self.bins.len()).filter(|bin| self.fits(item, *bin)).collect();
         bins.sort_by_key(|&bin| {
             let moves = item.current != Some(bin);
-            let evicts =
-                moves && self.contents[bin].arriving + item.bytes > self.bins[bin].free_bytes;
-            (evicts, bin != item.preferred, moves, Reverse(self.room(bin)))
+            let free = self.bins[bin].free_bytes.saturating_sub(self.contents[bin].arriving_total);
+            let evicted_bytes = if moves { item.total_bytes.saturating_sub(free) } else { 0 };
+            (evicted_bytes, bin != item.preferred, moves, Reverse(self.room(bin)))
         });
         bins
     }
@@ -176,14 +181,16 @@ impl<'a> Packing<'a> {
 
     fn assign(&mut self, at: usize, bin: Option<usize>) {
         let item = &self.items[at];
-        let arriving = |bin| if item.current == Some(bin) { 0 } else { item.bytes };
+        let arriving = |bin, bytes| if item.current == Some(bin) { 0 } else { bytes };
         if let Some(old) = std::mem::replace(&mut self.choices[at], bin) {
             self.contents[old].assigned -= item.bytes;
-            self.contents[old].arriving -= arriving(old);
+            self.contents[old].arriving -= arriving(old, item.bytes);
+            self.contents[old].arriving_total -= arriving(old, item.total_bytes);
         }
         if let Some(new) = bin {
             self.contents[new].assigned += item.bytes;
-            self.contents[new].arriving += arriving(new);
+            self.contents[new].arriving += arriving(new, item.bytes);
+            self.contents[new].arriving_total += arriving(new, item.total_bytes);
         }
     }
 

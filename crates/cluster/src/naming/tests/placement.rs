@@ -24,10 +24,20 @@ impl SizedWorld {
         let mut large = Vec::new();
         for (name, sizes) in names.iter().zip(nodes) {
             world.process(name).obedient = false;
-            let size = |(slot, percent)| SlotSize { slot, bytes: percent * PERCENT };
+            let size =
+                |(slot, percent)| SlotSize { slot, bytes: percent * PERCENT, evictable_bytes: 0 };
             large.extend(world.owned(name).iter().zip(sizes.iter().copied()).map(size));
         }
         Self { world, large, slot_bytes: 0, is_stopping: false, refusals: 0 }
+    }
+
+    /// Makes this percentage of every large slot evictable.
+    fn evictable(mut self, percent: u64) -> Self {
+        for size in &mut self.large {
+            size.evictable_bytes = size.bytes * percent / 100;
+            size.bytes -= size.evictable_bytes;
+        }
+        self
     }
 
     fn large_of(&self, id: &NodeId) -> Vec<SlotSize> {
@@ -38,12 +48,16 @@ impl SizedWorld {
     fn report(&mut self) {
         for name in self.world.processes.keys().copied().collect::<Vec<_>>() {
             let large_slots = self.large_of(&self.world.node(name).id);
+            let used = large_slots.iter().map(SlotSize::total_bytes).sum();
+            let evicts = self.large.iter().any(|size| size.evictable_bytes > 0);
+            let free_bytes = evicts.then_some((100 * PERCENT).saturating_sub(used));
             let unevictable = UnevictableMemory {
                 limit_bytes: 100 * PERCENT,
                 slot_bytes: self.slot_bytes,
                 large_slots,
             };
-            let load = Load { unevictable, is_stopping: self.is_stopping, ..Load::default() };
+            let load =
+                Load { unevictable, free_bytes, is_stopping: self.is_stopping, ..Load::default() };
             let version = self.world.process(name).view.version();
             self.world.send(name, ToNameNode::Heartbeat { sequence: 1, version, load });
         }
@@ -68,7 +82,7 @@ impl SizedWorld {
         let mut large = self.large_of(&target.id);
         let arriving = self.large.iter().filter(|size| slots.contains(size.slot));
         let is_empty = self.slot_bytes == 0 && arriving.clone().count() == 0;
-        large.extend(arriving);
+        large.extend(arriving.map(|size| SlotSize { bytes: size.total_bytes(), ..*size }));
         let count = (self.world.naming.slots.owned(&target.id) + slots.len()) as u64;
         let bytes = large.iter().map(|size| size.bytes).sum::<u64>() + count * self.slot_bytes;
         let answer = if is_empty || bytes <= 100 * PERCENT + overcommit_bytes {
@@ -104,6 +118,23 @@ fn a_drain_finds_the_placement_that_has_room() {
         let mut cluster = SizedWorld::new(nodes);
         assert_eq!((cluster.drain(), cluster.refusals), (None, 0), "{case}");
     }
+}
+
+#[test]
+fn an_evictable_database_goes_where_the_least_is_evicted() {
+    for (b, c, emptier) in [(95, 0, "c"), (0, 95, "b"), (95, 30, "c"), (30, 95, "b")] {
+        let mut cluster = SizedWorld::new(&[&[95], &[b], &[c]]).evictable(100);
+        assert_eq!((cluster.drain(), cluster.refusals), (None, 0));
+        assert!(cluster.world.owned(emptier).contains(cluster.large[0].slot), "{b} and {c}");
+    }
+}
+
+#[test]
+fn a_full_node_accepts_a_database_if_the_persistent_keys_fit() {
+    let nodes: &[&[u64]] = &[&[95], &[95]];
+    let mut cluster = SizedWorld::new(nodes).evictable(60);
+    assert_eq!((cluster.drain(), cluster.refusals), (None, 0));
+    assert_eq!(SizedWorld::new(nodes).evictable(20).drain(), Some(MemberState::Active));
 }
 
 #[test]
