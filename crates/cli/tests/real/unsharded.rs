@@ -60,11 +60,11 @@ fn scripts_and_waiting_clients_follow_a_database_at_once() {
 }
 
 #[test]
-fn scripts_count_towards_the_memory_of_their_node_until_they_are_removed() {
+fn the_memory_of_scripts_is_shown_apart_from_that_of_keys_until_they_are_removed() {
     let cluster = Cluster::start(1);
     let port = cluster.ports()[0];
     let figures = || {
-        let names = ["used_memory", "used_memory_scripts", "number_of_cached_scripts"];
+        let names = ["used_memory_dataset", "used_memory_scripts", "number_of_cached_scripts"];
         names.map(|name| info(port, name))
     };
     let [before, ..] = figures();
@@ -73,7 +73,7 @@ fn scripts_count_towards_the_memory_of_their_node_until_they_are_removed() {
     client.call(&["SCRIPT", "LOAD", &text]);
     let [used, texts, count] = figures();
     assert_eq!((texts >> 20, count), (1, 1));
-    assert!(used >= before + texts, "{before}, then {used}");
+    assert_eq!(used, before);
     assert_eq!(client.call(&["SCRIPT", "FLUSH"]), Value::ok());
     assert_eq!(figures()[1..], [0, 0]);
 }
