@@ -238,6 +238,7 @@ pub(crate) fn make_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool 
         return true;
     }
     node.memory.shortage.notify_one();
+    let mut has_retried = false;
     let started_ms = clock::boot_millis();
     while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
         // One measurement for all decisions: writes of other threads in between must not cause a refusal.
@@ -254,7 +255,15 @@ pub(crate) fn make_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool 
             let max = max.saturating_add(if evicts_later { max / OVERDRAFT_SHARE } else { 0 });
             // Memory that is resident but unused does not count: no client could free it.
             let fits = |usage| Usage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
-            return fits(usage) || fits(Usage::of(node));
+            if fits(usage) || fits(Usage::of(node)) {
+                return true;
+            }
+            if !evicts_later || std::mem::replace(&mut has_retried, true) {
+                // A command whose own database is busy does not run now: it waits, and is checked again.
+                return evicts_later && db.slot().is_some_and(|slot| node.occupied.has(&[slot]));
+            }
+            // The slots that were skipped may be free by now.
+            node.memory.evictions.iter().for_each(|it| it.in_vain_until_ms.store(0, Relaxed));
         }
     }
     true
@@ -263,11 +272,18 @@ pub(crate) fn make_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool 
 /// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
 /// evicted, or none can be.
 fn evict(node: &Node, usage: Usage, target: u64) -> bool {
-    let mut kinds = DbKind::ALL;
-    if usage.unsharded > usage.sharded {
-        kinds.reverse();
+    let evict = |kind, target| evict_from(node, kind, usage.excess_bytes(kind, target));
+    if usage.unsharded <= usage.sharded {
+        return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
     }
-    kinds.into_iter().any(|kind| evict_from(node, kind, usage.excess_bytes(kind, target)))
+    if evict(DbKind::Unsharded, target) {
+        return true;
+    }
+    // The cache does not pay for a database that is only busy, until the overdraft is used up.
+    let is_busy = usage.evicts_unsharded
+        && node.memory.evictions[DbKind::Unsharded as usize].has_skipped.load(Relaxed);
+    let max = node.memory.max();
+    evict(DbKind::Sharded, if is_busy { max.saturating_add(max / OVERDRAFT_SHARE) } else { target })
 }
 
 /// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.

@@ -17,6 +17,8 @@ const REST: u64 = 20;
 /// Entries are packed at once when the resident memory exceeds the memory in use by 1/10 of the limit. Then a rest takes
 /// only as long as the last packing, if that has helped.
 const URGENT_SHARE: u64 = 10;
+/// Fragmentation of this many bytes evicts nothing: the allocator has that much at times, however small the node is.
+const TOLERATED_BYTES_MIN: u64 = 8_000_000;
 /// At most this share of the limit counts as wasted.
 const WASTE_SHARE_MAX: u64 = 2;
 
@@ -55,7 +57,8 @@ impl Resident {
         max: u64,
         fragmentation: impl FnOnce() -> u64,
     ) {
-        let (excess, tolerated) = (self.excess(now, used), max / FREE_SHARE);
+        let (excess, tolerated) =
+            (self.excess(now, used), (max / FREE_SHARE).max(TOLERATED_BYTES_MIN));
         let unused = if excess > tolerated { excess.min(fragmentation()) } else { 0 };
         let wasted = unused.saturating_sub(tolerated);
         self.wasted.store(wasted.min(max / WASTE_SHARE_MAX), Relaxed);
@@ -154,7 +157,7 @@ mod tests {
             resident.measure_waste(now * MB, 60 * MB, 60 * MB, || u64::MAX);
             resident.wasted() / MB
         };
-        assert_eq!([70, 84, 90, 200].map(wasted), [0, 1, 7, 30]);
+        assert_eq!([70, 84, 90, 200].map(wasted), [0, 0, 2, 30]);
         resident.measure_waste(200 * MB, 60 * MB, 60 * MB, || 2 * MB);
         assert_eq!(resident.wasted(), 0, "a large reply is being written");
     }

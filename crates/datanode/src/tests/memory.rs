@@ -162,3 +162,22 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
     let (reply, _) = run(transaction(&["LPOP", "l"], &read));
     assert!(reply.starts_with(&text(b"*2\r\n$1\r\na\r\n-ERR the reply")), "{reply}");
 }
+
+#[tokio::test]
+async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_writes() {
+    let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
+    let (node, db) = (&member.node, Db::unsharded(0).expect("a database"));
+    memory::set_policy(node, DbKind::Unsharded, Policy::AllKeysLru);
+    let put = |db: Db, key: &[u8], bytes: u64| {
+        let mut guard = node.keyspace().lock(db.slot_of(key));
+        guard.entries().put(UnixMillis(1), db, key, &vec![0; bytes as usize], None);
+    };
+    put(Db::default(), b"b", LIMIT / 4);
+    (0..50).for_each(|key| put(db, &[key], LIMIT / 64));
+    let busy = crate::unit::occupy(node, &[db.slot_of(b"")], true);
+    assert!(!memory::has_room(node, db, None) && memory::make_room(node, db, None));
+    assert_eq!(stats::get(&node.memory.evicted), 0);
+    drop(busy);
+    (50..90).for_each(|key| put(db, &[key], LIMIT / 64));
+    assert!(memory::make_room(node, db, None));
+}
