@@ -47,7 +47,7 @@ struct BinContents {
     assigned: u64,
     /// Assigned slots that have to move there.
     arriving: u64,
-    /// The same slots, with the evictable keys of databases.
+    /// Assigned slots that have to move there, including the evictable keys of databases.
     arriving_total: u64,
 }
 
