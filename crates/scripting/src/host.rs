@@ -32,6 +32,16 @@ pub trait Host {
         None
     }
 
+    /// Like [`must_stop`](Self::must_stop), but called before a step that cannot be interrupted and may take more than some 10 ms,
+    /// such as compiling a long text. A host whose thread must stay responsive stops the script here.
+    fn before_slow_step(&mut self) -> Option<&'static str> {
+        None
+    }
+
+    /// Reports that the script has failed at a limit that Redis does not have, such as that of Lua's memory or of the reply. Its
+    /// author could not expect the failure, so the host should roll its writes back. Called at most once, at the end of the run.
+    fn limit_exceeded(&mut self) {}
+
     /// Returns random bits, from which `math.random` starts. Asked at most once in a run, and only if the script draws a number.
     fn random_seed(&mut self) -> u64 {
         0
