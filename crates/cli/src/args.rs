@@ -11,7 +11,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
                         Exit codes: 0 = done, 1 = failed, 2 = wrong usage or a wrong setting.")]
 pub(crate) struct Cli {
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) command: Command,
 
     /// What to log to stderr: error, warn, info, debug, trace, or a filter as in RUST_LOG
     #[arg(long, global = true, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]
@@ -19,7 +19,7 @@ pub(crate) struct Cli {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Verb {
+pub(crate) enum Command {
     /// Run a whole cluster in this terminal, to try it; nothing is written to disk
     Dev(DevArgs),
     /// Run the NameNode: it decides which node has which keys
@@ -32,9 +32,9 @@ pub(crate) enum Verb {
     Nodes(AdminArgs),
     /// Show which node has which slots
     Ring(AdminArgs),
-    /// Move the keys of a node to the other nodes, then stop it
+    /// Migrate the keys of a node to the other nodes, then stop it
     Drain(DrainArgs),
-    /// Move slots until every node has the share that its weight says, or show what would move
+    /// Migrate slots until every node has the share that its weight says, or show what would migrate
     Rebalance(RebalanceArgs),
     /// Print every change of the topology as it happens
     Watch(AdminArgs),
@@ -71,7 +71,7 @@ pub(crate) struct NamenodeArgs {
     /// File with the cluster secret, needed to serve other machines; ANNULET_SECRET may have the secret itself
     #[arg(long, value_name = "FILE", env = "ANNULET_SECRET_FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// Folder for the file that says which node owns which slots [default: ./annulet-data]
+    /// Directory for the file that says which node owns which slots [default: ./annulet-data]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
 }
@@ -128,7 +128,7 @@ pub(crate) struct AdminArgs {
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
-    /// Wait until every node answers and no slot has to move; exit code 1 when that takes too long
+    /// Wait until every node answers and no slot has to migrate; exit code 1 when that takes too long
     #[arg(long)]
     pub(crate) wait: bool,
     /// Also wait until the cluster has this many nodes
@@ -152,7 +152,7 @@ pub(crate) struct DrainArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RebalanceArgs {
-    /// Show what would move, and change nothing
+    /// Show what would migrate, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// New weight of a node, until its process stops; may be repeated
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_level_may_stand_behind_the_verb() {
+    fn the_log_level_may_stand_behind_the_command() {
         let cli =
             Cli::try_parse_from(["annulet", "dev", "--log-level", "debug"]).expect("accepted");
         assert_eq!(cli.log_level, "debug");

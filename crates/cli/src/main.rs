@@ -1,16 +1,15 @@
-//! The annulet binary: `dev`, `namenode`, `datanode` and the admin verbs.
+//! The annulet binary: `dev`, `namenode`, `datanode` and the admin commands.
 
-mod admin;
+mod admin_client;
+mod allocator;
 mod args;
+mod commands;
 mod config;
-mod failure;
-mod heap;
-mod logs;
+mod error;
+mod logging;
 mod output;
-mod report;
 mod secret;
 mod signals;
-mod verb;
 
 use std::future::Future;
 use std::io::Write;
@@ -18,52 +17,52 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use args::{Cli, Verb};
-use failure::{Failure, Outcome};
+use args::{Cli, Command};
+use error::{CliError, CliResult};
 
-/// Threads for control work (heartbeats, hand-off control); clients are served by workers of their own.
+/// Threads for control work (heartbeats, migration control); clients are served by workers of their own.
 const CONTROL_THREADS: usize = 2;
 
 fn main() -> ExitCode {
-    annulet_net::process::ask_allocator(heap::stats);
-    annulet_net::process::release_with(heap::release);
+    annulet_net::process::ask_allocator(allocator::stats);
+    annulet_net::process::release_with(allocator::release);
     let cli = Cli::parse();
-    match logs::start(&cli.log_level).and_then(|()| run(cli.verb)) {
+    match logging::start(&cli.log_level).and_then(|()| run(cli.command)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            if failure != Failure::OutputClosed {
+        Err(error) => {
+            if error != CliError::OutputClosed {
                 // stderr may be closed.
-                let _ = writeln!(std::io::stderr(), "annulet: {failure}");
+                let _ = writeln!(std::io::stderr(), "annulet: {error}");
             }
-            ExitCode::from(failure.exit_code())
+            ExitCode::from(error.exit_code())
         }
     }
 }
 
-fn run(verb: Verb) -> Outcome {
-    match verb {
-        Verb::Dev(args) => on_runtime(verb::dev::run(&args)),
-        Verb::Namenode(args) => on_runtime(verb::namenode::run(&args)),
-        Verb::Datanode(args) => on_runtime(verb::datanode::run(&args)),
-        Verb::Status(args) => on_runtime(verb::status::run(&args)),
-        Verb::Nodes(args) => on_runtime(verb::nodes::run(&args)),
-        Verb::Ring(args) => on_runtime(verb::ring::run(&args)),
-        Verb::Drain(args) => on_runtime(verb::drain::run(&args)),
-        Verb::Rebalance(args) => on_runtime(verb::rebalance::run(&args)),
-        Verb::Watch(args) => on_runtime(verb::watch::run(&args)),
-        Verb::Completions(args) => verb::completions::run(&args),
+fn run(command: Command) -> CliResult {
+    match command {
+        Command::Dev(args) => on_runtime(commands::dev::run(&args)),
+        Command::Namenode(args) => on_runtime(commands::namenode::run(&args)),
+        Command::Datanode(args) => on_runtime(commands::datanode::run(&args)),
+        Command::Status(args) => on_runtime(commands::status::run(&args)),
+        Command::Nodes(args) => on_runtime(commands::nodes::run(&args)),
+        Command::Ring(args) => on_runtime(commands::ring::run(&args)),
+        Command::Drain(args) => on_runtime(commands::drain::run(&args)),
+        Command::Rebalance(args) => on_runtime(commands::rebalance::run(&args)),
+        Command::Watch(args) => on_runtime(commands::watch::run(&args)),
+        Command::Completions(args) => commands::completions::run(&args),
     }
 }
 
-/// Runs a verb; tasks that it has started end with it.
-fn on_runtime(verb: impl Future<Output = Outcome>) -> Outcome {
+/// Runs a command; tasks that it has started end with it.
+fn on_runtime(command: impl Future<Output = CliResult>) -> CliResult {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(CONTROL_THREADS)
         .thread_name("annulet-control")
         .enable_all()
         .build()
-        .map_err(|error| Failure::Failed(format!("cannot start the control threads: {error}")))?;
-    let outcome = runtime.block_on(verb);
+        .map_err(|error| CliError::Failed(format!("cannot start the control threads: {error}")))?;
+    let outcome = runtime.block_on(command);
     runtime.shutdown_background();
     outcome
 }

@@ -6,21 +6,21 @@ mod table;
 
 use std::io::Write;
 
-pub(crate) use progress::Progress;
+pub(crate) use progress::ProgressReporter;
 pub(crate) use style::{Colour, Style};
 pub(crate) use table::{Align, Cell, Table};
 
-use crate::failure::{Failure, Outcome};
+use crate::error::{CliError, CliResult};
 
 /// Prints `text` and a line end to stdout at once.
 ///
 /// # Errors
-/// [`Failure::OutputClosed`] when stdout is closed (`annulet watch | head`).
-pub(crate) fn print(text: &str) -> Outcome {
+/// [`CliError::OutputClosed`] when stdout is closed (`annulet watch | head`).
+pub(crate) fn print(text: &str) -> CliResult {
     let mut stdout = std::io::stdout().lock();
     writeln!(stdout, "{}", text.trim_end_matches('\n'))
         .and_then(|()| stdout.flush())
-        .map_err(|_| Failure::OutputClosed)
+        .map_err(|_| CliError::OutputClosed)
 }
 
 /// Prints `text` like [`print()`], and ignores errors: a server continues when stdout is closed.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use annulet_net::secret::Secret;
 
-use crate::failure::{Failure, Outcome};
+use crate::error::{CliError, CliResult};
 
 /// The variable with the secret itself.
 const VARIABLE: &str = "ANNULET_SECRET";
@@ -21,25 +21,25 @@ pub(crate) fn password() -> Option<String> {
 }
 
 /// Returns the secret derived from the password of clients, if the environment has one.
-pub(crate) fn of_password() -> Option<Secret> {
+pub(crate) fn from_password() -> Option<Secret> {
     password().map(|password| Secret::from_password(&password))
 }
 
-/// Returns the secret of the flag, the variable, or the password of clients: for verbs, which have no settings.
+/// Returns the secret of the flag, the variable, or the password of clients: for commands, which have no settings.
 ///
 /// # Errors
 /// When it cannot be used.
-pub(crate) fn of_verb(flag: Option<&Path>) -> Outcome<Option<Secret>> {
-    Ok(of(flag)?.or_else(of_password))
+pub(crate) fn for_admin_command(flag: Option<&Path>) -> CliResult<Option<Secret>> {
+    Ok(load(flag)?.or_else(from_password))
 }
 
 /// Returns the secret of the flag or the variable; `None`: the settings decide.
 ///
 /// # Errors
 /// When it cannot be used.
-pub(crate) fn of(flag: Option<&Path>) -> Outcome<Option<Secret>> {
+pub(crate) fn load(flag: Option<&Path>) -> CliResult<Option<Secret>> {
     let usage =
-        |place: &str, error: &dyn std::fmt::Display| Failure::Usage(format!("{place}: {error}"));
+        |source: &str, error: &dyn std::fmt::Display| CliError::Usage(format!("{source}: {error}"));
     if let Some(path) = flag {
         return match Secret::from_file(path) {
             Ok(secret) => Ok(Some(secret)),

@@ -11,11 +11,11 @@ const REPEAT_MS: u64 = 1_000;
 
 /// The reaction to a closed terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hangup {
+pub(crate) enum HangupAction {
     /// The process continues, since others use it.
-    GoesOn,
+    Ignore,
     /// The default of the system: the process ends, unless nohup(1) has started it.
-    AsUsual,
+    Terminate,
 }
 
 /// Receives the signals that stop the process.
@@ -24,7 +24,7 @@ pub(crate) struct StopSignals {
     terminate: Signal,
     /// `None`: the system handles it.
     hangup: Option<Signal>,
-    heard_ms: Option<u64>,
+    received_ms: Option<u64>,
 }
 
 impl StopSignals {
@@ -32,15 +32,15 @@ impl StopSignals {
     ///
     /// # Errors
     /// When the operating system refuses.
-    pub(crate) fn listen(on_hangup: Hangup) -> io::Result<Self> {
+    pub(crate) fn listen(on_hangup: HangupAction) -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hangup: match on_hangup {
-                Hangup::GoesOn => Some(signal(SignalKind::hangup())?),
-                Hangup::AsUsual => None,
+                HangupAction::Ignore => Some(signal(SignalKind::hangup())?),
+                HangupAction::Terminate => None,
             },
-            heard_ms: None,
+            received_ms: None,
         })
     }
 
@@ -50,14 +50,14 @@ impl StopSignals {
             let name = tokio::select! {
                 _ = self.interrupt.recv() => "Ctrl-C",
                 _ = self.terminate.recv() => "SIGTERM",
-                () = heard(&mut self.hangup) => {
-                    tracing::info!("SIGHUP: going on; SIGTERM stops this process");
+                () = receive(&mut self.hangup) => {
+                    tracing::info!("SIGHUP ignored; SIGTERM stops this process");
                     continue;
                 }
             };
             let now_ms = clock::boot_millis();
-            if self.heard_ms.is_none_or(|heard_ms| now_ms >= heard_ms + REPEAT_MS) {
-                self.heard_ms = Some(now_ms);
+            if self.received_ms.is_none_or(|received_ms| now_ms >= received_ms + REPEAT_MS) {
+                self.received_ms = Some(now_ms);
                 return name;
             }
         }
@@ -65,7 +65,7 @@ impl StopSignals {
 }
 
 /// Waits for a signal; for ever if it is `None`.
-async fn heard(signal: &mut Option<Signal>) {
+async fn receive(signal: &mut Option<Signal>) {
     match signal {
         Some(signal) => drop(signal.recv().await),
         None => std::future::pending().await,

@@ -14,19 +14,19 @@ const TEMPLATE_BLOCKS: &str = "{bar:30} {percent:>3} %  {wide_msg}";
 const TEMPLATE_ASCII: &str = "[{bar:30}] {percent:>3} %  {wide_msg}";
 
 /// Shows the progress of long work. Results go to stdout instead.
-pub(crate) enum Progress {
+pub(crate) enum ProgressReporter {
     /// Redrawn in place; removed when it is dropped.
     Bar(ProgressBar),
     /// For logs of other programs.
-    Lines(Lines),
+    Lines(LineThrottle),
 }
 
-impl Progress {
+impl ProgressReporter {
     /// Creates a bar if stderr is a terminal.
     pub(crate) fn new() -> Self {
         let style = Style::of_stderr();
         if !style.is_terminal() {
-            return Self::Lines(Lines::default());
+            return Self::Lines(LineThrottle::default());
         }
         let (template, cells) = match style.has_blocks() {
             true => (TEMPLATE_BLOCKS, "█▉▊▋▌▍▎▏░"),
@@ -60,11 +60,11 @@ impl Progress {
 
 /// Selects the texts that are printed as lines.
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
+pub(crate) struct LineThrottle {
     last: Option<(u64, String)>,
 }
 
-impl Lines {
+impl LineThrottle {
     /// Whether `text` is to be printed: it is the first one, or differs from the last one and enough time has passed.
     fn is_due(&mut self, now_ms: u64, text: &str) -> bool {
         if let Some((told_ms, told)) = &self.last
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn a_line_is_said_once_and_not_too_soon_after_another() {
-        let mut lines = Lines::default();
+        let mut lines = LineThrottle::default();
         assert!(lines.is_due(5000, "9 slots left"));
         assert!(!lines.is_due(5999, "8 slots left"));
         assert!(!lines.is_due(9000, "9 slots left"), "it has been said");

@@ -132,7 +132,7 @@ fn a_rebalance_is_followed_through_a_restart_of_the_namenode() {
     let weight = format!("{}=300", address(ports[0]));
     let mut rebalance = cluster.start_verb(&["rebalance", "--weight", &weight]);
     wait::until("it is under way", Duration::from_secs(10), || {
-        rebalance.output().contains("slots to move")
+        rebalance.output().contains("slots to migrate")
     });
     cluster.namenode().kill();
     cluster.node(ports[1]).signal(Signal::CONT);
@@ -140,6 +140,6 @@ fn a_rebalance_is_followed_through_a_restart_of_the_namenode() {
     let exit = rebalance.wait_for_exit(Duration::from_secs(40));
     assert_eq!(exit.code(), Some(0), "{} {}", rebalance.output(), rebalance.log());
     assert!(rebalance.output().contains("balanced after"), "{}", rebalance.output());
-    assert!(rebalance.log().contains(" slots moved; waiting: "), "{}", rebalance.log());
+    assert!(rebalance.log().contains(" slots migrated; waiting: "), "{}", rebalance.log());
     cluster.settle();
 }

@@ -138,11 +138,15 @@ fn rebalance_shows_what_another_weight_would_move_and_then_moves_it() {
     fill(ports[0], "k", 1000);
     let before = cluster.owners();
     let output = cluster.annulet(&["rebalance"]);
-    assert!(text(&output).contains("nothing to move"), "{}", text(&output));
+    assert!(text(&output).contains("nothing to migrate"), "{}", text(&output));
     let weight = format!("{}=200", address(ports[2]));
     let output = cluster.annulet(&["rebalance", "--dry-run", "--weight", &weight]);
     assert!(output.status.success(), "{}", text(&output));
-    assert!(text(&output).contains("slots would move; nothing was changed"), "{}", text(&output));
+    assert!(
+        text(&output).contains("slots would migrate; nothing was changed"),
+        "{}",
+        text(&output)
+    );
     assert_eq!(cluster.owners(), before);
     let output = cluster.annulet(&["rebalance", "--weight", &weight]);
     assert!(output.status.success(), "{}", text(&output));

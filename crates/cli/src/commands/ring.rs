@@ -1,37 +1,56 @@
 //! `annulet ring`: the circle of slots as a strip, the share of each node as a bar, and every arc.
 
-use annulet_ring::SLOT_COUNT;
+use std::collections::BTreeMap;
 
-use crate::admin::NameNode;
+use annulet_ring::SLOT_COUNT;
+use serde::Deserialize;
+
+use crate::admin_client::AdminClient;
 use crate::args::AdminArgs;
-use crate::failure::Outcome;
+use crate::error::CliResult;
 use crate::output::{Align, Cell, Colour, Style, Table, count, percent, print};
-use crate::report::{ArcReport, RingReport};
 
 /// Cells of the strip; each stands for 256 slots.
 const STRIP_CELLS: u64 = 64;
 const BAR_CELLS: u64 = 40;
 /// The letters for nodes; with more nodes some share a letter.
-const SIGNS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+const SYMBOLS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 /// The colours for nodes, in addition to the letters.
 const COLOURS: [Colour; 6] =
     [Colour::Cyan, Colour::Yellow, Colour::Magenta, Colour::Green, Colour::Blue, Colour::Red];
 
-pub(crate) async fn run(args: &AdminArgs) -> Outcome {
-    let mut namenode = NameNode::connect(args).await?;
-    let document = namenode.document(&["RING"]).await?;
+/// The reply to RING.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+struct RingReply {
+    arcs: Vec<OwnedSlotRange>,
+    /// Number of slots of each node.
+    shares: BTreeMap<String, u64>,
+}
+
+/// Consecutive slots with one owner; `first > last` when the range wraps.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+struct OwnedSlotRange {
+    first: u64,
+    last: u64,
+    slots: u64,
+    owner: String,
+}
+
+pub(crate) async fn run(args: &AdminArgs) -> CliResult {
+    let mut namenode = AdminClient::connect(args).await?;
+    let document = namenode.query_json(&["RING"]).await?;
     if args.json {
         return print(&document);
     }
-    let ring: RingReport = namenode.read(&["RING"], &document)?;
+    let ring: RingReply = namenode.parse(&["RING"], &document)?;
     match ring.arcs.is_empty() {
         true => print("the ring is empty; start a node with \"annulet datanode\""),
         false => print(&render(&ring, Style::of_stdout())),
     }
 }
 
-fn render(ring: &RingReport, style: Style) -> String {
-    let nodes = Nodes(ring.shares.keys().collect());
+fn render(ring: &RingReply, style: Style) -> String {
+    let nodes = NodeLegend(ring.shares.keys().collect());
     format!(
         "{}, {}\n\n0 [{}] {}\n\n{}\n{}",
         count(ring.shares.len() as u64, "node"),
@@ -44,33 +63,33 @@ fn render(ring: &RingReport, style: Style) -> String {
 }
 
 /// The nodes in order, with their letters and colours.
-struct Nodes<'a>(Vec<&'a String>);
+struct NodeLegend<'a>(Vec<&'a String>);
 
-impl Nodes<'_> {
-    fn sign(&self, id: &str) -> (String, Colour) {
+impl NodeLegend<'_> {
+    fn symbol(&self, id: &str) -> (String, Colour) {
         let index = self.0.iter().position(|known| *known == id).unwrap_or_default();
-        let sign = char::from(SIGNS[index % SIGNS.len()]);
-        (sign.to_string(), COLOURS[index % COLOURS.len()])
+        let symbol = char::from(SYMBOLS[index % SYMBOLS.len()]);
+        (symbol.to_string(), COLOURS[index % COLOURS.len()])
     }
 
     fn cell(&self, id: &str) -> Cell {
-        let (sign, colour) = self.sign(id);
-        Cell::coloured(sign, colour)
+        let (symbol, colour) = self.symbol(id);
+        Cell::coloured(symbol, colour)
     }
 }
 
 /// Returns the circle as a strip that begins with slot 0: the owner of the first slot of each cell.
-fn strip(ring: &RingReport, nodes: &Nodes<'_>, style: Style) -> String {
+fn strip(ring: &RingReply, nodes: &NodeLegend<'_>, style: Style) -> String {
     let slots = (0..STRIP_CELLS).map(|cell| cell * SLOT_COUNT as u64 / STRIP_CELLS);
-    let sign = |slot: u64| {
-        let arc = ring.arcs.iter().find(|arc| arc.holds(slot))?;
-        let (sign, colour) = nodes.sign(&arc.owner);
-        Some(style.paint(&sign, colour))
+    let symbol = |slot: u64| {
+        let arc = ring.arcs.iter().find(|arc| arc.contains(slot))?;
+        let (symbol, colour) = nodes.symbol(&arc.owner);
+        Some(style.paint(&symbol, colour))
     };
-    slots.map(|slot| sign(slot).unwrap_or_else(|| ".".to_owned())).collect()
+    slots.map(|slot| symbol(slot).unwrap_or_else(|| ".".to_owned())).collect()
 }
 
-fn shares(ring: &RingReport, nodes: &Nodes<'_>, style: Style) -> String {
+fn shares(ring: &RingReply, nodes: &NodeLegend<'_>, style: Style) -> String {
     let largest = ring.shares.values().copied().max().unwrap_or_default();
     let mut table = Table::new(&[
         ("", Align::Left),
@@ -80,7 +99,7 @@ fn shares(ring: &RingReport, nodes: &Nodes<'_>, style: Style) -> String {
         ("", Align::Left),
     ]);
     for (id, share) in &ring.shares {
-        let (_, colour) = nodes.sign(id);
+        let (_, colour) = nodes.symbol(id);
         table.row([
             nodes.cell(id),
             id.into(),
@@ -92,7 +111,7 @@ fn shares(ring: &RingReport, nodes: &Nodes<'_>, style: Style) -> String {
     table.render(style)
 }
 
-fn arcs(ring: &RingReport, nodes: &Nodes<'_>, style: Style) -> String {
+fn arcs(ring: &RingReply, nodes: &NodeLegend<'_>, style: Style) -> String {
     let mut table = Table::new(&[
         ("FIRST", Align::Right),
         ("LAST", Align::Right),
@@ -112,9 +131,9 @@ fn arcs(ring: &RingReport, nodes: &Nodes<'_>, style: Style) -> String {
     table.render(style)
 }
 
-impl ArcReport {
+impl OwnedSlotRange {
     /// Whether `slot` is in the arc, which may wrap.
-    fn holds(&self, slot: u64) -> bool {
+    fn contains(&self, slot: u64) -> bool {
         match self.first <= self.last {
             true => (self.first..=self.last).contains(&slot),
             false => slot >= self.first || slot <= self.last,
@@ -126,7 +145,7 @@ impl ArcReport {
 mod tests {
     use super::*;
 
-    fn ring() -> RingReport {
+    fn ring() -> RingReply {
         let ring = serde_json::json!({
             "tokens": [[4095, "b"], [12287, "a"]],
             "arcs": [

@@ -1,43 +1,43 @@
 //! `annulet status`: shows the cluster on one screen, or waits until it is settled.
 
-mod screen;
+mod render;
 
 use std::time::Duration;
 
 use annulet_cluster::naming::{NodeRow, Status};
 use annulet_net::clock;
 
-use crate::admin::NameNode;
+use crate::admin_client::AdminClient;
 use crate::args::{AdminArgs, StatusArgs};
-use crate::failure::{Failure, Outcome};
-use crate::output::{Progress, Style, count, print};
+use crate::error::{CliError, CliResult};
+use crate::output::{ProgressReporter, Style, count, print};
 
 /// Pause between two requests of `--wait`; each probes every member.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) async fn run(args: &StatusArgs) -> Outcome {
+pub(crate) async fn run(args: &StatusArgs) -> CliResult {
     if args.wait {
         return wait(args).await;
     }
-    let mut namenode = NameNode::connect(&args.admin).await?;
-    let document = namenode.document(&["STATUS"]).await?;
+    let mut namenode = AdminClient::connect(&args.admin).await?;
+    let document = namenode.query_json(&["STATUS"]).await?;
     if args.admin.json {
         return print(&document);
     }
-    let status = namenode.read(&["STATUS"], &document)?;
-    let nodes: Vec<NodeRow> = namenode.ask(&["NODES"]).await?;
-    print(&screen::render(&status, &nodes, Style::of_stdout()))
+    let status = namenode.parse(&["STATUS"], &document)?;
+    let nodes: Vec<NodeRow> = namenode.query(&["NODES"]).await?;
+    print(&render::render(&status, &nodes, Style::of_stdout()))
 }
 
 /// Repeats the request until the cluster is settled, also while the NameNode cannot be reached.
-async fn wait(args: &StatusArgs) -> Outcome {
+async fn wait(args: &StatusArgs) -> CliResult {
     let deadline = clock::boot_millis().saturating_add(args.timeout.saturating_mul(1000));
     let mut namenode = None;
-    let mut latest = Latest::Nothing;
-    let mut progress = Progress::new();
+    let mut latest = LastPoll::Pending;
+    let mut progress = ProgressReporter::new();
     loop {
         let left = Duration::from_millis(deadline.saturating_sub(clock::boot_millis()));
-        match tokio::time::timeout(left, ask(&mut namenode, &args.admin)).await {
+        match tokio::time::timeout(left, poll(&mut namenode, &args.admin)).await {
             Ok(Ok((status, document)))
                 if status.settled
                     && args.members.is_none_or(|members| status.members == members) =>
@@ -48,11 +48,11 @@ async fn wait(args: &StatusArgs) -> Outcome {
                 return print(if args.admin.json { &document } else { &line });
             }
             Ok(Ok((status, document))) => {
-                latest = Latest::Unsettled { status: Box::new(status), document }
+                latest = LastPoll::Unsettled { status: Box::new(status), document }
             }
-            Ok(Err(failure)) => {
+            Ok(Err(error)) => {
                 namenode = None;
-                latest = Latest::Silent(failure.to_string());
+                latest = LastPoll::Failed(error.to_string());
             }
             Err(_) => {}
         }
@@ -60,10 +60,10 @@ async fn wait(args: &StatusArgs) -> Outcome {
         progress.show(done, total, &format!("waiting: {}", latest.reasons(args)));
         if clock::boot_millis() >= deadline {
             drop(progress);
-            if let (Latest::Unsettled { document, .. }, true) = (&latest, args.admin.json) {
+            if let (LastPoll::Unsettled { document, .. }, true) = (&latest, args.admin.json) {
                 print(document)?;
             }
-            return Err(Failure::Failed(format!(
+            return Err(CliError::Failed(format!(
                 "not settled within {} s: {}",
                 args.timeout,
                 latest.reasons(args)
@@ -74,17 +74,17 @@ async fn wait(args: &StatusArgs) -> Outcome {
 }
 
 /// The latest answer of the NameNode.
-enum Latest {
-    Nothing,
-    Silent(String),
+enum LastPoll {
+    Pending,
+    Failed(String),
     Unsettled { status: Box<Status>, document: String },
 }
 
-impl Latest {
+impl LastPoll {
     fn reasons(&self, args: &StatusArgs) -> String {
         match self {
-            Self::Nothing => "the NameNode has not answered".to_owned(),
-            Self::Silent(failure) => failure.clone(),
+            Self::Pending => "the NameNode has not answered".to_owned(),
+            Self::Failed(error) => error.clone(),
             Self::Unsettled { status, .. } if status.settled => {
                 let wanted = args.members.unwrap_or_default();
                 format!("there are {}, not {wanted}", count(status.members as u64, "member"))
@@ -96,17 +96,20 @@ impl Latest {
     /// Returns how many slots have moved, and how many had to.
     fn moves(&self) -> (u64, u64) {
         match self {
-            Self::Nothing | Self::Silent(_) => (0, 0),
+            Self::Pending | Self::Failed(_) => (0, 0),
             Self::Unsettled { status, .. } => (status.moves.done as u64, status.moves.total as u64),
         }
     }
 }
 
-async fn ask(namenode: &mut Option<NameNode>, admin: &AdminArgs) -> Outcome<(Status, String)> {
+async fn poll(
+    namenode: &mut Option<AdminClient>,
+    admin: &AdminArgs,
+) -> CliResult<(Status, String)> {
     let namenode = match namenode {
         Some(namenode) => namenode,
-        None => namenode.insert(NameNode::connect(admin).await?),
+        None => namenode.insert(AdminClient::connect(admin).await?),
     };
-    let document = namenode.document(&["STATUS"]).await?;
-    Ok((namenode.read(&["STATUS"], &document)?, document))
+    let document = namenode.query_json(&["STATUS"]).await?;
+    Ok((namenode.parse(&["STATUS"], &document)?, document))
 }

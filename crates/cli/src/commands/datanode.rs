@@ -7,46 +7,46 @@ use annulet_datanode::{Config, DataNode, DrainError, StartError, Workers};
 
 use crate::args::DatanodeArgs;
 use crate::config::{self, Setting};
-use crate::failure::{Failure, Outcome};
+use crate::error::{CliError, CliResult};
 use crate::output::announce;
 use crate::secret;
-use crate::signals::{Hangup, StopSignals};
+use crate::signals::{HangupAction, StopSignals};
 
 /// How long a drained node waits for the links of other nodes to close.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(5);
+const PEER_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(args: &DatanodeArgs) -> Outcome {
+pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
     let config: Config = settings(args)?;
     let drain_timeout = Duration::from_secs(config.drain_timeout_s);
-    let cannot_start = |error| Failure::Failed(format!("cannot start: {error}"));
-    let mut signals = StopSignals::listen(Hangup::GoesOn).map_err(cannot_start)?;
+    let cannot_start = |error| CliError::Failed(format!("cannot start: {error}"));
+    let mut signals = StopSignals::listen(HangupAction::Ignore).map_err(cannot_start)?;
     let workers = Workers::start(config.threads).map_err(cannot_start)?;
     let namenode = config.namenode.clone();
-    let node = DataNode::start(config, workers).map_err(start_failure)?;
+    let node = DataNode::start(config, workers).map_err(start_error)?;
     tracing::info!("registering with the NameNode at {namenode}");
     tokio::select! {
-        opened = node.opened() => opened.map_err(start_failure)?,
+        opened = node.opened() => opened.map_err(start_error)?,
         signal = signals.next() => {
-            tracing::info!("{signal}: stopped before the node held anything");
+            tracing::info!("{signal}: stopped during startup");
             return Ok(());
         }
     }
     announce(&banner(&node));
     tokio::select! {
-        farewell = node.finished() => {
-            announce(&farewell);
+        summary = node.finished() => {
+            announce(&summary);
             Ok(())
         }
         signal = signals.next() => {
             let seconds = drain_timeout.as_secs();
-            tracing::info!("{signal}: draining for at most {seconds} s; once more stops at once");
+            tracing::info!("{signal}: draining for at most {seconds} s; a second signal stops immediately");
             tokio::select! {
                 outcome = leave(&node, drain_timeout) => {
                     node.close_clients().await;
                     outcome
                 }
                 signal = signals.next() => {
-                    Err(Failure::Failed(format!("{signal} again: stopped at once, and what was left here is gone")))
+                    Err(CliError::Failed(format!("{signal} again: stopped immediately; the remaining keys are lost")))
                 }
             }
         }
@@ -54,9 +54,9 @@ pub(crate) async fn run(args: &DatanodeArgs) -> Outcome {
 }
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.
-fn settings(args: &DatanodeArgs) -> Outcome<Config> {
+fn settings(args: &DatanodeArgs) -> CliResult<Config> {
     let mut settings: Vec<Setting> = Vec::new();
-    let usage = |error: config::ConfigError| Failure::Usage(error.to_string());
+    let usage = |error: config::ConfigError| CliError::Usage(error.to_string());
     if let Some(path) = &args.config {
         settings.extend(config::from_file(path).map_err(usage)?);
     }
@@ -68,32 +68,34 @@ fn settings(args: &DatanodeArgs) -> Outcome<Config> {
     settings.extend(config::from_flag("announce", args.announce.clone()));
     settings.extend(config::from_flag("weight", args.weight));
     let config: Config = config::merge(settings).map_err(usage)?;
-    Ok(Config { secret: secret::of(args.secret_file.as_deref())?, ..config })
+    Ok(Config { secret: secret::load(args.secret_file.as_deref())?, ..config })
 }
 
-fn start_failure(error: StartError) -> Failure {
+fn start_error(error: StartError) -> CliError {
     match error {
-        StartError::Config(_) => Failure::Usage(error.to_string()),
-        StartError::Listen(_) | StartError::Refused { .. } => Failure::Failed(error.to_string()),
+        StartError::Config(_) => CliError::Usage(error.to_string()),
+        StartError::Listen(_) | StartError::Refused { .. } => CliError::Failed(error.to_string()),
     }
 }
 
 /// Drains the node and prints the last line, or reports what was left.
-async fn leave(node: &DataNode, timeout: Duration) -> Outcome {
+async fn leave(node: &DataNode, timeout: Duration) -> CliResult {
     match node.drain(timeout).await {
         Ok(()) => {
             // A node that was drained before and stayed up has no links to wait for.
-            if let Ok(farewell) = tokio::time::timeout(FAREWELL_TIMEOUT, node.finished()).await {
-                announce(&farewell);
+            if let Ok(summary) = tokio::time::timeout(PEER_CLOSE_TIMEOUT, node.finished()).await {
+                announce(&summary);
             }
             Ok(())
         }
         Err(error @ DrainError::Timeout { .. }) => {
-            Err(Failure::Failed(format!("stopped, left behind: {error}")))
+            Err(CliError::Failed(format!("stopped before the drain finished: {error}")))
         }
-        Err(error @ (DrainError::Refused(_) | DrainError::NameNodeAway { .. })) => Err(
-            Failure::Failed(format!("stopped without a drain, and what was here is gone: {error}")),
-        ),
+        Err(error @ (DrainError::Refused(_) | DrainError::NameNodeAway { .. })) => {
+            Err(CliError::Failed(format!(
+                "stopped without a drain; this node's keys are lost: {error}"
+            )))
+        }
     }
 }
 
@@ -179,9 +181,9 @@ mod tests {
     fn a_wrong_setting_is_wrong_usage() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), "lisen = 'x'\n").expect("written");
-        let failure = settings(&arguments(Some(file.path().to_owned()))).expect_err("refused");
-        assert_eq!(failure.exit_code(), 2);
-        assert!(failure.to_string().ends_with("did you mean listen?"), "{failure}");
+        let error = settings(&arguments(Some(file.path().to_owned()))).expect_err("refused");
+        assert_eq!(error.exit_code(), 2);
+        assert!(error.to_string().ends_with("did you mean listen?"), "{error}");
     }
 
     #[test]

@@ -5,16 +5,16 @@ use std::time::Duration;
 use annulet_cluster::naming::{Rebalance, Status};
 use annulet_net::clock;
 
-use crate::admin::NameNode;
+use crate::admin_client::AdminClient;
 use crate::args::RebalanceArgs;
-use crate::failure::Outcome;
-use crate::output::{Align, Progress, Style, Table, count, print};
+use crate::error::CliResult;
+use crate::output::{Align, ProgressReporter, Style, Table, count, print};
 
 /// Pause between two requests for the progress; each probes every member.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) async fn run(args: &RebalanceArgs) -> Outcome {
-    let mut namenode = NameNode::connect(&args.admin).await?;
+pub(crate) async fn run(args: &RebalanceArgs) -> CliResult {
+    let mut namenode = AdminClient::connect(&args.admin).await?;
     let mut command = vec!["REBALANCE".to_owned()];
     if args.dry_run {
         command.push("DRYRUN".to_owned());
@@ -23,8 +23,8 @@ pub(crate) async fn run(args: &RebalanceArgs) -> Outcome {
         command.extend(["WEIGHT".to_owned(), node.clone(), weight.to_string()]);
     }
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
-    let document = namenode.document(&command).await?;
-    let rebalance: Rebalance = namenode.read(&command, &document)?;
+    let document = namenode.query_json(&command).await?;
+    let rebalance: Rebalance = namenode.parse(&command, &document)?;
     match args.admin.json {
         true => print(&document)?,
         false => print(&render(&rebalance, args.dry_run, Style::of_stdout()))?,
@@ -36,12 +36,12 @@ pub(crate) async fn run(args: &RebalanceArgs) -> Outcome {
 }
 
 /// Shows the progress until nothing is left to move.
-async fn follow(args: &RebalanceArgs, namenode: &mut NameNode) -> Outcome {
+async fn follow(args: &RebalanceArgs, namenode: &mut AdminClient) -> CliResult {
     let began_ms = clock::boot_millis();
-    let mut progress = Progress::new();
+    let mut progress = ProgressReporter::new();
     loop {
-        let ask = async |namenode: &mut NameNode| namenode.ask(&["STATUS"]).await;
-        let status: Status = namenode.insist(&args.admin, "the rebalance", ask).await?;
+        let ask = async |namenode: &mut AdminClient| namenode.query(&["STATUS"]).await;
+        let status: Status = namenode.retry(&args.admin, "the rebalance", ask).await?;
         let left = status.moves.planned + status.moves.under_way;
         let seconds = (clock::boot_millis() - began_ms) as f64 / 1000.0;
         if left == 0 {
@@ -60,7 +60,7 @@ async fn follow(args: &RebalanceArgs, namenode: &mut NameNode) -> Outcome {
 /// Returns the progress, and the reasons for waiting.
 fn describe(status: &Status) -> String {
     let (done, total) = (status.moves.done, count(status.moves.total as u64, "slot"));
-    format!("{done} of {total} moved; waiting: {}", status.reasons.join("; "))
+    format!("{done} of {total} migrated; waiting: {}", status.reasons.join("; "))
 }
 
 fn render(rebalance: &Rebalance, dry_run: bool, style: Style) -> String {
@@ -88,7 +88,7 @@ fn render(rebalance: &Rebalance, dry_run: bool, style: Style) -> String {
     }
     if rebalance.moves.is_empty() {
         return format!(
-            "{}\nbalanced: every node has its share, nothing to move",
+            "{}\nbalanced: every node has its share, nothing to migrate",
             nodes.render(style)
         );
     }
@@ -100,8 +100,8 @@ fn render(rebalance: &Rebalance, dry_run: bool, style: Style) -> String {
     }
     let slots = count(total as u64, "slot");
     let what = match dry_run {
-        true => format!("{slots} would move; nothing was changed"),
-        false => format!("{slots} to move"),
+        true => format!("{slots} would migrate; nothing was changed"),
+        false => format!("{slots} to migrate"),
     };
     format!("{}\n{}\n{what}", nodes.render(style), moves.render(style))
 }
@@ -135,7 +135,7 @@ mod tests {
              FROM            TO              SLOTS\n\
              127.0.0.1:7002  127.0.0.1:7001   2731\n\
              \n\
-             2731 slots would move; nothing was changed"
+             2731 slots would migrate; nothing was changed"
         );
     }
 
@@ -150,13 +150,13 @@ mod tests {
         let status: Status = serde_json::from_value(status).expect("a status");
         assert_eq!(
             describe(&status),
-            "100 of 400 slots moved; waiting: b has no link to this NameNode; 300 slots still to move"
+            "100 of 400 slots migrated; waiting: b has no link to this NameNode; 300 slots still to move"
         );
     }
 
     #[test]
     fn a_balanced_cluster_says_so() {
         let text = render(&rebalance(serde_json::json!([]), [8192, 8192]), false, Style::PLAIN);
-        assert!(text.ends_with("balanced: every node has its share, nothing to move"), "{text}");
+        assert!(text.ends_with("balanced: every node has its share, nothing to migrate"), "{text}");
     }
 }

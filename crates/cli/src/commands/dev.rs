@@ -10,10 +10,10 @@ use super::datanode::client_ports;
 use super::program;
 use crate::args::DevArgs;
 use crate::config;
-use crate::failure::{Failure, Outcome};
+use crate::error::{CliError, CliResult};
 use crate::output::announce;
 use crate::secret;
-use crate::signals::{Hangup, StopSignals};
+use crate::signals::{HangupAction, StopSignals};
 
 /// Distance of the highest port of a DataNode (unsharded) from its sharded port.
 const PORT_OFFSET_MAX: u16 = 400;
@@ -32,15 +32,16 @@ const IGNORED_VARIABLES: &[&str] = &[
     "ANNULET_NAMENODE__DATA_DIR",
 ];
 
-pub(crate) async fn run(args: &DevArgs) -> Outcome {
+pub(crate) async fn run(args: &DevArgs) -> CliResult {
     if args.port.checked_add(args.nodes - 1 + PORT_OFFSET_MAX).is_none() {
         let highest = u16::MAX - PORT_OFFSET_MAX - (args.nodes - 1);
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "--port {}: the other ports lie above it (+100 to +400); {highest} is the highest for {} nodes",
             args.port, args.nodes
         )));
     }
-    let mut signals = StopSignals::listen(Hangup::AsUsual).map_err(|error| cannot_start(&error))?;
+    let mut signals =
+        StopSignals::listen(HangupAction::Terminate).map_err(|error| cannot_start(&error))?;
     tokio::select! {
         signal = signals.next() => {
             tracing::info!("{signal}: stopped");
@@ -51,17 +52,17 @@ pub(crate) async fn run(args: &DevArgs) -> Outcome {
 }
 
 /// Starts the cluster, prints its addresses, and serves until it is dropped.
-async fn serve(args: &DevArgs) -> Outcome {
+async fn serve(args: &DevArgs) -> CliResult {
     let namenode = format!("127.0.0.1:{}", args.port - 1);
-    let secret = secret::of(None)?;
-    let usage = |error: config::ConfigError| Failure::Usage(error.to_string());
+    let secret = secret::load(None)?;
+    let usage = |error: config::ConfigError| CliError::Usage(error.to_string());
     let common: Config =
         config::merge(config::from_variables("datanode", std::env::vars())).map_err(usage)?;
     let settings = annulet_namenode::Config {
         listen: namenode.clone(),
         formation_nodes: usize::from(args.nodes),
         secret: secret.clone(),
-        password_secret: secret::of_password(),
+        password_secret: secret::from_password(),
         ..config::merge(config::from_variables("namenode", std::env::vars())).map_err(usage)?
     };
     for name in IGNORED_VARIABLES.iter().filter(|name| std::env::var_os(name).is_some()) {
@@ -109,11 +110,14 @@ async fn serve(args: &DevArgs) -> Outcome {
         // A node that has left is dropped after its last line; the others and the NameNode continue.
         tokio::spawn(async move { node.finished().await });
     }
-    running.ended().await.map_err(|error| Failure::Failed(format!("the NameNode stopped: {error}")))
+    running
+        .ended()
+        .await
+        .map_err(|error| CliError::Failed(format!("the NameNode stopped: {error}")))
 }
 
-fn cannot_start(error: &dyn std::fmt::Display) -> Failure {
-    Failure::Failed(format!("cannot start: {error}"))
+fn cannot_start(error: &dyn std::fmt::Display) -> CliError {
+    CliError::Failed(format!("cannot start: {error}"))
 }
 
 /// Returns `address` with its port raised by `distance`. Other text, such as "off", is left for the node to check.

@@ -2,18 +2,18 @@
 
 use annulet_cluster::naming::NodeRow;
 
-use crate::admin::NameNode;
+use crate::admin_client::AdminClient;
 use crate::args::AdminArgs;
-use crate::failure::Outcome;
+use crate::error::CliResult;
 use crate::output::{Align, Style, Table, number_list, print, used_of};
 
-pub(crate) async fn run(args: &AdminArgs) -> Outcome {
-    let mut namenode = NameNode::connect(args).await?;
-    let document = namenode.document(&["NODES"]).await?;
+pub(crate) async fn run(args: &AdminArgs) -> CliResult {
+    let mut namenode = AdminClient::connect(args).await?;
+    let document = namenode.query_json(&["NODES"]).await?;
     if args.json {
         return print(&document);
     }
-    let nodes: Vec<NodeRow> = namenode.read(&["NODES"], &document)?;
+    let nodes: Vec<NodeRow> = namenode.parse(&["NODES"], &document)?;
     match nodes.is_empty() {
         true => print("no nodes; start one with \"annulet datanode\""),
         false => print(&render(&nodes, Style::of_stdout())),
@@ -28,7 +28,7 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
         ("KEYS", Align::Right),
         ("MEMORY", Align::Right),
         ("CLIENTS", Align::Right),
-        ("HEARD", Align::Right),
+        ("HEARTBEAT", Align::Right),
         ("PID", Align::Right),
         ("SHARDED", Align::Left),
         ("UNSHARDED", Align::Left),
@@ -38,7 +38,7 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
         ("DATABASES", Align::Left),
     ]);
     for node in nodes {
-        let heard =
+        let heartbeat_age =
             node.heartbeat_age_ms.map_or("never".to_owned(), |age_ms| format!("{age_ms} ms"));
         table.row([
             node.id.clone(),
@@ -47,13 +47,13 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
             node.load.keys.to_string(),
             used_of(node.load.memory_bytes, node.load.memory_bytes_max),
             node.load.connections.to_string(),
-            heard,
+            heartbeat_age,
             node.pid.to_string(),
             node.addresses.client.clone(),
-            beside(&node.addresses.client, &node.addresses.unsharded),
-            beside(&node.addresses.client, &node.addresses.cluster),
-            beside(&node.addresses.client, &node.addresses.peer),
-            beside(&node.addresses.client, &node.addresses.drain),
+            abbreviate(&node.addresses.client, &node.addresses.unsharded),
+            abbreviate(&node.addresses.client, &node.addresses.cluster),
+            abbreviate(&node.addresses.client, &node.addresses.peer),
+            abbreviate(&node.addresses.client, &node.addresses.drain),
             number_list(node.load.databases.iter().map(|database| database.db)),
         ]);
     }
@@ -61,7 +61,7 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
 }
 
 /// Returns `address`, or only its port when its host is that of `client`.
-fn beside(client: &str, address: &str) -> String {
+fn abbreviate(client: &str, address: &str) -> String {
     match (client.rsplit_once(':'), address.rsplit_once(':')) {
         (Some((host, _)), Some((same, port))) if host == same => format!(":{port}"),
         _ if address.is_empty() => "off".to_owned(),
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn a_host_is_shown_once_per_row() {
-        assert_eq!(beside("10.0.0.7:7001", "10.0.0.7:7101"), ":7101");
-        assert_eq!(beside("10.0.0.7:7001", "127.0.0.1:7301"), "127.0.0.1:7301");
+        assert_eq!(abbreviate("10.0.0.7:7001", "10.0.0.7:7101"), ":7101");
+        assert_eq!(abbreviate("10.0.0.7:7001", "127.0.0.1:7301"), "127.0.0.1:7301");
     }
 }

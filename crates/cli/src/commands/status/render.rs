@@ -104,7 +104,7 @@ fn databases(databases: &[DatabaseRow], style: Style) -> String {
 fn resize(moves: &Moves, style: Style) -> String {
     let (done, total) = (moves.done as u64, moves.total as u64);
     let mut text = format!(
-        "moving  {}  {}  {done} of {}, {} under way",
+        "migrating  {}  {}  {done} of {}, {} in progress",
         style.gauge(done, total, GAUGE_CELLS),
         percent(done, total),
         count(total, "slot"),
@@ -238,7 +238,7 @@ mod tests {
              not settled\n\
              \x20 - b:7001 is joining\n\
              \x20 - 4 slots still to move\n\n\
-             moving  [##########....................]  33.3 %  2 of 6 slots, 1 under way, \
+             migrating  [##########....................]  33.3 %  2 of 6 slots, 1 in progress, \
              900000 keys and 74.4 MiB a second, about 4 s left\n\n\
              NODE    STATE            WEIGHT  SLOTS  KEYS              MEMORY  EVICTED  CLIENTS\n\
              a:7001  active              200  12288  1536  1.2 MiB of 1.0 GiB        7        2\n\

@@ -4,16 +4,16 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::failure::{Failure, Outcome};
+use crate::error::{CliError, CliResult};
 use crate::output::Style;
 
 /// Starts logging; `filter` is a level, or a list as in RUST_LOG.
 ///
 /// # Errors
 /// When `filter` is not valid.
-pub(crate) fn start(filter: &str) -> Outcome {
+pub(crate) fn start(filter: &str) -> CliResult {
     let wrong = |reason: &dyn std::fmt::Display| {
-        Failure::Usage(format!(
+        CliError::Usage(format!(
             "--log-level (or RUST_LOG) {filter}: {reason}; try error, warn, info, debug or trace"
         ))
     };

@@ -2,9 +2,9 @@
 
 use annulet_net::Backoff;
 
-use crate::admin::NameNode;
+use crate::admin_client::AdminClient;
 use crate::args::AdminArgs;
-use crate::failure::{Failure, Outcome};
+use crate::error::{CliError, CliResult};
 use crate::output::print;
 
 /// The channel on which the NameNode publishes the topology.
@@ -14,28 +14,28 @@ const RECONNECT_FIRST_MS: u64 = 100;
 const RECONNECT_MS_MAX: u64 = 5_000;
 
 /// Prints changes until the program is interrupted. Only the first connection must succeed; lost ones are replaced.
-pub(super) async fn run(args: &AdminArgs) -> Outcome {
-    let mut namenode = NameNode::connect(args).await?;
+pub(super) async fn run(args: &AdminArgs) -> CliResult {
+    let mut namenode = AdminClient::connect(args).await?;
     let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
     loop {
-        let failure = match follow(args, &mut namenode, &mut backoff).await {
-            Failure::OutputClosed => return Err(Failure::OutputClosed),
-            failure => failure,
+        let error = match follow(args, &mut namenode, &mut backoff).await {
+            CliError::OutputClosed => return Err(CliError::OutputClosed),
+            error => error,
         };
-        tracing::warn!("{failure}; connecting again");
+        tracing::warn!("{error}; connecting again");
         namenode = loop {
             tokio::time::sleep(backoff.next_wait()).await;
-            match NameNode::connect(args).await {
+            match AdminClient::connect(args).await {
                 Ok(namenode) => break namenode,
-                Err(failure) => tracing::debug!("{failure}"),
+                Err(error) => tracing::debug!("{error}"),
             }
         };
     }
 }
 
 /// Follows one connection until it ends, and returns the reason.
-async fn follow(args: &AdminArgs, namenode: &mut NameNode, backoff: &mut Backoff) -> Failure {
-    let lost = |error| Failure::Failed(format!("lost the NameNode at {}: {error}", args.namenode));
+async fn follow(args: &AdminArgs, namenode: &mut AdminClient, backoff: &mut Backoff) -> CliError {
+    let lost = |error| CliError::Failed(format!("lost the NameNode at {}: {error}", args.namenode));
     if let Err(error) = namenode.connection().subscribe(CHANNEL).await {
         return lost(error);
     }
@@ -46,8 +46,8 @@ async fn follow(args: &AdminArgs, namenode: &mut NameNode, backoff: &mut Backoff
         };
         let Some(message) = push.as_message() else { continue };
         backoff.reset();
-        if let Err(failure) = print(&String::from_utf8_lossy(&message.payload)) {
-            return failure;
+        if let Err(error) = print(&String::from_utf8_lossy(&message.payload)) {
+            return error;
         }
     }
 }

@@ -1,13 +1,13 @@
-//! `annulet completions SHELL`: a script that completes verbs and flags, made from the definition of the command line.
+//! `annulet completions SHELL`: a script that completes commands and flags, made from the definition of the command line.
 
 use clap::CommandFactory;
 use clap_complete::{Shell as Generator, generate};
 
 use crate::args::{Cli, CompletionsArgs, Shell};
-use crate::failure::Outcome;
+use crate::error::CliResult;
 use crate::output::print;
 
-pub(crate) fn run(args: &CompletionsArgs) -> Outcome {
+pub(crate) fn run(args: &CompletionsArgs) -> CliResult {
     print(&script(args.shell))
 }
 
@@ -27,11 +27,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_shell_is_told_every_verb() {
+    fn every_shell_is_told_every_command() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let script = script(shell);
-            for verb in Cli::command().get_subcommands() {
-                assert!(script.contains(verb.get_name()), "{shell:?}: {}", verb.get_name());
+            for command in Cli::command().get_subcommands() {
+                assert!(script.contains(command.get_name()), "{shell:?}: {}", command.get_name());
             }
             assert!(script.contains("--dry-run") || script.contains("-l dry-run"), "{shell:?}");
         }

@@ -23,13 +23,16 @@ fn topology(
 }
 
 fn told(before: &Topology, now: Topology) -> Vec<String> {
-    told_of(before, now, Departure::Unknown)
+    told_of(before, now, DepartureReason::Unknown)
 }
 
-fn told_of(before: &Topology, now: Topology, departure: Departure) -> Vec<String> {
+fn told_of(before: &Topology, now: Topology, departure: DepartureReason) -> Vec<String> {
     let change = Change::between(before, Arc::new(now));
     let departures = vec![departure; change.left.len()];
-    of_change(before, &change, &departures).iter().map(|line| line.render(Style::PLAIN)).collect()
+    describe_change(before, &change, &departures)
+        .iter()
+        .map(|line| line.render(Style::PLAIN))
+        .collect()
 }
 
 const A: (&str, u32, &str, u32) = ("a", 1, "active", 100);
@@ -42,7 +45,7 @@ fn pair(version: u64) -> Topology {
 #[test]
 fn the_watch_begins_with_who_is_there_and_what_nobody_serves() {
     let lines = |topology: &Topology| -> Vec<String> {
-        of_all(topology).iter().map(|line| line.render(Style::PLAIN)).collect()
+        describe_topology(topology).iter().map(|line| line.render(Style::PLAIN)).collect()
     };
     assert_eq!(
         lines(&pair(4)),
@@ -55,7 +58,7 @@ fn the_watch_begins_with_who_is_there_and_what_nobody_serves() {
         lines(&topology(1, &[("a", 1, "joining", 100)], &[("0-16383", None)])),
         [
             "version 1: a is joining at a:7001 with 0 slots",
-            "version 1: nobody serves 16384 slots (0-16383)",
+            "version 1: no owner for 16384 slots (0-16383)",
         ]
     );
     assert_eq!(lines(&topology(0, &[], &[]))[0], "version 0: no DataNode has joined yet");
@@ -85,17 +88,20 @@ fn a_drain_ends_with_a_farewell_and_a_crash_without() {
     let begun = topology(5, &[A, draining], &ranges);
     assert_eq!(told(&pair(4), begun.clone()), ["version 5: b is draining"]);
     let alone = |version| topology(version, &[A], &[("0-16383", Some("a"))]);
-    assert_eq!(told_of(&begun, alone(9), Departure::Left)[0], "version 9: b has drained and left");
     assert_eq!(
-        told_of(&pair(4), alone(5), Departure::Died),
+        told_of(&begun, alone(9), DepartureReason::Left)[0],
+        "version 9: b has drained and left"
+    );
+    assert_eq!(
+        told_of(&pair(4), alone(5), DepartureReason::Died),
         [
-            "version 5: b has crashed; what it held is lost",
+            "version 5: b has crashed; its keys are lost",
             "version 5: 8192 slots b -> a (8192-16383)",
         ]
     );
     assert_eq!(
-        told_of(&begun, alone(9), Departure::Died)[0],
-        "version 9: b has crashed; what it held is lost",
+        told_of(&begun, alone(9), DepartureReason::Died)[0],
+        "version 9: b has crashed; its keys are lost",
         "a drain that was under way does not make it a farewell"
     );
     // Only the NameNode knows how a member has left.
@@ -112,9 +118,9 @@ fn a_restart_a_weight_and_slots_without_an_owner_are_told() {
     assert_eq!(
         told(&pair(4), now),
         [
-            "version 5: b has started again, empty, and is active",
+            "version 5: b has restarted, empty, and is active",
             "version 5: a has weight 200 instead of 100",
-            "version 5: 8192 slots b -> nobody (8192-16383)",
+            "version 5: 8192 slots b -> unassigned (8192-16383)",
         ]
     );
 }
@@ -125,14 +131,14 @@ fn a_namenode_that_has_started_again_is_told_even_if_nothing_else_has_changed() 
     let text = |document: &serde_json::Value| document.to_string().into_bytes();
     let before = topology(4, &[], &[]);
     let again = Topology::from_json(&text(&document)).expect("a topology");
-    assert_eq!(told(&before, again), ["version 4: the NameNode has started again, generation 2"]);
+    assert_eq!(told(&before, again), ["version 4: the NameNode has restarted, generation 2"]);
     document["cluster_id"] = "d".into();
     let other = Topology::from_json(&text(&document)).expect("a topology");
-    assert_eq!(told(&before, other), ["version 4: this is another cluster now: d"]);
+    assert_eq!(told(&before, other), ["version 4: the cluster id has changed: d"]);
 }
 
 #[test]
 fn of_very_many_ranges_only_the_first_are_shown() {
     let slots: SlotSet = Slot::all().step_by(2).collect();
-    assert_eq!(named(&slots), "8192 slots (0,2,4,6,8,10,12,14,...)");
+    assert_eq!(describe_slots(&slots), "8192 slots (0,2,4,6,8,10,12,14,...)");
 }

@@ -1,10 +1,10 @@
-//! Failures of verbs: the exit code and the text on stderr.
+//! Errors of commands: the exit code and the text on stderr.
 
 use std::fmt;
 
 /// The reason for an exit code other than 0.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub(crate) enum CliError {
     /// Wrong usage or a wrong setting: the same command would fail again. Exit code 2.
     Usage(String),
     /// The command is valid and did not succeed. Exit code 1.
@@ -13,7 +13,7 @@ pub(crate) enum Failure {
     OutputClosed,
 }
 
-impl Failure {
+impl CliError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
@@ -22,7 +22,7 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Usage(text) | Self::Failed(text) => f.write_str(text),
@@ -31,5 +31,5 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The result of a verb.
-pub(crate) type Outcome<T = ()> = Result<T, Failure>;
+/// The result of a command.
+pub(crate) type CliResult<T = ()> = Result<T, CliError>;

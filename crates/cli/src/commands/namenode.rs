@@ -6,43 +6,44 @@ use annulet_namenode::{Config, NameNode, RedbStore, StartError};
 use annulet_net::tcp;
 
 use crate::args::NamenodeArgs;
+use crate::commands::program;
 use crate::config::{self, Setting};
-use crate::failure::{Failure, Outcome};
+use crate::error::{CliError, CliResult};
 use crate::output::announce;
 use crate::secret;
-use crate::signals::{Hangup, StopSignals};
-use crate::verb::program;
+use crate::signals::{HangupAction, StopSignals};
 
-pub(crate) async fn run(args: &NamenodeArgs) -> Outcome {
+pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     let config: Config = settings(args)?;
-    let cannot_start = |error: &dyn Display| Failure::Failed(format!("cannot start: {error}"));
-    let mut signals = StopSignals::listen(Hangup::GoesOn).map_err(|error| cannot_start(&error))?;
+    let cannot_start = |error: &dyn Display| CliError::Failed(format!("cannot start: {error}"));
+    let mut signals =
+        StopSignals::listen(HangupAction::Ignore).map_err(|error| cannot_start(&error))?;
     // Checked first, so that a NameNode that cannot start leaves nothing on disk.
-    config.check().map_err(Failure::Usage)?;
+    config.check().map_err(CliError::Usage)?;
     drop(tcp::reserve(&config.listen).map_err(|error| cannot_start(&error))?);
     let store = RedbStore::open(&config.data_dir).map_err(|error| cannot_start(&error))?;
     let banner = banner(&config, &program());
     let mut namenode = match NameNode::start(config, Box::new(store)).await {
         Ok(namenode) => namenode,
-        Err(StartError::Config(reason)) => return Err(Failure::Usage(reason)),
+        Err(StartError::Config(reason)) => return Err(CliError::Usage(reason)),
         Err(error @ (StartError::Listen(_) | StartError::Store(_))) => {
             return Err(cannot_start(&error));
         }
     };
     announce(&banner);
     tokio::select! {
-        ended = namenode.ended() => ended.map_err(|error| Failure::Failed(format!("stopped: {error}"))),
+        ended = namenode.ended() => ended.map_err(|error| CliError::Failed(format!("stopped: {error}"))),
         signal = signals.next() => {
-            tracing::info!("{signal}: stopped; what was decided is on disk");
+            tracing::info!("{signal}: stopped; the cluster metadata is on disk");
             Ok(())
         }
     }
 }
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.
-fn settings(args: &NamenodeArgs) -> Outcome<Config> {
+fn settings(args: &NamenodeArgs) -> CliResult<Config> {
     let mut settings: Vec<Setting> = Vec::new();
-    let usage = |error: config::ConfigError| Failure::Usage(error.to_string());
+    let usage = |error: config::ConfigError| CliError::Usage(error.to_string());
     if let Some(path) = &args.config {
         settings.extend(config::from_file(path).map_err(usage)?);
     }
@@ -50,8 +51,8 @@ fn settings(args: &NamenodeArgs) -> Outcome<Config> {
     settings.extend(config::from_flag("listen", args.listen.clone()));
     settings.extend(config::from_flag("data_dir", args.data_dir.clone()));
     let config: Config = config::merge(settings).map_err(usage)?;
-    let secret = secret::of(args.secret_file.as_deref())?;
-    Ok(Config { secret, password_secret: secret::of_password(), ..config })
+    let secret = secret::load(args.secret_file.as_deref())?;
+    Ok(Config { secret, password_secret: secret::from_password(), ..config })
 }
 
 fn banner(config: &Config, annulet: &str) -> String {
