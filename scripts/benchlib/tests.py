@@ -12,24 +12,6 @@ from . import load, machine, main, report
 from .processes import Failed, Processes, cpu_seconds, free_ports, resident_bytes
 
 
-def instructions():
-    """scripts/instructions as a module."""
-    path = pathlib.Path(__file__).resolve().parent.parent / "instructions"
-    loader = importlib.machinery.SourceFileLoader("instructions", str(path))
-    module = importlib.util.module_from_spec(importlib.util.spec_from_loader("instructions", loader))
-    loader.exec_module(module)
-    return module
-
-
-class Instructions(unittest.TestCase):
-    def test_a_figure_above_the_tolerance_is_named_and_one_below_is_not(self):
-        lines, too_high = instructions().verdict({"GET P=1": 1111, "SET P=1": 1099, "new": 5},
-                                                 {"GET P=1": 1000, "SET P=1": 1000})
-        self.assertEqual(too_high, ["GET P=1"])
-        self.assertEqual(lines[0], "GET P=1: 1111 instructions (accepted 1000, +11.1%)")
-        self.assertEqual(lines[2], "new: 5 instructions (none accepted yet)")
-
-
 class Load(unittest.TestCase):
     def test_throughput_is_the_last_row_of_redis_benchmark(self):
         output = 'WARNING: no CONFIG\n"test","rps","avg_latency_ms"\n"GET","98039.22","0.4"\n'

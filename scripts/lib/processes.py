@@ -1,0 +1,135 @@
+"""Programs that a script starts, and that are gone after it, whatever happens."""
+import contextlib
+import os
+import pathlib
+import random
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+
+from . import Failed, wait_until
+
+START_TIMEOUT_S = 120
+# How much of the output of a failed program is shown.
+SHOWN_BYTES_MAX = 4000
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+class Process(subprocess.Popen):
+    """A program in a process group of its own, whose output goes to the file `log`. `env` adds to the environment."""
+
+    def __init__(self, argv, log, cores=None, env=None, cwd=None):
+        self.log = log
+        environment = {**os.environ, **{name: str(value) for name, value in (env or {}).items()}}
+        with open(log, "wb") as output:
+            super().__init__(list(map(str, argv)), cwd=cwd or log.parent, env=environment, stdin=subprocess.DEVNULL,
+                             stdout=output, stderr=output, start_new_session=True, preexec_fn=_pin(cores))
+
+    def output(self):
+        return self.log.read_text(errors="replace")
+
+    def tail(self):
+        """The end of the output."""
+        return self.output()[-SHOWN_BYTES_MAX:].rstrip()
+
+    def has_exited(self):
+        return self.poll() is not None
+
+    def wait_for(self, what, condition, timeout_s=START_TIMEOUT_S):
+        """Waits until `condition()` is true. Raises `Failed` if the process exits first, or on a timeout."""
+        if not wait_until(lambda: condition() or self.has_exited(), timeout_s) or not condition():
+            raise Failed(f"{' '.join(self.args)} did not {what} (exit code {self.returncode}):\n{self.tail()}")
+
+    def wait_for_port(self, port):
+        self.wait_for(f"listen on port {port}", lambda: _is_open(port))
+
+    def cpu_seconds(self):
+        """Processor time of all threads so far, user and kernel."""
+        return sum(int(file.read_text().split()[0]) for file in pathlib.Path(f"/proc/{self.pid}/task").glob("*/schedstat")) / 1e9
+
+    def resident_bytes(self, peak=False):
+        """Resident memory, now or at its peak; 0 after the exit."""
+        with contextlib.suppress(OSError):
+            status = pathlib.Path(f"/proc/{self.pid}/status").read_text()
+            if found := re.search(r"VmHWM:\s+(\d+)" if peak else r"VmRSS:\s+(\d+)", status):
+                return int(found[1]) * 1024
+        return 0
+
+
+class Processes:
+    """Starts programs in temporary folders, and kills them with their children at the end of `with`."""
+
+    def __enter__(self):
+        self._running = []
+        self._scratch = tempfile.mkdtemp(prefix="annulet-")
+        # `kill` and a closed terminal end in the same clean-up as Ctrl-C.
+        self._handlers = {number: signal.signal(number, signal.default_int_handler) for number in STOP_SIGNALS}
+        return self
+
+    def __exit__(self, *_):
+        # A second Ctrl-C must not leave servers behind.
+        for number in STOP_SIGNALS:
+            signal.signal(number, signal.SIG_IGN)
+        self.stop_all()
+        shutil.rmtree(self._scratch, ignore_errors=True)
+        for number, handler in self._handlers.items():
+            signal.signal(number, handler)
+
+    def folder(self):
+        """A new empty folder."""
+        return pathlib.Path(tempfile.mkdtemp(dir=self._scratch))
+
+    def start(self, argv, port=None, **options):
+        """Starts a `Process`; with a port, waits until it accepts connections there."""
+        process = Process(argv, self.folder() / "output", **options)
+        process.port = port
+        self._running.append(process)
+        if port:
+            process.wait_for_port(port)
+        return process
+
+    def stop_all(self):
+        self.stop(*self._running)
+
+    def stop(self, *processes):
+        for process in processes:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+            self._running.remove(process)
+
+
+def run(argv, cores=None, timeout_s=600, cwd=None):
+    """Runs a program to its end and returns its standard output. Raises `Failed` unless it exits with 0 in time."""
+    argv = list(map(str, argv))
+    try:
+        result = subprocess.run(argv, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout_s,
+                                preexec_fn=_pin(cores))
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Failed(str(error)) from None
+    if result.returncode != 0:
+        raise Failed(f"{' '.join(argv)} exited with {result.returncode}: {(result.stdout + result.stderr)[-SHOWN_BYTES_MAX:]}")
+    return result.stdout
+
+
+def free_port(offsets=(0,)):
+    """A port such that those at these offsets from it are free now. Below those that outgoing connections take."""
+    while True:
+        base = random.SystemRandom().randrange(11_000, 30_000)
+        with contextlib.suppress(OSError):
+            for offset in offsets:
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", base + offset))
+            return base
+
+
+def _is_open(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def _pin(cores):
+    return (lambda: os.sched_setaffinity(0, cores)) if cores else None

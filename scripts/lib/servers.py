@@ -1,0 +1,78 @@
+"""Servers on free ports of the loopback interface: a cluster of annulet, `annulet dev`, Valkey and Redis."""
+from .processes import START_TIMEOUT_S, free_port, run
+
+# The other ports of a DataNode, as offsets from its sharded port.
+CLUSTER_OFFSET, PEER_OFFSET, DRAIN_OFFSET, UNSHARDED_OFFSET, METRICS_OFFSET = 100, 200, 300, 400, 500
+
+
+def free_node_ports(count=1):
+    """Consecutive sharded ports for DataNodes. The port before the first is free too."""
+    base = free_port([-1, *(node + offset for node in range(count) for offset in range(0, METRICS_OFFSET + 1, 100))])
+    return list(range(base, base + count))
+
+
+class Cluster:
+    """A NameNode and DataNodes with one worker each, as separate processes.
+
+    `nodes` has the DataNodes that were not drained, by sharded port, oldest first; `processes` has all that were started.
+    DataNodes get the variables of `env`, and run under the command `wrapper`.
+    """
+
+    def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=()):
+        self._processes, self._annulet, self._cores, self._env, self._wrapper = processes, annulet, cores, env or {}, wrapper
+        port = free_port()
+        self.address = f"127.0.0.1:{port}"
+        self.namenode = processes.start([annulet, "namenode", "--listen", self.address], port, cores=cores, env={
+            "ANNULET_NAMENODE__FORMATION_NODES": nodes or 1, "ANNULET_NAMENODE__FORMATION_MS": 60_000})
+        self.processes, self.nodes = [self.namenode], {}
+        for port in free_node_ports(nodes):
+            self.start_node(port)
+        if nodes:
+            self.settle()
+
+    @property
+    def port(self):
+        """The sharded port of the oldest node."""
+        return next(iter(self.nodes))
+
+    def start_node(self, port=None, env=None):
+        """Starts a DataNode and returns its sharded port, which may not be open yet."""
+        port = port or free_node_ports()[0]
+        argv = [*self._wrapper, self._annulet, "datanode", "--listen", f"127.0.0.1:{port}", "--namenode", self.address, "--threads", 1]
+        self.nodes[port] = self._processes.start(argv, cores=self._cores, env={**self._env, **(env or {})})
+        self.processes.append(self.nodes[port])
+        return port
+
+    def join(self, port=None, env=None):
+        """Starts a DataNode, waits until it has its slots, and returns its sharded port."""
+        port = self.start_node(port, env)
+        self.settle()
+        return port
+
+    def drain(self, port):
+        """Drains a node and waits until it has left."""
+        self.admin("drain", f"127.0.0.1:{port}")
+        del self.nodes[port]
+
+    def settle(self):
+        """Waits until all nodes are members and no slot migrates."""
+        for port, process in self.nodes.items():
+            process.wait_for_port(port)
+        self.admin("status", "--wait", "--members", len(self.nodes), "--timeout", START_TIMEOUT_S)
+
+    def admin(self, *words):
+        """The output of a subcommand that talks to the NameNode. Raises `Failed` if it fails."""
+        return run([self._annulet, *words, "--namenode", self.address], timeout_s=START_TIMEOUT_S + 10)
+
+    def panics(self):
+        """The lines of all logs that report a panic."""
+        return "\n".join(line for process in self.processes for line in process.output().splitlines() if "panicked" in line)
+
+
+def start_redis(processes, program, *arguments, cores=None):
+    """Starts Valkey or Redis without persistence; returns the process, which has a `port`."""
+    # In cluster mode it listens 10,000 higher as well.
+    port = free_port((0, 10_000))
+    # Redis orders strings in SORT and in Lua by its locale.
+    return processes.start([program, "--port", port, "--bind", "127.0.0.1", "--save", "", *arguments], port,
+                           cores=cores, env={"LC_ALL": "C"})
