@@ -26,18 +26,18 @@ struct Load {
     stop: Arc<AtomicBool>,
     rounds: Arc<AtomicU64>,
     tasks: Vec<JoinHandle<()>>,
-    news: Arc<News>,
+    news: Arc<TopologyChanges>,
 }
 
 /// Counters of the changes that moved slots.
 #[derive(Default)]
-struct News {
+struct TopologyChanges {
     flips: AtomicU64,
     slots: AtomicU64,
 }
 
 /// The cost of one change of the cluster for the client.
-struct Cost {
+struct ResizeCost {
     flips: u64,
     slots: u64,
     before: Stats,
@@ -55,7 +55,7 @@ impl Load {
                 runtime.spawn(write_in_order(client.clone(), task, stop.clone(), rounds.clone()))
             })
             .collect();
-        let news = Arc::<News>::default();
+        let news = Arc::<TopologyChanges>::default();
         runtime.spawn(listen(client.clone(), news.clone()));
         let load = Self { runtime, client, stop, rounds, tasks, news };
         load.wait_for_more(2 * TASKS as u64);
@@ -71,14 +71,14 @@ impl Load {
     }
 
     /// Returns the cost of `change` under this load.
-    fn during(&self, change: impl FnOnce()) -> Cost {
+    fn during(&self, change: impl FnOnce()) -> ResizeCost {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (before, flips, slots) =
             (self.client.stats(), read(&self.news.flips), read(&self.news.slots));
         change();
         // Requests that were under way at the last change have ended.
         self.wait_for_more(2 * TASKS as u64);
-        Cost {
+        ResizeCost {
             flips: read(&self.news.flips) - flips,
             slots: read(&self.news.slots) - slots,
             before,
@@ -130,7 +130,7 @@ async fn write_in_order(
     }
 }
 
-async fn listen(client: Library, news: Arc<News>) {
+async fn listen(client: Library, news: Arc<TopologyChanges>) {
     let mut watch = client.watch();
     while let Some(change) = watch.next().await {
         let slots: usize = change.moved.iter().map(|moved| moved.slots.len()).sum();
@@ -171,7 +171,7 @@ fn the_client_library_goes_through_a_join_and_a_drain_without_an_error_and_is_no
         cluster.settle();
     });
     for (what, cost) in [("join", &join), ("drain", &drain)] {
-        let Cost { flips, slots, before, after } = cost;
+        let ResizeCost { flips, slots, before, after } = cost;
         let moved = after.moved - before.moved;
         let (again, sent) = (after.moved_again - before.moved_again, after.sent - before.sent);
         println!(

@@ -6,7 +6,7 @@ use annulet_ring::Slot;
 use serde_json::Value as Json;
 
 use crate::support::cluster::{Cluster, address, fill, key_of_each, owners};
-use crate::support::load::Disturbance;
+use crate::support::load::ClusterChange;
 use crate::support::process::Process;
 use crate::support::{Client, Load, Value, wait};
 
@@ -20,7 +20,7 @@ fn keys_of_a_killed_node_are_served_again_within_3_seconds_and_nothing_stale_is_
     let (victim, stay) = (ports[1], [ports[0], ports[2]]);
     fill(ports[0], "k", 3000);
     let before = cluster.owners();
-    let load = Load::start(&stay, Disturbance::Crash);
+    let load = Load::start(&stay, ClusterChange::Crash);
     let mut process = cluster.take_node(victim);
     process.kill();
     let killed = Instant::now();
@@ -57,7 +57,7 @@ fn keys_of_a_killed_node_are_served_again_within_3_seconds_and_nothing_stale_is_
     cluster.assert_fair();
     load.wait_for_more(1000);
     let report = load.finish();
-    report.assert_no_lies();
+    report.assert_no_wrong_values();
     assert!(report.vanished() > 0, "the fault did not reach the load: {report:?}");
     // Keys of other nodes are unchanged.
     let mut client = Client::connect(stay[0]);

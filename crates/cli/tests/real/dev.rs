@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::support::cluster::{DRAIN, address};
-use crate::support::ports::Block;
+use crate::support::ports::PortRange;
 use crate::support::process::{Process, annulet};
 use crate::support::tools::{Telnet, redis_cli};
 use crate::support::{Client, Value, wait};
@@ -14,19 +14,19 @@ use crate::support::{Client, Value, wait};
 /// Distance of the peer port from the client port.
 const PEER: u16 = 200;
 
-struct Dev {
+struct DevCluster {
     process: Process,
     first: u16,
     directory: TempDir,
-    _block: Block,
+    _block: PortRange,
 }
 
-fn start(nodes: u16) -> Dev {
+fn start(nodes: u16) -> DevCluster {
     start_with(nodes, &[])
 }
 
-fn start_with(nodes: u16, variables: &[(&str, &str)]) -> Dev {
-    let block = Block::take();
+fn start_with(nodes: u16, variables: &[(&str, &str)]) -> DevCluster {
+    let block = PortRange::take();
     let directory = TempDir::new().expect("a temporary directory");
     let first = block.base + 1;
     let (nodes, port) = (nodes.to_string(), first.to_string());
@@ -36,7 +36,7 @@ fn start_with(nodes: u16, variables: &[(&str, &str)]) -> Dev {
         assert!(process.is_running(), "dev has ended: {}", process.log());
         process.output().contains(&format!("redis-cli -p {port}"))
     });
-    Dev { process, first, directory, _block: block }
+    DevCluster { process, first, directory, _block: block }
 }
 
 #[test]

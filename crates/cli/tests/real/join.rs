@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::{CLUSTER, Cluster, assert_holds, fill};
-use crate::support::load::Disturbance;
+use crate::support::load::ClusterChange;
 use crate::support::{Client, Load, Value, wait};
 
 #[test]
@@ -11,7 +11,7 @@ fn nodes_join_under_load_and_no_client_notices() {
     let mut cluster = Cluster::start(2);
     let before = cluster.ports();
     fill(before[0], "k", 5000);
-    let load = Load::start(&before, Disturbance::Resize);
+    let load = Load::start(&before, ClusterChange::Resize);
     for _ in 0..2 {
         let newcomer = cluster.add_node();
         // The new node accepts every key at once, and forwards requests while it owns no slots.
@@ -20,7 +20,7 @@ fn nodes_join_under_load_and_no_client_notices() {
         cluster.assert_fair();
     }
     load.wait_for_more(1000);
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     for port in cluster.ports() {
         assert_holds(port, "k", 5000);
     }

@@ -6,7 +6,7 @@ use crate::support::Client;
 use crate::support::cluster::{
     CLUSTER, Cluster, DRAIN, address, assert_holds, fill, text, wait_open,
 };
-use crate::support::ports::Block;
+use crate::support::ports::PortRange;
 use crate::support::process::Process;
 use crate::unsharded::UNSHARDED;
 
@@ -34,7 +34,7 @@ fn a_node_whose_optional_ports_are_off_holds_keys_of_both_keyspaces() {
 
 #[test]
 fn of_two_nodes_with_one_drain_port_the_second_ends_before_it_registers() {
-    let (block, directory) = (Block::take(), tempfile::tempdir().expect("a directory"));
+    let (block, directory) = (PortRange::take(), tempfile::tempdir().expect("a directory"));
     let (namenode, port) = (address(block.base), block.base + 1);
     let start = |host: &str| {
         let arguments =

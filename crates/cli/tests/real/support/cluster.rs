@@ -9,7 +9,7 @@ use annulet_ring::{Slot, SlotSet};
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
-use super::ports::{Block, NODES_MAX};
+use super::ports::{NODES_MAX, PortRange};
 use super::process::{self, Process};
 use super::resp::{Client, Value};
 use super::wait;
@@ -35,7 +35,7 @@ pub(crate) struct Cluster {
     namenode: Process,
     last_port: u16,
     pub(crate) directory: TempDir,
-    block: Block,
+    block: PortRange,
     /// The cluster secret, which every process of the test has.
     secret: Option<&'static str>,
     /// How long commands wait for their slot on every DataNode, in milliseconds. `None`: the default.
@@ -45,31 +45,31 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a NameNode and this many DataNodes, and waits until the cluster is settled.
     pub(crate) fn start(nodes: u16) -> Self {
-        Self::start_on(Block::take(), nodes, None, None)
+        Self::start_on(PortRange::take(), nodes, None, None)
     }
 
     /// Starts a cluster with a cluster secret.
     pub(crate) fn start_with_secret(nodes: u16, secret: &'static str) -> Self {
-        Self::start_on(Block::take(), nodes, Some(secret), None)
+        Self::start_on(PortRange::take(), nodes, Some(secret), None)
     }
 
     /// Starts a cluster whose commands wait long for the NameNode, so that it has time to restart even on a slow disk.
     pub(crate) fn start_patient(nodes: u16) -> Self {
-        Self::start_on(Block::take(), nodes, None, Some(PATIENCE_MS))
+        Self::start_on(PortRange::take(), nodes, None, Some(PATIENCE_MS))
     }
 
     /// Starts a cluster whose commands wait for 200 ms at most.
     pub(crate) fn start_impatient(nodes: u16) -> Self {
-        Self::start_on(Block::take(), nodes, None, Some("200"))
+        Self::start_on(PortRange::take(), nodes, None, Some("200"))
     }
 
     /// Starts a cluster for a test that measures time: no other test cluster runs at the same time.
     pub(crate) fn start_alone(nodes: u16) -> Self {
-        Self::start_on(Block::take_all(), nodes, None, None)
+        Self::start_on(PortRange::take_all(), nodes, None, None)
     }
 
     fn start_on(
-        block: Block,
+        block: PortRange,
         nodes: u16,
         secret: Option<&'static str>,
         patience_ms: Option<&'static str>,
@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Starts `annulet ARGUMENTS --namenode ...`, whose output can be read while it runs.
-    pub(crate) fn start_verb(&self, arguments: &[&str]) -> Process {
+    pub(crate) fn start_subcommand(&self, arguments: &[&str]) -> Process {
         let namenode = self.namenode_address();
         let all = [arguments, &["--namenode", &namenode]].concat();
         let variables: Vec<_> = self.secret.map(|secret| (SECRET, secret)).into_iter().collect();

@@ -35,7 +35,7 @@ const ERRORS_OF_A_CRASH: [&str; 3] = ["TRYAGAIN", "INDETERMINATE", "CLUSTERDOWN"
 
 /// The change of the cluster during the load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Disturbance {
+pub(crate) enum ClusterChange {
     /// A join or a drain, which clients must not notice.
     Resize,
     /// A node dies, and its keys are lost.
@@ -88,7 +88,7 @@ pub(crate) struct Report {
 impl Report {
     /// Checks that there was no error, no broken connection, and no lost or wrong value.
     #[track_caller]
-    pub(crate) fn assert_unnoticed(&self) {
+    pub(crate) fn assert_no_faults(&self) {
         let Faults { errors, broken_connections, vanished, wrong, .. } = &self.faults;
         let faults = errors.values().sum::<u64>() + broken_connections + vanished + wrong;
         assert_eq!(faults, 0, "the load has noticed something: {self:?}");
@@ -96,7 +96,7 @@ impl Report {
 
     /// Checks that there were no stale or foreign values; keys may have vanished, with errors.
     #[track_caller]
-    pub(crate) fn assert_no_lies(&self) {
+    pub(crate) fn assert_no_wrong_values(&self) {
         assert_eq!(self.faults.wrong, 0, "the load was told wrong things: {self:?}");
         assert_eq!(self.faults.broken_connections, 0, "a survivor hung up: {self:?}");
         for code in self.faults.errors.keys() {
@@ -112,7 +112,7 @@ impl Report {
 
 impl Load {
     /// Starts connections to these ports in turn, and waits for the first [`WARM_OPERATIONS`].
-    pub(crate) fn start(ports: &[u16], disturbance: Disturbance) -> Self {
+    pub(crate) fn start(ports: &[u16], disturbance: ClusterChange) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let operations = Arc::new(AtomicU64::new(0));
         let workers = (0..WORKERS)
@@ -166,7 +166,7 @@ impl Load {
 
 struct Worker {
     ports: Vec<u16>,
-    disturbance: Disturbance,
+    disturbance: ClusterChange,
     keys: Vec<Key>,
     random: u64,
     written: u64,
@@ -176,7 +176,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(number: usize, ports: Vec<u16>, disturbance: Disturbance) -> Self {
+    fn new(number: usize, ports: Vec<u16>, disturbance: ClusterChange) -> Self {
         let keys = (0..KEYS_PER_WORKER).map(|key| Key::new(number, key)).collect();
         Self {
             ports,
@@ -254,7 +254,7 @@ impl Worker {
                 Verdict::Right => {}
                 Verdict::Vanished => {
                     self.faults.vanished += 1;
-                    if self.disturbance == Disturbance::Resize {
+                    if self.disturbance == ClusterChange::Resize {
                         self.faults.wrong(format!("{key} has vanished: {operation:?}"));
                     }
                 }

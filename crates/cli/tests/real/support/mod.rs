@@ -1,6 +1,6 @@
 //! Helpers for the tests: real processes, sockets and clients, and a load that checks its replies.
 
-pub(crate) mod beside;
+pub(crate) mod background;
 pub(crate) mod cluster;
 pub(crate) mod load;
 pub(crate) mod ports;

@@ -21,13 +21,13 @@ const BLOCK_PORTS: u16 = 420;
 pub(crate) const NODES_MAX: u16 = 12;
 
 /// A turn with free ports for one cluster: the NameNode has `base`, DataNodes have the ports after it.
-pub(crate) struct Block {
+pub(crate) struct PortRange {
     pub(crate) base: u16,
     /// Locked until the cluster has ended, even when the test is killed.
     _turns: Vec<File>,
 }
 
-impl Block {
+impl PortRange {
     /// Waits for a turn and finds free ports.
     pub(crate) fn take() -> Self {
         wait::until_some("a turn", TURN_TIMEOUT, || {

@@ -89,9 +89,9 @@ fn kib(pid: u32, field: &str) -> u64 {
 }
 
 /// Measures the peak memory of a process from now on; the kernel keeps count.
-pub(crate) struct Memory(u32);
+pub(crate) struct PeakMemory(u32);
 
-impl Memory {
+impl PeakMemory {
     pub(crate) fn watch(pid: u32) -> Self {
         std::fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("a process of our own");
         Self(pid)
@@ -126,9 +126,9 @@ pub(crate) fn signal(pid: u32, signal: Signal) {
 }
 
 /// A process whose stdout and stderr are pipes that no one reads.
-pub(crate) struct Unread(Child);
+pub(crate) struct ClosedOutputProcess(Child);
 
-impl Unread {
+impl ClosedOutputProcess {
     pub(crate) fn start(mut command: Command) -> Self {
         let closed = || {
             let (reader, writer) = std::io::pipe().expect("a pipe");
@@ -148,7 +148,7 @@ impl Unread {
     }
 }
 
-impl Drop for Unread {
+impl Drop for ClosedOutputProcess {
     fn drop(&mut self) {
         // It may have ended already.
         let _ = self.0.kill();

@@ -18,7 +18,7 @@ const READ_BYTES: usize = 64 * 1024;
 
 /// The direction of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Direction {
     /// From the side that has connected.
     In,
     /// To the side that has connected.
@@ -27,7 +27,7 @@ pub(crate) enum Way {
 
 /// What happens to the frame, and to its connection, when the trap is triggered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Then {
+pub(crate) enum FrameAction {
     /// The frame is forwarded normally.
     Forward,
     /// The connection is closed, and the frame is lost.
@@ -41,30 +41,30 @@ pub(crate) enum Then {
 /// Gets the bytes that arrived together with the frame.
 type Action = Box<dyn FnOnce(&[u8]) + Send>;
 
-struct Trap {
+struct FaultTrigger {
     /// The beginning of the frame, after the number of its parts.
     name: Vec<u8>,
-    way: Way,
+    way: Direction,
     /// Number of matching frames that pass before.
     passes: u32,
     action: Action,
-    then: Then,
+    then: FrameAction,
 }
 
 #[derive(Default)]
-struct State {
-    trap: Mutex<Option<Trap>>,
+struct ProxyState {
+    trap: Mutex<Option<FaultTrigger>>,
     fired: AtomicU32,
 }
 
 /// A proxy in front of one port.
 pub(crate) struct Proxy {
     port: u16,
-    state: Arc<State>,
+    state: Arc<ProxyState>,
 }
 
-impl State {
-    fn trap(&self) -> MutexGuard<'_, Option<Trap>> {
+impl ProxyState {
+    fn trap(&self) -> MutexGuard<'_, Option<FaultTrigger>> {
         self.trap.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -74,7 +74,7 @@ impl Proxy {
     pub(crate) fn start(target: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("its address").port();
-        let state = Arc::new(State::default());
+        let state = Arc::new(ProxyState::default());
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
             for inner in listener.incoming().flatten() {
@@ -82,8 +82,8 @@ impl Proxy {
                 let Ok(outer) = TcpStream::connect(("127.0.0.1", target)) else { continue };
                 let _ = (inner.set_nodelay(true), outer.set_nodelay(true));
                 let is_dead = Arc::new(AtomicBool::new(false));
-                pump(&inner, &outer, (Way::In, &is_dead), &shared);
-                pump(&outer, &inner, (Way::Out, &is_dead), &shared);
+                pump(&inner, &outer, (Direction::In, &is_dead), &shared);
+                pump(&outer, &inner, (Direction::Out, &is_dead), &shared);
             }
         });
         wait_for_port(port);
@@ -98,13 +98,13 @@ impl Proxy {
     /// or not.
     pub(crate) fn set_trap(
         &self,
-        (name, way, passes): (&str, Way, u32),
-        then: Then,
+        (name, way, passes): (&str, Direction, u32),
+        then: FrameAction,
         action: impl FnOnce(&[u8]) + Send + 'static,
     ) {
         let name = format!("${}\r\n{name}\r\n", name.len()).into_bytes();
         let action = Box::new(action);
-        *self.state.trap() = Some(Trap { name, way, passes, action, then });
+        *self.state.trap() = Some(FaultTrigger { name, way, passes, action, then });
     }
 
     /// Waits until the trap is triggered. A test without its fault would prove nothing.
@@ -117,14 +117,14 @@ impl Proxy {
 }
 
 /// A node whose links to the NameNode and from other nodes lead through proxies.
-pub(crate) struct Proxied {
+pub(crate) struct ProxiedNode {
     pub(crate) port: u16,
     pub(crate) pid: u32,
     pub(crate) control: Proxy,
     pub(crate) peer: Proxy,
 }
 
-impl Proxied {
+impl ProxiedNode {
     /// Starts a DataNode behind two proxies.
     pub(crate) fn start(cluster: &mut Cluster) -> Self {
         let port = cluster.next_port();
@@ -151,8 +151,8 @@ impl Proxied {
 fn pump(
     from: &TcpStream,
     to: &TcpStream,
-    (way, is_dead): (Way, &Arc<AtomicBool>),
-    state: &Arc<State>,
+    (way, is_dead): (Direction, &Arc<AtomicBool>),
+    state: &Arc<ProxyState>,
 ) {
     let handles = (from.try_clone(), to.try_clone());
     let (Ok(mut from), Ok(mut to)) = handles else { return };
@@ -166,17 +166,17 @@ fn pump(
                 break;
             }
             let then = strike(&state, way, &mut tail, &bytes[..count]);
-            if matches!(then, Then::Swallow | Then::ForwardAndCut) {
+            if matches!(then, FrameAction::Swallow | FrameAction::ForwardAndCut) {
                 // Before the frame is forwarded, since its answer must not pass.
                 is_dead.store(true, Ordering::Release);
             }
-            if is_dead.load(Ordering::Acquire) && then != Then::ForwardAndCut {
+            if is_dead.load(Ordering::Acquire) && then != FrameAction::ForwardAndCut {
                 continue;
             }
-            if then != Then::Cut && to.write_all(&bytes[..count]).is_err() {
+            if then != FrameAction::Cut && to.write_all(&bytes[..count]).is_err() {
                 break;
             }
-            if then != Then::Forward {
+            if then != FrameAction::Forward {
                 let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
                 return;
             }
@@ -186,27 +186,31 @@ fn pump(
 }
 
 /// Triggers the trap if the frame is among these bytes.
-fn strike(state: &State, way: Way, tail: &mut Vec<u8>, bytes: &[u8]) -> Then {
+fn strike(state: &ProxyState, way: Direction, tail: &mut Vec<u8>, bytes: &[u8]) -> FrameAction {
     let mut trap = state.trap();
-    let Some(Trap { name, .. }) = trap.as_ref().filter(|trap| trap.way == way) else {
+    let Some(FaultTrigger { name, .. }) = trap.as_ref().filter(|trap| trap.way == way) else {
         tail.clear();
-        return Then::Forward;
+        return FrameAction::Forward;
     };
     let kept = name.len() - 1;
     tail.extend_from_slice(bytes);
     let found = tail.windows(name.len()).filter(|window| *window == &name[..]).count() as u32;
     let cut = tail.len().saturating_sub(kept);
     tail.drain(..cut);
-    let Some(set) = trap.as_mut() else { return Then::Forward };
+    let Some(set) = trap.as_mut() else { return FrameAction::Forward };
     if found <= set.passes {
         set.passes -= found;
-        return Then::Forward;
+        return FrameAction::Forward;
     }
     fire(state, trap, bytes)
 }
 
-fn fire(state: &State, mut trap: MutexGuard<'_, Option<Trap>>, bytes: &[u8]) -> Then {
-    let Some(Trap { action, then, .. }) = trap.take() else { return Then::Forward };
+fn fire(
+    state: &ProxyState,
+    mut trap: MutexGuard<'_, Option<FaultTrigger>>,
+    bytes: &[u8],
+) -> FrameAction {
+    let Some(FaultTrigger { action, then, .. }) = trap.take() else { return FrameAction::Forward };
     drop(trap);
     action(bytes);
     state.fired.fetch_add(1, Ordering::Release);

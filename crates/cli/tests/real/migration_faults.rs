@@ -11,9 +11,9 @@ use rustix::process::Signal;
 
 use crate::support::Load;
 use crate::support::cluster::{Cluster, address, assert_holds, fill, info};
-use crate::support::load::Disturbance;
+use crate::support::load::ClusterChange;
 use crate::support::process::signal;
-use crate::support::proxy::{Proxied, Then, Way};
+use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
 
 /// A node that is stopped for this long is not declared dead: it is suspected after 900 ms, and three probes follow.
 const PAUSE: Duration = Duration::from_millis(600);
@@ -25,7 +25,7 @@ const KEYS: usize = 3000;
 
 /// A message of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum At {
+enum FaultPoint {
     /// NameNode to source.
     Move,
     /// Source to target.
@@ -81,29 +81,30 @@ fn pause(pid: u32) {
     });
 }
 
-fn story(at: At, fault: Fault) {
+fn drain_with_fault(at: FaultPoint, fault: Fault) {
     eprintln!("--- {fault:?} at {at:?}");
     let mut cluster = Cluster::start(1);
     let bystander = cluster.ports()[0];
-    let (mut source, mut target) = (Proxied::start(&mut cluster), Proxied::start(&mut cluster));
+    let (mut source, mut target) =
+        (ProxiedNode::start(&mut cluster), ProxiedNode::start(&mut cluster));
     cluster.settle();
     fill(bystander, "k", KEYS);
-    let load = Load::start(&[bystander], Disturbance::Crash);
+    let load = Load::start(&[bystander], ClusterChange::Crash);
 
     let (proxy, frame) = match at {
-        At::Move => (&source.control, ("MOVE", Way::Out, 0)),
-        At::Learn => (&target.peer, ("LEARN", Way::In, PASSES)),
-        At::Data => (&target.peer, ("DATA", Way::In, PASSES)),
-        At::Fin => (&target.peer, ("FIN", Way::In, PASSES)),
-        At::Ready => (&target.peer, ("READY", Way::Out, PASSES)),
-        At::Commit => (&source.control, ("COMMIT", Way::In, PASSES)),
-        At::Told => (&source.control, ("CONFIG", Way::Out, PASSES)),
-        At::TargetTold => (&target.control, ("CONFIG", Way::Out, PASSES)),
+        FaultPoint::Move => (&source.control, ("MOVE", Direction::Out, 0)),
+        FaultPoint::Learn => (&target.peer, ("LEARN", Direction::In, PASSES)),
+        FaultPoint::Data => (&target.peer, ("DATA", Direction::In, PASSES)),
+        FaultPoint::Fin => (&target.peer, ("FIN", Direction::In, PASSES)),
+        FaultPoint::Ready => (&target.peer, ("READY", Direction::Out, PASSES)),
+        FaultPoint::Commit => (&source.control, ("COMMIT", Direction::In, PASSES)),
+        FaultPoint::Told => (&source.control, ("CONFIG", Direction::Out, PASSES)),
+        FaultPoint::TargetTold => (&target.control, ("CONFIG", Direction::Out, PASSES)),
     };
     let then = match fault {
-        Fault::Cut => Then::Cut,
-        Fault::CutBehind => Then::ForwardAndCut,
-        _ => Then::Forward,
+        Fault::Cut => FrameAction::Cut,
+        Fault::CutBehind => FrameAction::ForwardAndCut,
+        _ => FrameAction::Forward,
     };
     let (from, to, namenode) = (source.pid, target.pid, cluster.namenode().pid());
     proxy.set_trap(frame, then, move |_| match fault {
@@ -115,7 +116,7 @@ fn story(at: At, fault: Fault) {
         Fault::PauseNameNode => pause(namenode),
         Fault::Cut | Fault::CutBehind => {}
     });
-    let mut drain = cluster.start_verb(&["drain", &address(source.port)]);
+    let mut drain = cluster.start_subcommand(&["drain", &address(source.port)]);
     proxy.wait_until_fired();
 
     match fault {
@@ -141,7 +142,7 @@ fn story(at: At, fault: Fault) {
     }
     load.wait_for_more(1000);
     let report = load.finish();
-    report.assert_no_lies();
+    report.assert_no_wrong_values();
     if !fault.ends_source() && !fault.ends_target() {
         assert_eq!(report.vanished(), 0, "nobody died, and yet: {report:?}");
         assert_holds(bystander, "k", KEYS);
@@ -157,50 +158,50 @@ fn story(at: At, fault: Fault) {
 
 #[test]
 fn a_source_that_stands_still_when_it_is_told_to_move_slots_loses_nothing() {
-    story(At::Move, Fault::PauseSource);
+    drain_with_fault(FaultPoint::Move, Fault::PauseSource);
 }
 
 #[test]
 fn a_target_that_is_killed_and_back_while_a_commit_is_asked_for_never_owns_what_it_does_not_hold() {
-    story(At::Commit, Fault::RestartTarget);
+    drain_with_fault(FaultPoint::Commit, Fault::RestartTarget);
 }
 
 #[test]
 fn a_connection_that_breaks_when_the_target_begins_to_learn_loses_nothing() {
-    story(At::Learn, Fault::CutBehind);
+    drain_with_fault(FaultPoint::Learn, Fault::CutBehind);
 }
 
 #[test]
 fn a_target_that_dies_in_the_middle_of_a_copy_takes_only_with_it_what_was_its_own() {
-    story(At::Data, Fault::KillTarget);
+    drain_with_fault(FaultPoint::Data, Fault::KillTarget);
 }
 
 #[test]
 fn a_target_that_stands_still_with_frozen_slots_loses_nothing() {
-    story(At::Fin, Fault::PauseTarget);
+    drain_with_fault(FaultPoint::Fin, Fault::PauseTarget);
 }
 
 #[test]
 fn a_target_whose_ready_is_lost_loses_nothing() {
-    story(At::Ready, Fault::Cut);
+    drain_with_fault(FaultPoint::Ready, Fault::Cut);
 }
 
 #[test]
 fn a_namenode_that_dies_when_it_is_asked_to_commit_loses_nothing() {
-    story(At::Commit, Fault::KillNameNode);
+    drain_with_fault(FaultPoint::Commit, Fault::KillNameNode);
 }
 
 #[test]
 fn a_source_that_dies_when_it_is_told_of_the_commit_takes_only_with_it_what_was_still_its_own() {
-    story(At::Told, Fault::KillSource);
+    drain_with_fault(FaultPoint::Told, Fault::KillSource);
 }
 
 #[test]
 fn a_namenode_that_stands_still_between_source_and_target_loses_nothing() {
-    story(At::TargetTold, Fault::PauseNameNode);
+    drain_with_fault(FaultPoint::TargetTold, Fault::PauseNameNode);
 }
 
 #[test]
 fn a_source_that_is_killed_and_back_in_the_middle_of_a_copy_owns_what_it_held_empty() {
-    story(At::Data, Fault::RestartSource);
+    drain_with_fault(FaultPoint::Data, Fault::RestartSource);
 }

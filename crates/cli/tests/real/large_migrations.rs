@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use annulet_ring::Slot;
 
-use crate::support::beside::Beside;
+use crate::support::background::BackgroundTask;
 use crate::support::cluster::{Cluster, address, fill, info, text};
-use crate::support::process::Memory;
+use crate::support::process::PeakMemory;
 use crate::support::resp::request;
 use crate::support::{Client, Value, wait};
 
@@ -26,8 +26,8 @@ fn keys_where(prefix: &str, keys: usize, is_meant: impl Fn(Slot) -> bool) -> Vec
 }
 
 /// Sets and gets small values one by one; returns the duration of each pair.
-fn look(port: u16, keys: Vec<String>) -> Beside<Vec<Duration>> {
-    Beside::start(move |stop| {
+fn look(port: u16, keys: Vec<String>) -> BackgroundTask<Vec<Duration>> {
+    BackgroundTask::start(move |stop| {
         let mut client = Client::connect(port);
         let mut took = Vec::new();
         while !stop.load(Ordering::Relaxed) {
@@ -75,14 +75,14 @@ fn a_value_of_512_mib_moves_and_other_slots_do_not_stand_still() {
     let set = Client::connect(first).call(&[b"SET".as_slice(), b"{large}", &value]);
     assert_eq!(set, Value::ok());
     fill(first, "k", 20_000);
-    let memory = Memory::watch(cluster.node(first).pid());
+    let memory = PeakMemory::watch(cluster.node(first).pid());
     let small = keys_where("small", 1000, |other| other != slot);
 
     // A node joins and takes half of the slots; then it, or the first one, is drained.
     let looks = look(first, small.clone());
     let began = Instant::now();
     let second = cluster.add_node();
-    let newcomer_memory = Memory::watch(cluster.node(second).pid());
+    let newcomer_memory = PeakMemory::watch(cluster.node(second).pid());
     cluster.settle();
     let owner = |cluster: &Cluster| cluster.owners()[slot.index()].expect("an owner");
     let before = owner(&cluster);
@@ -148,7 +148,7 @@ fn a_string_that_grows_as_fast_as_it_can_moves_in_the_end_and_loses_nothing() {
     let (source, other) = (cluster.ports()[0], cluster.ports()[1]);
     let owners = cluster.owners();
     let key = keys_where("grows", 1, |slot| owners[slot.index()] == Some(source)).remove(0);
-    let memory = [source, other].map(|port| Memory::watch(cluster.node(port).pid()));
+    let memory = [source, other].map(|port| PeakMemory::watch(cluster.node(port).pid()));
     let written = Arc::new(AtomicU64::new(0));
     let (seen, grown) = (Arc::clone(&written), key.clone());
     let began = Instant::now();
@@ -156,7 +156,7 @@ fn a_string_that_grows_as_fast_as_it_can_moves_in_the_end_and_loses_nothing() {
     let blocks = || written.load(Ordering::Relaxed);
     wait::until("the string has some size", DRAIN_TIMEOUT, || blocks() >= BLOCKS_BEFORE);
     let asked = began.elapsed();
-    let mut drain = cluster.start_verb(&["drain", "--stay", &address(source)]);
+    let mut drain = cluster.start_subcommand(&["drain", "--stay", &address(source)]);
     assert!(drain.wait_for_exit(DRAIN_TIMEOUT).success(), "{}", drain.log());
     let drained = began.elapsed();
     let at = blocks() as usize * BLOCK_BYTES / MIB;
@@ -184,9 +184,9 @@ fn write(
     keys: Vec<String>,
     writes_per_second: u64,
     written: Arc<AtomicU64>,
-) -> Beside<(Vec<(String, u64)>, Duration)> {
+) -> BackgroundTask<(Vec<(String, u64)>, Duration)> {
     const PIPELINE: usize = 64;
-    Beside::start(move |stop| {
+    BackgroundTask::start(move |stop| {
         let mut client = Client::connect(port);
         let mut last = vec![0; keys.len()];
         let (mut number, mut slowest) = (0, Duration::ZERO);
@@ -255,7 +255,7 @@ fn slots_that_are_written_a_hundred_thousand_times_a_second_move_and_lose_nothin
     }
     eprintln!("{told}");
     let mut other = Client::connect(ports[1]);
-    let ended: Vec<_> = writers.into_iter().map(Beside::stop).collect();
+    let ended: Vec<_> = writers.into_iter().map(BackgroundTask::stop).collect();
     let slowest = ended.iter().map(|(_, slowest)| *slowest).max();
     eprintln!("    slowest pipeline {slowest:?}");
     for (expected, _) in ended {

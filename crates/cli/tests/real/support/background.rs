@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 /// Work on another thread that goes on until it is stopped.
-pub(crate) struct Beside<T> {
+pub(crate) struct BackgroundTask<T> {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<T>,
 }
 
-impl<T: Send + 'static> Beside<T> {
+impl<T: Send + 'static> BackgroundTask<T> {
     /// Starts a thread; `run` ends when the flag is set.
     pub(crate) fn start(run: impl FnOnce(&AtomicBool) -> T + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));

@@ -4,12 +4,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::{Cluster, key_of_each};
-use crate::support::process::Memory;
+use crate::support::process::PeakMemory;
 use crate::support::resp::request;
 use crate::support::{Client, Value};
 use crate::unsharded::UNSHARDED;
 
-const TABLE: &str = include_str!("hostile_commands.txt");
+const TABLE: &str = include_str!("malicious_commands.txt");
 /// How long another client may wait. A script may compute for more than a second, and the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The most memory of a node. A reply may take 512 MiB, and its buffer doubles as it grows.
@@ -94,7 +94,7 @@ fn wrong_replies(port: u16) -> String {
 fn hostile_commands_are_answered_as_the_table_says_and_harm_nobody_else() {
     let mut cluster = Cluster::start_alone(2);
     let ports = cluster.ports();
-    let memory = [0, 1].map(|index| Memory::watch(cluster.node(ports[index]).pid()));
+    let memory = [0, 1].map(|index| PeakMemory::watch(cluster.node(ports[index]).pid()));
     let port = ports[0] + UNSHARDED;
     let hostile = thread::spawn(move || wrong_replies(port));
     // Some on each worker of each node, which ask for keys of their node.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulet_ring::Slot;
 
 use crate::support::cluster::{Cluster, address, assert_holds, fill, key_of_each, text};
-use crate::support::load::Disturbance;
+use crate::support::load::ClusterChange;
 use crate::support::{Client, Load, Value, wait};
 
 /// Waits until a new node has received some of its slots, but not all.
@@ -145,7 +145,7 @@ fn nodes_join_and_leave_at_the_same_time_and_no_client_notices() {
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();
     fill(ports[0], "k", 3000);
-    let load = Load::start(&ports[..2], Disturbance::Resize);
+    let load = Load::start(&ports[..2], ClusterChange::Resize);
     let mut leaver = cluster.take_node(ports[2]);
     cluster.add_node();
     let mut drain = cluster.command(&["drain", &address(ports[2])]);
@@ -155,7 +155,7 @@ fn nodes_join_and_leave_at_the_same_time_and_no_client_notices() {
     assert_eq!(leaver.wait_for_exit(Duration::from_secs(20)).code(), Some(0), "{}", leaver.log());
     cluster.settle();
     cluster.assert_fair();
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     assert_holds(ports[1], "k", 3000);
     assert_holds(last, "k", 3000);
 }
@@ -165,14 +165,14 @@ fn a_newcomer_that_dies_in_the_middle_of_its_join_takes_only_what_it_owned() {
     let mut cluster = Cluster::start(2);
     let ports = cluster.ports();
     fill(ports[0], "k", 3000);
-    let load = Load::start(&ports, Disturbance::Crash);
+    let load = Load::start(&ports, ClusterChange::Crash);
     let newcomer = cluster.add_node();
     wait_for_the_middle(&cluster, newcomer);
     cluster.take_node(newcomer).kill();
     cluster.settle();
     cluster.assert_fair();
     load.wait_for_more(1000);
-    load.finish().assert_no_lies();
+    load.finish().assert_no_wrong_values();
     let left = Client::connect(ports[0]).call(&["KEYS", "k:*"]).items().len();
     assert!((1500..3000).contains(&left), "{left} keys are left");
     let keys = Client::connect(ports[1]).call(&["DBSIZE"]).integer();
@@ -184,14 +184,14 @@ fn a_source_that_dies_in_the_middle_of_a_join_leaves_a_cluster_that_settles() {
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();
     fill(ports[0], "k", 3000);
-    let load = Load::start(&ports[..2], Disturbance::Crash);
+    let load = Load::start(&ports[..2], ClusterChange::Crash);
     let newcomer = cluster.add_node();
     wait_for_the_middle(&cluster, newcomer);
     cluster.take_node(ports[2]).kill();
     cluster.settle();
     cluster.assert_fair();
     load.wait_for_more(1000);
-    load.finish().assert_no_lies();
+    load.finish().assert_no_wrong_values();
     for key in key_of_each(&cluster).values() {
         assert_eq!(Client::connect(newcomer).call(&["SET", key, "v"]), Value::ok());
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::support::cluster::{CLUSTER, Cluster, DRAIN, address, assert_holds, fill, text};
-use crate::support::load::Disturbance;
-use crate::support::process::{self, Unread};
-use crate::support::proxy::{Proxy, Then, Way};
+use crate::support::load::ClusterChange;
+use crate::support::process::{self, ClosedOutputProcess};
+use crate::support::proxy::{Direction, FrameAction, Proxy};
 use crate::support::tools::Telnet;
 use crate::support::{Client, Load, Value, wait};
 
@@ -22,7 +22,7 @@ fn a_node_leaves_by_telnet_under_load_and_no_client_notices() {
     let ports = cluster.ports();
     let (leaver, stay) = (ports[1], [ports[0], ports[2]]);
     fill(leaver, "k", 5000);
-    let load = Load::start(&stay, Disturbance::Resize);
+    let load = Load::start(&stay, ClusterChange::Resize);
     let mut process = cluster.take_node(leaver);
 
     let mut telnet = Telnet::open(leaver + DRAIN);
@@ -44,7 +44,7 @@ fn a_node_leaves_by_telnet_under_load_and_no_client_notices() {
     cluster.settle();
     cluster.assert_fair();
     load.wait_for_more(1000);
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     for port in stay {
         assert_holds(port, "k", 5000);
     }
@@ -74,7 +74,7 @@ fn annulet_drain_and_sigterm_move_everything_away_under_load() {
     let ports = cluster.ports();
     let stay = &ports[..2];
     fill(ports[3], "k", 3000);
-    let load = Load::start(stay, Disturbance::Resize);
+    let load = Load::start(stay, ClusterChange::Resize);
 
     let output = cluster.annulet(&["drain", &address(ports[2])]);
     assert!(output.status.success(), "{}", text(&output));
@@ -89,7 +89,7 @@ fn annulet_drain_and_sigterm_move_everything_away_under_load() {
 
     cluster.settle();
     cluster.assert_fair();
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     for &port in stay {
         assert_holds(port, "k", 3000);
     }
@@ -249,17 +249,17 @@ fn a_drain_whose_answer_is_lost_is_followed_and_one_that_was_not_heard_has_faile
     let cluster = Cluster::start(2);
     let name = address(cluster.ports()[1]);
     let namenode = Proxy::start(cluster.namenode_port());
-    let drain = |then: Then| {
-        namenode.set_trap(("DRAIN", Way::In, 0), then, |_| {});
+    let drain = |then: FrameAction| {
+        namenode.set_trap(("DRAIN", Direction::In, 0), then, |_| {});
         let mut command = process::annulet();
         command.args(["drain", "--stay", &name, "--namenode", &namenode.address()]);
         command.output().expect("annulet starts")
     };
-    let unheard = drain(Then::Cut);
+    let unheard = drain(FrameAction::Cut);
     assert_eq!(unheard.status.code(), Some(1), "{}", text(&unheard));
     assert!(text(&unheard).contains("the server closed the connection"), "{}", text(&unheard));
     cluster.assert_fair();
-    let unanswered = drain(Then::ForwardAndCut);
+    let unanswered = drain(FrameAction::ForwardAndCut);
     assert!(unanswered.status.success(), "{}", text(&unanswered));
     assert_eq!(cluster.shares()[&cluster.ports()[1]], 0);
 }
@@ -269,7 +269,7 @@ fn a_drain_whose_node_dies_in_the_middle_fails_and_says_what_is_lost() {
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();
     fill(ports[0], "k", 500);
-    let watch = cluster.start_verb(&["watch"]);
+    let watch = cluster.start_subcommand(&["watch"]);
     wait::until("the watch knows the node", DRAIN_TIMEOUT, || {
         watch.output().contains(&format!("{} is active", address(ports[2])))
     });
@@ -277,7 +277,7 @@ fn a_drain_whose_node_dies_in_the_middle_fails_and_says_what_is_lost() {
     let mut process = cluster.take_node(ports[2]);
     process.signal(Signal::STOP);
     let name = address(ports[2]);
-    let mut drain = cluster.start_verb(&["drain", &name]);
+    let mut drain = cluster.start_subcommand(&["drain", &name]);
     wait::until("the drain has begun", DRAIN_TIMEOUT, || {
         let nodes = cluster.ask("NODES");
         nodes.as_array().expect("nodes").iter().any(|node| node["state"] == "draining")
@@ -298,7 +298,8 @@ fn a_drain_whose_node_dies_in_the_middle_fails_and_says_what_is_lost() {
 fn a_node_whose_output_nobody_reads_serves_and_drains_all_the_same() {
     let mut cluster = Cluster::start(1);
     let (port, stays) = (cluster.next_port(), cluster.ports()[0]);
-    let mut process = Unread::start(cluster.command(&["datanode", "--listen", &address(port)]));
+    let mut process =
+        ClosedOutputProcess::start(cluster.command(&["datanode", "--listen", &address(port)]));
     wait::until("the node serves", DRAIN_TIMEOUT, || Client::try_connect(port).is_ok());
     cluster.settle();
     fill(port, "k", 1000);

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::heavy::describe;
-use crate::support::beside::Beside;
+use crate::large_migrations::describe;
+use crate::support::background::BackgroundTask;
 use crate::support::{Client, Cluster, Value, wait};
 use crate::unsharded::{UNSHARDED, holder, resize};
 
@@ -17,7 +17,7 @@ const SCRIPT: &str =
 
 /// How money moves from one account to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum By {
+enum TransferMethod {
     /// By MULTI and by EVAL in turn.
     TransactionsAndScripts,
     /// By commands that do not belong together.
@@ -37,14 +37,14 @@ fn open(port: u16, accounts: usize) {
 }
 
 /// Moves money from account to account. Returns how often.
-fn transfer(port: u16, accounts: usize, by: By) -> Beside<usize> {
+fn transfer(port: u16, accounts: usize, by: TransferMethod) -> BackgroundTask<usize> {
     let run = move |stop: &AtomicBool| {
         let mut client = Client::connect(port + UNSHARDED);
         let mut moved = 0_usize;
         while !stop.load(Ordering::Relaxed) {
             let (from, to) = (account(moved % accounts), account((moved * 7 + 1) % accounts));
             let both = [vec!["DECRBY", &from, "3"], vec!["INCRBY", &to, "3"]];
-            if by == By::Commands {
+            if by == TransferMethod::Commands {
                 client.pipeline(&both).iter().for_each(|reply| assert!(!reply.is_error()));
             } else {
                 let [take, give] = both;
@@ -57,12 +57,12 @@ fn transfer(port: u16, accounts: usize, by: By) -> Beside<usize> {
         }
         moved
     };
-    Beside::start(run)
+    BackgroundTask::start(run)
 }
 
 /// Reads all accounts in one transaction, again and again, and checks the sum. Returns how often.
-fn audit(port: u16, accounts: usize) -> Beside<usize> {
-    Beside::start(move |stop| {
+fn audit(port: u16, accounts: usize) -> BackgroundTask<usize> {
+    BackgroundTask::start(move |stop| {
         let mut client = Client::connect(port + UNSHARDED);
         let names: Vec<_> = (0..accounts).map(account).collect();
         let mut audits = 0;
@@ -88,8 +88,8 @@ fn wait_for_transfer(port: u16) {
 }
 
 /// Reads keys on the port for sharded databases one by one. Returns how long each took.
-fn read(port: u16) -> Beside<Vec<Duration>> {
-    Beside::start(move |stop| {
+fn read(port: u16) -> BackgroundTask<Vec<Duration>> {
+    BackgroundTask::start(move |stop| {
         let mut client = Client::connect(port);
         let mut took = Vec::new();
         while !stop.load(Ordering::Relaxed) {
@@ -107,8 +107,10 @@ fn money_that_is_moved_by_transactions_and_scripts_is_always_all_there() {
     let leaver = holder(&cluster.ports());
     let stay: Vec<u16> = cluster.ports().into_iter().filter(|port| *port != leaver).collect();
     open(leaver, 50);
-    let transfers: Vec<_> =
-        stay.iter().map(|&port| transfer(port, 50, By::TransactionsAndScripts)).collect();
+    let transfers: Vec<_> = stay
+        .iter()
+        .map(|&port| transfer(port, 50, TransferMethod::TransactionsAndScripts))
+        .collect();
     let audits = audit(stay[0], 50);
     resize(&mut cluster, leaver);
     assert!(audits.stop() > 0);
@@ -121,8 +123,10 @@ fn money_is_all_there_when_the_node_that_holds_it_stood_still_for_a_second() {
     let still = holder(&cluster.ports());
     let others: Vec<u16> = cluster.ports().into_iter().filter(|port| *port != still).collect();
     open(still, 50);
-    let transfers: Vec<_> =
-        others.iter().map(|&port| transfer(port, 50, By::TransactionsAndScripts)).collect();
+    let transfers: Vec<_> = others
+        .iter()
+        .map(|&port| transfer(port, 50, TransferMethod::TransactionsAndScripts))
+        .collect();
     let audits = audit(others[0], 50);
     wait_for_transfer(others[1]);
     cluster.node(still).signal(Signal::STOP);
@@ -137,13 +141,13 @@ fn money_is_all_there_when_the_node_that_holds_it_stood_still_for_a_second() {
 #[ignore = "half a minute, built for release: scripts/heavy"]
 fn reads_elsewhere_are_about_as_fast_beside_transactions_as_beside_single_commands() {
     const ACCOUNTS: usize = 1000;
-    let p99 = [By::Commands, By::TransactionsAndScripts].map(|by| {
+    let p99 = [TransferMethod::Commands, TransferMethod::TransactionsAndScripts].map(|by| {
         let mut cluster = Cluster::start_alone(3);
         let mut leaver = holder(&cluster.ports());
         let stay: Vec<u16> = cluster.ports().into_iter().filter(|port| *port != leaver).collect();
         open(leaver, ACCOUNTS);
         let transfers: Vec<_> = stay.iter().map(|&port| transfer(port, ACCOUNTS, by)).collect();
-        let audits = (by != By::Commands).then(|| audit(stay[0], ACCOUNTS));
+        let audits = (by != TransferMethod::Commands).then(|| audit(stay[0], ACCOUNTS));
         let reads = read(stay[1]);
         for _ in 0..3 {
             resize(&mut cluster, leaver);
@@ -151,8 +155,8 @@ fn reads_elsewhere_are_about_as_fast_beside_transactions_as_beside_single_comman
             leaver = *ports.iter().find(|port| !stay.contains(port)).expect("the new node");
         }
         let mut took = reads.stop();
-        let moved: usize = transfers.into_iter().map(Beside::stop).sum();
-        let audits = audits.map_or(0, Beside::stop);
+        let moved: usize = transfers.into_iter().map(BackgroundTask::stop).sum();
+        let audits = audits.map_or(0, BackgroundTask::stop);
         eprintln!("{by:?}: {moved} transfers, {audits} audits; GET: {}", describe(took.clone()));
         took.sort_unstable();
         took[took.len() * 99 / 100]

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::support::cluster::{Cluster, address, assert_holds, fill, text};
-use crate::support::load::Disturbance;
+use crate::support::load::ClusterChange;
 use crate::support::{Client, Load};
 
 const KEYS: usize = 20_000;
@@ -19,13 +19,13 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// A cluster, and the paths of the NameNode's data and of a copy.
-struct Story {
+struct Fixture {
     cluster: Cluster,
     data: PathBuf,
     copy: PathBuf,
 }
 
-impl Story {
+impl Fixture {
     /// Starts the nodes, fills them, and copies the data of the NameNode, which is restarted for that.
     fn begin() -> Self {
         let mut cluster = Cluster::start(3);
@@ -52,7 +52,7 @@ impl Story {
 
 #[test]
 fn a_namenode_on_an_old_copy_learns_from_its_nodes_who_joined_and_left_since_and_nobody_notices() {
-    let mut story = Story::begin();
+    let mut story = Fixture::begin();
     let leaver = story.cluster.ports()[0];
     let newcomer = story.cluster.add_node();
     story.cluster.settle();
@@ -62,7 +62,7 @@ fn a_namenode_on_an_old_copy_learns_from_its_nodes_who_joined_and_left_since_and
     story.cluster.settle();
     let (before, owners) = (story.cluster.ask("TOPOLOGY"), story.cluster.owners());
     let ports = story.cluster.ports();
-    let load = Load::start(&ports, Disturbance::Resize);
+    let load = Load::start(&ports, ClusterChange::Resize);
 
     story.restore();
     let after = story.cluster.ask("TOPOLOGY");
@@ -77,7 +77,7 @@ fn a_namenode_on_an_old_copy_learns_from_its_nodes_who_joined_and_left_since_and
     story.cluster.settle();
     story.cluster.assert_fair();
     load.wait_for_more(1000);
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     for port in [newcomer, last] {
         assert_holds(port, "k", KEYS);
     }
@@ -85,7 +85,7 @@ fn a_namenode_on_an_old_copy_learns_from_its_nodes_who_joined_and_left_since_and
 
 #[test]
 fn a_namenode_on_an_old_copy_does_not_wait_for_ever_for_a_node_that_died_since() {
-    let mut story = Story::begin();
+    let mut story = Fixture::begin();
     let victim = story.cluster.ports()[2];
     story.cluster.node(victim).kill();
     drop(story.cluster.take_node(victim));

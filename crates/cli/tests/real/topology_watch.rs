@@ -20,7 +20,7 @@ fn wait_for(watch: &Process, words: &str) {
 fn a_join_a_drain_and_a_crash_are_told_in_words_with_the_slots_that_moved() {
     let mut cluster = Cluster::start(2);
     let ports = cluster.ports();
-    let watch = cluster.start_verb(&["watch"]);
+    let watch = cluster.start_subcommand(&["watch"]);
     for port in &ports {
         wait_for(&watch, &format!("{} is active with 8192 slots (", address(*port)));
     }
@@ -60,7 +60,7 @@ fn a_join_a_drain_and_a_crash_are_told_in_words_with_the_slots_that_moved() {
 #[test]
 fn for_programs_the_watch_prints_the_documents_of_the_namenode() {
     let mut cluster = Cluster::start(1);
-    let watch = cluster.start_verb(&["watch", "--json"]);
+    let watch = cluster.start_subcommand(&["watch", "--json"]);
     wait_for(&watch, "\n");
     let output = watch.output();
     let first = output.lines().next().expect("a line");

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::support::cluster::{Cluster, address, info};
 use crate::support::process::{Process, signal};
-use crate::support::proxy::{Proxied, Then, Way};
+use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
 use crate::support::resp::request;
 use crate::support::{Client, Value, wait};
 
@@ -30,21 +30,21 @@ fn committed_key(bytes: &[u8]) -> String {
 }
 
 /// A cluster whose NameNode was stopped when a source requested a commit.
-struct InDoubt {
+struct StalledMigration {
     cluster: Cluster,
     bystander: u16,
-    source: Proxied,
-    target: Proxied,
+    source: ProxiedNode,
+    target: ProxiedNode,
     drain: Process,
     /// A key in a slot that is in doubt.
     key: String,
 }
 
-impl InDoubt {
+impl StalledMigration {
     fn new() -> Self {
         let mut cluster = Cluster::start(1);
         let bystander = cluster.ports()[0];
-        let (source, target) = (Proxied::start(&mut cluster), Proxied::start(&mut cluster));
+        let (source, target) = (ProxiedNode::start(&mut cluster), ProxiedNode::start(&mut cluster));
         cluster.settle();
         let namenode = cluster.namenode().pid();
         let (tell, told) = mpsc::channel();
@@ -52,8 +52,8 @@ impl InDoubt {
             signal(namenode, Signal::STOP);
             tell.send(bytes.to_vec()).expect("somebody to tell");
         };
-        source.control.set_trap(("COMMIT", Way::In, BATCHES), Then::Forward, stop);
-        let drain = cluster.start_verb(&["drain", "--stay", &address(source.port)]);
+        source.control.set_trap(("COMMIT", Direction::In, BATCHES), FrameAction::Forward, stop);
+        let drain = cluster.start_subcommand(&["drain", "--stay", &address(source.port)]);
         source.control.wait_until_fired();
         let key = committed_key(&told.recv().expect("a COMMIT"));
         Self { cluster, bystander, source, target, drain, key }
@@ -66,7 +66,7 @@ impl InDoubt {
 
 #[test]
 fn a_command_at_a_slot_in_doubt_is_told_to_try_again_when_its_time_is_over_and_has_not_run() {
-    let mut story = InDoubt::new();
+    let mut story = StalledMigration::new();
     let ports = [story.source.port, story.bystander];
     let mut clients = ports.map(Client::connect);
     for client in &mut clients {
@@ -83,7 +83,7 @@ fn a_command_at_a_slot_in_doubt_is_told_to_try_again_when_its_time_is_over_and_h
 
 #[test]
 fn clients_that_die_with_commands_at_a_slot_in_doubt_leave_nothing_and_the_next_one_is_served() {
-    let mut story = InDoubt::new();
+    let mut story = StalledMigration::new();
     let (key, source, bystander) = (story.key.clone(), story.source.port, story.bystander);
 
     let append = |letter: &str| request(&["APPEND", &key, letter]);

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::crash::{message, subscribe};
 use crate::support::cluster::{Cluster, address, assert_holds, fill, info_text};
-use crate::support::load::Disturbance;
+use crate::support::load::ClusterChange;
 use crate::support::process::Process;
 use crate::support::{Client, Load, wait};
 
@@ -19,7 +19,7 @@ fn a_namenode_that_stands_still_takes_no_data_traffic_down_and_nothing_moves() {
     let ports = cluster.ports();
     fill(ports[0], "k", 2000);
     let (ring, owners) = (cluster.ask("RING"), cluster.owners());
-    let load = Load::start(&ports, Disturbance::Resize);
+    let load = Load::start(&ports, ClusterChange::Resize);
     cluster.namenode().signal(Signal::STOP);
     let stopped = Instant::now();
     while stopped.elapsed() < STANDSTILL {
@@ -27,7 +27,7 @@ fn a_namenode_that_stands_still_takes_no_data_traffic_down_and_nothing_moves() {
     }
     cluster.namenode().signal(Signal::CONT);
     cluster.settle();
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     assert_eq!(cluster.ask("RING"), ring);
     assert_eq!(cluster.owners(), owners);
     assert_holds(ports[1], "k", 2000);
@@ -46,7 +46,7 @@ fn a_namenode_that_dies_and_comes_back_finds_its_nodes_and_watchers_and_moves_no
     wait::until("watch shows the cluster", Duration::from_secs(10), || {
         watch.output().contains(&address(ports[2]))
     });
-    let load = Load::start(&ports, Disturbance::Resize);
+    let load = Load::start(&ports, ClusterChange::Resize);
 
     cluster.namenode().kill();
     load.wait_for_more(500);
@@ -84,7 +84,7 @@ fn a_namenode_that_dies_and_comes_back_finds_its_nodes_and_watchers_and_moves_no
     });
     cluster.settle();
     cluster.assert_fair();
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     assert_holds(newcomer, "k", 2000);
 }
 
@@ -103,7 +103,7 @@ fn a_namenode_that_dies_in_the_middle_of_a_join_finishes_it_when_it_is_back() {
     let mut cluster = Cluster::start_patient(2);
     let ports = cluster.ports();
     fill(ports[0], "k", 20_000);
-    let load = Load::start(&ports, Disturbance::Resize);
+    let load = Load::start(&ports, ClusterChange::Resize);
     let newcomer = cluster.add_node();
     wait::until("some slots have moved, and not all", Duration::from_secs(10), || {
         cluster.shares()[&newcomer] > 0
@@ -116,7 +116,7 @@ fn a_namenode_that_dies_in_the_middle_of_a_join_finishes_it_when_it_is_back() {
     cluster.settle();
     cluster.assert_fair();
     load.wait_for_more(1000);
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     for port in cluster.ports() {
         assert_holds(port, "k", 20_000);
     }
@@ -130,7 +130,7 @@ fn a_rebalance_is_followed_through_a_restart_of_the_namenode() {
     // Slots of a stopped node do not move.
     cluster.node(ports[1]).signal(Signal::STOP);
     let weight = format!("{}=300", address(ports[0]));
-    let mut rebalance = cluster.start_verb(&["rebalance", "--weight", &weight]);
+    let mut rebalance = cluster.start_subcommand(&["rebalance", "--weight", &weight]);
     wait::until("it is under way", Duration::from_secs(10), || {
         rebalance.output().contains("slots to migrate")
     });

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use crate::support::cluster::{Cluster, address, assert_holds, fill, text, wait_open};
-use crate::support::load::Disturbance;
+use crate::support::load::ClusterChange;
 use crate::support::{Client, Load, wait};
 
 /// Starts nodes together and waits until all of them are open.
@@ -38,11 +38,11 @@ fn two_nodes_that_join_at_once_share_fairly_and_no_client_notices() {
     let before = cluster.ports();
     fill(before[0], "k", 5000);
     let owners = cluster.owners();
-    let load = Load::start(&before, Disturbance::Resize);
+    let load = Load::start(&before, ClusterChange::Resize);
     let newcomers = add_together(&mut cluster, &[&[], &[]]);
     cluster.settle();
     cluster.assert_fair();
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     let moved = moved(&owners, &cluster.owners());
     assert!(moved.keys().all(|(from, to)| before.contains(from) && newcomers.contains(to)));
     assert_eq!(moved.values().sum::<usize>(), 8192);
@@ -59,7 +59,7 @@ fn a_drain_and_two_joins_at_once_leave_shares_by_weight() {
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();
     fill(ports[0], "k", 5000);
-    let load = Load::start(&ports[..2], Disturbance::Resize);
+    let load = Load::start(&ports[..2], ClusterChange::Resize);
     let mut drain = cluster.command(&["drain", &address(ports[2])]);
     let mut drain = drain.stdout(Stdio::null()).spawn().expect("annulet starts");
     let newcomers = add_together(&mut cluster, &[&["--weight", "50"], &["--weight", "250"]]);
@@ -67,7 +67,7 @@ fn a_drain_and_two_joins_at_once_leave_shares_by_weight() {
     let mut leaver = cluster.take_node(ports[2]);
     assert_eq!(leaver.wait_for_exit(Duration::from_secs(20)).code(), Some(0), "{}", leaver.log());
     cluster.settle();
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     let shares = cluster.shares();
     for (port, weight) in
         [(ports[0], 100), (ports[1], 100), (newcomers[0], 50), (newcomers[1], 250)]
@@ -88,7 +88,7 @@ fn ten_joins_and_drains_in_a_row_overlap_and_no_client_notices() {
     let mut cluster = Cluster::start(3);
     let stays = cluster.ports()[..2].to_vec();
     fill(stays[0], "k", 5000);
-    let load = Load::start(&stays, Disturbance::Resize);
+    let load = Load::start(&stays, ClusterChange::Resize);
     let mut leaving = Vec::new();
     for _ in 0..5 {
         // The next change begins before the last one is complete.
@@ -103,7 +103,7 @@ fn ten_joins_and_drains_in_a_row_overlap_and_no_client_notices() {
     }
     cluster.settle();
     cluster.assert_fair();
-    load.finish().assert_unnoticed();
+    load.finish().assert_no_faults();
     for port in cluster.ports() {
         assert_holds(port, "k", 5000);
     }

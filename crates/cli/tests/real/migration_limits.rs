@@ -122,7 +122,7 @@ fn a_move_keeps_to_the_rate_that_its_source_is_given_and_the_status_shows_it() {
         assert_eq!(client.call(&["SET", &name(number), &value(number)]), Value::ok());
     }
     let began = Instant::now();
-    let mut drain = cluster.start_verb(&["drain", "--stay", &address(source)]);
+    let mut drain = cluster.start_subcommand(&["drain", "--stay", &address(source)]);
     let mut shown = 0;
     while drain.is_running() {
         let rate = cluster.ask("STATUS")["moves"]["bytes_per_second"].as_u64();
