@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use annulet_resp::{Args, Attached, Error, Reply};
 use annulet_store::value::{AnyCollection, Collection};
-use annulet_store::{Db, Editing, Entries, EntryRef, OtherType, UnixMillis, Value, Watcher};
+use annulet_store::{
+    CollectionEditor, Db, Entries, EntryRef, UnixMillis, Value, WatchToken, WrongType,
+};
 use smallvec::SmallVec;
 
 use crate::events::Events;
@@ -137,19 +139,19 @@ impl<'a> Context<'a> {
     }
 
     /// Registers a watcher of the key.
-    pub(crate) fn watch(&mut self, key: &[u8], watcher: Watcher) {
+    pub(crate) fn watch(&mut self, key: &[u8], watcher: WatchToken) {
         let (now, db, slot) = (self.now, self.db, self.index(key));
         self.locked[slot].watch(now, db, key, watcher);
     }
 
     /// Returns whether the key is unchanged since [`watch`](Self::watch) registered the watcher.
-    pub(crate) fn is_unchanged(&mut self, key: &[u8], watcher: Watcher) -> bool {
+    pub(crate) fn is_unchanged(&mut self, key: &[u8], watcher: WatchToken) -> bool {
         let (now, db, slot) = (self.now, self.db, self.index(key));
         self.locked[slot].is_unchanged(now, db, key, watcher)
     }
 
     /// Removes a watcher of the key.
-    pub(crate) fn unwatch(&mut self, key: &[u8], watcher: Watcher) {
+    pub(crate) fn unwatch(&mut self, key: &[u8], watcher: WatchToken) {
         let (db, slot) = (self.db, self.index(key));
         self.locked[slot].unwatch(db, key, watcher);
     }
@@ -312,9 +314,9 @@ impl<'a> Context<'a> {
     pub fn edit<'e, T: Collection>(
         &'e mut self,
         key: &'e [u8],
-    ) -> Result<Editing<'e, 'a, T>, Error> {
+    ) -> Result<CollectionEditor<'e, 'a, T>, Error> {
         let (now, db, slot) = (self.now, self.db, self.index(key));
-        self.locked[slot].edit(now, db, key).map_err(|OtherType| Error::WrongType)
+        self.locked[slot].edit(now, db, key).map_err(|WrongType| Error::WrongType)
     }
 
     /// Sets the key to a value with members, whatever it held before. Without members, or with a deadline that has passed, the
@@ -368,7 +370,7 @@ impl<'a> Context<'a> {
     /// caller has made sure that the key holds a string or nothing.
     pub fn write_at(&mut self, key: &[u8], offset: usize, part: &[u8]) -> bool {
         let (now, db, index) = (self.now, self.db, self.index(key));
-        self.locked[index].write_at(now, db, key, (offset, part))
+        self.locked[index].write_at(now, db, key, offset, part)
     }
 
     /// Removes the key. Returns false when there was none.

@@ -3,7 +3,7 @@
 mod harness;
 
 use annulet_ring::Slot;
-use annulet_store::{CopyProgress, Db, Effect};
+use annulet_store::{Db, Effect, ExportProgress};
 use harness::{Harness, words};
 
 fn check(server: &mut Harness, lines: &[(&str, &str)]) {
@@ -81,10 +81,10 @@ fn expire_judges_its_options_then_the_number_then_its_range() {
 fn copy(server: &Harness, slot: Slot) -> Vec<u8> {
     let mut guard = server.keyspace.lock(slot);
     let (mut entries, mut stream) = (guard.entries(), Vec::new());
-    if !entries.is_copying() {
-        entries.start_copy();
+    if !entries.is_exporting() {
+        entries.start_export();
     }
-    while entries.copy_chunk(usize::MAX, &mut stream) == Ok(CopyProgress::More) {}
+    while entries.export_chunk(usize::MAX, &mut stream) == Ok(ExportProgress::More) {}
     stream
 }
 
@@ -100,7 +100,7 @@ fn a_deadline_in_the_past_is_logged_as_a_removal() {
         let effects: Vec<_> =
             Effect::decode(&log).map(|effect| effect.expect("an effect")).collect();
         assert_eq!(effects, [Effect::Delete { db: Db::default(), key: b"k" }], "{line}");
-        server.keyspace.lock(slot).entries().stop_copy();
+        server.keyspace.lock(slot).entries().stop_export();
         assert_eq!(server.text("EXISTS k"), ":0\r\n");
     }
 }

@@ -3,7 +3,7 @@
 mod harness;
 
 use annulet_ring::Slot;
-use annulet_store::{ClockShift, CopyProgress};
+use annulet_store::{ClockShift, ExportProgress};
 use harness::Harness;
 use proptest::prelude::*;
 
@@ -119,10 +119,10 @@ fn words(form: usize, keys: [usize; 2], number: usize, count: usize) -> Vec<Stri
 }
 
 /// Sends the next chunk.
-fn copy(source: &Harness, target: &Harness, bytes_max: usize) -> CopyProgress {
+fn copy(source: &Harness, target: &Harness, bytes_max: usize) -> ExportProgress {
     let mut frame = Vec::new();
     let mut entries = source.keyspace.lock(slot());
-    let progress = entries.entries().copy_chunk(bytes_max, &mut frame).expect("the log has room");
+    let progress = entries.entries().export_chunk(bytes_max, &mut frame).expect("the log has room");
     let applied = target.keyspace.lock(slot()).entries().apply(&frame, ClockShift::NONE);
     applied.expect("what was sent is right");
     progress
@@ -174,7 +174,7 @@ proptest! {
         let mut is_copying = false;
         for (number, step) in before.iter().chain(&steps).enumerate() {
             if number == before.len() {
-                source.keyspace.lock(slot()).entries().start_copy();
+                source.keyspace.lock(slot()).entries().start_export();
                 is_copying = true;
             }
             match *step {
@@ -187,9 +187,9 @@ proptest! {
             }
         }
         if !is_copying {
-            source.keyspace.lock(slot()).entries().start_copy();
+            source.keyspace.lock(slot()).entries().start_export();
         }
-        while copy(&source, &target, 10_000) == CopyProgress::More {}
+        while copy(&source, &target, 10_000) == ExportProgress::More {}
         prop_assert_eq!(source.keyspace.lock(slot()).entries().unsent_bytes(), 0);
         target.now = source.now;
         for (there, here) in contents(&mut target).into_iter().zip(contents(&mut source)) {
@@ -197,7 +197,7 @@ proptest! {
             prop_assert!(there == here, "{} and {} bytes: {start}", there.len(), here.len());
         }
         for server in [&mut source, &mut target] {
-            server.keyspace.lock(slot()).entries().stop_copy();
+            server.keyspace.lock(slot()).entries().stop_export();
             (0..KEYS).for_each(|key| drop(server.run(&format!("DEL {{k}}{key}"))));
             let bytes = server.keyspace.lock(slot()).entries().used_bytes();
             prop_assert!(bytes < 1_000, "{bytes} bytes are left in the account");

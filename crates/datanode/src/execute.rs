@@ -197,7 +197,7 @@ pub(crate) fn run_slot(
         let entries = guard.entries();
         let next = run(&mut SlotContext { now, db, random, position, entries }, args, gather);
         // A flush has no events and gives nothing to waiting clients.
-        drop(guard.entries().take_changed());
+        drop(guard.entries().take_changes());
         next
     };
     // Most slots have few keys or none: measuring would take longer than the command.

@@ -228,7 +228,7 @@ fn pack_batch(node: &Node, (first, place): (Slot, usize)) -> (usize, Option<(Slo
                 return (entries, Some((slot, place)));
             }
             let (detached, next) = measured(&node.stats, || {
-                node.keyspace().lock(slot).entries().pack(place, PLACES_PER_LOCK_MAX)
+                node.keyspace().lock(slot).entries().defrag(place, PLACES_PER_LOCK_MAX)
             });
             entries += detached.len();
             old.push(detached);

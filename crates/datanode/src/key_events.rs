@@ -72,12 +72,12 @@ impl KeyEvents {
         if !self.is_on() {
             return remove(entries);
         }
-        if !entries.follows_changes() {
-            entries.follow_changes(true);
+        if !entries.collects_changes() {
+            entries.collect_changes(true);
         }
         remove(entries);
         let mut events = self.collect();
-        events.add_expired(entries.take_changed());
+        events.add_expired(entries.take_changes());
         self.queue(events.list);
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use annulet_commands::Mode;
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
-use annulet_store::{Db, DbKind, Evictor, UnixMillis, Wanted};
+use annulet_store::{Db, DbKind, EvictionGoal, Evictor, UnixMillis};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -296,11 +296,11 @@ fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     let mut evictor = eviction.evictor.lock();
     // Waits for short commands only, which never take the evictor's lock while they hold a slot.
     let lock = |slot| node.lock(slot).filter(|guard| guard.companion().may_write());
-    let wanted = Wanted { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
+    let wanted = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
     let now = UnixMillis(clock::unix_millis());
-    let round = evictor.round(node.keyspace(), (rule, now), lock, wanted);
+    let round = evictor.round(node.keyspace(), rule, now, lock, wanted);
     // To find nothing takes long: all slots are examined.
-    let rest_ms = if round.is_all { INTERVAL.as_millis() as u64 } else { 0 };
+    let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
     eviction.in_vain_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
     eviction.has_skipped.store(round.has_skipped, Relaxed);
     drop(evictor);
@@ -308,7 +308,7 @@ fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     stats::add(&node.memory.evicted_bytes, round.bytes);
     node.key_events.queue_evicted(round.garbage.evicted());
     free_here(vec![round.garbage]);
-    !round.is_all
+    !round.is_exhausted
 }
 
 /// Keeps memory free for writes, until the node stops.

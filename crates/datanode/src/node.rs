@@ -286,8 +286,8 @@ impl Node {
             guard.companion_mut().step(event, &mut effects);
             for effect in &effects {
                 match effect {
-                    SlotEffect::StartLog => guard.entries().start_copy(),
-                    SlotEffect::StopLog => guard.entries().stop_copy(),
+                    SlotEffect::StartLog => guard.entries().start_export(),
+                    SlotEffect::StopLog => guard.entries().stop_export(),
                     SlotEffect::DropData => detached = Some(guard.entries().detach()),
                     SlotEffect::CopyMissing | SlotEffect::Wake | SlotEffect::Refuse => {}
                 }
@@ -326,7 +326,7 @@ impl Node {
                 }
                 for effect in &effects {
                     match effect {
-                        SlotEffect::StopLog => guard.entries().stop_copy(),
+                        SlotEffect::StopLog => guard.entries().stop_export(),
                         SlotEffect::DropData => dropped.push(guard.entries().detach()),
                         SlotEffect::CopyMissing => {
                             stats::add(&self.stats.copies_missing, 1);

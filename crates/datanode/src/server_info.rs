@@ -160,7 +160,7 @@ impl Server for ServerView<'_> {
             if !guard.companion().serves() {
                 return Vec::new();
             }
-            let step = guard.entries().walk(now, db, position, |key, _| keys.push(key.to_vec()));
+            let step = guard.entries().scan(now, db, position, |key, _| keys.push(key.to_vec()));
             next = step.next;
         }
         keys.truncate(keys_max);

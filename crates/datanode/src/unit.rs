@@ -274,13 +274,13 @@ impl<'n> Unit<'n> {
     }
 
     /// Starts or stops recording which keys change, for clients in blocking commands.
-    pub(crate) fn follow_changes(&mut self, follow: bool) {
-        self.guards.iter_mut().for_each(|guard| guard.entries().follow_changes(follow));
+    pub(crate) fn collect_changes(&mut self, follow: bool) {
+        self.guards.iter_mut().for_each(|guard| guard.entries().collect_changes(follow));
     }
 
     /// Discards the changes recorded since the slots were locked, so that they wake no client.
     pub(crate) fn forget_changes(&mut self) {
-        self.guards.iter_mut().for_each(|guard| drop(guard.entries().take_changed()));
+        self.guards.iter_mut().for_each(|guard| drop(guard.entries().take_changes()));
         self.events.iter_mut().for_each(|events| events.changes.clear());
     }
 
@@ -304,7 +304,7 @@ impl<'n> Unit<'n> {
     pub(crate) fn close(self) -> (Vec<KeyChange>, u64) {
         let Self { node, mut guards, messages, events, hold } = self;
         let mut changed = Vec::new();
-        guards.iter_mut().for_each(|guard| changed.extend(guard.entries().take_changed()));
+        guards.iter_mut().for_each(|guard| changed.extend(guard.entries().take_changes()));
         if events.is_some() || !changed.is_empty() {
             changed = queue_events(node, &mut guards, events, changed);
         }
@@ -353,7 +353,7 @@ fn queue_events(
         // The changes are collected for waiting clients, or because the notifications were on.
         for guard in guards {
             if !node.waiting.has(guard.slot()) {
-                guard.entries().follow_changes(false);
+                guard.entries().collect_changes(false);
             }
         }
         return changed;

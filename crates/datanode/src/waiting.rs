@@ -192,7 +192,7 @@ pub(crate) async fn wait(node: &Node, slot: Slot, mut blocked: Blocked, budget_m
         }
         let waiter = Arc::new(Waiter { blocked, slot, reply: Mutex::new(Some(sender)) });
         node.waiting.join(&waiter);
-        unit.follow_changes(true);
+        unit.collect_changes(true);
         unit.finish();
         if is_behind {
             node.waiting.check(node, &waiter);
@@ -280,7 +280,7 @@ impl Drop for Leaving<'_> {
             && let Lock::Ready(mut unit) = unit::lock(self.node, &[slot], false)
         {
             // Checked again under the lock: another request may have joined.
-            unit.follow_changes(self.node.waiting.has(slot));
+            unit.collect_changes(self.node.waiting.has(slot));
             unit.finish();
         }
     }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use annulet_ring::Slot;
 use annulet_store::heap::Heap;
-use annulet_store::{Db, DbKind, EvictFirst, EvictionRule, Evictor, Keyspace, UnixMillis, Wanted};
+use annulet_store::{
+    Db, DbKind, EvictionGoal, EvictionOrder, EvictionRule, Evictor, Keyspace, UnixMillis,
+};
 use tikv_jemalloc_ctl::{epoch, stats};
 use tikv_jemallocator::Jemalloc;
 
@@ -24,7 +26,7 @@ const STEP_MS: u64 = 50;
 
 fn main() {
     let keys: u64 = std::env::args().nth(1).and_then(|keys| keys.parse().ok()).unwrap_or(1_500_000);
-    for first in [EvictFirst::Coldest, EvictFirst::Random] {
+    for first in [EvictionOrder::Coldest, EvictionOrder::Random] {
         for samples in [16, 5, 2] {
             run(keys, first, samples);
         }
@@ -42,7 +44,7 @@ fn key(number: u64) -> Vec<u8> {
     format!("key:{number:010}").into_bytes()
 }
 
-fn run(keys: u64, first: EvictFirst, samples: u32) {
+fn run(keys: u64, first: EvictionOrder, samples: u32) {
     let keyspace = Keyspace::new(7, |_| ());
     for number in 0..keys {
         let (key, now) = (key(number), UnixMillis(START_MS + number * FILLING_MS / keys));
@@ -61,9 +63,9 @@ fn run(keys: u64, first: EvictFirst, samples: u32) {
     while keyspace.used_bytes() > before / 4 {
         let (start, target) = (thread_time(), keyspace.used_bytes() - STEP_BYTES);
         while keyspace.used_bytes() > target {
-            let wanted = Wanted { bytes: keyspace.used_bytes() - target, samples };
+            let wanted = EvictionGoal { bytes: keyspace.used_bytes() - target, samples };
             evicted += evictor
-                .round(&keyspace, (rule, now), |slot| keyspace.try_lock(slot), wanted)
+                .round(&keyspace, rule, now, |slot| keyspace.try_lock(slot), wanted)
                 .garbage
                 .len();
         }

@@ -111,7 +111,7 @@ fn main() {
         let (mut position, mut piece) = (Some(0), Vec::new());
         while let Some(from) = position {
             piece.clear();
-            position = stream.copy_from(from, 64 * 1024, &mut piece);
+            position = stream.export_from(from, 64 * 1024, &mut piece);
             let edit = Stream::decode(&piece, annulet_store::ClockShift::NONE);
             copy.apply(edit.expect("a piece is an edit"));
         }

@@ -6,16 +6,24 @@
 //! ```
 //!
 //! The value is a string. With the flag MEMBERS it is a type byte and the packed bytes of a small collection. A large
-//! entry has the same first eight bytes, followed by a [`Large`].
+//! entry has the same first eight bytes, followed by a [`LargeEntry`].
+//!
+//! Invariants: an entry has one owner, and its database and key never change. Other threads may share its large value,
+//! which is then copied before it changes.
+
+mod allocation;
+mod entry_ref;
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use crate::access::Access;
-use crate::block::{Block, Large, LargeValue, Tag, View};
-use crate::heat::Heat;
-use crate::value::{AnyCollection, Collection, Type};
-use crate::{DATABASES, Db, UnixMillis};
+use crate::base::access_stats::AccessStats;
+use crate::base::heat_model::HeatModel;
+use crate::base::{DATABASES, Db, UnixMillis};
+use crate::entry::allocation::{BlockView, EntryBlock, EntryTag, LargeEntry, LargeValue};
+use crate::value::{AnyCollection, Type};
+
+pub use entry_ref::{EntryRef, Value};
 
 /// Above this many bytes of key and value, the value has its own allocation, which can grow under APPEND and be shared
 /// with replies. Below it, rebuilding the whole entry is cheap.
@@ -35,138 +43,50 @@ const MEMBERS: u8 = 0x40;
 const DEADLINE_BYTES: usize = size_of::<u64>();
 const LONG_KEY_BYTES: usize = size_of::<u32>();
 
-/// The value of an entry, by its type.
-#[derive(Clone, Copy)]
-pub enum Value<'e> {
-    /// A byte string.
-    String(&'e [u8]),
-    /// The packed bytes of a small collection.
-    Packed(Type, &'e [u8]),
-    /// A large collection.
-    Large(&'e AnyCollection),
-}
-
-impl<'e> Value<'e> {
-    /// Returns the type of the value.
-    pub fn type_of(self) -> Type {
-        match self {
-            Value::String(_) => Type::String,
-            Value::Packed(of, _) => of,
-            Value::Large(members) => members.type_of(),
-        }
-    }
-
-    /// Returns the bytes of a string, `None` for other types.
-    pub fn as_string(self) -> Option<&'e [u8]> {
-        match self {
-            Value::String(bytes) => Some(bytes),
-            Value::Packed(..) | Value::Large(_) => None,
-        }
-    }
-
-    /// Returns the packed bytes of a small collection of this type.
-    pub(crate) fn packed_bytes(self, of: Type) -> Option<&'e [u8]> {
-        match self {
-            Value::Packed(packed, bytes) if packed == of => Some(bytes),
-            _ => None,
-        }
-    }
-
-    /// Returns the collection for reading, `None` for another type.
-    pub fn view<T: Collection>(self) -> Option<T::View<'e>> {
-        match self {
-            Value::Packed(of, bytes) if of == T::TYPE => Some(T::view_packed(bytes)),
-            Value::Large(members) => T::of(members).map(T::view),
-            Value::String(_) | Value::Packed(..) => None,
-        }
-    }
-
-    /// Returns a clone of the collection, `None` for a string. Large collections share their pages with the clone.
-    pub fn collection(self) -> Option<AnyCollection> {
-        match self {
-            Value::String(_) => None,
-            Value::Packed(of, bytes) => AnyCollection::from_packed(of, bytes),
-            Value::Large(members) => Some(members.clone()),
-        }
-    }
-}
-
-/// An entry of a locked slot.
-#[derive(Clone, Copy)]
-pub struct EntryRef<'e>(pub(crate) &'e Entry);
-
-impl<'e> EntryRef<'e> {
-    /// Returns the value.
-    pub fn value(self) -> Value<'e> {
-        self.0.value()
-    }
-
-    /// Returns the value of a large string, which can be kept after the slot is unlocked. `None` for small strings and
-    /// collections.
-    pub fn shared_value(self) -> Option<&'e Arc<Vec<u8>>> {
-        self.0.shared_value()
-    }
-
-    /// Returns the whole seconds since the last access. Wraps after 194 days.
-    pub fn idle(self, now: UnixMillis) -> u32 {
-        self.0.idle_seconds(now)
-    }
-
-    /// Returns the memory of the entry in bytes: key, value and its bucket in the table.
-    pub fn memory_bytes(self) -> u64 {
-        self.0.allocated_bytes() + size_of::<Entry>() as u64
-    }
-
-    /// Returns the deadline, `None` if the key does not expire.
-    pub fn expires_at(self) -> Option<UnixMillis> {
-        self.0.expires_at()
-    }
-}
-
 /// One entry. `Eq` and `Hash` compare database and key only.
-pub(crate) struct Entry(Block);
+pub(crate) struct Entry(EntryBlock);
 
 impl Entry {
-    pub(crate) fn new(front: Front<'_>, value: &[u8]) -> Entry {
-        Entry::joined(front, [value, &[]])
+    pub(crate) fn new(header: EntryHeader<'_>, value: &[u8]) -> Entry {
+        Entry::joined(header, [value, &[]])
     }
 
     /// Makes an entry. A value that is too large to be packed is shared, not copied.
-    pub(crate) fn from_shared(front: Front<'_>, value: Arc<Vec<u8>>) -> Entry {
-        match front.fits_packed(value.len()) {
-            true => Entry::packed(front, 0, [&value, &[]]),
-            false => Entry::large(front, LargeValue::String(value)),
+    pub(crate) fn from_shared(header: EntryHeader<'_>, value: Arc<Vec<u8>>) -> Entry {
+        match header.fits_packed(value.len()) {
+            true => Entry::packed(header, 0, [&value, &[]]),
+            false => Entry::large(header, LargeValue::String(value)),
         }
     }
 
     /// Makes an entry that holds a collection.
-    pub(crate) fn of_collection(front: Front<'_>, members: AnyCollection) -> Entry {
+    pub(crate) fn of_collection(header: EntryHeader<'_>, members: AnyCollection) -> Entry {
         match members.packed() {
-            Some(bytes) if front.fits_packed(1 + bytes.len()) => {
-                Entry::packed(front, MEMBERS, [&[members.type_of() as u8], bytes])
+            Some(bytes) if header.fits_packed(1 + bytes.len()) => {
+                Entry::packed(header, MEMBERS, [&[members.type_of() as u8], bytes])
             }
-            _ => Entry::large(front, LargeValue::Collection(members)),
+            _ => Entry::large(header, LargeValue::Collection(members)),
         }
     }
 
     /// Makes a string entry whose value is the concatenation of two parts.
-    fn joined(front: Front<'_>, value: [&[u8]; 2]) -> Entry {
-        match front.fits_packed(value[0].len() + value[1].len()) {
-            true => Entry::packed(front, 0, value),
-            false => Entry::large(front, LargeValue::String(Arc::new(value.concat()))),
+    fn joined(header: EntryHeader<'_>, value: [&[u8]; 2]) -> Entry {
+        match header.fits_packed(value[0].len() + value[1].len()) {
+            true => Entry::packed(header, 0, value),
+            false => Entry::large(header, LargeValue::String(Arc::new(value.concat()))),
         }
     }
 
-    fn large(front: Front<'_>, value: LargeValue) -> Entry {
-        let tag = Tag { meta: meta_of(front.db), key_length: 0, access: front.access };
-        let Front { key, expires_at, .. } = front;
-        Entry(Block::large(tag, Large { expires_at, key: key.into(), value }))
+    fn large(header: EntryHeader<'_>, value: LargeValue) -> Entry {
+        let tag = EntryTag { meta: meta_of(header.db), key_length: 0, access: header.access };
+        let EntryHeader { key, expires_at, .. } = header;
+        Entry(EntryBlock::large(tag, LargeEntry { expires_at, key: key.into(), value }))
     }
 
     /// Makes a packed entry. `kind` is MEMBERS for a collection, 0 for a string.
-    fn packed(front: Front<'_>, kind: u8, value: [&[u8]; 2]) -> Entry {
-        let Front { db, key, expires_at, access } = front;
-        let mut tag = Tag { meta: meta_of(db) | kind, key_length: 0, access };
+    fn packed(header: EntryHeader<'_>, kind: u8, value: [&[u8]; 2]) -> Entry {
+        let EntryHeader { db, key, expires_at, access } = header;
+        let mut tag = EntryTag { meta: meta_of(db) | kind, key_length: 0, access };
         let mut fields = [0; DEADLINE_BYTES + LONG_KEY_BYTES];
         let mut length = 0;
         if let Some(deadline) = expires_at {
@@ -184,13 +104,13 @@ impl Entry {
                 length += LONG_KEY_BYTES;
             }
         }
-        Entry(Block::packed(tag, [&fields[..length], key, value[0], value[1]]))
+        Entry(EntryBlock::packed(tag, [&fields[..length], key, value[0], value[1]]))
     }
 
     /// Returns database, key, deadline and access time.
-    pub(crate) fn front(&self) -> Front<'_> {
+    pub(crate) fn header(&self) -> EntryHeader<'_> {
         let access = self.0.tag().access;
-        Front { db: self.db(), key: self.key(), expires_at: self.expires_at(), access }
+        EntryHeader { db: self.db(), key: self.key(), expires_at: self.expires_at(), access }
     }
 
     #[inline]
@@ -203,11 +123,11 @@ impl Entry {
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
         match self.0.view() {
-            View::Packed(bytes) => {
-                let spans = Spans::of(self.0.tag(), bytes);
-                &bytes[spans.key..spans.value]
+            BlockView::Packed(bytes) => {
+                let offsets = FieldOffsets::of(self.0.tag(), bytes);
+                &bytes[offsets.key..offsets.value]
             }
-            View::Large(large) => &large.key,
+            BlockView::Large(large) => &large.key,
         }
     }
 
@@ -215,8 +135,8 @@ impl Entry {
     pub(crate) fn value(&self) -> Value<'_> {
         let tag = self.0.tag();
         match self.0.view() {
-            View::Packed(bytes) => {
-                match (&bytes[Spans::of(tag, bytes).value..], tag.meta & MEMBERS) {
+            BlockView::Packed(bytes) => {
+                match (&bytes[FieldOffsets::of(tag, bytes).value..], tag.meta & MEMBERS) {
                     (string, 0) => Value::String(string),
                     ([of, packed @ ..], _) => {
                         Value::Packed(Type::of(*of).unwrap_or(Type::String), packed)
@@ -224,7 +144,7 @@ impl Entry {
                     ([], _) => Value::String(&[]),
                 }
             }
-            View::Large(large) => match &large.value {
+            BlockView::Large(large) => match &large.value {
                 LargeValue::String(string) => Value::String(string),
                 LargeValue::Collection(members) => Value::Large(members),
             },
@@ -240,16 +160,18 @@ impl Entry {
     /// Returns the value of a string that has its own allocation.
     pub(crate) fn shared_value(&self) -> Option<&Arc<Vec<u8>>> {
         match self.0.view() {
-            View::Large(Large { value: LargeValue::String(value), .. }) => Some(value),
-            View::Packed(_) | View::Large(_) => None,
+            BlockView::Large(LargeEntry { value: LargeValue::String(value), .. }) => Some(value),
+            BlockView::Packed(_) | BlockView::Large(_) => None,
         }
     }
 
     /// Returns the collection of a large entry, mutably.
     pub(crate) fn large_collection_mut(&mut self) -> Option<&mut AnyCollection> {
         match self.0.view_mut() {
-            View::Large(Large { value: LargeValue::Collection(members), .. }) => Some(members),
-            View::Packed(_) | View::Large(_) => None,
+            BlockView::Large(LargeEntry { value: LargeValue::Collection(members), .. }) => {
+                Some(members)
+            }
+            BlockView::Packed(_) | BlockView::Large(_) => None,
         }
     }
 
@@ -261,9 +183,9 @@ impl Entry {
     #[inline]
     pub(crate) fn expires_at(&self) -> Option<UnixMillis> {
         match self.0.view() {
-            View::Packed(_) if self.0.tag().meta & EXPIRES == 0 => None,
-            View::Packed(bytes) => Some(UnixMillis(u64::from_le_bytes(*bytes.first_chunk()?))),
-            View::Large(large) => large.expires_at,
+            BlockView::Packed(_) if self.0.tag().meta & EXPIRES == 0 => None,
+            BlockView::Packed(bytes) => Some(UnixMillis(u64::from_le_bytes(*bytes.first_chunk()?))),
+            BlockView::Large(large) => large.expires_at,
         }
     }
 
@@ -276,7 +198,7 @@ impl Entry {
     /// Returns whether the key, or fields of its hash, may have a deadline.
     #[inline]
     pub(crate) fn may_expire(&self) -> bool {
-        self.0.tag().meta & (EXPIRES | MEMBERS) != 0 || matches!(self.0.view(), View::Large(_))
+        self.0.tag().meta & (EXPIRES | MEMBERS) != 0 || matches!(self.0.view(), BlockView::Large(_))
     }
 
     /// Returns whether this is the entry of `key` in `db`.
@@ -289,8 +211,8 @@ impl Entry {
     #[inline]
     pub(crate) fn is_slow_to_free(&self) -> bool {
         match self.0.view() {
-            View::Packed(_) => false,
-            View::Large(_) => self.0.allocated_bytes() >= SLOW_TO_FREE_BYTES,
+            BlockView::Packed(_) => false,
+            BlockView::Large(_) => self.0.allocated_bytes() >= SLOW_TO_FREE_BYTES,
         }
     }
 
@@ -306,21 +228,21 @@ impl Entry {
 
     /// Updates the access time. Writes only when the value changes, so that most reads leave the cache line clean.
     #[inline]
-    pub(crate) fn touch(&mut self, now: UnixMillis, heat: &Heat) {
+    pub(crate) fn touch(&mut self, now: UnixMillis, heat: &HeatModel) {
         let tag = self.0.tag();
         let access = heat.accessed(tag.access, now);
         if access != { tag.access } {
-            self.0.set_tag(Tag { access, ..tag });
+            self.0.set_tag(EntryTag { access, ..tag });
         }
     }
 
     /// Returns when and how often the entry was accessed.
-    pub(crate) fn access(&self) -> Access {
+    pub(crate) fn access(&self) -> AccessStats {
         self.0.tag().access
     }
 
-    pub(crate) fn set_access(&mut self, access: Access) {
-        self.0.set_tag(Tag { access, ..self.0.tag() });
+    pub(crate) fn set_access(&mut self, access: AccessStats) {
+        self.0.set_tag(EntryTag { access, ..self.0.tag() });
     }
 
     /// Overwrites value and deadline in place. Returns false when the lengths differ.
@@ -328,18 +250,18 @@ impl Entry {
     pub(crate) fn overwrite(&mut self, value: &[u8], expires_at: Option<UnixMillis>) -> bool {
         let tag = self.0.tag();
         match self.0.view_mut() {
-            View::Packed(bytes) => {
-                let spans = Spans::of(tag, bytes);
-                let fits = bytes.len() - spans.value == value.len()
-                    && spans.deadline.is_some() == expires_at.is_some()
+            BlockView::Packed(bytes) => {
+                let offsets = FieldOffsets::of(tag, bytes);
+                let fits = bytes.len() - offsets.value == value.len()
+                    && offsets.deadline.is_some() == expires_at.is_some()
                     && tag.meta & MEMBERS == 0;
                 if fits {
-                    bytes[spans.value..].copy_from_slice(value);
-                    spans.set_deadline(bytes, expires_at);
+                    bytes[offsets.value..].copy_from_slice(value);
+                    offsets.set_deadline(bytes, expires_at);
                 }
                 fits
             }
-            View::Large(large) => {
+            BlockView::Large(large) => {
                 if large.expires_at.is_some() != expires_at.is_some() {
                     return false;
                 }
@@ -361,11 +283,11 @@ impl Entry {
     pub(crate) fn write_at(&mut self, offset: usize, part: &[u8]) {
         let tag = self.0.tag();
         let value = match self.0.view_mut() {
-            View::Packed(bytes) => {
-                let spans = Spans::of(tag, bytes);
-                &mut bytes[spans.value..]
+            BlockView::Packed(bytes) => {
+                let offsets = FieldOffsets::of(tag, bytes);
+                &mut bytes[offsets.value..]
             }
-            View::Large(large) => match &mut large.value {
+            BlockView::Large(large) => match &mut large.value {
                 // A value that is shared with a reply is copied first.
                 LargeValue::String(value) => Arc::make_mut(value),
                 LargeValue::Collection(_) => return,
@@ -376,7 +298,7 @@ impl Entry {
 
     /// Appends `suffix` to a string in amortised constant time per byte.
     pub(crate) fn append(&mut self, suffix: &[u8]) {
-        if let View::Large(large) = self.0.view_mut() {
+        if let BlockView::Large(large) = self.0.view_mut() {
             let LargeValue::String(value) = &mut large.value else { return };
             match Arc::get_mut(value) {
                 Some(value) => value.extend_from_slice(suffix),
@@ -385,12 +307,13 @@ impl Entry {
             }
             return;
         }
-        *self = Entry::joined(self.front(), [self.string(), suffix]);
+        *self = Entry::joined(self.header(), [self.string(), suffix]);
     }
 
     /// Reserves memory for a string of `length` bytes, if it has its own allocation and is not shared.
     pub(crate) fn reserve(&mut self, length: usize) {
-        if let View::Large(Large { value: LargeValue::String(value), .. }) = self.0.view_mut()
+        if let BlockView::Large(LargeEntry { value: LargeValue::String(value), .. }) =
+            self.0.view_mut()
             && let Some(value) = Arc::get_mut(value)
         {
             // An optimisation only: a failure is ignored, and the value grows step by step.
@@ -402,25 +325,25 @@ impl Entry {
     pub(crate) fn set_expiry(&mut self, expires_at: Option<UnixMillis>) {
         let tag = self.0.tag();
         match self.0.view_mut() {
-            View::Large(large) => return large.expires_at = expires_at,
-            View::Packed(bytes) => {
-                let spans = Spans::of(tag, bytes);
-                if spans.deadline.is_some() == expires_at.is_some() {
-                    return spans.set_deadline(bytes, expires_at);
+            BlockView::Large(large) => return large.expires_at = expires_at,
+            BlockView::Packed(bytes) => {
+                let offsets = FieldOffsets::of(tag, bytes);
+                if offsets.deadline.is_some() == expires_at.is_some() {
+                    return offsets.set_deadline(bytes, expires_at);
                 }
             }
         }
-        if let Some(entry) = self.packed_anew(expires_at) {
+        if let Some(entry) = self.reallocated(expires_at) {
             *self = entry;
         }
     }
 
     /// Returns a copy of a packed entry in a new allocation, with this deadline. `None` for a large entry.
-    pub(crate) fn packed_anew(&self, expires_at: Option<UnixMillis>) -> Option<Entry> {
-        let View::Packed(bytes) = self.0.view() else { return None };
-        let value = &bytes[Spans::of(self.0.tag(), bytes).value..];
-        let front = Front { expires_at, ..self.front() };
-        Some(Entry::packed(front, self.0.tag().meta & MEMBERS, [value, &[]]))
+    pub(crate) fn reallocated(&self, expires_at: Option<UnixMillis>) -> Option<Entry> {
+        let BlockView::Packed(bytes) = self.0.view() else { return None };
+        let value = &bytes[FieldOffsets::of(self.0.tag(), bytes).value..];
+        let header = EntryHeader { expires_at, ..self.header() };
+        Some(Entry::packed(header, self.0.tag().meta & MEMBERS, [value, &[]]))
     }
 }
 
@@ -447,29 +370,29 @@ impl Hash for Entry {
 
 /// All parts of an entry except its value.
 #[derive(Clone, Copy)]
-pub(crate) struct Front<'e> {
+pub(crate) struct EntryHeader<'e> {
     pub(crate) db: Db,
     pub(crate) key: &'e [u8],
     pub(crate) expires_at: Option<UnixMillis>,
-    pub(crate) access: Access,
+    pub(crate) access: AccessStats,
 }
 
-impl Front<'_> {
+impl EntryHeader<'_> {
     fn fits_packed(&self, value_length: usize) -> bool {
         self.key.len() + value_length <= PACKED_BYTES_MAX
     }
 }
 
 /// Offsets of the fields of a packed entry.
-struct Spans {
+struct FieldOffsets {
     deadline: Option<usize>,
     key: usize,
     value: usize,
 }
 
-impl Spans {
+impl FieldOffsets {
     #[inline]
-    fn of(tag: Tag, bytes: &[u8]) -> Spans {
+    fn of(tag: EntryTag, bytes: &[u8]) -> FieldOffsets {
         let mut at = 0;
         let deadline = (tag.meta & EXPIRES != 0).then_some(at);
         if deadline.is_some() {
@@ -481,7 +404,7 @@ impl Spans {
             key_length = u32::from_le_bytes([a, b, c, d]) as usize;
             at += LONG_KEY_BYTES;
         }
-        Spans { deadline, key: at, value: at + key_length }
+        FieldOffsets { deadline, key: at, value: at + key_length }
     }
 
     /// Overwrites the deadline. The entry must have one exactly when `deadline` is `Some`.

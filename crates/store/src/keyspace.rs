@@ -1,18 +1,32 @@
-//! The keyspace of one node: all its slots.
+//! The keyspace of one node: all its slots, and the work that spans them.
+//!
+//! A worker [prefetches](prefetch) the keys of a batch, then locks one slot after the other. Active expiry asks
+//! [`Keyspace::due`] for its next slot, and an [`Evictor`] visits the slots in turn.
+//!
+//! Threads: all threads share one [`Keyspace`]. What they read without a slot's lock is a hint or a total, and never
+//! determines the content of a key.
+
+mod evict;
+mod eviction_threshold;
+mod prefetch;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulet_ring::{SLOT_COUNT, Slot};
 use dashmap::{DashMap, RwLockWriteGuard};
 
-use crate::bucket::Rows;
-use crate::common::Common;
+use crate::base::key_hash::KeyHasher;
+use crate::base::{DbKind, UnixMillis};
 use crate::entry::Entry;
-use crate::expiry::NO_EXPIRY;
-use crate::guard::SlotData;
-use crate::hash::SlotHash;
-use crate::log::{LogLimits, Logs};
-use crate::{DbKind, SlotGuard, UnixMillis};
+use crate::log::backlog::{BacklogBudget, LogLimits};
+use crate::slot::SlotGuard;
+use crate::slot::expiry::NO_EXPIRY;
+use crate::slot::guard::SlotData;
+use crate::slot::shared::SharedState;
+use crate::table::bucket::EntryTable;
+
+pub use evict::{EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor};
+pub use prefetch::KeyHash;
 
 /// The entries of all slots, and a companion value of type `S` for each slot.
 ///
@@ -21,46 +35,49 @@ use crate::{DbKind, SlotGuard, UnixMillis};
 /// - the data beside a slot is accessed only under the lock of its shard
 /// - `next_expiry` is not `NO_EXPIRY` for a slot that has deadlines; it is written under the lock and read without it
 pub struct Keyspace<S> {
-    pub(crate) hash: SlotHash,
-    pub(crate) map: DashMap<Entry, (), SlotHash>,
+    pub(crate) hash: KeyHasher,
+    pub(crate) map: DashMap<Entry, (), KeyHasher>,
     pub(crate) slot_data: Box<[SlotData<S>]>,
     next_expiry: Box<[AtomicU64]>,
-    pub(crate) common: Common,
+    pub(crate) shared: SharedState,
 }
 
 impl<S> Keyspace<S> {
     /// Makes an empty keyspace. `seed` is the cluster's secret hash seed; `companion` makes the caller's data for each
     /// slot.
     pub fn new(seed: u64, mut companion: impl FnMut(Slot) -> S) -> Keyspace<S> {
-        let hash = SlotHash::new(seed);
+        let hash = KeyHasher::new(seed);
         Keyspace {
             map: DashMap::with_capacity_and_hasher_and_shard_amount(0, hash.clone(), SLOT_COUNT),
             hash,
             slot_data: Slot::all().map(|slot| SlotData::new(companion(slot))).collect(),
             next_expiry: Slot::all().map(|_| AtomicU64::new(NO_EXPIRY)).collect(),
-            common: Common::default(),
+            shared: SharedState::default(),
         }
     }
 
-    /// Sets the limits for logged writes of slots that are being copied.
+    /// Sets the limits for logged writes of slots that are being exported.
     pub fn with_log_limits(self, limits: LogLimits) -> Keyspace<S> {
-        Keyspace { common: Common { logs: Logs::new(limits), ..self.common }, ..self }
+        Keyspace {
+            shared: SharedState { backlogs: BacklogBudget::new(limits), ..self.shared },
+            ..self
+        }
     }
 
     /// Returns the bytes that wait in the logs of all slots.
     pub fn log_bytes(&self) -> usize {
-        self.common.logs.bytes()
+        self.shared.backlogs.bytes()
     }
 
     /// Returns the memory of the entries and tables of all slots in bytes. Takes no lock; each thread may hold back up
     /// to 16 KiB of changes.
     pub fn used_bytes(&self) -> u64 {
-        self.common.used.bytes()
+        self.shared.used.bytes()
     }
 
     /// Returns the part of [`used_bytes`](Self::used_bytes) that one kind of databases takes. Takes no lock.
     pub fn used_bytes_of(&self, kind: DbKind) -> u64 {
-        let unsharded = self.common.unsharded_used.bytes();
+        let unsharded = self.shared.unsharded_used.bytes();
         match kind {
             DbKind::Sharded => self.used_bytes().saturating_sub(unsharded),
             DbKind::Unsharded => unsharded,
@@ -69,7 +86,7 @@ impl<S> Keyspace<S> {
 
     /// Sets whether every access to a key of this kind is counted, as the LFU policies need, or one access per second.
     pub fn track_frequency(&self, kind: DbKind, is_on: bool) {
-        self.common.heat(kind).track_frequency(is_on);
+        self.shared.heat(kind).track_frequency(is_on);
     }
 
     /// Locks one slot and waits while another thread holds it. Lock several slots in ascending order. Locking a slot
@@ -86,10 +103,10 @@ impl<S> Keyspace<S> {
 
     /// Makes the guard of a slot whose shard is locked by `rows`.
     #[inline]
-    fn guard<'a>(&'a self, slot: Slot, rows: RwLockWriteGuard<'a, Rows>) -> SlotGuard<'a, S> {
+    fn guard<'a>(&'a self, slot: Slot, rows: RwLockWriteGuard<'a, EntryTable>) -> SlotGuard<'a, S> {
         let (slot_data, next_expiry) =
             (&self.slot_data[slot.index()], &self.next_expiry[slot.index()]);
-        SlotGuard::new(slot, rows, slot_data, &self.hash, next_expiry, &self.common)
+        SlotGuard::new(slot, rows, slot_data, &self.hash, next_expiry, &self.shared)
     }
 
     /// Returns whether a slot may have entries, or, if `volatile`, entries with a deadline. Takes no lock.
@@ -102,7 +119,7 @@ impl<S> Keyspace<S> {
 
     /// Sets whether expired keys are removed without delay, which takes more time. Takes no lock.
     pub fn expire_promptly(&self, promptly: bool) {
-        self.common.expires_promptly.store(promptly, Ordering::Relaxed);
+        self.shared.expires_promptly.store(promptly, Ordering::Relaxed);
         if promptly {
             // Slots whose next scan was to come later are scanned once, which schedules the next one.
             for hint in &self.next_expiry {
@@ -127,9 +144,9 @@ impl<S> Keyspace<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Db;
-    use crate::access::Access;
-    use crate::entry::Front;
+    use crate::base::Db;
+    use crate::base::access_stats::AccessStats;
+    use crate::entry::EntryHeader;
 
     #[test]
     fn the_shard_that_dashmap_would_choose_is_the_slot() {
@@ -140,8 +157,9 @@ mod tests {
             let slot = Slot::of_key(&key);
             let hash = keyspace.hash.of(slot, db, &key);
             assert_eq!(keyspace.map.determine_shard(hash as usize), slot.index());
-            let front = Front { db, key: &key, expires_at: None, access: Access::NEVER };
-            let entry = Entry::new(front, b"");
+            let header =
+                EntryHeader { db, key: &key, expires_at: None, access: AccessStats::NEVER };
+            let entry = Entry::new(header, b"");
             assert_eq!(keyspace.map.hash_usize(&entry), hash as usize, "DashMap agrees");
             assert_eq!(keyspace.map.determine_map(&entry), slot.index());
         }

@@ -1,38 +1,41 @@
 //! Collections: hashes, lists, sets, sorted sets and streams.
 //!
-//! A change of a collection is an *edit*. The target of a copy receives the same edits as bytes and applies them with
+//! A change of a collection is an *edit*. The target of an export receives the same edits as bytes and applies them with
 //! the same function, so both nodes end with equal values.
+//!
+//! Threads: a collection has no lock and no clock. Other threads read clones of it, which share its pages.
+//!
+//! Invariant: an edit never changes a clone, since a shared page is copied first.
 
-mod any;
+mod any_collection;
 mod byte_strings;
+mod capacity;
 mod hash;
 mod hash_edit;
 mod list;
+mod member_hash;
+mod member_scan;
 mod members;
-mod packed;
+mod packed_rows;
 mod packed_strings;
-mod page;
-mod paged;
-mod position;
-mod room;
+mod paged_table;
 mod row_edit;
+mod row_page;
 mod rows;
-mod seed;
+mod serialize;
 mod set;
 mod set_edit;
 mod sorted_set;
 mod stream;
 mod tree;
-mod whole;
-mod wire;
 
-pub(crate) use any::OnType;
-pub use any::{AnyCollection, CollectionType, Type};
+pub(crate) use any_collection::TypeVisitor;
+pub use any_collection::{AnyCollection, CollectionType, Type};
 pub use byte_strings::ByteStrings;
 pub use hash::{Field, Hash, HashView};
 pub use hash_edit::{HashChange, HashEdit, HashRows};
 pub use list::{List, ListEdit, ListPositions, ListRange, ListView};
-pub use seed::set_member_seed;
+pub use member_hash::set_member_seed;
 pub use set::{Set, SetView};
 pub use set_edit::{SetChange, SetEdit, SetMembers};
 pub use sorted_set::{
@@ -44,7 +47,7 @@ pub use stream::{
     StreamTrim, StreamView,
 };
 
-use crate::ClockShift;
+use crate::base::ClockShift;
 
 /// A hash, a list, a set, a sorted set or a stream.
 ///
@@ -99,5 +102,5 @@ pub trait Collection: CollectionType + Clone + Default + Send + Sync + 'static {
     /// Appends one encoded edit that adds the members from `position` on, at least one and about `bytes_max` bytes.
     /// Returns the position for the next call, `None` at the end. The first position is 0; other positions have a
     /// meaning only for the type.
-    fn copy_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64>;
+    fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64>;
 }

@@ -12,9 +12,9 @@ impl Context<'_> {
     pub fn collect_events(&mut self, mut events: Box<Events>) {
         for entries in &mut self.locked {
             // Keys may have expired before. That is no change of the next command.
-            events.add_expired(entries.take_changed());
-            if !entries.follows_changes() {
-                entries.follow_changes(true);
+            events.add_expired(entries.take_changes());
+            if !entries.collects_changes() {
+                entries.collect_changes(true);
             }
         }
         self.events = Some(events);
@@ -39,7 +39,7 @@ impl Context<'_> {
     fn events_of(&mut self, mut events: Box<Events>, spec: &Spec, args: Args<'_>) -> Box<Events> {
         let (now, mut changes) = (self.now, Vec::new());
         for entries in &mut self.locked {
-            for change in entries.take_changed() {
+            for change in entries.take_changes() {
                 let exists = entries.peek(now, change.db, &change.key).is_some();
                 changes.push((change, exists));
             }
@@ -53,7 +53,7 @@ impl Context<'_> {
     pub(crate) fn has_changed_nothing(&mut self) {
         if let Some(events) = &mut self.events {
             for entries in &mut self.locked {
-                events.add_expired(entries.take_changed());
+                events.add_expired(entries.take_changes());
             }
         }
     }

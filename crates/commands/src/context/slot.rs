@@ -26,11 +26,11 @@ impl SlotContext<'_> {
     pub(crate) fn walk(&self, mut visit: impl FnMut(&[u8], EntryRef<'_>)) -> Option<u64> {
         let (mut position, mut looked_at, mut key_bytes) = (self.position, 0, 0);
         while looked_at < ENTRIES_PER_CALL && key_bytes < KEY_BYTES_PER_CALL {
-            let step = self.entries.walk(self.now, self.db, position, |key, entry| {
+            let step = self.entries.scan(self.now, self.db, position, |key, entry| {
                 key_bytes += key.len();
                 visit(key, entry);
             });
-            looked_at += step.looked_at.max(1);
+            looked_at += step.examined.max(1);
             position = step.next?;
         }
         Some(position)

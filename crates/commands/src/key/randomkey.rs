@@ -12,7 +12,7 @@
 //! > RANDOMKEY
 //! "one"
 
-use annulet_store::WalkStep;
+use annulet_store::ScanStep;
 
 use crate::prelude::*;
 use crate::random::Random;
@@ -36,7 +36,7 @@ const SAMPLED_KEYS_MAX: usize = 4096;
 /// Steps of a search under one lock.
 const STEPS_PER_CALL: usize = 32;
 /// Added to positions after the search has wrapped around to the slot's beginning.
-const BEHIND_THE_END: u64 = 1 << WalkStep::POSITION_BITS;
+const BEHIND_THE_END: u64 = 1 << ScanStep::POSITION_BITS;
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
     let keys = cx.entries.len(cx.db);
@@ -68,7 +68,7 @@ fn search(cx: &SlotContext<'_>, random: &mut Random, mut found: impl FnMut(&[u8]
     random.0 ^= cx.position;
     for _ in 0..STEPS_PER_CALL {
         let (mut seen, mut chosen) = (0, None);
-        let step = cx.entries.walk(cx.now, cx.db, position, |key, _| {
+        let step = cx.entries.scan(cx.now, cx.db, position, |key, _| {
             seen += 1;
             if random.next().is_multiple_of(seen) {
                 chosen = Some(key.to_vec());

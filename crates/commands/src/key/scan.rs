@@ -88,7 +88,7 @@ impl<'a> Scan<'a> {
         let Some(cursor) = scanned.next else { return };
         debug_assert_eq!(cursor.slot(), cx.entries.slot());
         let mut seen = 0;
-        let step = cx.entries.walk(cx.now, cx.db, cursor.position, |key, entry| {
+        let step = cx.entries.scan(cx.now, cx.db, cursor.position, |key, entry| {
             seen += 1;
             let is_wanted = self.type_name.is_none_or(|name| {
                 entry.value().type_of().name().as_bytes().eq_ignore_ascii_case(name)
@@ -99,7 +99,7 @@ impl<'a> Scan<'a> {
                 None => scanned.gather.push(key),
             }
         });
-        scanned.passed += step.looked_at - seen;
+        scanned.passed += step.examined - seen;
         seen += scanned.passed / PASSED_PER_ENTRY;
         scanned.passed %= PASSED_PER_ENTRY;
         scanned.gather.count = scanned.gather.count.saturating_add(seen as i64);

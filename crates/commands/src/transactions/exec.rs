@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use annulet_resp::{Limits, OwnedArgs, Progress, RequestParser};
 use annulet_scripting::{Script, Sha1};
-use annulet_store::Watcher;
+use annulet_store::WatchToken;
 
 use crate::call::call;
 use crate::prelude::*;
@@ -37,7 +37,7 @@ pub enum Part<'a> {
     /// A request, as clients write it.
     Request(&'a [u8]),
     /// The watcher that [`WATCH_KEYS`](super::WATCH_KEYS) has registered for the key. The transaction removes it.
-    Watched(Watcher),
+    Watched(WatchToken),
 }
 
 impl<'a> Part<'a> {
@@ -53,7 +53,7 @@ impl<'a> Part<'a> {
         let (kind, rest) = argument.split_first()?;
         match *kind {
             REQUEST => Some(Part::Request(argument)),
-            WATCHED => Watcher::decode(rest).map(Part::Watched),
+            WATCHED => WatchToken::decode(rest).map(Part::Watched),
             _ => None,
         }
     }

@@ -1,7 +1,7 @@
 //! *watch and *unwatch key watcher [key watcher ...], from node to node: register watchers at the owner of their keys, and
 //! remove them.
 
-use annulet_store::Watcher;
+use annulet_store::WatchToken;
 
 use crate::prelude::*;
 
@@ -41,7 +41,7 @@ fn unwatch(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outco
 }
 
 /// Decodes a watcher that another node has sent.
-pub(crate) fn parse_watcher(bytes: &[u8]) -> Result<Watcher, Error> {
-    Watcher::decode(bytes)
+pub(crate) fn parse_watcher(bytes: &[u8]) -> Result<WatchToken, Error> {
+    WatchToken::decode(bytes)
         .ok_or_else(|| Error::Other("ERR malformed watcher from another node".to_owned()))
 }

@@ -4,7 +4,7 @@ use annulet_cluster::message::{Attempt, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
-use annulet_store::{CopyProgress, Digest, UnixMillis};
+use annulet_store::{Digest, ExportProgress, UnixMillis};
 use bytes::BytesMut;
 
 use super::backpressure::note_overrun;
@@ -97,7 +97,7 @@ impl<'a> Outgoing<'a> {
             let progress = measured(&self.node.stats, || {
                 let mut guard = self.node.keyspace().lock(slot);
                 check(guard.companion().state(), attempt, slot)?;
-                data.part(slot, &mut leaving.digest, |out| guard.entries().copy_chunk(room, out))
+                data.part(slot, &mut leaving.digest, |out| guard.entries().export_chunk(room, out))
                     .map_err(|_| note_overrun(self.node, slot))
             })?;
             task::give_way();
@@ -105,8 +105,8 @@ impl<'a> Outgoing<'a> {
             leaving.bytes += bytes;
             self.round_bytes += bytes;
             match progress {
-                CopyProgress::UpToDate => self.next += 1,
-                CopyProgress::More => break,
+                ExportProgress::UpToDate => self.next += 1,
+                ExportProgress::More => break,
             }
         }
         self.data.send(now(), out);
@@ -147,14 +147,14 @@ impl<'a> Outgoing<'a> {
             self.data
                 .part(slot, &mut leaving.digest, |out| {
                     loop {
-                        let progress = entries.copy_chunk(usize::MAX, out);
-                        if progress != Ok(CopyProgress::More) {
+                        let progress = entries.export_chunk(usize::MAX, out);
+                        if progress != Ok(ExportProgress::More) {
                             return progress;
                         }
                     }
                 })
                 .map_err(|_| note_overrun(self.node, slot))?;
-            entries.complete_copy();
+            entries.complete_export();
             leaving.keys = entries.total_len() as u64;
             let sequence = entries.sequence();
             let mut watched = Vec::new();

@@ -198,7 +198,7 @@ impl Learner<'_> {
             let mut guard = self.node.keyspace().lock(offer.slot);
             let mut entries = guard.entries();
             let before = entries.used_bytes();
-            entries.expect(keys as usize);
+            entries.reserve_keys(keys as usize);
             let after = entries.used_bytes();
             drop(guard);
             batch.grow(self.node, offer.slot, before, after);
@@ -272,7 +272,7 @@ impl Learner<'_> {
             if effects.contains(&SlotEffect::Refuse) {
                 return Err(format!("slot {slot} has changed its state meanwhile"));
             }
-            guard.entries().go_on_after(fin.sequence);
+            guard.entries().set_sequence(fin.sequence);
         }
         batch.open.remove(&slot);
         batch.sealed.push(slot);

@@ -1,6 +1,6 @@
 //! The eviction policies, by their names in Redis.
 
-use annulet_store::{EvictFirst, EvictionRule};
+use annulet_store::{EvictionOrder, EvictionRule};
 
 /// Which keys are evicted when memory is full: `maxmemory-policy` of Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -71,11 +71,11 @@ impl Policy {
     pub(super) fn rule(self) -> Option<EvictionRule> {
         let (volatile_only, first) = match self {
             Policy::NoEviction => return None,
-            Policy::AllKeysLru | Policy::AllKeysLfu => (false, EvictFirst::Coldest),
-            Policy::AllKeysRandom => (false, EvictFirst::Random),
-            Policy::VolatileLru | Policy::VolatileLfu => (true, EvictFirst::Coldest),
-            Policy::VolatileRandom => (true, EvictFirst::Random),
-            Policy::VolatileTtl => (true, EvictFirst::SoonestToExpire),
+            Policy::AllKeysLru | Policy::AllKeysLfu => (false, EvictionOrder::Coldest),
+            Policy::AllKeysRandom => (false, EvictionOrder::Random),
+            Policy::VolatileLru | Policy::VolatileLfu => (true, EvictionOrder::Coldest),
+            Policy::VolatileRandom => (true, EvictionOrder::Random),
+            Policy::VolatileTtl => (true, EvictionOrder::SoonestToExpire),
         };
         Some(EvictionRule { volatile_only, first })
     }

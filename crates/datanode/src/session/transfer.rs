@@ -10,7 +10,7 @@ use annulet_commands::{COPY_TO, MOVE_FROM, MOVE_TO, Spec, Transfer, VALUE, WATCH
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
-use annulet_store::{Db, UnixMillis, Watcher};
+use annulet_store::{Db, UnixMillis, WatchToken};
 use bytes::BytesMut;
 
 use super::alone::{self, Alone};
@@ -115,7 +115,7 @@ async fn run_apart(shared: &Rc<Shared>, command: &Alone, out: &mut BytesMut) -> 
         let transfer = Transfer::parse(head.spec, args.as_args(), head.db).ok_or(Error::Syntax)?;
         match transfer.moves {
             true => {
-                let watcher = Watcher { is_strict: true, ..watch::new_watcher(&shared.node) };
+                let watcher = WatchToken { is_strict: true, ..watch::new_watcher(&shared.node) };
                 let moved = move_key(&shared, transfer, head.db, &watcher.encode()).await;
                 let registration = |db| Registration { db, key: transfer.key.to_vec(), watcher };
                 watch::release(&shared, [head.db, transfer.target].map(registration).into());

@@ -1,6 +1,6 @@
 //! WATCH: the keys on which the next transaction of a connection depends.
 //!
-//! The owner of each key registers a watcher and removes it when the key changes (`annulet_store::Watcher`). The connection
+//! The owner of each key registers a watcher and removes it when the key changes (`annulet_store::WatchToken`). The connection
 //! keeps the same watchers, to send them with EXEC or to release them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use annulet_commands::{Spec, UNWATCH_KEYS, WATCH_KEYS};
 use annulet_net::{clock, random};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
-use annulet_store::{Db, Watcher};
+use annulet_store::{Db, WatchToken};
 
 use super::alone;
 use super::frame::Head;
@@ -30,20 +30,20 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Registration {
     pub(super) db: Db,
     pub(super) key: Vec<u8>,
-    pub(super) watcher: Watcher,
+    pub(super) watcher: WatchToken,
 }
 
 /// The keys that one connection watches.
 #[derive(Default)]
 pub(super) struct WatchedKeys {
-    watchers: BTreeMap<(Db, Vec<u8>), Watcher>,
+    watchers: BTreeMap<(Db, Vec<u8>), WatchToken>,
     /// Memory of the keys, in bytes.
     pub(super) bytes: usize,
 }
 
 /// Returns a watcher that differs from all others in the cluster.
-pub(super) fn new_watcher(node: &Node) -> Watcher {
-    Watcher { node: node.me().inc.0 as u64, number: random::u64(), is_strict: false }
+pub(super) fn new_watcher(node: &Node) -> WatchToken {
+    WatchToken { node: node.me().inc.0 as u64, number: random::u64(), is_strict: false }
 }
 
 /// Runs WATCH: for keys of any node, or for a cluster client of this one.

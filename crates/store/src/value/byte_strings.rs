@@ -1,6 +1,6 @@
 //! Member names in an edit.
 
-use crate::effect::{Reader, encode_bytes};
+use crate::base::varint::{ByteReader, put_bytes};
 
 /// An iterator over byte strings, given as a slice or encoded.
 #[derive(Clone, Copy, Debug)]
@@ -22,12 +22,12 @@ impl<'a> ByteStrings<'a> {
 
     /// Appends the encoding of the remaining strings to `out`.
     pub(super) fn encode(self, out: &mut Vec<u8>) {
-        self.for_each(|string| encode_bytes(out, string));
+        self.for_each(|string| put_bytes(out, string));
     }
 
     /// Decodes strings that [`encode`](Self::encode) has written, up to the end of `bytes`.
     pub(super) fn decode(bytes: &'a [u8]) -> Option<ByteStrings<'a>> {
-        let mut reader = Reader(bytes);
+        let mut reader = ByteReader(bytes);
         while !reader.0.is_empty() {
             reader.bytes()?;
         }
@@ -46,7 +46,7 @@ impl<'a> Iterator for ByteStrings<'a> {
                 Some(first)
             }
             ByteStrings::Encoded(bytes) => {
-                let mut reader = Reader(bytes);
+                let mut reader = ByteReader(bytes);
                 let string = reader.bytes()?;
                 *bytes = reader.0;
                 Some(string)

@@ -5,7 +5,7 @@ use super::hash_edit::{HashChange, HashEdit, HashRows};
 use super::members::{Members, MembersView};
 use super::row_edit::{NewDeadline, RowEdit};
 use super::rows::Row;
-use crate::{ClockShift, UnixMillis};
+use crate::base::{ClockShift, UnixMillis};
 
 /// A hash. Small hashes keep their fields in insertion order.
 ///
@@ -192,10 +192,10 @@ impl Collection for Hash {
         HashEdit::decode(bytes).map(|edit| edit.shifted(clock))
     }
 
-    fn copy_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
+    fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
         let start = out.len();
         HashEdit::SetMany(HashRows::default()).encode(out);
-        self.0.view().copy(position, |row| {
+        self.0.view().export(position, |row| {
             HashRows::push(out, Field::new(row));
             out.len() - start < bytes_max
         })

@@ -8,8 +8,8 @@
 //! ```
 
 use super::hash::Field;
-use super::wire::{WireReader, write_bytes, write_deadline};
-use crate::{ClockShift, UnixMillis};
+use crate::base::varint::{ByteReader, put_bytes, put_deadline};
+use crate::base::{ClockShift, UnixMillis};
 
 /// One change of a hash. Deadlines are absolute, on the clock of the node that made the change.
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +76,7 @@ const SET_MANY: u8 = 6;
 /// Encoded fields with their values and deadlines.
 #[derive(Clone, Copy, Debug)]
 pub struct HashRows<'a> {
-    rows: WireReader<'a>,
+    rows: ByteReader<'a>,
     shift: ClockShift,
 }
 
@@ -89,17 +89,17 @@ impl Default for HashRows<'_> {
 impl<'a> HashRows<'a> {
     /// Wraps fields that [`push`](Self::push) has written. Ignores everything after the first invalid byte.
     pub fn new(rows: &'a [u8]) -> Self {
-        HashRows { rows: WireReader(rows), shift: ClockShift::NONE }
+        HashRows { rows: ByteReader(rows), shift: ClockShift::NONE }
     }
 
     /// Appends a field to `rows`.
     pub fn push(rows: &mut Vec<u8>, field: Field<'_>) {
         rows.push(field.deadline.is_some().into());
         if let Some(deadline) = field.deadline {
-            write_deadline(rows, deadline);
+            put_deadline(rows, deadline);
         }
-        write_bytes(rows, field.name);
-        write_bytes(rows, field.value);
+        put_bytes(rows, field.name);
+        put_bytes(rows, field.value);
     }
 
     /// Returns the fields.
@@ -109,7 +109,7 @@ impl<'a> HashRows<'a> {
     }
 }
 
-fn read_row<'a>(rows: &mut WireReader<'a>, shift: ClockShift) -> Option<Field<'a>> {
+fn read_row<'a>(rows: &mut ByteReader<'a>, shift: ClockShift) -> Option<Field<'a>> {
     let deadline = match rows.byte()? {
         0 => None,
         1 => Some(shift.shift(rows.deadline()?)),
@@ -136,8 +136,8 @@ impl<'a> HashEdit<'a> {
         match self {
             HashEdit::Set { field, value, keeps_deadline } => {
                 out.push(if keeps_deadline { SET_KEEPING_DEADLINE } else { SET });
-                write_bytes(out, field);
-                write_bytes(out, value);
+                put_bytes(out, field);
+                put_bytes(out, value);
             }
             HashEdit::SetMany(rows) => {
                 out.push(SET_MANY);
@@ -146,19 +146,19 @@ impl<'a> HashEdit<'a> {
             HashEdit::SetDeadline { field, deadline } => {
                 out.push(if deadline.is_some() { SET_DEADLINE } else { CLEAR_DEADLINE });
                 if let Some(deadline) = deadline {
-                    write_deadline(out, deadline);
+                    put_deadline(out, deadline);
                 }
-                write_bytes(out, field);
+                put_bytes(out, field);
             }
             HashEdit::Remove { field } => {
                 out.push(REMOVE);
-                write_bytes(out, field);
+                put_bytes(out, field);
             }
         }
     }
 
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let mut reader = WireReader(bytes);
+        let mut reader = ByteReader(bytes);
         let edit = match reader.byte()? {
             kind @ (SET | SET_KEEPING_DEADLINE) => HashEdit::Set {
                 field: reader.bytes()?,

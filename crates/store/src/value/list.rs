@@ -10,11 +10,11 @@ mod tests;
 
 use std::ops::Range;
 
-use super::packed_strings::{Order, Packed};
+use super::packed_strings::{InsertOrder, PackedStrings};
 use super::tree::{Page as _, Tree};
 use super::{ByteStrings, Collection};
-use crate::ClockShift;
-use crate::effect::encode_bytes;
+use crate::base::ClockShift;
+use crate::base::varint::put_bytes;
 pub use edit::{ListEdit, ListPositions};
 use page::Page;
 
@@ -30,7 +30,7 @@ pub struct ListView<'v>(Pages<'v>);
 
 #[derive(Clone, Copy)]
 enum Pages<'v> {
-    Packed(Packed<'v>),
+    Packed(PackedStrings<'v>),
     Tree(&'v Tree<Page>),
 }
 
@@ -41,8 +41,8 @@ pub struct ListRange<'v> {
     /// The positions that are left.
     range: Range<usize>,
     /// The rest of the current page at the front, and at the back.
-    front: Packed<'v>,
-    back: Packed<'v>,
+    front: PackedStrings<'v>,
+    back: PackedStrings<'v>,
 }
 
 impl Collection for List {
@@ -60,7 +60,7 @@ impl Collection for List {
     }
 
     fn view_packed(bytes: &[u8]) -> ListView<'_> {
-        ListView(Pages::Packed(Packed::new(bytes)))
+        ListView(Pages::Packed(PackedStrings::new(bytes)))
     }
 
     fn view(&self) -> ListView<'_> {
@@ -101,7 +101,7 @@ impl Collection for List {
     }
 
     /// `position` is a position in the list.
-    fn copy_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
+    fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
         edit::begin_push_back(out);
         let len = self.pages.len();
         let (from, begin) =
@@ -110,7 +110,7 @@ impl Collection for List {
             if copied > 0 && out.len() - begin + member.len() > bytes_max {
                 return Some((from + copied) as u64);
             }
-            encode_bytes(out, member);
+            put_bytes(out, member);
         }
         None
     }
@@ -125,10 +125,10 @@ impl List {
     fn push_front(&mut self, mut new: ByteStrings<'_>) {
         while !new.is_empty() {
             self.pages.edit_at(0, |page, _| {
-                if page.insert(0, &mut new, Order::Reversed) > 0 {
+                if page.insert(0, &mut new, InsertOrder::Reversed) > 0 {
                     return ((), None);
                 }
-                let first = Page::of(&mut new, Order::Reversed);
+                let first = Page::of(&mut new, InsertOrder::Reversed);
                 ((), Some(std::mem::replace(page, first)))
             });
         }
@@ -138,7 +138,7 @@ impl List {
     fn insert(&mut self, mut position: usize, mut new: ByteStrings<'_>) {
         while !new.is_empty() {
             let inserted = self.pages.edit_at(position, |page, start| {
-                (page.insert(position - start, &mut new, Order::Given), None)
+                (page.insert(position - start, &mut new, InsertOrder::Given), None)
             });
             position += inserted;
             if inserted > 0 {
@@ -150,9 +150,9 @@ impl List {
                 if index < page.len() {
                     return (0, Some(page.split_off(index)));
                 }
-                match page.insert(index, &mut new, Order::Given) {
+                match page.insert(index, &mut new, InsertOrder::Given) {
                     0 => {
-                        let next = Page::of(&mut new, Order::Given);
+                        let next = Page::of(&mut new, InsertOrder::Given);
                         (next.len(), Some(next))
                     }
                     inserted => (inserted, None),
@@ -236,7 +236,7 @@ impl<'v> ListView<'v> {
     }
 
     /// Returns the page that holds `position`, and the index of the member in it.
-    fn page(self, position: usize) -> (Packed<'v>, usize) {
+    fn page(self, position: usize) -> (PackedStrings<'v>, usize) {
         match self.0 {
             Pages::Packed(members) => (members, position),
             Pages::Tree(pages) => {
@@ -246,7 +246,7 @@ impl<'v> ListView<'v> {
         }
     }
 
-    fn members_from(self, position: usize) -> Packed<'v> {
+    fn members_from(self, position: usize) -> PackedStrings<'v> {
         let (page, index) = self.page(position);
         page.after(index)
     }

@@ -1,11 +1,11 @@
 //! The common part of hashes and sets: rows with unique keys, in one byte string or in many pages.
 
-use super::packed::{self, TooLarge};
-use super::paged::Paged;
+use super::packed_rows::{self, TooLarge};
+use super::paged_table::PagedTable;
 use super::row_edit::{NewDeadline, RowEdit};
 use super::rows::Row;
-use crate::UnixMillis;
-use crate::heap::class_bytes;
+use crate::base::UnixMillis;
+use crate::base::heap::class_bytes;
 
 /// A large value becomes small when it has at most this fraction of a small value's maximum size.
 const REPACK_DIVISOR: usize = 4;
@@ -14,14 +14,14 @@ const REPACK_DIVISOR: usize = 4;
 #[derive(Clone)]
 pub(super) enum Members<const VALUES: bool> {
     Packed(Vec<u8>),
-    Paged(Box<Paged<VALUES>>),
+    Paged(Box<PagedTable<VALUES>>),
 }
 
 /// A view of [`Members`] for reading.
 #[derive(Clone, Copy)]
 pub(super) enum MembersView<'v, const VALUES: bool> {
     Packed(&'v [u8]),
-    Paged(&'v Paged<VALUES>),
+    Paged(&'v PagedTable<VALUES>),
 }
 
 impl<const VALUES: bool> Default for Members<VALUES> {
@@ -48,7 +48,9 @@ impl<const VALUES: bool> Members<VALUES> {
     pub(super) fn heap_bytes(&self) -> u64 {
         let bytes = match self {
             Members::Packed(packed) => class_bytes(packed.capacity()),
-            Members::Paged(table) => class_bytes(size_of::<Paged<VALUES>>()) + table.heap_bytes(),
+            Members::Paged(table) => {
+                class_bytes(size_of::<PagedTable<VALUES>>()) + table.heap_bytes()
+            }
         };
         bytes as u64
     }
@@ -56,11 +58,11 @@ impl<const VALUES: bool> Members<VALUES> {
     /// Makes a change. Returns by how much the number of rows has changed, `None` if nothing has.
     pub(super) fn edit(&mut self, key: &[u8], edit: RowEdit<'_>) -> Option<isize> {
         match self {
-            Members::Packed(packed) => match packed::edit::<VALUES>(packed, key, edit) {
+            Members::Packed(packed) => match packed_rows::edit::<VALUES>(packed, key, edit) {
                 Ok(added) => added,
                 Err(TooLarge) => {
-                    let mut table = Box::new(Paged::new());
-                    packed::rows::<VALUES>(packed).for_each(|row| put(&mut table, row));
+                    let mut table = Box::new(PagedTable::new());
+                    packed_rows::rows::<VALUES>(packed).for_each(|row| put(&mut table, row));
                     let added = table.edit(key, edit);
                     *self = Members::Paged(table);
                     added
@@ -79,8 +81,10 @@ impl<const VALUES: bool> Members<VALUES> {
     /// Makes the value small again if it is far below the size limit.
     fn repack(&mut self) {
         let Members::Paged(table) = self else { return };
-        let bytes_max = packed::PACKED_BYTES_MAX / REPACK_DIVISOR;
-        if table.len() > packed::PACKED_ROWS_MAX / REPACK_DIVISOR || table.row_bytes() > bytes_max {
+        let bytes_max = packed_rows::PACKED_BYTES_MAX / REPACK_DIVISOR;
+        if table.len() > packed_rows::PACKED_ROWS_MAX / REPACK_DIVISOR
+            || table.row_bytes() > bytes_max
+        {
             return;
         }
         let bytes = |row: Row<'_>| row.key.len() + row.value.len();
@@ -90,7 +94,7 @@ impl<const VALUES: bool> Members<VALUES> {
         let mut packed = Vec::with_capacity(bytes_max);
         for Row { key, value, deadline } in table.rows() {
             let edit = RowEdit::Put { value, deadline: NewDeadline::Is(deadline) };
-            if packed::edit::<VALUES>(&mut packed, key, edit).is_err() {
+            if packed_rows::edit::<VALUES>(&mut packed, key, edit).is_err() {
                 return;
             }
         }
@@ -99,7 +103,7 @@ impl<const VALUES: bool> Members<VALUES> {
     }
 }
 
-fn put<const VALUES: bool>(table: &mut Paged<VALUES>, row: Row<'_>) {
+fn put<const VALUES: bool>(table: &mut PagedTable<VALUES>, row: Row<'_>) {
     let deadline = NewDeadline::Is(row.deadline);
     table.edit(row.key, RowEdit::Put { value: row.value, deadline });
 }
@@ -107,14 +111,14 @@ fn put<const VALUES: bool>(table: &mut Paged<VALUES>, row: Row<'_>) {
 impl<'v, const VALUES: bool> MembersView<'v, VALUES> {
     pub(super) fn len(self) -> usize {
         match self {
-            MembersView::Packed(packed) => packed::len(packed),
+            MembersView::Packed(packed) => packed_rows::len(packed),
             MembersView::Paged(table) => table.len(),
         }
     }
 
     pub(super) fn get(self, key: &[u8]) -> Option<Row<'v>> {
         match self {
-            MembersView::Packed(packed) => packed::get::<VALUES>(packed, key),
+            MembersView::Packed(packed) => packed_rows::get::<VALUES>(packed, key),
             MembersView::Paged(table) => table.get(key),
         }
     }
@@ -122,7 +126,7 @@ impl<'v, const VALUES: bool> MembersView<'v, VALUES> {
     /// Returns row number `number`, in the order of [`rows`](Self::rows).
     pub(super) fn nth(self, number: usize) -> Option<Row<'v>> {
         match self {
-            MembersView::Packed(packed) => packed::rows::<VALUES>(packed).nth(number),
+            MembersView::Packed(packed) => packed_rows::rows::<VALUES>(packed).nth(number),
             MembersView::Paged(table) => table.nth(number),
         }
     }
@@ -130,7 +134,7 @@ impl<'v, const VALUES: bool> MembersView<'v, VALUES> {
     /// Returns all rows, in an order that is stable until the next change.
     pub(super) fn rows(self) -> impl Iterator<Item = Row<'v>> {
         let (packed, table) = match self {
-            MembersView::Packed(packed) => (Some(packed::rows::<VALUES>(packed)), None),
+            MembersView::Packed(packed) => (Some(packed_rows::rows::<VALUES>(packed)), None),
             MembersView::Paged(table) => (None, Some(table.rows())),
         };
         packed.into_iter().flatten().chain(table.into_iter().flatten())
@@ -140,7 +144,7 @@ impl<'v, const VALUES: bool> MembersView<'v, VALUES> {
     pub(super) fn soonest(self) -> Option<UnixMillis> {
         match self {
             MembersView::Packed(packed) => {
-                packed::rows_with_deadlines(packed).filter_map(|row| row.deadline).min()
+                packed_rows::rows_with_deadlines(packed).filter_map(|row| row.deadline).min()
             }
             MembersView::Paged(table) => table.soonest(),
         }
@@ -149,7 +153,7 @@ impl<'v, const VALUES: bool> MembersView<'v, VALUES> {
     /// Returns up to `max` rows whose deadlines are not after `now`.
     pub(super) fn due(self, now: UnixMillis, max: usize) -> Vec<Row<'v>> {
         match self {
-            MembersView::Packed(packed) => packed::rows_with_deadlines(packed)
+            MembersView::Packed(packed) => packed_rows::rows_with_deadlines(packed)
                 .filter(|row| row.is_due(now))
                 .take(max)
                 .collect(),
@@ -161,7 +165,7 @@ impl<'v, const VALUES: bool> MembersView<'v, VALUES> {
     pub(super) fn count_due(self, now: UnixMillis) -> usize {
         match self {
             MembersView::Packed(packed) => {
-                packed::rows_with_deadlines(packed).filter(|row| row.is_due(now)).count()
+                packed_rows::rows_with_deadlines(packed).filter(|row| row.is_due(now)).count()
             }
             MembersView::Paged(table) => table.due(now).count(),
         }

@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 
-use super::room;
+use super::capacity;
 
 /// The value of a length byte that is followed by another byte of the same length.
 const CONTINUED: u8 = u8::MAX;
@@ -25,7 +25,7 @@ pub(super) fn length_bytes(length: usize) -> usize {
 
 /// The order in which new members are inserted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum InsertOrder {
     /// The given order.
     Given,
     /// The reverse order, as when each member is inserted at the head in turn.
@@ -34,24 +34,24 @@ pub(super) enum Order {
 
 /// A view of packed members. Without lengths it is a single large member with its own page.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Packed<'a> {
+pub(super) struct PackedStrings<'a> {
     members: &'a [u8],
     lengths: &'a [u8],
 }
 
 /// The total size of the members, and of their lengths, in bytes.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Sizes {
+pub(super) struct PackedSizes {
     pub(super) members: usize,
     pub(super) lengths: usize,
 }
 
-impl Sizes {
+impl PackedSizes {
     /// Returns the sizes after adding a member.
-    pub(super) fn with(self, member: &[u8]) -> Sizes {
+    pub(super) fn with(self, member: &[u8]) -> PackedSizes {
         let (members, lengths) =
             (self.members + member.len(), self.lengths + length_bytes(member.len()));
-        Sizes { members, lengths }
+        PackedSizes { members, lengths }
     }
 
     pub(super) fn total(self) -> usize {
@@ -60,24 +60,24 @@ impl Sizes {
 }
 
 /// The offsets of one member.
-struct Place {
+struct MemberOffsets {
     /// Offset of the member's first byte among the members.
     member: usize,
     /// Offset of the member's length among the lengths.
     length: usize,
 }
 
-impl<'a> Packed<'a> {
+impl<'a> PackedStrings<'a> {
     /// Makes a view of bytes that [`insert`] has written.
-    pub(super) fn new(bytes: &'a [u8]) -> Packed<'a> {
-        let Some((count, rest)) = bytes.split_last() else { return Packed::default() };
+    pub(super) fn new(bytes: &'a [u8]) -> PackedStrings<'a> {
+        let Some((count, rest)) = bytes.split_last() else { return PackedStrings::default() };
         let (members, lengths) = rest.split_at(rest.len().saturating_sub(usize::from(*count)));
-        Packed { members, lengths }
+        PackedStrings { members, lengths }
     }
 
     /// Makes a view of a single member, which must not be empty.
-    pub(super) fn single(member: &'a [u8]) -> Packed<'a> {
-        Packed { members: member, lengths: &[] }
+    pub(super) fn single(member: &'a [u8]) -> PackedStrings<'a> {
+        PackedStrings { members: member, lengths: &[] }
     }
 
     pub(super) fn len(self) -> usize {
@@ -90,43 +90,43 @@ impl<'a> Packed<'a> {
     }
 
     /// Returns the members after the first `count`.
-    pub(super) fn after(self, count: usize) -> Packed<'a> {
+    pub(super) fn after(self, count: usize) -> PackedStrings<'a> {
         if self.lengths.is_empty() {
-            return if count == 0 { self } else { Packed::default() };
+            return if count == 0 { self } else { PackedStrings::default() };
         }
-        let Place { member, length } = self.place(count);
-        Packed {
+        let MemberOffsets { member, length } = self.place(count);
+        PackedStrings {
             members: self.members.get(member..).unwrap_or_default(),
             lengths: &self.lengths[length..],
         }
     }
 
     /// Returns the first `count` members.
-    pub(super) fn first(self, count: usize) -> Packed<'a> {
+    pub(super) fn first(self, count: usize) -> PackedStrings<'a> {
         if self.lengths.is_empty() {
-            return if count > 0 { self } else { Packed::default() };
+            return if count > 0 { self } else { PackedStrings::default() };
         }
-        let Place { member, length } = self.place(count);
-        Packed {
+        let MemberOffsets { member, length } = self.place(count);
+        PackedStrings {
             members: self.members.get(..member).unwrap_or_default(),
             lengths: &self.lengths[..length],
         }
     }
 
     /// Returns the offsets of member number `index`, or the end if there are fewer members.
-    fn place(self, index: usize) -> Place {
+    fn place(self, index: usize) -> MemberOffsets {
         // The first and the last position need no search: there are at most as many members as length bytes.
         if index == 0 {
-            return Place { member: 0, length: 0 };
+            return MemberOffsets { member: 0, length: 0 };
         }
         if index >= self.lengths.len() {
-            return Place { member: self.members.len(), length: self.lengths.len() };
+            return MemberOffsets { member: self.members.len(), length: self.lengths.len() };
         }
         let longest = self.lengths[..index].iter().fold(0, |longest, byte| longest.max(*byte));
         let length = if longest < CONTINUED { index } else { self.end_of_length(index - 1) };
         // Fits into 16 bits: at most 255 times 255.
         let member = self.lengths[..length].iter().map(|byte| u16::from(*byte)).sum::<u16>();
-        Place { member: member.into(), length }
+        MemberOffsets { member: member.into(), length }
     }
 
     /// Returns the offset after the length of member number `index`.
@@ -136,8 +136,8 @@ impl<'a> Packed<'a> {
     }
 
     /// Returns the sizes of the members and of their lengths.
-    pub(super) fn sizes(self) -> Sizes {
-        Sizes { members: self.members.len(), lengths: self.lengths.len() }
+    pub(super) fn sizes(self) -> PackedSizes {
+        PackedSizes { members: self.members.len(), lengths: self.lengths.len() }
     }
 
     /// Returns the single member of a view without lengths, once.
@@ -147,7 +147,7 @@ impl<'a> Packed<'a> {
     }
 }
 
-impl<'a> Iterator for Packed<'a> {
+impl<'a> Iterator for PackedStrings<'a> {
     type Item = &'a [u8];
 
     #[inline]
@@ -165,7 +165,7 @@ impl<'a> Iterator for Packed<'a> {
     }
 }
 
-impl DoubleEndedIterator for Packed<'_> {
+impl DoubleEndedIterator for PackedStrings<'_> {
     #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         let Some((byte, mut lengths)) = self.lengths.split_last() else { return self.rest() };
@@ -186,19 +186,19 @@ pub(super) fn insert<'m>(
     bytes: &mut Vec<u8>,
     index: usize,
     new: impl Iterator<Item = &'m [u8]>,
-    new_sizes: Sizes,
-    order: Order,
+    new_sizes: PackedSizes,
+    order: InsertOrder,
 ) {
-    let packed = Packed::new(bytes);
+    let packed = PackedStrings::new(bytes);
     let (place, sizes) = (packed.place(index), packed.sizes());
-    let reversed = order == Order::Reversed;
+    let reversed = order == InsertOrder::Reversed;
     let (members, lengths) = (new_sizes.members, new_sizes.lengths);
     if bytes.is_empty() {
         bytes.push(0);
     }
     let end = bytes.len();
     let new_end = end + members + lengths;
-    room::reserve(bytes, members + lengths);
+    capacity::reserve(bytes, members + lengths);
     bytes.resize(new_end, 0);
     // Moves the parts behind the gap, last part first, so that nothing is overwritten.
     let length_at = sizes.members + place.length;
@@ -227,18 +227,18 @@ pub(super) fn insert<'m>(
 
 /// Returns whether member number `index` has `length` bytes.
 pub(super) fn has_length(bytes: &[u8], index: usize, length: usize) -> bool {
-    Packed::new(bytes).after(index).next().is_some_and(|member| member.len() == length)
+    PackedStrings::new(bytes).after(index).next().is_some_and(|member| member.len() == length)
 }
 
 /// Replaces a member by one of equal length.
 pub(super) fn overwrite(bytes: &mut [u8], index: usize, member: &[u8]) {
-    let at = Packed::new(bytes).place(index).member;
+    let at = PackedStrings::new(bytes).place(index).member;
     bytes[at..at + member.len()].copy_from_slice(member);
 }
 
 /// Removes members. Keeps the capacity.
 pub(super) fn remove(bytes: &mut Vec<u8>, range: Range<usize>) {
-    let packed = Packed::new(bytes);
+    let packed = PackedStrings::new(bytes);
     let (from, to, sizes) = (packed.place(range.start), packed.place(range.end), packed.sizes());
     if let Some(count) = bytes.last_mut() {
         *count -= (to.length - from.length) as u8;

@@ -1,7 +1,7 @@
 //! Computes the change of one row, for small values and for pages of large ones.
 
 use super::rows::{Row, Rows, Splice};
-use crate::UnixMillis;
+use crate::base::UnixMillis;
 
 /// A change of the row with a given key.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ pub(super) enum NewDeadline {
 }
 
 /// The bytes to replace for a [`RowEdit`].
-pub(super) struct Plan {
+pub(super) struct SplicePlan {
     pub(super) splice: Splice,
     /// The change of the number of rows: -1, 0 or 1.
     pub(super) added: isize,
@@ -32,7 +32,7 @@ pub(super) struct Plan {
     pub(super) changes_deadlines: bool,
 }
 
-impl Plan {
+impl SplicePlan {
     /// Computes the change of the row with `key`, whose hash is `hash`. Returns `None` if nothing changes. Keys and
     /// values longer than `inline_bytes_max` get their own allocations.
     pub(super) fn new<const VALUES: bool>(
@@ -41,7 +41,7 @@ impl Plan {
         key: &[u8],
         edit: RowEdit<'_>,
         inline_bytes_max: usize,
-    ) -> Option<Plan> {
+    ) -> Option<SplicePlan> {
         let found = rows.find(hash, key);
         let had = found.as_ref().and_then(|found| found.row.deadline);
         let (splice, added, deadline) = match (edit, &found) {
@@ -66,6 +66,6 @@ impl Plan {
             }
             (RowEdit::Remove, Some(found)) => (Splice::remove(found), -1, None),
         };
-        Some(Plan { splice, added, changes_deadlines: had != deadline })
+        Some(SplicePlan { splice, added, changes_deadlines: had != deadline })
     }
 }

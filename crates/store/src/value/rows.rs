@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::UnixMillis;
+use crate::base::UnixMillis;
 
 /// A key or a value that has its own allocation.
-pub(super) type OwnBytes = Arc<[u8]>;
+pub(super) type ExternalBytes = Arc<[u8]>;
 
 /// Maximum length of a key or value that is stored in the rows, in bytes.
 pub(super) const INLINE_BYTES_MAX: usize = 7 * 1024;
@@ -51,62 +51,63 @@ fn tag(hash: u64) -> u8 {
 
 /// The length of a key or value, and whether it has its own allocation.
 #[derive(Clone, Copy)]
-enum Length {
+enum StoredLength {
     Inline(usize),
     Own,
 }
 
-impl Length {
+impl StoredLength {
     #[inline]
-    fn read(bytes: &[u8], at: &mut usize) -> Length {
+    fn read(bytes: &[u8], at: &mut usize) -> StoredLength {
         let first = bytes[*at];
         *at += 1;
         if usize::from(first) <= SHORT_LENGTH_MAX {
-            return Length::Inline(first.into());
+            return StoredLength::Inline(first.into());
         }
         if first == OWN_LENGTH {
-            return Length::Own;
+            return StoredLength::Own;
         }
         let low = bytes[*at];
         *at += 1;
-        Length::Inline((usize::from(first - LONG_LENGTH) << 8) | usize::from(low))
+        StoredLength::Inline((usize::from(first - LONG_LENGTH) << 8) | usize::from(low))
     }
 
     #[inline]
     fn inline(self) -> usize {
         match self {
-            Length::Inline(length) => length,
-            Length::Own => 0,
+            StoredLength::Inline(length) => length,
+            StoredLength::Own => 0,
         }
     }
 
     #[inline]
     fn is_own(self) -> bool {
-        matches!(self, Length::Own)
+        matches!(self, StoredLength::Own)
     }
 }
 
 /// The decoded start of a row, which gives the offsets of its parts.
 #[derive(Clone, Copy)]
-struct Head {
+struct RowHeader {
     tag: u8,
-    key: Length,
-    value: Length,
+    key: StoredLength,
+    value: StoredLength,
     /// Offset of the key. The deadline is in front of it.
     body: usize,
 }
 
-impl Head {
+impl RowHeader {
     #[inline]
-    fn read<const VALUES: bool>(bytes: &[u8], start: usize) -> Head {
+    fn read<const VALUES: bool>(bytes: &[u8], start: usize) -> RowHeader {
         let tag = bytes[start];
         let mut at = start + 1;
-        let key = Length::read(bytes, &mut at);
-        let value = if VALUES { Length::read(bytes, &mut at) } else { Length::Inline(0) };
+        let key = StoredLength::read(bytes, &mut at);
+        let value =
+            if VALUES { StoredLength::read(bytes, &mut at) } else { StoredLength::Inline(0) };
         if tag & HAS_DEADLINE != 0 {
             at += DEADLINE_BYTES;
         }
-        Head { tag, key, value, body: at }
+        RowHeader { tag, key, value, body: at }
     }
 
     #[inline]
@@ -133,46 +134,46 @@ impl Head {
 #[derive(Clone, Copy)]
 pub(super) struct Rows<'v, const VALUES: bool> {
     bytes: &'v [u8],
-    own: &'v [OwnBytes],
+    own: &'v [ExternalBytes],
 }
 
 /// A row and its offset.
 #[derive(Clone)]
-pub(super) struct Found<'v> {
+pub(super) struct FoundRow<'v> {
     pub(super) row: Row<'v>,
-    head: Head,
+    head: RowHeader,
     bytes: Range<usize>,
     own: Range<usize>,
 }
 
 impl<'v, const VALUES: bool> Rows<'v, VALUES> {
     #[inline]
-    pub(super) fn new(bytes: &'v [u8], own: &'v [OwnBytes]) -> Self {
+    pub(super) fn new(bytes: &'v [u8], own: &'v [ExternalBytes]) -> Self {
         Self { bytes, own }
     }
 
     #[inline]
-    fn row(self, head: &Head, own: usize) -> Row<'v> {
+    fn row(self, head: &RowHeader, own: usize) -> Row<'v> {
         let middle = head.body + head.key.inline();
         let value_own = own + usize::from(head.key.is_own());
         let key = match head.key {
-            Length::Inline(_) => &self.bytes[head.body..middle],
-            Length::Own => &*self.own[own],
+            StoredLength::Inline(_) => &self.bytes[head.body..middle],
+            StoredLength::Own => &*self.own[own],
         };
         let value = match head.value {
-            Length::Inline(length) => &self.bytes[middle..middle + length],
-            Length::Own => &*self.own[value_own],
+            StoredLength::Inline(length) => &self.bytes[middle..middle + length],
+            StoredLength::Own => &*self.own[value_own],
         };
         Row { key, value, deadline: head.deadline(self.bytes) }
     }
 
     /// Returns the next row with its bytes and its own allocations.
     #[inline]
-    pub(super) fn next_packed(&mut self) -> Option<(Row<'v>, &'v [u8], &'v [OwnBytes])> {
+    pub(super) fn next_packed(&mut self) -> Option<(Row<'v>, &'v [u8], &'v [ExternalBytes])> {
         if self.bytes.is_empty() {
             return None;
         }
-        let head = Head::read::<VALUES>(self.bytes, 0);
+        let head = RowHeader::read::<VALUES>(self.bytes, 0);
         let row = self.row(&head, 0);
         let (bytes, own);
         (bytes, self.bytes) = self.bytes.split_at(head.end());
@@ -181,22 +182,22 @@ impl<'v, const VALUES: bool> Rows<'v, VALUES> {
     }
 
     /// Returns the bytes of all rows and their own allocations.
-    pub(super) fn parts(self) -> (&'v [u8], &'v [OwnBytes]) {
+    pub(super) fn parts(self) -> (&'v [u8], &'v [ExternalBytes]) {
         (self.bytes, self.own)
     }
 
     /// Returns the row of `key`, whose hash is `hash`.
     #[inline]
-    pub(super) fn find(self, hash: u64, key: &[u8]) -> Option<Found<'v>> {
+    pub(super) fn find(self, hash: u64, key: &[u8]) -> Option<FoundRow<'v>> {
         let tag = tag(hash);
         let (mut start, mut own) = (0, 0);
         while start < self.bytes.len() {
-            let head = Head::read::<VALUES>(self.bytes, start);
+            let head = RowHeader::read::<VALUES>(self.bytes, start);
             let end = head.end();
             if head.tag & !HAS_DEADLINE == tag {
                 let row = self.row(&head, own);
                 if row.key == key {
-                    return Some(Found {
+                    return Some(FoundRow {
                         row,
                         head,
                         bytes: start..end,
@@ -225,7 +226,7 @@ pub(super) struct Splice {
     pub(super) at: Range<usize>,
     pub(super) bytes: SmallVec<[u8; 256]>,
     pub(super) own_at: Range<usize>,
-    pub(super) own: SmallVec<[OwnBytes; 2]>,
+    pub(super) own: SmallVec<[ExternalBytes; 2]>,
 }
 
 impl Splice {
@@ -242,7 +243,7 @@ impl Splice {
 
     /// Returns the change that replaces a row.
     pub(super) fn replace<const VALUES: bool>(
-        found: &Found<'_>,
+        found: &FoundRow<'_>,
         hash: u64,
         row: Row<'_>,
         inline_bytes_max: usize,
@@ -252,7 +253,7 @@ impl Splice {
     }
 
     /// Returns the change that removes a row.
-    pub(super) fn remove(found: &Found<'_>) -> Splice {
+    pub(super) fn remove(found: &FoundRow<'_>) -> Splice {
         let (at, own_at) = (found.bytes.clone(), found.own.clone());
         Splice { at, bytes: SmallVec::new(), own_at, own: SmallVec::new() }
     }
@@ -260,7 +261,7 @@ impl Splice {
     /// Returns the change that sets or removes the deadline of a row. Its key and value stay.
     pub(super) fn set_deadline<const VALUES: bool>(
         rows: Rows<'_, VALUES>,
-        found: &Found<'_>,
+        found: &FoundRow<'_>,
         deadline: Option<UnixMillis>,
     ) -> Splice {
         let (start, body) = (found.bytes.start, found.head.body);

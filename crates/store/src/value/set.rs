@@ -2,10 +2,10 @@
 
 use super::Collection;
 use super::members::{Members, MembersView};
-use super::packed;
+use super::packed_rows;
 use super::row_edit::{NewDeadline, RowEdit};
 use super::set_edit::{SetChange, SetEdit, SetMembers};
-use crate::ClockShift;
+use crate::base::ClockShift;
 
 /// A set. Small sets keep their members in insertion order, or in ascending order while all are integers.
 #[derive(Clone, Default)]
@@ -33,7 +33,7 @@ impl<'v> SetView<'v> {
 
     /// Returns whether the set is small and has only integers, in ascending order.
     pub fn is_integers(self) -> bool {
-        matches!(self.0, MembersView::Packed(packed) if packed::is_integers(packed))
+        matches!(self.0, MembersView::Packed(packed) if packed_rows::is_integers(packed))
     }
 
     /// Returns whether the set contains `member`.
@@ -133,10 +133,10 @@ impl Collection for Set {
         SetEdit::decode(bytes)
     }
 
-    fn copy_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
+    fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
         let start = out.len();
         SetEdit::AddMany(SetMembers::default()).encode(out);
-        self.0.view().copy(position, |row| {
+        self.0.view().export(position, |row| {
             SetMembers::push(out, row.key);
             out.len() - start < bytes_max
         })

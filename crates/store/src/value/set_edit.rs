@@ -5,7 +5,7 @@
 //! member = [length, LEB128][bytes]
 //! ```
 
-use super::wire::{WireReader, write_bytes};
+use crate::base::varint::{ByteReader, put_bytes};
 
 /// One change of a set.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ const REMOVE_MANY: u8 = 4;
 
 /// Encoded members of a set.
 #[derive(Clone, Copy, Debug)]
-pub struct SetMembers<'a>(WireReader<'a>);
+pub struct SetMembers<'a>(ByteReader<'a>);
 
 impl Default for SetMembers<'_> {
     fn default() -> Self {
@@ -42,12 +42,12 @@ impl Default for SetMembers<'_> {
 impl<'a> SetMembers<'a> {
     /// Wraps members that [`push`](Self::push) has written. Ignores everything after the first invalid byte.
     pub fn new(members: &'a [u8]) -> Self {
-        SetMembers(WireReader(members))
+        SetMembers(ByteReader(members))
     }
 
     /// Appends a member to `members`.
     pub fn push(members: &mut Vec<u8>, member: &[u8]) {
-        write_bytes(members, member);
+        put_bytes(members, member);
     }
 
     /// Returns the members.
@@ -66,11 +66,11 @@ impl<'a> SetEdit<'a> {
             SetEdit::RemoveMany(members) => (REMOVE_MANY, None, members),
         };
         out.push(kind);
-        one.into_iter().chain(many.iter()).for_each(|member| write_bytes(out, member));
+        one.into_iter().chain(many.iter()).for_each(|member| put_bytes(out, member));
     }
 
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let mut reader = WireReader(bytes);
+        let mut reader = ByteReader(bytes);
         let kind = reader.byte()?;
         let members = SetMembers(reader);
         let first = reader.bytes();

@@ -5,10 +5,10 @@
 
 mod edit;
 mod index;
-mod mark;
 mod page;
 mod rows;
 mod score;
+mod separator;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -17,9 +17,9 @@ use std::ops::Range;
 
 use super::Collection;
 use super::tree::Tree;
-use crate::ClockShift;
+use crate::base::ClockShift;
 pub use edit::{ScoredMembers, SortedSetChange, SortedSetEdit};
-use index::{Index, MemberHash};
+use index::{MemberHash, ScoreIndex};
 use page::Page;
 use rows::{Row, Rows};
 use score::to_ordered;
@@ -31,7 +31,7 @@ pub use view::{SortedSetRange, SortedSetView};
 pub struct SortedSet {
     pages: Tree<Page>,
     /// Present while there is more than one page.
-    index: Option<Index>,
+    index: Option<ScoreIndex>,
 }
 
 impl Collection for SortedSet {
@@ -87,7 +87,7 @@ impl Collection for SortedSet {
     }
 
     fn heap_bytes(&self) -> u64 {
-        (self.pages.heap_bytes() + self.index.as_ref().map_or(0, Index::heap_bytes)) as u64
+        (self.pages.heap_bytes() + self.index.as_ref().map_or(0, ScoreIndex::heap_bytes)) as u64
     }
 
     fn encode(edit: SortedSetEdit<'_>, out: &mut Vec<u8>) {
@@ -99,7 +99,7 @@ impl Collection for SortedSet {
     }
 
     /// `position` is a position in the set.
-    fn copy_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
+    fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
         edit::begin_add(out);
         let (from, begin) = (usize::try_from(position).unwrap_or(usize::MAX), out.len());
         for (copied, (member, score)) in self.view().range(from..usize::MAX).enumerate() {
@@ -129,13 +129,13 @@ impl SortedSet {
         }
     }
 
-    fn indexed_score(&self, index: &Index, hash: MemberHash, member: &[u8]) -> Option<u64> {
+    fn indexed_score(&self, index: &ScoreIndex, hash: MemberHash, member: &[u8]) -> Option<u64> {
         index.scores(hash).find(|score| self.position(Row { score: *score, member }).is_ok())
     }
 
     /// Returns the position of a row, or where it would be inserted.
     fn position(&self, row: Row<'_>) -> Result<usize, usize> {
-        let (page, start) = self.pages.page_by(|mark| mark.row() <= row);
+        let (page, start) = self.pages.page_by(|separator| separator.row() <= row);
         page.rows().find(row).map(|index| start + index).map_err(|index| start + index)
     }
 
@@ -150,9 +150,10 @@ impl SortedSet {
             Some(old) => {
                 change.updated += 1;
                 let old = Row { score: old, member: new.member };
-                let is_replaced = self
-                    .pages
-                    .edit_by(|mark| mark.row() <= old, |page, _| (page.replace(old, new), None));
+                let is_replaced = self.pages.edit_by(
+                    |separator| separator.row() <= old,
+                    |page, _| (page.replace(old, new), None),
+                );
                 if !is_replaced {
                     self.insert_row(new);
                 }
@@ -203,7 +204,7 @@ impl SortedSet {
         let mut is_inserted = false;
         while !is_inserted {
             is_inserted = self.pages.edit_by(
-                |mark| mark.row() <= row,
+                |separator| separator.row() <= row,
                 |page, start| page.insert(row, start + page.rows().len == len),
             );
         }
@@ -211,7 +212,7 @@ impl SortedSet {
 
     fn remove_row(&mut self, row: Row<'_>) {
         self.pages.edit_by(
-            |mark| mark.row() <= row,
+            |separator| separator.row() <= row,
             |page, _| {
                 if let Ok(index) = page.rows().find(row) {
                     super::tree::Page::remove(page, index..index + 1);
@@ -225,7 +226,7 @@ impl SortedSet {
     fn adapt_index(&mut self) {
         let is_needed = self.pages.only_page().is_none();
         if is_needed && self.index.is_none() {
-            let mut index = Index::default();
+            let mut index = ScoreIndex::default();
             for row in rows(&self.pages, 0..self.pages.len()) {
                 index.insert(MemberHash::of(row.member), row.score);
             }

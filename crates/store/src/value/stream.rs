@@ -1,24 +1,23 @@
 //! Streams: entries ordered by id, and consumer groups.
 
-mod bytes;
 mod consumers;
-mod copy;
 mod edit;
 mod entries;
+mod export;
 mod fields;
 mod group;
 mod id;
+mod id_lists;
 mod id_map;
-mod lists;
 mod page;
 #[cfg(test)]
 mod tests;
 mod trim;
 mod view;
 
-use bytes::{Reader, put_id, put_number};
 use entries::{Entries, EntriesView};
 use group::Groups;
+use id::put_id;
 use page::{EntryPage, PageEntries};
 
 pub use consumers::StreamConsumer;
@@ -27,15 +26,16 @@ pub use entries::{StreamRange, StreamRangeBack};
 pub use fields::StreamFields;
 pub use group::StreamGroup;
 pub use id::StreamId;
-pub use lists::{StreamDeliveries, StreamDelivery, StreamIds};
+pub use id_lists::{StreamDeliveries, StreamDelivery, StreamIds};
 pub use page::StreamEntry;
 pub use trim::StreamTrim;
 pub use view::StreamView;
 
 use super::Collection;
 use super::tree::Page;
-use crate::ClockShift;
-use crate::heap::class_bytes;
+use crate::base::ClockShift;
+use crate::base::heap::class_bytes;
+use crate::base::varint::{ByteReader, put_number};
 
 /// Maximum size of a small stream, which is one byte string and has no groups.
 const PACKED_BYTES_MAX: usize = 512;
@@ -47,26 +47,26 @@ const COUNTERS_BYTES: usize = 24;
 
 /// A stream.
 #[derive(Clone)]
-pub struct Stream(Form);
+pub struct Stream(StreamEncoding);
 
 #[derive(Clone)]
-enum Form {
+enum StreamEncoding {
     /// Counters, number of entries and one page. Empty for a new stream.
     Packed(Vec<u8>),
-    Large(Box<Body>),
+    Large(Box<LargeStream>),
 }
 
 /// The parts of a large stream.
 #[derive(Clone, Default)]
-struct Body {
-    counters: Counters,
+struct LargeStream {
+    counters: StreamCounters,
     entries: Entries,
     groups: Groups,
 }
 
 /// Properties of a stream that do not follow from its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counters {
+struct StreamCounters {
     last_id: StreamId,
     entries_added: u64,
     max_deleted_id: StreamId,
@@ -74,7 +74,7 @@ struct Counters {
 
 impl Default for Stream {
     fn default() -> Self {
-        Self(Form::Packed(Vec::new()))
+        Self(StreamEncoding::Packed(Vec::new()))
     }
 }
 
@@ -85,13 +85,13 @@ impl Collection for Stream {
     type Change = u64;
 
     fn from_packed(bytes: &[u8]) -> Self {
-        Self(Form::Packed(bytes.to_vec()))
+        Self(StreamEncoding::Packed(bytes.to_vec()))
     }
 
     fn packed(&self) -> Option<&[u8]> {
         match &self.0 {
-            Form::Packed(bytes) => Some(bytes),
-            Form::Large(_) => None,
+            StreamEncoding::Packed(bytes) => Some(bytes),
+            StreamEncoding::Large(_) => None,
         }
     }
 
@@ -102,8 +102,8 @@ impl Collection for Stream {
 
     fn view(&self) -> StreamView<'_> {
         match &self.0 {
-            Form::Packed(bytes) => Self::view_packed(bytes),
-            Form::Large(body) => StreamView {
+            StreamEncoding::Packed(bytes) => Self::view_packed(bytes),
+            StreamEncoding::Large(body) => StreamView {
                 counters: body.counters,
                 entries: body.entries.view(),
                 groups: body.groups.all(),
@@ -111,26 +111,26 @@ impl Collection for Stream {
         }
     }
 
-    /// Returns an empty stream stays: its last id and its groups are still needed.
+    /// An empty stream stays: its last id and its groups are still needed.
     fn is_gone(&self) -> bool {
         false
     }
 
     fn apply(&mut self, edit: StreamEdit<'_>) -> u64 {
         match &mut self.0 {
-            Form::Large(body) => {
+            StreamEncoding::Large(body) => {
                 let change = body.apply(edit);
                 if let Some(packed) = body.packed(REPACKED_BYTES_MAX) {
-                    self.0 = Form::Packed(packed);
+                    self.0 = StreamEncoding::Packed(packed);
                 }
                 change
             }
-            Form::Packed(bytes) => {
-                let mut body = Body::from_packed(bytes);
+            StreamEncoding::Packed(bytes) => {
+                let mut body = LargeStream::from_packed(bytes);
                 let change = body.apply(edit);
                 self.0 = match body.packed(PACKED_BYTES_MAX) {
-                    Some(packed) => Form::Packed(packed),
-                    None => Form::Large(Box::new(body)),
+                    Some(packed) => StreamEncoding::Packed(packed),
+                    None => StreamEncoding::Large(Box::new(body)),
                 };
                 change
             }
@@ -153,9 +153,9 @@ impl Collection for Stream {
 
     fn heap_bytes(&self) -> u64 {
         match &self.0 {
-            Form::Packed(bytes) => class_bytes(bytes.capacity()) as u64,
-            Form::Large(body) => {
-                let own = class_bytes(size_of::<Body>()) as u64;
+            StreamEncoding::Packed(bytes) => class_bytes(bytes.capacity()) as u64,
+            StreamEncoding::Large(body) => {
+                let own = class_bytes(size_of::<LargeStream>()) as u64;
                 own + body.entries.heap_bytes() + body.groups.heap_bytes()
             }
         }
@@ -169,15 +169,15 @@ impl Collection for Stream {
         StreamEdit::decode(bytes, clock)
     }
 
-    fn copy_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
-        copy::copy_from(self.view(), position, bytes_max, out)
+    fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
+        export::export_from(self.view(), position, bytes_max, out)
     }
 }
 
 /// Returns the counters, the number of entries and the page of a small stream.
-fn unpack(bytes: &[u8]) -> Option<(Counters, usize, &[u8])> {
-    let mut bytes = Reader(bytes);
-    let counters = Counters {
+fn unpack(bytes: &[u8]) -> Option<(StreamCounters, usize, &[u8])> {
+    let mut bytes = ByteReader(bytes);
+    let counters = StreamCounters {
         last_id: bytes.id()?,
         entries_added: bytes.number()?,
         max_deleted_id: bytes.id()?,
@@ -185,7 +185,7 @@ fn unpack(bytes: &[u8]) -> Option<(Counters, usize, &[u8])> {
     Some((counters, bytes.byte()?.into(), bytes.0))
 }
 
-impl Body {
+impl LargeStream {
     fn from_packed(bytes: &[u8]) -> Self {
         let (counters, len, page) = unpack(bytes).unwrap_or_default();
         Self {
@@ -216,7 +216,7 @@ impl Body {
             StreamEdit::Remove { ids } => ids.filter(|id| self.remove(*id)).count() as u64,
             StreamEdit::Trim { last } => self.entries.remove_through(last),
             StreamEdit::SetCounters { last_id, entries_added, max_deleted_id } => {
-                self.counters = Counters { last_id, entries_added, max_deleted_id };
+                self.counters = StreamCounters { last_id, entries_added, max_deleted_id };
                 0
             }
             StreamEdit::AddPage { page: StreamPage(page) } => {

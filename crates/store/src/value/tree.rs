@@ -1,30 +1,29 @@
 //! A B+ tree of pages that counts its members. Lists search it by position, sorted sets by score and member, streams by
 //! id.
 //!
-//! The tree knows the number of members of each page and, if the members are ordered, a [`Mark`](Page::Mark) that
+//! The tree knows the number of members of each page and, if the members are ordered, a [`Separator`](Page::Separator) that
 //! separates each page from the one before. Each type implements [`Page`] with its own format. All changes of members
 //! go through [`Tree::edit_at`] and [`Tree::edit_by`], which find one page and call a function to change it.
 //!
 //! Clones share all nodes. A change after a clone copies the path from the root to one page.
 //!
 //! ```text
-//! let (page, start) = tree.page_by(|mark| *mark <= id);   // the page for `id`, and its first position
-//! tree.edit_by(|mark| *mark <= id, |page, start| {
+//! let (page, start) = tree.page_by(|separator| *separator <= id);   // the page for `id`, and its first position
+//! tree.edit_by(|separator| *separator <= id, |page, start| {
 //!     let next = page.insert(id, fields);                  // the right half, if the page was full
 //!     ((), next)
 //! });
 //! ```
 
-mod inner;
+mod inner_node;
 #[cfg(test)]
 mod tests;
 
-use std::alloc::Layout;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::heap::class_bytes;
-use inner::{Inner, PageSearch, Position, Search};
+use super::capacity::arc_bytes;
+use inner_node::{InnerNode, PageSearch, PositionSearch, SeparatorSearch};
 
 /// A leaf of a [`Tree`] with some members.
 ///
@@ -32,7 +31,7 @@ use inner::{Inner, PageSearch, Position, Search};
 pub(crate) trait Page: Clone + Default {
     /// Separates a page from the one before: members before are below it, members of the page are at or above it. `()`
     /// for lists, which are searched by position only.
-    type Mark: Clone + Default;
+    type Separator: Clone + Default;
 
     /// Returns the number of members.
     fn len(&self) -> usize;
@@ -41,11 +40,11 @@ pub(crate) trait Page: Clone + Default {
     /// clone.
     fn heap_bytes(&self) -> usize;
 
-    /// Returns the mark between two neighbours.
-    fn mark(before: &Self, page: &Self) -> Self::Mark;
+    /// Returns the separator between two neighbours.
+    fn separator(before: &Self, page: &Self) -> Self::Separator;
 
-    /// Returns the bytes of a mark's allocations. Must be equal for a clone.
-    fn mark_heap_bytes(_mark: &Self::Mark) -> usize {
+    /// Returns the bytes of a separator's allocations. Must be equal for a clone.
+    fn separator_heap_bytes(_mark: &Self::Separator) -> usize {
         0
     }
 
@@ -64,11 +63,11 @@ pub(crate) trait Page: Clone + Default {
 #[derive(Clone)]
 enum Node<P: Page> {
     Page(Arc<P>),
-    Inner(Arc<Inner<P>>),
+    Inner(Arc<InnerNode<P>>),
 }
 
-/// A new right neighbour of a node, and the mark between them.
-type Sibling<P> = (<P as Page>::Mark, Node<P>);
+/// A new right neighbour of a node, and the separator between them.
+type Sibling<P> = (<P as Page>::Separator, Node<P>);
 
 /// A B+ tree of pages. Positions count members from 0.
 #[derive(Clone, Default)]
@@ -104,13 +103,13 @@ impl<P: Page> Tree<P> {
     /// Returns the page that holds the member at `position`, and the position of its first member. Returns the last
     /// page for a position beyond the end.
     pub(crate) fn page_at(&self, position: usize) -> (&P, usize) {
-        self.root.find(&Position(position))
+        self.root.find(&PositionSearch(position))
     }
 
-    /// Returns the last page whose mark satisfies `is_reached`, or the first page, and the position of its first
-    /// member. `is_reached` must be true for all marks before some point and false after it.
-    pub(crate) fn page_by(&self, is_reached: impl Fn(&P::Mark) -> bool) -> (&P, usize) {
-        self.root.find(&Search(is_reached))
+    /// Returns the last page whose separator satisfies `is_reached`, or the first page, and the position of its first
+    /// member. `is_reached` must be true for all separators before some point and false after it.
+    pub(crate) fn page_by(&self, is_reached: impl Fn(&P::Separator) -> bool) -> (&P, usize) {
+        self.root.find(&SeparatorSearch(is_reached))
     }
 
     /// Returns the page if it is the only one.
@@ -134,23 +133,23 @@ impl<P: Page> Tree<P> {
 
     /// Calls `change` with the page that [`page_at`](Self::page_at) returns and the position of its first member. A
     /// page in the result becomes the right neighbour: the right part of a split page, or a page with new members.
-    /// `change` may remove all members. In an ordered tree all members must stay between the marks.
+    /// `change` may remove all members. In an ordered tree all members must stay between the separators.
     pub(crate) fn edit_at<R>(
         &mut self,
         position: usize,
         change: impl FnOnce(&mut P, usize) -> (R, Option<P>),
     ) -> R {
-        self.edit(&Position(position), change)
+        self.edit(&PositionSearch(position), change)
     }
 
     /// Calls `change` with the page that [`page_by`](Self::page_by) returns, in the same way as
     /// [`edit_at`](Self::edit_at).
     pub(crate) fn edit_by<R>(
         &mut self,
-        is_reached: impl Fn(&P::Mark) -> bool,
+        is_reached: impl Fn(&P::Separator) -> bool,
         change: impl FnOnce(&mut P, usize) -> (R, Option<P>),
     ) -> R {
-        self.edit(&Search(is_reached), change)
+        self.edit(&SeparatorSearch(is_reached), change)
     }
 
     /// Appends a page, whose members must follow all others.
@@ -179,9 +178,9 @@ impl<P: Page> Tree<P> {
     ) -> R {
         let (result, next) = self.root.edit(search, 0, change);
         match next {
-            Some((mark, right)) => {
+            Some((separator, right)) => {
                 let left = std::mem::take(&mut self.root);
-                self.root = Node::Inner(Arc::new(Inner::of(left, mark, right)));
+                self.root = Node::Inner(Arc::new(InnerNode::of(left, separator, right)));
             }
             None => self.lower_root(),
         }
@@ -204,11 +203,6 @@ impl<P: Page> Default for Node<P> {
     }
 }
 
-/// Returns the bytes that an `Arc<T>` allocates: two counters and `T`.
-const fn arc_bytes<T>() -> usize {
-    class_bytes(Layout::new::<[usize; 2]>().size() + Layout::new::<T>().size())
-}
-
 impl<P: Page> Node<P> {
     fn len(&self) -> usize {
         match self {
@@ -219,8 +213,8 @@ impl<P: Page> Node<P> {
 
     fn bytes(&self) -> usize {
         match self {
-            Node::Page(page) => arc_bytes::<P>() + page.heap_bytes(),
-            Node::Inner(inner) => arc_bytes::<Inner<P>>() + inner.bytes_below(),
+            Node::Page(page) => arc_bytes(size_of::<P>()) + page.heap_bytes(),
+            Node::Inner(inner) => arc_bytes(size_of::<InnerNode<P>>()) + inner.bytes_below(),
         }
     }
 
@@ -237,7 +231,7 @@ impl<P: Page> Node<P> {
         }
     }
 
-    /// Changes one page. Returns a new neighbour with its mark if the parent must insert it.
+    /// Changes one page. Returns a new neighbour with its separator if the parent must insert it.
     fn edit<R>(
         &mut self,
         search: &impl PageSearch<P>,
@@ -252,8 +246,8 @@ impl<P: Page> Node<P> {
         match next {
             Some(next) if page.len() == 0 => *page = next,
             Some(next) if next.len() > 0 => {
-                let mark = P::mark(page, &next);
-                return (result, Some((mark, Node::Page(Arc::new(next)))));
+                let separator = P::separator(page, &next);
+                return (result, Some((separator, Node::Page(Arc::new(next)))));
             }
             _ => {}
         }
@@ -268,11 +262,11 @@ impl<P: Page> Node<P> {
         }
     }
 
-    /// Appends the members of the right neighbour, whose mark is `mark`.
-    fn append(&mut self, mark: P::Mark, next: &Node<P>) {
+    /// Appends the members of the right neighbour, whose separator is `separator`.
+    fn append(&mut self, separator: P::Separator, next: &Node<P>) {
         match (self, next) {
             (Node::Page(page), Node::Page(next)) => Arc::make_mut(page).append(next),
-            (Node::Inner(inner), Node::Inner(next)) => Arc::make_mut(inner).append(mark, next),
+            (Node::Inner(inner), Node::Inner(next)) => Arc::make_mut(inner).append(separator, next),
             // Unreachable, since all pages have the same depth.
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! The limit of a chunk holds for every combination of effects in it.
 
 use annulet_store::value::{Set, SetEdit};
-use annulet_store::{CopyProgress, Entries, UnixMillis};
+use annulet_store::{Entries, ExportProgress, UnixMillis};
 
 use crate::{DAWN, db, key, keyspace, slot};
 
@@ -9,9 +9,9 @@ use crate::{DAWN, db, key, keyspace, slot};
 fn check(entries: &mut Entries<'_>, bytes_max: usize) {
     loop {
         let mut chunk = Vec::new();
-        let progress = entries.copy_chunk(bytes_max, &mut chunk).unwrap();
+        let progress = entries.export_chunk(bytes_max, &mut chunk).unwrap();
         assert!(chunk.len() <= bytes_max, "{} of {bytes_max} bytes", chunk.len());
-        if progress == CopyProgress::UpToDate {
+        if progress == ExportProgress::UpToDate {
             break;
         }
     }
@@ -22,7 +22,7 @@ fn the_first_piece_of_a_large_value_fits_with_its_announcement() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
-    entries.start_copy();
+    entries.start_export();
     check(&mut entries, 1);
     for bytes_max in 65_600..65_700 {
         entries.put(DAWN, db(0), &key(1), b"a small one goes before it", None);
@@ -41,7 +41,7 @@ fn small_sets_with_deadlines_fit() {
         assert!(entries.set_expiry(DAWN, db(0), &key(number), UnixMillis(1_000)));
     }
     for bytes_max in [1_000, 30_000, 40_000, 50_000, 60_000, 70_000] {
-        entries.start_copy();
+        entries.start_export();
         check(&mut entries, bytes_max);
     }
 }

@@ -81,7 +81,7 @@ proptest! {
     }
 
     #[test]
-    fn a_learner_takes_random_bytes_without_harm(
+    fn a_target_takes_random_bytes_without_harm(
         bytes in prop::collection::vec(prop_oneof![0..11_u8, any::<u8>()], 0..300),
     ) {
         let keyspace = keyspace();

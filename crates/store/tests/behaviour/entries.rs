@@ -142,7 +142,7 @@ fn a_part_of_a_value_is_written_over_and_nothing_beyond_its_end() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
-    assert!(!entries.write_at(DAWN, db(0), &key(1), (0, b"x")), "there is no such key");
+    assert!(!entries.write_at(DAWN, db(0), &key(1), 0, b"x"), "there is no such key");
     // A packed value, a value with its own allocation, and a shared one.
     let held = Arc::new(vec![b'a'; 10_000]);
     for length in [10, 9_000, 10_000] {
@@ -162,9 +162,9 @@ fn a_part_of_a_value_is_written_over_and_nothing_beyond_its_end() {
                 Some(UnixMillis(DAWN.0 + 100)),
             ),
         }
-        assert!(entries.write_at(DAWN, db(0), &key(1), (length - 2, b"xy")));
-        assert!(!entries.write_at(DAWN, db(0), &key(1), (length - 1, b"xy")));
-        assert!(!entries.write_at(DAWN, db(0), &key(1), (length + 1, b"")));
+        assert!(entries.write_at(DAWN, db(0), &key(1), length - 2, b"xy"));
+        assert!(!entries.write_at(DAWN, db(0), &key(1), length - 1, b"xy"));
+        assert!(!entries.write_at(DAWN, db(0), &key(1), length + 1, b""));
         let mut expected = vec![b'a'; length];
         expected[length - 2..].copy_from_slice(b"xy");
         let entry = entries.get(DAWN, db(0), &key(1)).unwrap();
@@ -263,7 +263,7 @@ fn a_database_is_flushed_in_pieces_where_others_have_keys() {
     let log = sent(&mut entries);
     let deleted = Effect::decode(&log)
         .filter(|effect| matches!(effect, Ok(Effect::Delete { db: of, .. }) if *of == db(1)));
-    assert_eq!(deleted.count(), 30_000, "the learner hears of each");
+    assert_eq!(deleted.count(), 30_000, "the target hears of each");
     assert!(entries.flush_some(db(1), 0).0.is_empty());
     let (all, next) = entries.flush_some(db(0), 0);
     assert_eq!((all.len(), next, entries.used_bytes()), (30_000, None, 0), "the last one at once");
@@ -287,13 +287,13 @@ fn detaching_takes_everything_and_ends_its_copy() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
-    entries.start_copy();
+    entries.start_export();
     for number in 0..100 {
         entries.put(DAWN, db((number % 16) as u8), &key(number), b"v", Some(UnixMillis(5)));
     }
     let detached = entries.detach();
     assert_eq!((detached.len(), entries.total_len(), entries.used_bytes()), (100, 0, 0));
-    assert!(!entries.is_copying());
+    assert!(!entries.is_exporting());
     assert!(contents(&entries).is_empty());
     drop(guard);
     assert_eq!(keyspace.due(UnixMillis(u64::MAX), annulet_ring::Slot::new(0).unwrap()), None);
@@ -301,7 +301,7 @@ fn detaching_takes_everything_and_ends_its_copy() {
 }
 
 #[test]
-fn packing_changes_nothing_that_can_be_seen() {
+fn defragmentation_changes_nothing_that_can_be_seen() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
@@ -315,7 +315,7 @@ fn packing_changes_nothing_that_can_be_seen() {
     let before = contents(&entries);
     let (mut place, mut packed, mut calls) = (Some(0), 0, 0);
     while let Some(from) = place {
-        let (old, next) = entries.pack(from, 100);
+        let (old, next) = entries.defrag(from, 100);
         (place, packed, calls) = (next, packed + old.len(), calls + 1);
         assert!(old.len() <= 100);
     }
@@ -346,7 +346,7 @@ fn an_entry_is_idle_from_when_it_was_last_asked_for() {
         assert_eq!(idle(&mut entries, 131), 1, "overwritten, whether in place or not");
         entries.set_expiry(at(150), db(0), &key(1), at(900));
         entries.clear_expiry(at(151), db(0), &key(1));
-        drop(entries.pack(0, usize::MAX));
+        drop(entries.defrag(0, usize::MAX));
         assert_eq!(idle(&mut entries, 160), 30, "what only moves it leaves it idle");
     }
 }

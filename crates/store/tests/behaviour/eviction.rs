@@ -3,11 +3,11 @@
 use annulet_ring::Slot;
 use annulet_store::value::{Set, SetEdit};
 use annulet_store::{
-    ClockShift, CopyProgress, Db, DbKind, EvictFirst, EvictionRule, Evictor, Keyspace, UnixMillis,
-    Wanted,
+    ClockShift, Db, DbKind, EvictionGoal, EvictionOrder, EvictionRule, Evictor, ExportProgress,
+    Keyspace, UnixMillis,
 };
 
-const COLDEST: EvictionRule = EvictionRule { volatile_only: false, first: EvictFirst::Coldest };
+const COLDEST: EvictionRule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
 
 fn key(number: u64) -> Vec<u8> {
     format!("key:{number}").into_bytes()
@@ -43,10 +43,10 @@ fn evict(
 ) -> bool {
     while keyspace.used_bytes() > bytes_max {
         let evicted = {
-            let wanted = Wanted { bytes: keyspace.used_bytes() - bytes_max, samples: 16 };
-            evictor.round(keyspace, (rule, now), |slot| keyspace.try_lock(slot), wanted)
+            let wanted = EvictionGoal { bytes: keyspace.used_bytes() - bytes_max, samples: 16 };
+            evictor.round(keyspace, rule, now, |slot| keyspace.try_lock(slot), wanted)
         };
-        if evicted.is_all {
+        if evicted.is_exhausted {
             return false;
         }
     }
@@ -101,7 +101,7 @@ fn only_keys_with_a_deadline_go_if_the_rule_says_so_and_the_next_to_expire_first
         let deadline = UnixMillis(now.0 + 1 + 1000 * number);
         put(&keyspace, now, number, (number >= 5_000).then_some(deadline));
     }
-    let rule = EvictionRule { volatile_only: true, first: EvictFirst::SoonestToExpire };
+    let rule = EvictionRule { volatile_only: true, first: EvictionOrder::SoonestToExpire };
     let bytes_max = keyspace.used_bytes() * 3 / 4;
     assert!(evict(&keyspace, &mut Evictor::new(DbKind::Sharded, 7), (rule, now), bytes_max));
     assert!((0..5_000).all(|number| get(&keyspace, now, number)));
@@ -170,14 +170,15 @@ fn a_round_passes_unsharded_databases_without_looking_at_their_keys() {
     let mut guard = keyspace.lock(db.slot().unwrap());
     (0..100_000).for_each(|number| guard.entries().put(now, db, &key(number), b"value", None));
     drop(guard);
-    let wanted = Wanted { bytes: 1_000, samples: 16 };
+    let wanted = EvictionGoal { bytes: 1_000, samples: 16 };
     let evicted = Evictor::new(DbKind::Sharded, 7).round(
         &keyspace,
-        (COLDEST, now),
+        COLDEST,
+        now,
         |slot| keyspace.try_lock(slot),
         wanted,
     );
-    assert!(evicted.is_all, "nothing can be evicted");
+    assert!(evicted.is_exhausted, "nothing can be evicted");
     (0..1_000).for_each(|number| put(&keyspace, now, number, None));
     let bytes = keyspace.used_bytes() - 50_000;
     assert!(
@@ -246,11 +247,11 @@ fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_with_anot
         (0..size).for_each(|member| _ = set.apply(SetEdit::Add(&[member as u8; 1000])));
     }
     keys.iter().cycle().take(400).for_each(|key| assert!(source.get(written, db, key).is_some()));
-    source.start_copy();
-    let mut progress = CopyProgress::More;
-    while progress == CopyProgress::More {
+    source.start_export();
+    let mut progress = ExportProgress::More;
+    while progress == ExportProgress::More {
         let mut chunk = Vec::new();
-        progress = source.copy_chunk(70_000, &mut chunk).unwrap();
+        progress = source.export_chunk(70_000, &mut chunk).unwrap();
         target.apply(&chunk, shift).unwrap();
     }
     let now = shift.receiver_now;

@@ -205,7 +205,7 @@ fn the_work_is_a_few_places_for_each_that_expires_however_deadlines_are_spread()
 }
 
 #[test]
-fn keys_that_expire_are_deleted_for_the_learner() {
+fn keys_that_expire_are_deleted_for_the_target() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();

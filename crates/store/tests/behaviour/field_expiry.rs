@@ -105,7 +105,7 @@ fn a_copy_has_the_fields_that_the_owner_has_and_removes_them_by_itself_later() {
     entries.get(UnixMillis(500), db(0), &key(1));
     entries.get(UnixMillis(500), db(0), &key(2));
     stream.extend(sent(&mut entries));
-    entries.complete_copy();
+    entries.complete_export();
 
     let mut guard = target.lock(slot());
     let mut copied = guard.entries();

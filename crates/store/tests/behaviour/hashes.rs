@@ -144,7 +144,7 @@ fn check_copy(hash: &Hash, model: &Model) {
     let (mut copy, mut position) = (Hash::default(), Some(0));
     while let Some(from) = position {
         let mut piece = Vec::new();
-        position = hash.copy_from(from, 1000, &mut piece);
+        position = hash.export_from(from, 1000, &mut piece);
         let edit = Hash::decode(&piece, ClockShift::NONE).unwrap();
         let HashEdit::SetMany(rows) = edit else { panic!("{edit:?}") };
         let rows = rows.iter().count();

@@ -8,11 +8,11 @@ mod entries;
 mod eviction;
 mod expiry;
 mod field_expiry;
-mod handoff;
-mod handoff_property;
 mod hashes;
-mod moving_hashes;
-mod moving_streams;
+mod migration;
+mod migration_hashes;
+mod migration_property;
+mod migration_streams;
 mod sets;
 mod slots;
 mod threads;
@@ -20,7 +20,7 @@ mod threads;
 use std::collections::BTreeMap;
 
 use annulet_ring::Slot;
-use annulet_store::{CopyProgress, Db, Entries, Keyspace, UnixMillis};
+use annulet_store::{Db, Entries, ExportProgress, Keyspace, UnixMillis};
 
 /// A time before every deadline, at which expired entries are still visible.
 const DAWN: UnixMillis = UnixMillis(0);
@@ -44,11 +44,11 @@ fn key(number: usize) -> Vec<u8> {
 
 /// Returns everything that the target has to receive by now. Starts a copy if there is none.
 fn sent(entries: &mut Entries<'_>) -> Vec<u8> {
-    if !entries.is_copying() {
-        entries.start_copy();
+    if !entries.is_exporting() {
+        entries.start_export();
     }
     let mut sent = Vec::new();
-    while entries.copy_chunk(usize::MAX, &mut sent).unwrap() == CopyProgress::More {}
+    while entries.export_chunk(usize::MAX, &mut sent).unwrap() == ExportProgress::More {}
     sent
 }
 

@@ -104,7 +104,7 @@ fn check_copy(set: &Set, model: &Model) {
     let (mut copy, mut position) = (Set::default(), Some(0));
     while let Some(from) = position {
         let mut piece = Vec::new();
-        position = set.copy_from(from, 500, &mut piece);
+        position = set.export_from(from, 500, &mut piece);
         let edit = Set::decode(&piece, ClockShift::NONE).unwrap();
         let SetEdit::AddMany(members) = edit else { panic!("{edit:?}") };
         assert_eq!(copy.apply(edit).0, members.iter().count(), "nothing is copied twice");

@@ -2,7 +2,7 @@
 
 use annulet_resp::parse_integer;
 use annulet_ring::Slot;
-use annulet_store::WalkStep;
+use annulet_store::ScanStep;
 
 /// The position of a scan: a slot, and a position in it that the store defines.
 ///
@@ -29,7 +29,7 @@ impl ScanCursor {
 
     /// Returns a position in the same slot.
     pub(super) fn with_position(self, position: u64) -> Self {
-        debug_assert!(position > 0 && position >> WalkStep::POSITION_BITS == 0);
+        debug_assert!(position > 0 && position >> ScanStep::POSITION_BITS == 0);
         Self { slot: self.slot, position }
     }
 
@@ -40,13 +40,13 @@ impl ScanCursor {
 
     /// Returns the number that stands for the cursor in replies.
     pub fn encode(self) -> u64 {
-        u64::from(self.slot.get()) << WalkStep::POSITION_BITS | self.position
+        u64::from(self.slot.get()) << ScanStep::POSITION_BITS | self.position
     }
 
     /// Returns the cursor of a number; `None` for one that no scan has returned.
     pub fn decode(number: u64) -> Option<Self> {
-        let slot = u16::try_from(number >> WalkStep::POSITION_BITS).ok().and_then(Slot::new)?;
-        Some(Self { slot, position: number & ((1 << WalkStep::POSITION_BITS) - 1) })
+        let slot = u16::try_from(number >> ScanStep::POSITION_BITS).ok().and_then(Slot::new)?;
+        Some(Self { slot, position: number & ((1 << ScanStep::POSITION_BITS) - 1) })
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_cursor_is_a_number_that_a_double_holds() {
-        const POSITION_MAX: u64 = (1 << WalkStep::POSITION_BITS) - 1;
+        const POSITION_MAX: u64 = (1 << ScanStep::POSITION_BITS) - 1;
         assert_eq!(ScanCursor::START.encode(), 0);
         let last = ScanCursor { slot: Slot::LAST, position: POSITION_MAX };
         assert_eq!(last.encode(), (1 << 53) - 1);

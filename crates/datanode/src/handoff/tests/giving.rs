@@ -37,7 +37,7 @@ impl World {
         hand.until("CANCEL").await;
         assert!(hand.next().await.is_none(), "nothing follows");
         assert_eq!(self.source.state(Slot::of_key(b"{a}")), SlotState::Owner);
-        assert!(!self.source.node.keyspace().lock(Slot::of_key(b"{a}")).entries().is_copying());
+        assert!(!self.source.node.keyspace().lock(Slot::of_key(b"{a}")).entries().is_exporting());
         until("it is over", || self.source.node.attempts.lock().is_empty()).await;
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! Lengths, positions and distances are LEB128.
 
-use crate::effect::{Reader, encode_length};
+use crate::base::varint::{ByteReader, put_length};
 use crate::value::ByteStrings;
 
 /// One change of a list. Positions count from 0 at the head; positions beyond the end are ignored.
@@ -73,24 +73,24 @@ impl<'a> ListEdit<'a> {
             }
             ListEdit::Insert { position, member } => {
                 out.push(INSERT);
-                encode_length(out, position);
+                put_length(out, position);
                 out.extend_from_slice(member);
             }
             ListEdit::Set { position, member } => {
                 out.push(SET);
-                encode_length(out, position);
+                put_length(out, position);
                 out.extend_from_slice(member);
             }
             ListEdit::Remove { position, count } => {
                 out.push(REMOVE);
-                encode_length(out, position);
-                encode_length(out, count);
+                put_length(out, position);
+                put_length(out, count);
             }
             ListEdit::RemoveEach(positions) => {
                 out.push(REMOVE_EACH);
                 let mut before = 0;
                 for position in positions {
-                    encode_length(out, position - before);
+                    put_length(out, position - before);
                     before = position;
                 }
             }
@@ -99,7 +99,7 @@ impl<'a> ListEdit<'a> {
 
     pub(super) fn decode(bytes: &'a [u8]) -> Option<ListEdit<'a>> {
         let (kind, rest) = bytes.split_first()?;
-        let mut reader = Reader(rest);
+        let mut reader = ByteReader(rest);
         let edit = match *kind {
             PUSH_FRONT => return ByteStrings::decode(rest).map(ListEdit::PushFront),
             PUSH_BACK => return ByteStrings::decode(rest).map(ListEdit::PushBack),
@@ -122,7 +122,7 @@ pub(super) fn begin_push_back(out: &mut Vec<u8>) {
 }
 
 fn decode_positions(bytes: &[u8]) -> Option<ListPositions<'_>> {
-    let (mut reader, mut before) = (Reader(bytes), None);
+    let (mut reader, mut before) = (ByteReader(bytes), None);
     while !reader.0.is_empty() {
         before = Some(next_position(&mut reader, before)?);
     }
@@ -130,7 +130,7 @@ fn decode_positions(bytes: &[u8]) -> Option<ListPositions<'_>> {
 }
 
 /// Reads a position. Returns `None` unless it is larger than `before`.
-fn next_position(reader: &mut Reader<'_>, before: Option<usize>) -> Option<usize> {
+fn next_position(reader: &mut ByteReader<'_>, before: Option<usize>) -> Option<usize> {
     let distance = reader.length()?;
     match before {
         None => Some(distance),
@@ -150,7 +150,7 @@ impl Iterator for ListPositions<'_> {
                 Some(*first)
             }
             ListPositions::Encoded(bytes, before) => {
-                let mut reader = Reader(bytes);
+                let mut reader = ByteReader(bytes);
                 *before = Some(next_position(&mut reader, *before)?);
                 *bytes = reader.0;
                 *before

@@ -3,8 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::value::packed_strings::{self, LENGTHS_BYTES_MAX, Order, Packed, Sizes};
-use crate::value::{ByteStrings, room, tree};
+use crate::value::packed_strings::{
+    self, InsertOrder, LENGTHS_BYTES_MAX, PackedSizes, PackedStrings,
+};
+use crate::value::{ByteStrings, capacity, tree};
 
 /// Maximum size of packed members. The allocator takes 128 bytes to describe eight allocations of this size, or two of
 /// 2 KB.
@@ -31,13 +33,13 @@ impl Page {
     /// Makes a page from the bytes of a small list.
     pub(super) fn from_packed(packed: &[u8]) -> Page {
         let mut bytes = Vec::new();
-        room::reserve(&mut bytes, packed.len());
+        capacity::reserve(&mut bytes, packed.len());
         bytes.extend_from_slice(packed);
-        Page::Packed { len: Packed::new(packed).len(), bytes }
+        Page::Packed { len: PackedStrings::new(packed).len(), bytes }
     }
 
     /// Makes a page with as many of the members in `new` as fit.
-    pub(super) fn of(new: &mut ByteStrings<'_>, order: Order) -> Page {
+    pub(super) fn of(new: &mut ByteStrings<'_>, order: InsertOrder) -> Page {
         let mut page = Page::default();
         if page.insert(0, new, order) == 0
             && let Some(member) = new.next()
@@ -55,10 +57,10 @@ impl Page {
         }
     }
 
-    pub(super) fn members(&self) -> Packed<'_> {
+    pub(super) fn members(&self) -> PackedStrings<'_> {
         match self {
-            Page::Packed { bytes, .. } => Packed::new(bytes),
-            Page::Large(member) => Packed::single(member),
+            Page::Packed { bytes, .. } => PackedStrings::new(bytes),
+            Page::Large(member) => PackedStrings::single(member),
         }
     }
 
@@ -67,11 +69,11 @@ impl Page {
         &mut self,
         index: usize,
         new: &mut ByteStrings<'_>,
-        order: Order,
+        order: InsertOrder,
     ) -> usize {
         let Page::Packed { bytes, len } = self else { return 0 };
-        let old = Packed::new(bytes).sizes();
-        let (mut count, mut sizes) = (0, Sizes::default());
+        let old = PackedStrings::new(bytes).sizes();
+        let (mut count, mut sizes) = (0, PackedSizes::default());
         for member in *new {
             let with = sizes.with(member);
             if member.len() > PACKED_MEMBER_BYTES_MAX
@@ -86,7 +88,7 @@ impl Page {
             let needed = bytes.len() + sizes.total() + 1;
             if needed > bytes.capacity() && (index == 0 || index == *len) {
                 // Members are mostly added at the ends of a list, one by one: room for more saves reallocations.
-                room::reserve(bytes, PAGE_BYTES_MAX.min(2 * needed) - bytes.len());
+                capacity::reserve(bytes, PAGE_BYTES_MAX.min(2 * needed) - bytes.len());
             }
             packed_strings::insert(bytes, index, new.by_ref().take(count), sizes, order);
             *len += count;
@@ -111,7 +113,7 @@ impl Page {
         }
         // Insert first: if the new member does not fit, the old one stays.
         let new = [member];
-        let is_inserted = self.insert(index, &mut ByteStrings::Given(&new), Order::Given) > 0;
+        let is_inserted = self.insert(index, &mut ByteStrings::Given(&new), InsertOrder::Given) > 0;
         if is_inserted {
             tree::Page::remove(self, index + 1..index + 2);
         }
@@ -121,18 +123,24 @@ impl Page {
     /// Removes the members from number `index` on and returns them as a page.
     pub(super) fn split_off(&mut self, index: usize) -> Page {
         let Page::Packed { bytes, len } = self else { return Page::default() };
-        let (mut right, right_members) = (Vec::new(), Packed::new(bytes).after(index));
-        packed_strings::insert(&mut right, 0, right_members, right_members.sizes(), Order::Given);
+        let (mut right, right_members) = (Vec::new(), PackedStrings::new(bytes).after(index));
+        packed_strings::insert(
+            &mut right,
+            0,
+            right_members,
+            right_members.sizes(),
+            InsertOrder::Given,
+        );
         let right = Page::Packed { bytes: right, len: *len - index };
         packed_strings::remove(bytes, index..*len);
-        room::shrink(bytes);
+        capacity::shrink(bytes);
         *len = index;
         right
     }
 }
 
 impl tree::Page for Page {
-    type Mark = ();
+    type Separator = ();
 
     fn len(&self) -> usize {
         match self {
@@ -143,18 +151,18 @@ impl tree::Page for Page {
 
     fn heap_bytes(&self) -> usize {
         match self {
-            Page::Packed { bytes, .. } => room::bytes(bytes),
-            Page::Large(member) => room::shared_bytes(member.len()),
+            Page::Packed { bytes, .. } => capacity::bytes(bytes),
+            Page::Large(member) => capacity::arc_bytes(member.len()),
         }
     }
 
-    fn mark(_: &Page, _: &Page) {}
+    fn separator(_: &Page, _: &Page) {}
 
     fn should_merge(&self, next: &Page) -> bool {
         let (Page::Packed { bytes, .. }, Page::Packed { bytes: next, .. }) = (self, next) else {
             return false;
         };
-        let lengths = |bytes| Packed::new(bytes).sizes().lengths;
+        let lengths = |bytes| PackedStrings::new(bytes).sizes().lengths;
         bytes.len() + next.len() <= PAGE_BYTES_MAX / 4 * 3
             && lengths(bytes) + lengths(next) <= LENGTHS_BYTES_MAX / 4 * 3
     }
@@ -162,7 +170,7 @@ impl tree::Page for Page {
     fn append(&mut self, next: &Page) {
         if let Page::Packed { bytes, len } = self {
             let members = next.members();
-            packed_strings::insert(bytes, *len, members, members.sizes(), Order::Given);
+            packed_strings::insert(bytes, *len, members, members.sizes(), InsertOrder::Given);
             *len += next.len();
         }
     }
@@ -176,7 +184,7 @@ impl tree::Page for Page {
                 *len -= range.len();
                 packed_strings::remove(bytes, range);
                 if !is_at_end {
-                    room::shrink(bytes);
+                    capacity::shrink(bytes);
                 }
             }
             Page::Large(_) if range.is_empty() => {}

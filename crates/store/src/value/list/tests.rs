@@ -3,25 +3,25 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::ClockShift;
+use crate::base::ClockShift;
 
 /// The length of a member and its first byte. Each following byte is one higher.
-type Seed = (usize, u8);
+type HashSeed = (usize, u8);
 
-fn member(&(length, first): &Seed) -> Vec<u8> {
+fn member(&(length, first): &HashSeed) -> Vec<u8> {
     (0..length).map(|at| first.wrapping_add(at as u8)).collect()
 }
 
-fn members(seeds: &[Seed]) -> Vec<Vec<u8>> {
+fn members(seeds: &[HashSeed]) -> Vec<Vec<u8>> {
     seeds.iter().map(member).collect()
 }
 
 #[derive(Clone, Debug)]
 enum Step {
-    PushFront(Vec<Seed>),
-    PushBack(Vec<Seed>),
-    Insert(usize, Seed),
-    Set(usize, Seed),
+    PushFront(Vec<HashSeed>),
+    PushBack(Vec<HashSeed>),
+    Insert(usize, HashSeed),
+    Set(usize, HashSeed),
     Remove(usize, usize),
     RemoveEach(Vec<usize>),
     /// Continues with a clone; the original must not change.
@@ -29,7 +29,7 @@ enum Step {
 }
 
 /// Mostly short members, some at the limits of a length byte and of a page, and some large ones.
-fn seed() -> impl Strategy<Value = Seed> {
+fn seed() -> impl Strategy<Value = HashSeed> {
     let length = prop_oneof![
         20 => 0..20_usize,
         3 => 20..300_usize,
@@ -124,11 +124,11 @@ fn check(list: &List, model: &[Vec<u8>]) {
 }
 
 /// Copies the list in pieces, as when its slot moves to another node.
-fn copy(list: &List, bytes_max: usize) -> List {
+fn export(list: &List, bytes_max: usize) -> List {
     let (mut copy, mut position, mut edit) = (List::default(), Some(0), Vec::new());
     while let Some(from) = position {
         edit.clear();
-        position = list.copy_from(from, bytes_max, &mut edit);
+        position = list.export_from(from, bytes_max, &mut edit);
         copy.apply(List::decode(&edit, ClockShift::NONE).unwrap());
     }
     copy
@@ -139,18 +139,18 @@ proptest! {
 
     #[test]
     fn a_list_is_the_vector_that_is_changed_alike(steps in steps(), bytes_max in 1..5000_usize) {
-        let (mut list, mut learner, mut model) = (List::default(), List::default(), Vec::new());
+        let (mut list, mut target, mut model) = (List::default(), List::default(), Vec::new());
         let mut clones = Vec::new();
         for step in &steps {
             if let Step::Clone = step {
                 clones.push((list.clone(), model.clone()));
             }
-            apply(&mut list, &mut learner, step);
+            apply(&mut list, &mut target, step);
             apply_to_model(&mut model, step);
             check(&list, &model);
         }
-        check(&learner, &model);
-        check(&copy(&list, bytes_max), &model);
+        check(&target, &model);
+        check(&export(&list, bytes_max), &model);
         for (list, model) in clones {
             check(&list, &model);
         }

@@ -9,7 +9,7 @@
 //!
 //! Lengths are LEB128. NaN scores are invalid.
 
-use crate::effect::{Reader, encode_bytes};
+use crate::base::varint::{ByteReader, put_bytes};
 use crate::value::ByteStrings;
 
 /// One change of a sorted set. Edits identify members by name, not by position.
@@ -73,7 +73,7 @@ impl<'a> SortedSetEdit<'a> {
 
     pub(super) fn decode(bytes: &'a [u8]) -> Option<SortedSetEdit<'a>> {
         let (kind, bytes) = bytes.split_first()?;
-        let mut reader = Reader(bytes);
+        let mut reader = ByteReader(bytes);
         match *kind {
             ADD => {
                 while !reader.0.is_empty() {
@@ -98,10 +98,10 @@ pub(super) fn begin_add(out: &mut Vec<u8>) {
 
 pub(super) fn encode_member(score: f64, member: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&score.to_le_bytes());
-    encode_bytes(out, member);
+    put_bytes(out, member);
 }
 
-fn read_member<'a>(reader: &mut Reader<'a>) -> Option<(f64, &'a [u8])> {
+fn read_member<'a>(reader: &mut ByteReader<'a>) -> Option<(f64, &'a [u8])> {
     let score = f64::from_le_bytes(reader.array()?);
     (!score.is_nan()).then_some((score, reader.bytes()?))
 }
@@ -117,7 +117,7 @@ impl<'a> Iterator for ScoredMembers<'a> {
                 Some(*first)
             }
             ScoredMembers::Encoded(bytes) => {
-                let mut reader = Reader(bytes);
+                let mut reader = ByteReader(bytes);
                 let member = read_member(&mut reader)?;
                 *bytes = reader.0;
                 Some(member)

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
 
-use crate::value::room;
+use crate::value::capacity;
 use crate::value::tree::{self, Tree};
 
 /// Maximum number of rows in a page.
@@ -53,7 +53,7 @@ impl MemberHash {
 
 /// An index from members to scores. Members with equal hashes and scores have equal rows.
 #[derive(Clone, Default)]
-pub(super) struct Index {
+pub(super) struct ScoreIndex {
     rows: Tree<Page>,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Index {
 #[derive(Clone, Default)]
 struct Page(Vec<Row>);
 
-impl Index {
+impl ScoreIndex {
     pub(super) fn heap_bytes(&self) -> usize {
         self.rows.heap_bytes()
     }
@@ -69,7 +69,7 @@ impl Index {
     /// Returns the scores of all members with this hash.
     pub(super) fn scores(&self, hash: MemberHash) -> impl Iterator<Item = u64> {
         let first = hash.row(0);
-        let (page, start) = self.rows.page_by(|mark| *mark <= first);
+        let (page, start) = self.rows.page_by(|separator| *separator <= first);
         let from = start + page.0.partition_point(|row| *row < first);
         let rows = self
             .rows
@@ -83,7 +83,7 @@ impl Index {
 
     pub(super) fn insert(&mut self, hash: MemberHash, score: u64) {
         let new = hash.row(score);
-        self.rows.edit_by(|mark| *mark <= new, |page, _| ((), page.insert(new)));
+        self.rows.edit_by(|separator| *separator <= new, |page, _| ((), page.insert(new)));
     }
 
     /// Removes a row, which must exist.
@@ -96,7 +96,7 @@ impl Index {
             }
             Err(_) => (Some(start), None),
         };
-        let missing_from = self.rows.edit_by(|mark| *mark <= old, remove);
+        let missing_from = self.rows.edit_by(|separator| *separator <= old, remove);
         // Equal rows can extend into the page before.
         if let Some(start @ 1..) = missing_from {
             self.rows.edit_at(start - 1, remove);
@@ -110,8 +110,9 @@ impl Index {
         rows.sort_unstable_by_key(|(_, _, row)| *row);
         let mut rest = &rows[..];
         while let Some((hash, score, first)) = rest.first() {
-            let removed =
-                self.rows.edit_by(|mark| mark <= first, |page, _| (page.remove_all(rest), None));
+            let removed = self
+                .rows
+                .edit_by(|separator| separator <= first, |page, _| (page.remove_all(rest), None));
             if removed == 0 {
                 // Equal rows can extend into the page before.
                 self.remove(*hash, *score);
@@ -123,9 +124,10 @@ impl Index {
     /// Changes the score of a member, which must exist.
     pub(super) fn replace(&mut self, hash: MemberHash, old: u64, new: u64) {
         let (old_row, new_row) = (hash.row(old), hash.row(new));
-        let is_replaced = self
-            .rows
-            .edit_by(|mark| *mark <= old_row, |page, _| (page.replace(&old_row, new_row), None));
+        let is_replaced = self.rows.edit_by(
+            |separator| *separator <= old_row,
+            |page, _| (page.replace(&old_row, new_row), None),
+        );
         if !is_replaced {
             self.remove(hash, old);
             self.insert(hash, new);
@@ -137,15 +139,15 @@ impl Page {
     /// Inserts a row. Returns the right half of the page if it was full.
     fn insert(&mut self, row: Row) -> Option<Page> {
         let at = self.0.partition_point(|other| *other < row);
-        room::reserve(&mut self.0, 1);
+        capacity::reserve(&mut self.0, 1);
         self.0.insert(at, row);
         if self.0.len() <= ROWS_MAX {
             return None;
         }
         let mut right = Page::default();
-        room::reserve(&mut right.0, ROWS_MAX / 2 + 1);
+        capacity::reserve(&mut right.0, ROWS_MAX / 2 + 1);
         right.0.extend(self.0.drain(ROWS_MAX / 2..));
-        room::shrink(&mut self.0);
+        capacity::shrink(&mut self.0);
         Some(right)
     }
 
@@ -157,7 +159,7 @@ impl Page {
             removed += usize::from(is_removed);
             !is_removed
         });
-        room::shrink(&mut self.0);
+        capacity::shrink(&mut self.0);
         removed
     }
 
@@ -175,17 +177,17 @@ impl Page {
 }
 
 impl tree::Page for Page {
-    type Mark = Row;
+    type Separator = Row;
 
     fn len(&self) -> usize {
         self.0.len()
     }
 
     fn heap_bytes(&self) -> usize {
-        room::bytes(&self.0)
+        capacity::bytes(&self.0)
     }
 
-    fn mark(_: &Page, page: &Page) -> Row {
+    fn separator(_: &Page, page: &Page) -> Row {
         page.0.first().copied().unwrap_or_default()
     }
 
@@ -194,13 +196,13 @@ impl tree::Page for Page {
     }
 
     fn append(&mut self, next: &Page) {
-        room::reserve(&mut self.0, next.0.len());
+        capacity::reserve(&mut self.0, next.0.len());
         self.0.extend_from_slice(&next.0);
     }
 
     fn remove(&mut self, range: Range<usize>) {
         self.0.drain(range);
-        room::shrink(&mut self.0);
+        capacity::shrink(&mut self.0);
     }
 }
 

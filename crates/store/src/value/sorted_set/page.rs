@@ -7,11 +7,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::mark::Mark;
 use super::rows::{Row, Rows};
-use super::score::{Column, ColumnBuffer};
-use crate::value::packed_strings::{self, LENGTHS_BYTES_MAX, Order, Packed, Sizes};
-use crate::value::{room, tree};
+use super::score::{ColumnBuffer, ScoreColumn};
+use super::separator::Separator;
+use crate::value::packed_strings::{
+    self, InsertOrder, LENGTHS_BYTES_MAX, PackedSizes, PackedStrings,
+};
+use crate::value::{capacity, tree};
 
 /// Maximum number of members in a page.
 pub(super) const MEMBERS_MAX: usize = 128;
@@ -37,7 +39,7 @@ impl Page {
     /// Makes a page from the bytes of a small sorted set.
     pub(super) fn from_packed(packed: &[u8]) -> Page {
         let mut bytes = Vec::new();
-        room::reserve(&mut bytes, packed.len());
+        capacity::reserve(&mut bytes, packed.len());
         bytes.extend_from_slice(packed);
         Page::Packed { len: Rows::new(packed).len, bytes }
     }
@@ -53,9 +55,11 @@ impl Page {
     pub(super) fn rows(&self) -> Rows<'_> {
         match self {
             Page::Packed { bytes, .. } => Rows::new(bytes),
-            Page::Large { score, member } => {
-                Rows { len: 1, members: Packed::single(member), scores: Column::single(*score) }
-            }
+            Page::Large { score, member } => Rows {
+                len: 1,
+                members: PackedStrings::single(member),
+                scores: ScoreColumn::single(*score),
+            },
         }
     }
 
@@ -91,7 +95,7 @@ impl Page {
     /// Inserts a row. Returns false when the page is full.
     fn insert_packed(&mut self, index: usize, row: Row<'_>) -> bool {
         let Page::Packed { bytes, len } = self else { return false };
-        let sizes = Sizes::default().with(row.member);
+        let sizes = PackedSizes::default().with(row.member);
         if *len == MEMBERS_MAX
             || row.member.len() > PACKED_MEMBER_BYTES_MAX
             || bytes.len() + sizes.total() > PAGE_BYTES_MAX
@@ -106,7 +110,7 @@ impl Page {
                 index,
                 std::iter::once(row.member),
                 sizes,
-                Order::Given,
+                InsertOrder::Given,
             );
         });
         *len += 1;
@@ -126,7 +130,7 @@ impl Page {
         if let Page::Packed { bytes, len } = self {
             let new = rows.members.after(index);
             change(bytes, |members, scores| {
-                packed_strings::insert(members, *len, new, new.sizes(), Order::Given);
+                packed_strings::insert(members, *len, new, new.sizes(), InsertOrder::Given);
                 scores.extend((index..rows.len).map(|index| rows.scores.get(index)));
             });
             *len += rows.len - index;
@@ -141,14 +145,14 @@ fn change(bytes: &mut Vec<u8>, change: impl FnOnce(&mut Vec<u8>, &mut ColumnBuff
     // The members are followed by one byte with the size of their lengths.
     bytes.truncate(if rows.len == 0 { 0 } else { rows.members.sizes().total() + 1 });
     change(bytes, &mut scores);
-    room::reserve(bytes, scores.bytes().len() + 1);
+    capacity::reserve(bytes, scores.bytes().len() + 1);
     bytes.extend_from_slice(scores.bytes());
     bytes.push(scores.len() as u8);
-    room::shrink(bytes);
+    capacity::shrink(bytes);
 }
 
 impl tree::Page for Page {
-    type Mark = Mark;
+    type Separator = Separator;
 
     fn len(&self) -> usize {
         match self {
@@ -159,19 +163,19 @@ impl tree::Page for Page {
 
     fn heap_bytes(&self) -> usize {
         match self {
-            Page::Packed { bytes, .. } => room::bytes(bytes),
-            Page::Large { member, .. } => room::shared_bytes(member.len()),
+            Page::Packed { bytes, .. } => capacity::bytes(bytes),
+            Page::Large { member, .. } => capacity::arc_bytes(member.len()),
         }
     }
 
-    fn mark(before: &Page, page: &Page) -> Mark {
+    fn separator(before: &Page, page: &Page) -> Separator {
         let last = before.rows().get(tree::Page::len(before) - 1);
         let first = page.rows().get(0);
-        last.zip(first).map(|(last, first)| Mark::between(last, first)).unwrap_or_default()
+        last.zip(first).map(|(last, first)| Separator::between(last, first)).unwrap_or_default()
     }
 
-    fn mark_heap_bytes(mark: &Mark) -> usize {
-        mark.heap_bytes()
+    fn separator_heap_bytes(separator: &Separator) -> usize {
+        separator.heap_bytes()
     }
 
     fn should_merge(&self, next: &Page) -> bool {

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use super::score::Column;
-use crate::value::packed_strings::Packed;
+use super::score::ScoreColumn;
+use crate::value::packed_strings::PackedStrings;
 
 /// A member and its score as [`to_ordered`](super::score::to_ordered) encodes it. Rows compare in the order of the set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,8 +16,8 @@ pub(super) struct Row<'a> {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Rows<'a> {
     pub(super) len: usize,
-    pub(super) members: Packed<'a>,
-    pub(super) scores: Column<'a>,
+    pub(super) members: PackedStrings<'a>,
+    pub(super) scores: ScoreColumn<'a>,
 }
 
 impl<'a> Rows<'a> {
@@ -26,8 +26,8 @@ impl<'a> Rows<'a> {
         let rows = || {
             let (len, bytes) = bytes.split_last()?;
             let len = usize::from(*len);
-            let (members, scores) = Column::split(bytes, len)?;
-            Some(Rows { len, members: Packed::new(members), scores })
+            let (members, scores) = ScoreColumn::split(bytes, len)?;
+            Some(Rows { len, members: PackedStrings::new(members), scores })
         };
         rows().unwrap_or_default()
     }

@@ -39,7 +39,7 @@ pub(super) fn from_ordered(ordered: u64) -> f64 {
 
 /// A view of the compressed scores of a page.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Column<'a> {
+pub(super) struct ScoreColumn<'a> {
     /// Includes the footer, so that eight bytes can be read at every offset.
     bytes: &'a [u8],
     smallest: u64,
@@ -47,9 +47,9 @@ pub(super) struct Column<'a> {
     width: u8,
 }
 
-impl<'a> Column<'a> {
+impl<'a> ScoreColumn<'a> {
     /// Splits bytes that end with a column of `len` scores into the bytes before the column and the column.
-    pub(super) fn split(bytes: &'a [u8], len: usize) -> Option<(&'a [u8], Column<'a>)> {
+    pub(super) fn split(bytes: &'a [u8], len: usize) -> Option<(&'a [u8], ScoreColumn<'a>)> {
         let (_, [smallest @ .., shift, width]) = bytes.split_last_chunk::<FOOTER_BYTES>()?;
         if usize::from(*width) > size_of::<u64>() {
             return None;
@@ -57,12 +57,12 @@ impl<'a> Column<'a> {
         let start = bytes.len().checked_sub(FOOTER_BYTES + len * usize::from(*width))?;
         let (front, bytes) = bytes.split_at(start);
         let smallest = u64::from_le_bytes(*smallest);
-        Some((front, Column { bytes, smallest, shift: *shift, width: *width }))
+        Some((front, ScoreColumn { bytes, smallest, shift: *shift, width: *width }))
     }
 
     /// Makes a column of a single score.
-    pub(super) fn single(score: u64) -> Column<'a> {
-        Column { smallest: score, ..Column::default() }
+    pub(super) fn single(score: u64) -> ScoreColumn<'a> {
+        ScoreColumn { smallest: score, ..ScoreColumn::default() }
     }
 
     /// Returns the score with number `index`.
@@ -94,7 +94,7 @@ pub(super) struct ColumnBuffer {
 
 impl ColumnBuffer {
     /// Copies a column of `len` scores.
-    pub(super) fn new(column: Column<'_>, len: usize) -> ColumnBuffer {
+    pub(super) fn new(column: ScoreColumn<'_>, len: usize) -> ColumnBuffer {
         ColumnBuffer { bytes: SmallVec::from_slice(column.bytes), len }
     }
 
@@ -135,8 +135,8 @@ impl ColumnBuffer {
         self.pack(&scores);
     }
 
-    fn column(&self) -> Column<'_> {
-        Column::split(&self.bytes, self.len).map(|(_, column)| column).unwrap_or_default()
+    fn column(&self) -> ScoreColumn<'_> {
+        ScoreColumn::split(&self.bytes, self.len).map(|(_, column)| column).unwrap_or_default()
     }
 
     fn scores(&self) -> Scores {
@@ -198,7 +198,7 @@ mod tests {
 
     /// Compresses scores at once and one by one, and compares what is read back.
     fn check(mut scores: Vec<u64>, bytes_max: usize) {
-        let mut one_by_one = ColumnBuffer::new(Column::default(), 0);
+        let mut one_by_one = ColumnBuffer::new(ScoreColumn::default(), 0);
         for (at, score) in scores.iter().enumerate() {
             let index = one_by_one.scores().partition_point(|other| other < score);
             one_by_one.insert(index, *score);
@@ -206,7 +206,7 @@ mod tests {
         }
         scores.sort_unstable();
         assert_eq!(one_by_one.scores()[..], scores[..]);
-        let mut at_once = ColumnBuffer::new(Column::default(), 0);
+        let mut at_once = ColumnBuffer::new(ScoreColumn::default(), 0);
         at_once.extend(scores.iter().copied());
         assert_eq!(at_once.scores()[..], scores[..]);
         assert!(at_once.bytes().len() <= FOOTER_BYTES + bytes_max);

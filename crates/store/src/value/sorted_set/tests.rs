@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::ClockShift;
+use crate::base::ClockShift;
 use crate::value::ByteStrings;
 
 type Model = BTreeMap<Vec<u8>, f64>;
 /// The number of a member.
-type Seed = u16;
+type HashSeed = u16;
 
 /// Mostly short members, some long ones, and some very long ones with a common prefix.
-fn member(seed: Seed) -> Vec<u8> {
+fn member(seed: HashSeed) -> Vec<u8> {
     let mut member = format!("member:{seed}").into_bytes();
     if seed.is_multiple_of(23) {
         let length = [30, 255, 700, 1024, 1025, 4000][usize::from(seed / 23) % 6];
@@ -24,8 +24,8 @@ fn member(seed: Seed) -> Vec<u8> {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Add(Vec<(f64, Seed)>),
-    Remove(Vec<Seed>),
+    Add(Vec<(f64, HashSeed)>),
+    Remove(Vec<HashSeed>),
     /// First and last position, which may be beyond the end.
     RemoveBetween(usize, usize),
     /// Continues with a clone; the original must not change.
@@ -139,11 +139,11 @@ fn check(set: &SortedSet, model: &Model) {
 }
 
 /// Copies the set in pieces, as when its slot moves to another node.
-fn copy(set: &SortedSet, bytes_max: usize) -> SortedSet {
+fn export(set: &SortedSet, bytes_max: usize) -> SortedSet {
     let (mut copy, mut position, mut edit) = (SortedSet::default(), Some(0), Vec::new());
     while let Some(from) = position {
         edit.clear();
-        position = set.copy_from(from, bytes_max, &mut edit);
+        position = set.export_from(from, bytes_max, &mut edit);
         copy.apply(SortedSet::decode(&edit, ClockShift::NONE).unwrap());
     }
     copy
@@ -154,18 +154,18 @@ proptest! {
 
     #[test]
     fn a_sorted_set_is_the_map_that_is_changed_alike(steps in steps(), bytes_max in 1..5000_usize) {
-        let (mut set, mut learner) = (SortedSet::default(), SortedSet::default());
+        let (mut set, mut target) = (SortedSet::default(), SortedSet::default());
         let mut model = Model::default();
         let mut clones = Vec::new();
         for step in &steps {
             if let Step::Clone = step {
                 clones.push((set.clone(), model.clone()));
             }
-            apply(&mut set, &mut learner, &mut model, step);
+            apply(&mut set, &mut target, &mut model, step);
             check(&set, &model);
         }
-        check(&learner, &model);
-        check(&copy(&set, bytes_max), &model);
+        check(&target, &model);
+        check(&export(&set, bytes_max), &model);
         for (set, model) in clones {
             check(&set, &model);
         }

@@ -5,8 +5,8 @@ use std::ops::Range;
 use super::SortedSet;
 use super::rows::{Row, Rows};
 use super::score::{from_ordered, to_ordered};
-use crate::value::packed_strings::Packed;
-use crate::value::seed::member_hash;
+use crate::value::member_hash::member_hash;
+use crate::value::packed_strings::PackedStrings;
 
 /// A view of a sorted set for reading. Positions count from 0 at the lowest score; members with equal scores are
 /// ordered by their bytes.
@@ -26,14 +26,14 @@ pub struct SortedSetRange<'v> {
     /// The positions that are left.
     range: Range<usize>,
     /// The rest of the current page at the front, and at the back.
-    front: Rest<'v>,
-    back: Rest<'v>,
+    front: PageCursor<'v>,
+    back: PageCursor<'v>,
 }
 
 /// The members of a page that are left.
 #[derive(Clone, Default)]
-struct Rest<'v> {
-    members: Packed<'v>,
+struct PageCursor<'v> {
+    members: PackedStrings<'v>,
     rows: Rows<'v>,
     /// The index of the next member from the front, or one more than that of the next one from the back.
     index: usize,
@@ -83,7 +83,7 @@ impl<'v> SortedSetView<'v> {
         match self.0 {
             Pages::Packed(rows) => rows.partition_scores(is_below),
             Pages::Tree(set) => {
-                let (page, start) = set.pages.page_by(|mark| is_below(mark.row().score));
+                let (page, start) = set.pages.page_by(|separator| is_below(separator.row().score));
                 start + page.rows().partition_scores(is_below)
             }
         }
@@ -98,7 +98,7 @@ impl<'v> SortedSetView<'v> {
         match self.0 {
             Pages::Packed(rows) => rows.partition(is_before),
             Pages::Tree(set) => {
-                let (page, start) = set.pages.page_by(|mark| is_before(mark.row()));
+                let (page, start) = set.pages.page_by(|separator| is_before(separator.row()));
                 start + page.rows().partition(is_before)
             }
         }
@@ -165,7 +165,7 @@ impl<'v> Iterator for SortedSetRange<'v> {
         let position = self.range.next()?;
         let member = self.front.members.next().or_else(|| {
             let (rows, index) = self.set.rows(position);
-            self.front = Rest { members: rows.members.after(index), rows, index };
+            self.front = PageCursor { members: rows.members.after(index), rows, index };
             self.front.members.next()
         })?;
         self.front.index += 1;
@@ -183,7 +183,8 @@ impl DoubleEndedIterator for SortedSetRange<'_> {
         let position = self.range.next_back()?;
         let member = self.back.members.next_back().or_else(|| {
             let (rows, index) = self.set.rows(position);
-            self.back = Rest { members: rows.members.first(index + 1), rows, index: index + 1 };
+            self.back =
+                PageCursor { members: rows.members.first(index + 1), rows, index: index + 1 };
             self.back.members.next_back()
         })?;
         self.back.index -= 1;

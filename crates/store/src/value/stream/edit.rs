@@ -5,13 +5,14 @@
 //! option  = 0 | 1 [value]
 //! ```
 //!
-//! Numbers, byte strings and ids are encoded as in `bytes.rs`. Edits contain all ids and times, so they have the same
+//! Numbers, byte strings and ids are encoded as in `varint.rs`. Edits contain all ids and times, so they have the same
 //! effect on every node.
 
-use super::bytes::{Reader, put_bytes, put_id, put_number};
+use super::id::put_id;
 use super::page::PageEntries;
 use super::{StreamDeliveries, StreamFields, StreamId, StreamIds};
-use crate::{ClockShift, UnixMillis};
+use crate::base::varint::{ByteReader, put_bytes, put_number};
+use crate::base::{ClockShift, UnixMillis};
 
 /// One change of a stream. Changes of a missing group do nothing.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -197,18 +198,18 @@ impl<'a> StreamEdit<'a> {
     /// Decodes an edit, `None` if the bytes are invalid. `clock` converts its times.
     pub(super) fn decode(bytes: &'a [u8], clock: ClockShift) -> Option<Self> {
         if let Some((&SEVERAL, edits)) = bytes.split_first() {
-            let mut rest = Reader(edits);
+            let mut rest = ByteReader(edits);
             while !rest.0.is_empty() {
                 Self::read(&mut rest, clock)?;
             }
             return Some(Self::Several(StreamEdits { bytes: edits, clock }));
         }
-        let mut bytes = Reader(bytes);
+        let mut bytes = ByteReader(bytes);
         Self::read(&mut bytes, clock).filter(|_| bytes.0.is_empty())
     }
 
     /// Reads the next edit of a sequence, which cannot be a [`Several`](Self::Several).
-    fn read(from: &mut Reader<'a>, clock: ClockShift) -> Option<Self> {
+    fn read(from: &mut ByteReader<'a>, clock: ClockShift) -> Option<Self> {
         let edit = match from.byte()? {
             ADD => Self::Add { id: from.id()?, fields: fields(from)? },
             REMOVE => Self::Remove { ids: StreamIds::decode(from)? },
@@ -252,7 +253,7 @@ impl<'a> Iterator for StreamEdits<'a> {
     type Item = StreamEdit<'a>;
 
     fn next(&mut self) -> Option<StreamEdit<'a>> {
-        let mut rest = Reader(self.bytes);
+        let mut rest = ByteReader(self.bytes);
         let edit = StreamEdit::read(&mut rest, self.clock);
         self.bytes = rest.0;
         edit
@@ -266,7 +267,7 @@ fn put_option(out: &mut Vec<u8>, number: Option<u64>) {
     }
 }
 
-fn option(from: &mut Reader<'_>) -> Option<Option<u64>> {
+fn option(from: &mut ByteReader<'_>) -> Option<Option<u64>> {
     match from.byte()? {
         0 => Some(None),
         1 => Some(Some(from.number()?)),
@@ -282,18 +283,18 @@ fn put_fields(out: &mut Vec<u8>, fields: StreamFields<'_>) {
     }
 }
 
-fn fields<'a>(from: &mut Reader<'a>) -> Option<StreamFields<'a>> {
+fn fields<'a>(from: &mut ByteReader<'a>) -> Option<StreamFields<'a>> {
     let len = from.number()?;
     let all = from.0;
     for _ in 0..len {
         from.bytes()?;
         from.bytes()?;
     }
-    Some(StreamFields::pairs(len as usize, Reader(&all[..all.len() - from.0.len()])))
+    Some(StreamFields::pairs(len as usize, ByteReader(&all[..all.len() - from.0.len()])))
 }
 
 /// Reads a page and checks that all its entries are valid.
-fn page<'a>(from: &mut Reader<'a>) -> Option<StreamPage<'a>> {
+fn page<'a>(from: &mut ByteReader<'a>) -> Option<StreamPage<'a>> {
     let bytes = from.bytes()?;
     let mut entries = PageEntries::new(bytes);
     while !entries.is_at_end() {

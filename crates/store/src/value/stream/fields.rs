@@ -2,40 +2,40 @@
 
 use std::fmt;
 
-use super::bytes::Reader;
+use crate::base::varint::ByteReader;
 
 /// An iterator over the fields of an entry in a request, an edit or a page.
 #[derive(Clone, Copy)]
 pub struct StreamFields<'a> {
     len: usize,
-    source: Source<'a>,
+    source: FieldStorage<'a>,
 }
 
 /// Where names and values are stored.
 #[derive(Clone, Copy)]
-enum Source<'a> {
+enum FieldStorage<'a> {
     /// A slice: name, value, name, value...
     Given(&'a [&'a [u8]]),
     /// Encoded: name, value, name, value...
-    Pairs(Reader<'a>),
+    Pairs(ByteReader<'a>),
     /// Encoded: the names of the page, and the values of one of its entries.
-    Apart { names: Reader<'a>, values: Reader<'a> },
+    Apart { names: ByteReader<'a>, values: ByteReader<'a> },
 }
 
 impl<'a> StreamFields<'a> {
     /// Makes fields from the arguments of a request: name, value, name, value... Ignores a last name without a value.
     pub fn given(names_and_values: &'a [&'a [u8]]) -> Self {
-        Self { len: names_and_values.len() / 2, source: Source::Given(names_and_values) }
+        Self { len: names_and_values.len() / 2, source: FieldStorage::Given(names_and_values) }
     }
 
     /// Makes fields from `len` encoded pairs.
-    pub(super) fn pairs(len: usize, pairs: Reader<'a>) -> Self {
-        Self { len, source: Source::Pairs(pairs) }
+    pub(super) fn pairs(len: usize, pairs: ByteReader<'a>) -> Self {
+        Self { len, source: FieldStorage::Pairs(pairs) }
     }
 
     /// Makes fields from `len` encoded values, with their names stored separately.
-    pub(super) fn apart(len: usize, names: Reader<'a>, values: Reader<'a>) -> Self {
-        Self { len, source: Source::Apart { names, values } }
+    pub(super) fn apart(len: usize, names: ByteReader<'a>, values: ByteReader<'a>) -> Self {
+        Self { len, source: FieldStorage::Apart { names, values } }
     }
 
     /// Returns the number of fields.
@@ -57,13 +57,13 @@ impl<'a> Iterator for StreamFields<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         self.len = self.len.checked_sub(1)?;
         match &mut self.source {
-            Source::Given(rest) => {
+            FieldStorage::Given(rest) => {
                 let ([name, value], others) = rest.split_first_chunk()?;
                 *rest = others;
                 Some((name, value))
             }
-            Source::Pairs(pairs) => Some((pairs.bytes()?, pairs.bytes()?)),
-            Source::Apart { names, values } => Some((names.bytes()?, values.bytes()?)),
+            FieldStorage::Pairs(pairs) => Some((pairs.bytes()?, pairs.bytes()?)),
+            FieldStorage::Apart { names, values } => Some((names.bytes()?, values.bytes()?)),
         }
     }
 

@@ -6,10 +6,10 @@ use smallvec::SmallVec;
 
 use super::StreamId;
 use super::consumers::{Consumers, StreamConsumer};
+use super::id_lists::{StreamDeliveries, StreamDelivery, StreamIds};
 use super::id_map::{IdMap, Member};
-use super::lists::{StreamDeliveries, StreamDelivery, StreamIds};
-use crate::UnixMillis;
-use crate::heap::class_bytes;
+use crate::base::UnixMillis;
+use crate::base::heap::class_bytes;
 
 /// Bytes of the two counters of an `Arc`.
 const COUNTERS_BYTES: usize = 2 * size_of::<usize>();
@@ -20,26 +20,26 @@ pub struct StreamGroup {
     name: Box<[u8]>,
     last_id: StreamId,
     entries_read: Option<u64>,
-    pending: IdMap<Pending>,
+    pending: IdMap<PendingEntry>,
     consumers: Consumers,
 }
 
 /// A delivery that is not acknowledged.
 #[derive(Clone, Copy, Debug)]
-struct Pending {
+struct PendingEntry {
     id: StreamId,
     time: UnixMillis,
     count: u32,
     consumer: u32,
 }
 
-impl Member for Pending {
+impl Member for PendingEntry {
     fn id(&self) -> StreamId {
         self.id
     }
 }
 
-impl Pending {
+impl PendingEntry {
     fn delivery(&self) -> StreamDelivery {
         StreamDelivery { id: self.id, time: self.time, count: self.count.into() }
     }
@@ -122,7 +122,7 @@ impl StreamGroup {
         last: StreamId,
     ) -> impl Iterator<Item = StreamDelivery> + 'g {
         let ids = consumer.pending.range(first, last);
-        ids.filter_map(|id| self.pending.get(*id).map(Pending::delivery))
+        ids.filter_map(|id| self.pending.get(*id).map(PendingEntry::delivery))
     }
 
     /// Returns the deliveries to one consumer, without the first `position` ones.
@@ -132,7 +132,7 @@ impl StreamGroup {
         position: usize,
     ) -> impl Iterator<Item = StreamDelivery> + 'g {
         let ids = consumer.pending.iter_from(position);
-        ids.filter_map(|id| self.pending.get(*id).map(Pending::delivery))
+        ids.filter_map(|id| self.pending.get(*id).map(PendingEntry::delivery))
     }
 
     /// Sets how far the group has read.
@@ -163,7 +163,7 @@ impl StreamGroup {
         let mut new = SmallVec::<[StreamId; 16]>::new();
         for StreamDelivery { id, time, count } in deliveries {
             let count = u32::try_from(count).unwrap_or(u32::MAX);
-            let before = self.pending.insert(Pending { id, time, count, consumer });
+            let before = self.pending.insert(PendingEntry { id, time, count, consumer });
             let before = before.map(|before| before.consumer);
             if before == Some(consumer) {
                 continue;

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::base::varint::{ByteReader, put_number};
+
 /// The id of a stream entry. Ids are ordered by `ms`, then by `seq`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
@@ -44,6 +46,19 @@ impl StreamId {
 impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.ms, self.seq)
+    }
+}
+
+/// Appends an id as two varints.
+pub(super) fn put_id(out: &mut Vec<u8>, id: StreamId) {
+    put_number(out, id.ms);
+    put_number(out, id.seq);
+}
+
+impl ByteReader<'_> {
+    /// Reads what [`put_id`] has written.
+    pub(super) fn id(&mut self) -> Option<StreamId> {
+        Some(StreamId::new(self.number()?, self.number()?))
     }
 }
 

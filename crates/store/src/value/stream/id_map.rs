@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::StreamId;
-use crate::heap::class_bytes;
+use crate::base::heap::class_bytes;
 use crate::value::tree::{Page, Tree};
 
 /// Maximum number of members in a page.
@@ -38,7 +38,7 @@ impl<T> Default for Members<T> {
 }
 
 impl<T: Member> Page for Members<T> {
-    type Mark = StreamId;
+    type Separator = StreamId;
 
     fn len(&self) -> usize {
         self.0.len()
@@ -48,7 +48,7 @@ impl<T: Member> Page for Members<T> {
         class_bytes(self.0.capacity() * size_of::<T>())
     }
 
-    fn mark(_: &Self, page: &Self) -> StreamId {
+    fn separator(_: &Self, page: &Self) -> StreamId {
         page.0.first().map(T::id).unwrap_or_default()
     }
 
@@ -84,7 +84,7 @@ impl<T: Member> IdMap<T> {
 
     /// Returns the member with this id.
     pub(super) fn get(&self, id: StreamId) -> Option<&T> {
-        let members = &self.0.page_by(|mark| *mark <= id).0.0;
+        let members = &self.0.page_by(|separator| *separator <= id).0.0;
         members.binary_search_by_key(&id, T::id).ok().map(|place| &members[place])
     }
 
@@ -99,7 +99,7 @@ impl<T: Member> IdMap<T> {
 
     /// Returns the members from `first` to `last`.
     pub(super) fn range(&self, first: StreamId, last: StreamId) -> impl Iterator<Item = &T> {
-        let (page, start) = self.0.page_by(|mark| *mark <= first);
+        let (page, start) = self.0.page_by(|separator| *separator <= first);
         let position = start + page.0.partition_point(|member| member.id() < first);
         self.iter_from(position).take_while(move |member| member.id() <= last)
     }
@@ -108,7 +108,7 @@ impl<T: Member> IdMap<T> {
     pub(super) fn insert(&mut self, member: T) -> Option<T> {
         let id = member.id();
         self.0.edit_by(
-            |mark| *mark <= id,
+            |separator| *separator <= id,
             |Members(members), _| match members.binary_search_by_key(&id, T::id) {
                 Ok(place) => (Some(std::mem::replace(&mut members[place], member)), None),
                 Err(place) => (None, insert_at(members, place, member).map(Members)),
@@ -120,7 +120,7 @@ impl<T: Member> IdMap<T> {
     pub(super) fn remove(&mut self, id: StreamId) -> Option<T> {
         self.get(id)?;
         self.0.edit_by(
-            |mark| *mark <= id,
+            |separator| *separator <= id,
             |Members(members), _| {
                 let place = members.binary_search_by_key(&id, T::id).ok();
                 (place.map(|place| members.remove(place)), None)

@@ -12,9 +12,10 @@
 
 use std::ops::Range;
 
-use super::bytes::{Reader, number_bytes, put_bytes, put_id, put_number};
+use super::id::put_id;
 use super::{StreamFields, StreamId};
-use crate::heap::class_bytes;
+use crate::base::heap::class_bytes;
+use crate::base::varint::{ByteReader, number_bytes, put_bytes, put_number};
 use crate::value::tree::Page;
 
 /// Maximum number of entries in a page, as with Redis's default `stream-node-max-entries`.
@@ -46,7 +47,7 @@ pub(super) struct EntryPage {
 
 impl Page for EntryPage {
     /// The base id of a page.
-    type Mark = StreamId;
+    type Separator = StreamId;
 
     fn len(&self) -> usize {
         self.len
@@ -56,7 +57,7 @@ impl Page for EntryPage {
         class_bytes(self.bytes.capacity())
     }
 
-    fn mark(_: &Self, page: &Self) -> StreamId {
+    fn separator(_: &Self, page: &Self) -> StreamId {
         page.entries().base
     }
 
@@ -128,7 +129,7 @@ impl EntryPage {
     }
 
     /// Returns how an entry is encoded in this page.
-    fn layout(&self, StreamEntry { id, fields }: StreamEntry<'_>) -> Layout {
+    fn layout(&self, StreamEntry { id, fields }: StreamEntry<'_>) -> EntryLayout {
         let bytes = |bytes: &[u8]| number_bytes(bytes.len() as u64) + bytes.len();
         let page = self.entries();
         let mut names = page.names;
@@ -149,10 +150,10 @@ impl EntryPage {
         let length = number_bytes(ms) + seq_bytes + names_bytes + values_bytes;
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = flag(has_own_names, HAS_OWN_NAMES) | flag(seq != 0, HAS_SEQ);
-        Layout { length, flags, ms, seq }
+        EntryLayout { length, flags, ms, seq }
     }
 
-    fn put(&mut self, entry: StreamEntry<'_>, layout: &Layout) {
+    fn put(&mut self, entry: StreamEntry<'_>, layout: &EntryLayout) {
         let page = &mut self.bytes;
         let has_own_names = layout.flags & HAS_OWN_NAMES != 0;
         put_number(page, ((layout.length as u64) << FLAG_BITS) | layout.flags);
@@ -175,7 +176,7 @@ impl EntryPage {
 }
 
 /// The first numbers in the encoding of an entry.
-struct Layout {
+struct EntryLayout {
     length: usize,
     flags: u64,
     ms: u64,
@@ -187,9 +188,9 @@ struct Layout {
 pub(super) struct PageEntries<'v> {
     base: StreamId,
     names_len: usize,
-    names: Reader<'v>,
+    names: ByteReader<'v>,
     /// The entries that are left.
-    rest: Reader<'v>,
+    rest: ByteReader<'v>,
 }
 
 impl<'v> PageEntries<'v> {
@@ -198,20 +199,20 @@ impl<'v> PageEntries<'v> {
         Self::open(page).unwrap_or(Self {
             base: StreamId::MIN,
             names_len: 0,
-            names: Reader(&[]),
-            rest: Reader(&[]),
+            names: ByteReader(&[]),
+            rest: ByteReader(&[]),
         })
     }
 
     fn open(page: &'v [u8]) -> Option<Self> {
-        let mut rest = Reader(page);
+        let mut rest = ByteReader(page);
         let base = rest.id()?;
         let names_len = rest.number()?;
         let names = rest.0;
         for _ in 0..names_len {
             rest.bytes()?;
         }
-        let names = Reader(&names[..names.len() - rest.0.len()]);
+        let names = ByteReader(&names[..names.len() - rest.0.len()]);
         Some(Self { base, names_len: names_len as usize, names, rest })
     }
 
@@ -232,7 +233,7 @@ impl<'v> Iterator for PageEntries<'v> {
     #[inline]
     fn next(&mut self) -> Option<StreamEntry<'v>> {
         let head = self.rest.number()?;
-        let mut entry = Reader(self.rest.take(head >> FLAG_BITS)?);
+        let mut entry = ByteReader(self.rest.take(head >> FLAG_BITS)?);
         let ms = self.base.ms.checked_add(entry.number()?)?;
         let seq = if head & HAS_SEQ == 0 { 0 } else { entry.number()? };
         let id = StreamId::new(ms, self.base.seq ^ seq);

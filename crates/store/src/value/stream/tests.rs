@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::UnixMillis;
+use crate::base::UnixMillis;
 use model::{Model, changes, id};
 
 /// Copies a stream in pieces of about `bytes_max` bytes.
@@ -16,7 +16,7 @@ fn copied(stream: &Stream, bytes_max: usize) -> Stream {
     let mut position = Some(0);
     while let Some(from) = position {
         let mut bytes = Vec::new();
-        position = stream.copy_from(from, bytes_max, &mut bytes);
+        position = stream.export_from(from, bytes_max, &mut bytes);
         assert!(position.is_none_or(|next| next > from), "{from} to {position:?}");
         copy.apply(Stream::decode(&bytes, ClockShift::NONE).expect("a piece is an edit"));
     }
@@ -99,7 +99,7 @@ proptest! {
             model.apply(change);
         }
         let mut bytes = Vec::new();
-        stream.copy_from(0, usize::MAX, &mut bytes);
+        stream.export_from(0, usize::MAX, &mut bytes);
         let at = at.index(bytes.len());
         bytes[at] = byte;
         if let Some(edit) = Stream::decode(&bytes, ClockShift::NONE) {
@@ -125,7 +125,7 @@ fn read_all(view: StreamView<'_>) {
 impl Stream {
     /// Checks the counters against a recount.
     fn assert_counts(&self) {
-        if let Form::Large(body) = &self.0 {
+        if let StreamEncoding::Large(body) = &self.0 {
             body.entries.assert_counts();
             body.groups.assert_counts();
         }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use super::entries::{EntriesView, StreamRange, StreamRangeBack};
 use super::group::{self, StreamGroup};
 use super::page::{LEN_MAX, StreamEntry};
-use super::{Counters, StreamId};
+use super::{StreamCounters, StreamId};
 
 /// A view of a stream for reading.
 #[derive(Clone, Copy)]
 pub struct StreamView<'v> {
-    pub(super) counters: Counters,
+    pub(super) counters: StreamCounters,
     pub(super) entries: EntriesView<'v>,
     pub(super) groups: &'v [Arc<StreamGroup>],
 }

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
+use crate::base::heap::class_bytes;
 
 const PAGE_MEMBERS_MAX: usize = 4;
 
-/// Ordered numbers. Each number serves as its own mark.
+/// Ordered numbers. Each number serves as its own separator.
 #[derive(Clone, Default)]
 struct Numbers(Vec<u32>);
 
@@ -20,7 +21,7 @@ impl Numbers {
 }
 
 impl Page for Numbers {
-    type Mark = u32;
+    type Separator = u32;
 
     fn len(&self) -> usize {
         self.0.len()
@@ -30,14 +31,14 @@ impl Page for Numbers {
         class_bytes(4 * self.0.capacity())
     }
 
-    fn mark(before: &Numbers, page: &Numbers) -> u32 {
-        // Any mark between the neighbours is valid.
+    fn separator(before: &Numbers, page: &Numbers) -> u32 {
+        // Any separator between the neighbours is valid.
         let (last, first) = (before.0[before.0.len() - 1], page.0[0]);
         if last < first { last + 1 } else { first }
     }
 
-    fn mark_heap_bytes(mark: &u32) -> usize {
-        *mark as usize % 3
+    fn separator_heap_bytes(separator: &u32) -> usize {
+        *separator as usize % 3
     }
 
     fn should_merge(&self, next: &Numbers) -> bool {
@@ -54,33 +55,33 @@ impl Page for Numbers {
 }
 
 impl Node<Numbers> {
-    /// Checks the counters and marks of all nodes below. Returns the bytes and the depth.
+    /// Checks the counters and separators of all nodes below. Returns the bytes and the depth.
     fn check(&self, from: u32, to: u32) -> (usize, usize) {
         match self {
             Node::Page(page) => {
                 assert!(page.0.iter().all(|number| (from..to).contains(number)));
-                (arc_bytes::<Numbers>() + page.heap_bytes(), 0)
+                (arc_bytes(size_of::<Numbers>()) + page.heap_bytes(), 0)
             }
             Node::Inner(inner) => {
                 let (bytes, depth) = inner.check(from, to);
-                (arc_bytes::<Inner<Numbers>>() + bytes, depth + 1)
+                (arc_bytes(size_of::<InnerNode<Numbers>>()) + bytes, depth + 1)
             }
         }
     }
 }
 
-impl Inner<Numbers> {
+impl InnerNode<Numbers> {
     fn check(&self, from: u32, to: u32) -> (usize, usize) {
         let children: Vec<_> = self.children().collect();
         assert_eq!(self.len(), children.iter().map(|(_, _, node)| node.len()).sum::<usize>());
         let (mut bytes, mut depths) = (0, BTreeSet::new());
-        for (child, (len, mark, node)) in children.iter().enumerate() {
+        for (child, (len, separator, node)) in children.iter().enumerate() {
             assert!(**len > 0);
             assert_eq!(**len, node.len());
-            let from = if child == 0 { from } else { **mark };
-            let to = children.get(child + 1).map_or(to, |(_, mark, _)| **mark);
+            let from = if child == 0 { from } else { **separator };
+            let to = children.get(child + 1).map_or(to, |(_, separator, _)| **separator);
             let (below, depth) = node.check(from, to);
-            bytes += below + Numbers::mark_heap_bytes(mark);
+            bytes += below + Numbers::separator_heap_bytes(separator);
             depths.insert(depth);
         }
         assert_eq!(bytes, self.bytes_below());
@@ -111,7 +112,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 fn insert(tree: &mut Tree<Numbers>, number: u32) {
     tree.edit_by(
-        |mark| *mark <= number,
+        |separator| *separator <= number,
         |page, _| match page.0.binary_search(&number) {
             Ok(_) => ((), None),
             Err(at) => ((), page.insert(at, number)),
@@ -162,7 +163,7 @@ proptest! {
             for (position, number) in model.iter().enumerate() {
                 let (page, start) = tree.page_at(position);
                 prop_assert_eq!(page.0[position - start], *number);
-                let (page, start) = tree.page_by(|mark| mark <= number);
+                let (page, start) = tree.page_by(|separator| separator <= number);
                 prop_assert_eq!(page.0[position - start], *number);
             }
         }

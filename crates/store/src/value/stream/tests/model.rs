@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::super::*;
 use super::time;
-use crate::UnixMillis;
+use crate::base::UnixMillis;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -120,7 +120,7 @@ impl Change {
                     stream.apply(StreamEdit::Add { id: *id, fields: StreamFields::given(&parts) });
                 }
                 let mut bytes = Vec::new();
-                assert_eq!(stream.copy_from(0, usize::MAX, &mut bytes), None);
+                assert_eq!(stream.export_from(0, usize::MAX, &mut bytes), None);
                 let Some(StreamEdit::Several(edits)) = Stream::decode(&bytes, ClockShift::NONE)
                 else {
                     panic!("several")

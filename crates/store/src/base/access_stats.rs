@@ -1,0 +1,81 @@
+//! When and how often an entry is used, in four bytes.
+//!
+//! ```text
+//! [second of the last access: 24 bits, wraps after 194 days][heat: 8 bits]
+//! ```
+//! Heat is a logarithm of the number of accesses, in sixteenths of a doubling. It is 0 until the second access and
+//! falls with time: see [`HeatModel`](crate::base::heat_model::HeatModel).
+
+use crate::base::{ClockShift, UnixMillis};
+
+const HEAT_BITS: u32 = 8;
+const SECONDS_MASK: u32 = u32::MAX >> HEAT_BITS;
+/// A longer idle time means that the access lies a few seconds ahead: another thread or node has read its clock later.
+const IDLE_SECONDS_MAX: u32 = SECONDS_MASK - 10;
+
+/// When and how often one entry was accessed: 24 bits of seconds, 8 bits of heat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct AccessStats(u32);
+
+impl AccessStats {
+    /// The access bytes of an entry that was never used.
+    #[cfg(test)]
+    pub(crate) const NEVER: AccessStats = AccessStats(0);
+
+    /// Returns the access bytes of an entry that is new at `now`.
+    pub(crate) fn at(now: UnixMillis) -> AccessStats {
+        AccessStats::new(now, 0)
+    }
+
+    /// Returns the access bytes of an entry that was last accessed at `now`.
+    pub(crate) fn new(now: UnixMillis, heat: u8) -> AccessStats {
+        AccessStats(seconds(now) << HEAT_BITS | u32::from(heat))
+    }
+
+    /// Returns the form in which the statistics are sent to another node.
+    pub(crate) fn bits(self) -> u32 {
+        self.0
+    }
+
+    /// Returns statistics that another node has sent, on this node's clock.
+    pub(crate) fn received(statistics: u32, shift: ClockShift) -> AccessStats {
+        // Whole seconds only: the delay of the network must not change idle times.
+        let ahead = shift.receiver_now.0.wrapping_sub(shift.sender_now.0).cast_signed() / 1000;
+        AccessStats(statistics.wrapping_add((ahead as u32) << HEAT_BITS))
+    }
+
+    /// Returns the heat as it was at the last access, in sixteenths of a doubling.
+    pub(crate) fn heat(self) -> u8 {
+        self.0 as u8
+    }
+
+    /// Returns the whole seconds since the last access. Wraps after 194 days.
+    pub(crate) fn idle_seconds(self, now: UnixMillis) -> u32 {
+        let idle = seconds(now).wrapping_sub(self.0 >> HEAT_BITS) & SECONDS_MASK;
+        if idle > IDLE_SECONDS_MAX { 0 } else { idle }
+    }
+}
+
+fn seconds(now: UnixMillis) -> u32 {
+    (now.0 / 1000) as u32 & SECONDS_MASK
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_time_is_counted_across_the_wrap_of_the_clock() {
+        let turn = (u64::from(SECONDS_MASK) + 1) * 1000;
+        for start in [0, 999, 1_000, turn - 1_000, turn * 77 - 1] {
+            let access = AccessStats::at(UnixMillis(start));
+            assert_eq!(
+                AccessStats::at(UnixMillis(start + 1000)).idle_seconds(UnixMillis(start)),
+                0
+            );
+            for idle in [0, 1, 59, 86_400, u64::from(IDLE_SECONDS_MAX)] {
+                assert_eq!(access.idle_seconds(UnixMillis(start + idle * 1000)), idle as u32);
+            }
+        }
+    }
+}

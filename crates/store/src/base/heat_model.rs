@@ -1,0 +1,232 @@
+//! The eviction rule: estimates which of two entries is less likely to be used again.
+//!
+//! Each access makes an entry hotter, and heat halves in a time that the node learns. So the rule behaves like LRU when
+//! popular keys change quickly, and like LFU when they stay popular.
+//!
+//! ```text
+//! coldness = seconds since the last access / half-life - heat        the coldest entry is evicted
+//! access:    heat = 1 + log2(1 + 2^(-coldness - (1 if it was accessed before)))
+//! ```
+//! All logarithms are in sixteenths of a doubling.
+//!
+//! One access per second counts, so that most reads write nothing. Under an LFU policy every access counts, and the
+//! half-life is at least a minute: then heat is a frequency that clients can compare.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering::Relaxed};
+
+use crate::base::UnixMillis;
+use crate::base::access_stats::AccessStats;
+
+/// Sixteenths in one doubling.
+const STEP: i64 = 16;
+/// The shortest half-life in seconds.
+const HALF_LIFE_MIN: f64 = 0.5;
+/// The shortest half-life in seconds under an LFU policy.
+const LFU_HALF_LIFE_MIN: f64 = 60.0;
+/// `GROWTH[d]` is 65536 * 16 * log2(1 + 2^(-d / 16)): what an access adds to the higher of two heats that differ by `d`.
+const GROWTHS: usize = 256;
+/// The value of [`HeatModel::bar`] before anything was evicted.
+const NO_BAR: i32 = i32::MAX;
+/// Evictions between two adjustments of the half-life.
+const EVICTIONS_PER_ADJUSTMENT: u32 = 500;
+
+/// The parameters of the rule, and statistics of accesses. Shared by all slots of a node.
+#[derive(Debug)]
+pub(crate) struct HeatModel {
+    /// Whether every access counts, instead of one per second.
+    tracks_frequency: AtomicBool,
+    /// How much an entry cools per second, in sixteenths of a doubling times 65536.
+    cooling: AtomicU32,
+    /// Entries colder than this are close to eviction, in sixteenths of a doubling.
+    bar: AtomicI32,
+    /// Accesses to entries close to eviction: to those accessed once before, and to those accessed more often.
+    hits: [AtomicU32; 2],
+    growth: [u32; GROWTHS],
+}
+
+impl Default for HeatModel {
+    fn default() -> HeatModel {
+        let growth = |distance: usize| {
+            let ratio = (-(distance as f64) / STEP as f64).exp2();
+            (65536.0 * STEP as f64 * (1.0 + ratio).log2()).round() as u32
+        };
+        HeatModel {
+            tracks_frequency: AtomicBool::new(false),
+            cooling: AtomicU32::new(cooling(HALF_LIFE_MIN)),
+            bar: AtomicI32::new(NO_BAR),
+            hits: Default::default(),
+            growth: std::array::from_fn(growth),
+        }
+    }
+}
+
+fn cooling(half_life: f64) -> u32 {
+    (STEP as f64 * 65536.0 / half_life) as u32
+}
+
+/// Returns pseudo-random bits for rounding.
+fn noise() -> u16 {
+    thread_local! { static STATE: Cell<u64> = const { Cell::new(0) }; }
+    let state = STATE.get().wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+    STATE.set(state);
+    (state >> 48) as u16
+}
+
+impl HeatModel {
+    /// Sets whether every access counts, instead of one per second.
+    pub(crate) fn track_frequency(&self, is_on: bool) {
+        if self.tracks_frequency.swap(is_on, Relaxed) != is_on {
+            self.set_half_life(0.0);
+        }
+    }
+
+    /// Returns how often an entry has been accessed lately, on a logarithmic scale; `None` if that is not tracked.
+    pub(crate) fn frequency(&self, access: AccessStats, now: UnixMillis) -> Option<u8> {
+        self.tracks_frequency.load(Relaxed).then(|| (-self.coldness(access, now)).max(0) as u8)
+    }
+
+    /// Sets the half-life to `seconds`, or to the shortest one that the policy allows.
+    fn set_half_life(&self, seconds: f64) {
+        let min =
+            if self.tracks_frequency.load(Relaxed) { LFU_HALF_LIFE_MIN } else { HALF_LIFE_MIN };
+        self.cooling.store(cooling(seconds.max(min)), Relaxed);
+    }
+
+    /// Returns the access bytes after one more access at `now`.
+    #[inline]
+    pub(crate) fn accessed(&self, access: AccessStats, now: UnixMillis) -> AccessStats {
+        match access.idle_seconds(now) {
+            0 if access.heat() > 0 && !self.tracks_frequency.load(Relaxed) => access,
+            _ => self.warmed(access, now),
+        }
+    }
+
+    fn warmed(&self, access: AccessStats, now: UnixMillis) -> AccessStats {
+        let is_known = access.heat() > 0;
+        let coldness = self.coldness(access, now);
+        if coldness > i64::from(self.bar.load(Relaxed)) {
+            self.hits[usize::from(is_known)].fetch_add(1, Relaxed);
+        }
+        let before = -coldness - if is_known { STEP } else { 0 };
+        let growth = self.growth.get(before.unsigned_abs() as usize).copied().unwrap_or(0);
+        let after = (STEP + before.max(0)) * 65536 + i64::from(growth);
+        let rounded = (after + i64::from(noise())) >> 16;
+        AccessStats::new(now, rounded.clamp(1, 255) as u8)
+    }
+
+    /// Returns how cold an entry is, in sixteenths of a doubling: the coldest is evicted first.
+    pub(crate) fn coldness(&self, access: AccessStats, now: UnixMillis) -> i64 {
+        let cooled = u64::from(access.idle_seconds(now)) * u64::from(self.cooling.load(Relaxed));
+        (cooled >> 16) as i64 - i64::from(access.heat())
+    }
+}
+
+/// Learns the half-life of heat from evicted entries and from entries that were accessed just before their eviction.
+#[derive(Debug, Default)]
+pub(crate) struct HeatTuner {
+    /// Mean seconds between the last access of an entry and its eviction; 0 before the first one.
+    idle_seconds: f64,
+    /// The half-life divided by `idle_seconds`; 0 before the first adjustment.
+    factor: f64,
+    /// Mean coldness of evicted entries.
+    bar: f64,
+    /// Entries seen close to eviction: those accessed once, and those accessed more often.
+    seen: [f64; 2],
+    hits: [f64; 2],
+    /// Evictions since the latest adjustment.
+    evictions: u32,
+}
+
+impl HeatTuner {
+    /// Counts an entry that the eviction has examined.
+    #[inline]
+    pub(crate) fn seen(&mut self, heat: &HeatModel, access: AccessStats, coldness: i64) {
+        if coldness > i64::from(heat.bar.load(Relaxed)) {
+            self.seen[usize::from(access.heat() > 0)] += 1.0;
+        }
+    }
+
+    /// Counts an evicted entry.
+    #[inline]
+    pub(crate) fn evicted(&mut self, idle_seconds: u32, coldness: i64) {
+        let (idle, coldness) = (f64::from(idle_seconds), coldness as f64);
+        if self.factor == 0.0 {
+            (self.idle_seconds, self.factor, self.bar) = (idle.max(1.0), 1.0, coldness);
+        }
+        self.evictions += 1;
+        self.idle_seconds += (idle - self.idle_seconds) / 1000.0;
+        self.bar += (coldness - self.bar) / 100.0;
+    }
+
+    /// Adjusts the rule to the statistics.
+    pub(crate) fn adjust(&mut self, heat: &HeatModel) {
+        if self.factor == 0.0 {
+            return;
+        }
+        if self.evictions >= EVICTIONS_PER_ADJUSTMENT {
+            self.evictions = 0;
+            self.learn(heat);
+        }
+        heat.set_half_life(self.idle_seconds * self.factor);
+        heat.bar.store((self.bar - STEP as f64) as i32, Relaxed);
+    }
+
+    /// Entries accessed once and entries accessed more often should be equally likely to be used again, per byte, just
+    /// before their eviction. If the latter are used more, heat should last longer.
+    fn learn(&mut self, heat: &HeatModel) {
+        for (sum, hits) in self.hits.iter_mut().zip(&heat.hits) {
+            *sum += f64::from(hits.swap(0, Relaxed));
+        }
+        let counts = [self.hits[0], self.hits[1], self.seen[0], self.seen[1]];
+        if counts.iter().any(|count| *count <= 20.0) {
+            return;
+        }
+        let ratio = (self.hits[1] / self.seen[1]) / (self.hits[0] / self.seen[0]);
+        self.factor = (self.factor * ratio.powf(0.1)).clamp(0.05, 16.0);
+        for count in self.hits.iter_mut().chain(&mut self.seen) {
+            *count *= 0.9;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = 1000;
+
+    #[test]
+    fn an_entry_gets_hotter_with_each_second_in_which_it_is_used_and_cools_when_it_is_not() {
+        let heat = HeatModel::default();
+        heat.cooling.store(cooling(10.0), Relaxed);
+        let mut access = AccessStats::at(UnixMillis(0));
+        let mut before = 0;
+        for second in 0..5 {
+            access = heat.accessed(access, UnixMillis(second * SECOND));
+            assert!(access.heat() > before, "second {second}: {access:?}");
+            before = access.heat();
+            let again = heat.accessed(access, UnixMillis(second * SECOND + 500));
+            assert_eq!(again, access, "one step a second");
+        }
+        let cold = |access, second| heat.coldness(access, UnixMillis(second * SECOND));
+        let cooled = cold(access, 14) - cold(access, 4);
+        assert!((STEP - 1..=STEP).contains(&cooled), "heat halves in ten seconds: {cooled}");
+        let new = AccessStats::at(UnixMillis(4 * SECOND));
+        assert!(cold(new, 5) > cold(access, 5));
+        assert!(cold(new, 5) < cold(access, 60), "it is cold after a minute");
+    }
+
+    #[test]
+    fn the_half_life_follows_how_long_entries_stay() {
+        let (heat, mut heat_tuner) = (HeatModel::default(), HeatTuner::default());
+        for second in 100..5_100_u64 {
+            let (old, now) =
+                (AccessStats::at(UnixMillis((second - 100) * SECOND)), UnixMillis(second * SECOND));
+            heat_tuner.evicted(old.idle_seconds(now), heat.coldness(old, now));
+            heat_tuner.adjust(&heat);
+        }
+        let halved = heat.cooling.load(Relaxed);
+        assert!(halved.abs_diff(cooling(100.0)) < 100, "{halved}");
+    }
+}

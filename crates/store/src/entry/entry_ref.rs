@@ -1,0 +1,95 @@
+//! Read access to an entry and its value.
+
+use std::sync::Arc;
+
+use crate::base::UnixMillis;
+use crate::entry::Entry;
+use crate::value::{AnyCollection, Collection, Type};
+
+/// The value of an entry, by its type.
+#[derive(Clone, Copy)]
+pub enum Value<'e> {
+    /// A byte string.
+    String(&'e [u8]),
+    /// The packed bytes of a small collection.
+    Packed(Type, &'e [u8]),
+    /// A large collection.
+    Large(&'e AnyCollection),
+}
+
+impl<'e> Value<'e> {
+    /// Returns the type of the value.
+    pub fn type_of(self) -> Type {
+        match self {
+            Value::String(_) => Type::String,
+            Value::Packed(of, _) => of,
+            Value::Large(members) => members.type_of(),
+        }
+    }
+
+    /// Returns the bytes of a string, `None` for other types.
+    pub fn as_string(self) -> Option<&'e [u8]> {
+        match self {
+            Value::String(bytes) => Some(bytes),
+            Value::Packed(..) | Value::Large(_) => None,
+        }
+    }
+
+    /// Returns the packed bytes of a small collection of this type.
+    pub(crate) fn packed_bytes(self, of: Type) -> Option<&'e [u8]> {
+        match self {
+            Value::Packed(packed, bytes) if packed == of => Some(bytes),
+            _ => None,
+        }
+    }
+
+    /// Returns the collection for reading, `None` for another type.
+    pub fn view<T: Collection>(self) -> Option<T::View<'e>> {
+        match self {
+            Value::Packed(of, bytes) if of == T::TYPE => Some(T::view_packed(bytes)),
+            Value::Large(members) => T::of(members).map(T::view),
+            Value::String(_) | Value::Packed(..) => None,
+        }
+    }
+
+    /// Returns a clone of the collection, `None` for a string. Large collections share their pages with the clone.
+    pub fn collection(self) -> Option<AnyCollection> {
+        match self {
+            Value::String(_) => None,
+            Value::Packed(of, bytes) => AnyCollection::from_packed(of, bytes),
+            Value::Large(members) => Some(members.clone()),
+        }
+    }
+}
+
+/// An entry of a locked slot.
+#[derive(Clone, Copy)]
+pub struct EntryRef<'e>(pub(crate) &'e Entry);
+
+impl<'e> EntryRef<'e> {
+    /// Returns the value.
+    pub fn value(self) -> Value<'e> {
+        self.0.value()
+    }
+
+    /// Returns the value of a large string, which can be kept after the slot is unlocked. `None` for small strings and
+    /// collections.
+    pub fn shared_value(self) -> Option<&'e Arc<Vec<u8>>> {
+        self.0.shared_value()
+    }
+
+    /// Returns the whole seconds since the last access. Wraps after 194 days.
+    pub fn idle(self, now: UnixMillis) -> u32 {
+        self.0.idle_seconds(now)
+    }
+
+    /// Returns the memory of the entry in bytes: key, value and its bucket in the table.
+    pub fn memory_bytes(self) -> u64 {
+        self.0.allocated_bytes() + size_of::<Entry>() as u64
+    }
+
+    /// Returns the deadline, `None` if the key does not expire.
+    pub fn expires_at(self) -> Option<UnixMillis> {
+        self.0.expires_at()
+    }
+}

@@ -1,0 +1,354 @@
+//! Eviction: visits the slots in turn and removes the least valuable of the entries that it looks at.
+
+use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
+
+use crate::base::heat_model::{HeatModel, HeatTuner};
+use crate::base::{Db, DbKind, UnixMillis};
+use crate::entry::Entry;
+use crate::keyspace::Keyspace;
+use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
+use crate::log::Effect;
+use crate::slot::{Entries, SlotGuard};
+use crate::table::tables::{index_of, parts_of};
+use crate::table::{Detached, bucket, prefetch};
+
+/// Entries that one round looks at, unless it frees enough memory before.
+const ENTRIES_PER_ROUND: usize = 4096;
+/// Nothing can be evicted if this many slots in a row had nothing to evict. One pass may fail because the threshold is
+/// outdated, and another because a new one is being learned.
+const SLOTS_WITHOUT_EVICTION_MAX: usize = 3 * SLOT_COUNT;
+/// Buckets that are examined while a slot is locked.
+const BUCKETS_PER_LOCK: usize = 512;
+/// After this time without evictions the threshold is learned again, since all entries have become colder.
+const FORGOTTEN_AFTER_MS: u64 = 1000;
+/// log2 of the size of a memory region in bytes. Equally cold entries of one region are evicted or kept together, so
+/// that whole pages become free.
+const LG_REGION_BYTES: u32 = 16;
+/// The coldness of the hottest entry is the negative of this.
+const COLDNESS_MIN: i64 = 255;
+const RANK_MAX: usize = RANKS - 1;
+/// Number of slots that are prefetched.
+const SLOTS_AHEAD: usize = 2;
+
+/// Which entries may be evicted, and which of them go first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EvictionRule {
+    /// Only entries with a deadline may be evicted.
+    pub volatile_only: bool,
+    /// Which entries are evicted first.
+    pub first: EvictionOrder,
+}
+
+/// Which of some entries is evicted first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EvictionOrder {
+    /// The entry that is least likely to be used again, by the time and number of its accesses.
+    Coldest,
+    /// The one that expires first.
+    SoonestToExpire,
+    /// A random entry.
+    Random,
+}
+
+/// How much memory one round frees, and how selective it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EvictionGoal {
+    /// Bytes that the round frees before it ends.
+    pub bytes: u64,
+    /// Evicted entries are about as cold as the coldest of this many random entries. More samples choose better and
+    /// take longer. Should rarely change: a stable threshold frees whole pages.
+    pub samples: u32,
+}
+
+/// The result of one round of eviction.
+#[derive(Debug, Default)]
+pub struct EvictionResult {
+    /// The evicted entries, to be dropped while no slot is locked.
+    pub garbage: Detached,
+    /// The bytes of the evicted entries' allocations.
+    pub bytes: u64,
+    /// Whether no other entry can be evicted.
+    pub is_exhausted: bool,
+    /// Whether the round has skipped a slot that could not be changed, so that more may be evictable later.
+    pub has_skipped: bool,
+}
+
+/// Evicts entries of one kind of databases and learns which are worth keeping.
+#[derive(Debug)]
+pub struct Evictor {
+    kind: DbKind,
+    /// The slots that may have keys of that kind.
+    slots: SlotSet,
+    /// Selects which of equally cold entries are evicted. Changes after each pass over all slots.
+    salt: u64,
+    heat_tuner: HeatTuner,
+    threshold: EvictionThreshold,
+    /// The rule of the latest round, and its start.
+    latest: Option<(EvictionRule, UnixMillis)>,
+    /// The slot where the next round begins, and the bucket in it.
+    next: (usize, usize),
+    /// Buckets of the entries that will be evicted from the current slot.
+    found: Vec<usize>,
+    /// Slots visited since the threshold was adjusted.
+    slots_counted: usize,
+    /// Slots visited since the last eviction.
+    slots_without_eviction: usize,
+}
+
+impl Evictor {
+    /// Makes an evictor that has learned nothing yet. `seed` selects the first slot.
+    pub fn new(kind: DbKind, seed: u64) -> Evictor {
+        let slots = match kind {
+            DbKind::Sharded => Slot::all().collect(),
+            DbKind::Unsharded => kind.databases().filter_map(Db::slot).collect(),
+        };
+        Evictor {
+            kind,
+            slots,
+            salt: seed,
+            heat_tuner: HeatTuner::default(),
+            threshold: EvictionThreshold::default(),
+            latest: None,
+            next: (seed as usize % SLOT_COUNT, 0),
+            found: Vec::new(),
+            slots_counted: 0,
+            slots_without_eviction: 0,
+        }
+    }
+
+    /// Runs one round: looks at up to 4,096 entries and evicts the least valuable until enough memory is free. Skips
+    /// slots for which `lock` returns `None`.
+    ///
+    /// Locks one slot at a time, for some hundred entries each.
+    pub fn round<'k, S>(
+        &mut self,
+        keyspace: &'k Keyspace<S>,
+        rule: EvictionRule,
+        now: UnixMillis,
+        lock: impl Fn(Slot) -> Option<SlotGuard<'k, S>>,
+        goal: EvictionGoal,
+    ) -> EvictionResult {
+        let is_fresh = |(latest, at): (EvictionRule, UnixMillis)| {
+            latest == rule && now.0.abs_diff(at.0) < FORGOTTEN_AFTER_MS
+        };
+        if !self.latest.is_some_and(is_fresh) {
+            self.threshold.clear();
+            self.slots_counted = 0;
+        }
+        self.latest = Some((rule, now));
+        let mut round =
+            EvictionRound { rule, now, goal, entries: 0, evicted: EvictionResult::default() };
+        while round.continues() && self.slots_without_eviction < SLOTS_WITHOUT_EVICTION_MAX {
+            let (number, position) = self.next;
+            let Some(slot) = Slot::new(number as u16) else { break };
+            if !self.slots.contains(slot) || !keyspace.may_hold(slot, rule.volatile_only) {
+                self.next_slot(goal);
+                continue;
+            }
+            if let Some(ahead) = Slot::new((number + SLOTS_AHEAD) as u16) {
+                keyspace.prefetch_slot(ahead);
+            }
+            let Some(mut guard) = lock(slot) else {
+                round.evicted.has_skipped = true;
+                self.next_slot(goal);
+                continue;
+            };
+            let mut entries = guard.entries();
+            let next = self.examine(&mut entries, position, &mut round);
+            if entries.is_empty() {
+                // The empty tables of all slots take megabytes, which a small cache needs for keys.
+                drop(entries.take_all(None));
+            }
+            drop(guard);
+            match next {
+                Some(position) => self.next.1 = position,
+                None => self.next_slot(goal),
+            }
+            if self.threshold.is_due() {
+                self.adjust(goal);
+            }
+        }
+        round.evicted.is_exhausted = self.slots_without_eviction >= SLOTS_WITHOUT_EVICTION_MAX;
+        if round.evicted.is_exhausted {
+            self.slots_without_eviction = 0;
+        }
+        self.heat_tuner.adjust(keyspace.shared.heat(self.kind));
+        round.evicted
+    }
+
+    /// Examines some buckets of a slot and evicts the least valuable entries. Returns the bucket to continue with,
+    /// `None` at the end of the slot.
+    fn examine(
+        &mut self,
+        slot: &mut Entries<'_>,
+        from: usize,
+        round: &mut EvictionRound,
+    ) -> Option<usize> {
+        // The slot may have millions of keys that the rule does not evict.
+        let candidates =
+            |db| if round.rule.volatile_only { slot.expires(db) } else { slot.len(db) };
+        if self.kind.databases().all(|db| candidates(db) == 0) {
+            return None;
+        }
+        let (number, first) = parts_of(from);
+        let rows = slot.tables.table(number)?.rows;
+        let end = first.saturating_add(BUCKETS_PER_LOCK).min(rows.buckets());
+        let mut position = first;
+        prefetch::first_heads(rows, first);
+        while position < end && round.evicted.bytes < round.goal.bytes {
+            prefetch::head_ahead_of(rows, position);
+            if let Some(entry) = bucket::get(rows, position)
+                && self.evicts(slot.shared.heat(self.kind), entry, round)
+            {
+                self.found.push(index_of(number, position));
+            }
+            position += 1;
+        }
+        let next = match position < rows.buckets() {
+            true => Some(index_of(number, position)),
+            false => (number + 1 < slot.tables.count()).then(|| index_of(number + 1, 0)),
+        };
+        if !self.found.is_empty() {
+            self.slots_without_eviction = 0;
+            for index in self.found.drain(..) {
+                let Some(entry) = slot.take(index) else { continue };
+                slot.record(Effect::Delete { db: entry.db(), key: entry.key() });
+                round.evicted.garbage.entries.push(entry);
+            }
+            slot.shrink_if_sparse(index_of(number, 0));
+        }
+        next
+    }
+
+    /// Returns whether to evict an entry, and updates the statistics.
+    #[inline]
+    fn evicts(&mut self, heat: &HeatModel, entry: &Entry, round: &mut EvictionRound) -> bool {
+        let EvictionRound { rule, now, .. } = *round;
+        round.entries += 1;
+        if entry.db().kind() != self.kind {
+            return false;
+        }
+        let deadline = entry.expires_at();
+        if rule.volatile_only && deadline.is_none() {
+            return false;
+        }
+        let access = entry.access();
+        let coldness = heat.coldness(access, now);
+        let noise = noise(entry, self.salt);
+        let rank = match (rule.first, deadline) {
+            (EvictionOrder::Coldest, _) => rank_of_coldness(coldness),
+            (EvictionOrder::SoonestToExpire, Some(deadline)) => rank_of_deadline(deadline, now),
+            (EvictionOrder::SoonestToExpire, None) => 0,
+            (EvictionOrder::Random, _) => noise as usize % RANKS,
+        };
+        let bytes = entry.allocated_bytes();
+        self.threshold.count(rank, bytes);
+        self.heat_tuner.seen(heat, access, coldness);
+        let evicts = self.threshold.evicts(rank, noise >> 32);
+        if evicts {
+            round.evicted.bytes += bytes;
+            self.heat_tuner.evicted(access.idle_seconds(now), coldness);
+        }
+        evicts
+    }
+
+    /// Adjusts the threshold to the entries counted so far.
+    fn adjust(&mut self, goal: EvictionGoal) {
+        self.threshold.adjust(goal.samples);
+        if self.slots_without_eviction >= SLOT_COUNT || self.slots_counted == SLOT_COUNT {
+            // With so few entries, a fraction of those at the threshold may be none.
+            self.threshold.include_all_at_rank();
+        }
+        self.slots_counted = 0;
+    }
+
+    /// Moves on to the next slot.
+    fn next_slot(&mut self, goal: EvictionGoal) {
+        self.next = ((self.next.0 + 1) % SLOT_COUNT, 0);
+        if self.next.0 == 0 {
+            self.salt = self.salt.wrapping_add(1);
+        }
+        self.slots_without_eviction += 1;
+        self.slots_counted += 1;
+        if self.slots_without_eviction == SLOT_COUNT {
+            // The threshold may stem from entries that no longer exist.
+            self.threshold.clear();
+            self.slots_counted = 0;
+        }
+        if self.slots_counted == SLOT_COUNT {
+            // All entries were counted once. The next pass counts them again.
+            self.adjust(goal);
+            self.threshold.forget();
+        }
+    }
+}
+
+/// The state of one round.
+struct EvictionRound {
+    rule: EvictionRule,
+    now: UnixMillis,
+    goal: EvictionGoal,
+    /// Entries examined so far.
+    entries: usize,
+    evicted: EvictionResult,
+}
+
+impl EvictionRound {
+    fn continues(&self) -> bool {
+        self.evicted.bytes < self.goal.bytes && self.entries < ENTRIES_PER_ROUND
+    }
+}
+
+/// Returns a pseudo-random number that is equal for all entries of one memory region.
+#[inline]
+fn noise(entry: &Entry, salt: u64) -> u64 {
+    let region = entry.address().addr() as u64 >> LG_REGION_BYTES;
+    let mixed = (region ^ salt.rotate_right(16)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 16
+}
+
+/// Returns the eviction rank for a deadline: higher for an earlier one, in 16 steps per doubling of the remaining time.
+fn rank_of_deadline(deadline: UnixMillis, now: UnixMillis) -> usize {
+    RANK_MAX - logarithm(deadline.0.saturating_sub(now.0))
+}
+
+/// Returns the eviction rank for a coldness. The upper half of the ranks is logarithmic, so that idle times of minutes and
+/// days differ even before the half-life has been learned.
+fn rank_of_coldness(coldness: i64) -> usize {
+    let rank = (coldness + COLDNESS_MIN).max(0) as usize;
+    rank.checked_sub(RANKS / 2)
+        .map_or(rank, |rest| RANKS / 2 + logarithm(rest as u64))
+        .min(RANK_MAX)
+}
+
+/// Returns about `16 * log2(1 + number / 16)`.
+fn logarithm(number: u64) -> usize {
+    let number = number.saturating_add(16);
+    let doublings = number.ilog2() - 4;
+    // The four bits after the highest one select the sixteenth of a doubling.
+    doublings as usize * 16 + ((number >> doublings) & 15) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn very_cold_entries_have_different_ranks() {
+        let ranks = [-255, 0, 256, 257, 258, 2_000, 3_000, 1 << 20, 1 << 29].map(rank_of_coldness);
+        assert!(ranks.is_sorted_by(|one, other| one < other), "{ranks:?}");
+    }
+
+    #[test]
+    fn the_sooner_an_entry_expires_the_higher_is_its_rank() {
+        let now = UnixMillis(1_000_000);
+        let lefts = [0, 10, 100, 110, 1_000, 60_000, 70_000, 3_600_000, u64::MAX - 1_000_000];
+        let rank = |left: u64| rank_of_deadline(UnixMillis(now.0 + left), now);
+        assert!(
+            lefts.is_sorted_by(|one, other| rank(*one) > rank(*other)),
+            "{:?}",
+            lefts.map(rank)
+        );
+        assert_eq!(rank_of_deadline(UnixMillis(0), now), rank(0), "it has expired");
+    }
+}

@@ -1,0 +1,319 @@
+//! The binary encoding of writes, for the log of a slot and for moving a slot to another node.
+//!
+//! ```text
+//! effect        = [kind u8][database u8][deadline u64?][key]?[number, LEB128]?[bytes]?
+//! access        = [kind u8][statistics u32]
+//! key, bytes    = [length, LEB128][bytes]
+//! ```
+//!
+//! An effect is a result, not a command: applied to equal entries it gives equal entries at any time. Deadlines are
+//! absolute times on the sender's clock (see [`ClockShift`](crate::ClockShift)).
+
+use std::fmt;
+
+use crate::base::access_stats::AccessStats;
+use crate::base::varint::{ByteReader, number_bytes, put_bytes, put_deadline, put_length};
+use crate::base::{Db, UnixMillis};
+use crate::value::Type;
+
+/// One change of one slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect<'a> {
+    /// Sets value and deadline of a key and replaces what it held.
+    Put {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+        /// The whole value.
+        value: &'a [u8],
+        /// The deadline, or `None` for a key that does not expire.
+        expires_at: Option<UnixMillis>,
+    },
+    /// Appends to a string. A missing key is created with the suffix as its value.
+    Append {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+        /// The appended bytes.
+        suffix: &'a [u8],
+    },
+    /// Overwrites a part of a string, which has at least `offset + part.len()` bytes.
+    WriteAt {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+        /// The offset of the part in the value.
+        offset: usize,
+        /// The new bytes.
+        part: &'a [u8],
+    },
+    /// Announces the final length of a string that is sent in pieces, so that memory can be reserved. Changes nothing.
+    Reserve {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+        /// The length of the whole value in bytes.
+        length: usize,
+    },
+    /// Deletes a key that was deleted, has expired or was evicted.
+    Delete {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+    },
+    /// Sets the deadline of a key.
+    Expire {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+        /// The deadline.
+        at: UnixMillis,
+    },
+    /// Removes the deadline of a key.
+    Persist {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+    },
+    /// Changes a collection. A missing key is created.
+    Edit {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+        /// The type of the value.
+        of: Type,
+        /// The change as [`Collection::encode`](crate::value::Collection::encode) writes it.
+        edit: &'a [u8],
+    },
+    /// Sets idle time and frequency of the key of the preceding effect, which must be in the same chunk. Never logged.
+    Access {
+        /// The second of the last access on the sender's clock (24 bits), and the heat (8 bits).
+        statistics: u32,
+    },
+    /// Deletes all keys of one database, or of all.
+    Flush {
+        /// The database, or `None` for all.
+        db: Option<Db>,
+    },
+}
+
+/// The bytes are not valid effects, or belong to another slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CorruptEffects {
+    /// Offset of the first bad effect.
+    pub offset: usize,
+}
+
+impl fmt::Display for CorruptEffects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "corrupt effect at byte {}", self.offset)
+    }
+}
+
+impl std::error::Error for CorruptEffects {}
+
+const PUT: u8 = 1;
+const PUT_EXPIRING: u8 = 2;
+const APPEND: u8 = 3;
+const DELETE: u8 = 4;
+const EXPIRE: u8 = 5;
+const PERSIST: u8 = 6;
+const FLUSH: u8 = 7;
+const WRITE_AT: u8 = 8;
+const RESERVE: u8 = 9;
+const ACCESS: u8 = 15;
+/// The kind of [`Effect::Edit`] is this number plus the number of the type.
+const EDIT: u8 = 16;
+/// The database byte of an [`Effect::Flush`] of all databases.
+const ALL_DATABASES: u8 = 0xff;
+
+const DEADLINE_BYTES: usize = size_of::<u64>();
+
+impl<'a> Effect<'a> {
+    /// Returns the effect that sends the access statistics of a key to another node.
+    pub(crate) fn access(access: AccessStats) -> Self {
+        Effect::Access { statistics: access.bits() }
+    }
+
+    /// Appends the encoded effect to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match *self {
+            Effect::Put { db, key, value, expires_at: None } => {
+                out.extend_from_slice(&[PUT, db.code()]);
+                put_bytes(out, key);
+                put_bytes(out, value);
+            }
+            Effect::Put { db, key, value, expires_at: Some(deadline) } => {
+                out.extend_from_slice(&[PUT_EXPIRING, db.code()]);
+                put_deadline(out, deadline);
+                put_bytes(out, key);
+                put_bytes(out, value);
+            }
+            Effect::Append { db, key, suffix } => {
+                out.extend_from_slice(&[APPEND, db.code()]);
+                put_bytes(out, key);
+                put_bytes(out, suffix);
+            }
+            Effect::WriteAt { db, key, offset, part } => {
+                out.extend_from_slice(&[WRITE_AT, db.code()]);
+                put_bytes(out, key);
+                put_length(out, offset);
+                put_bytes(out, part);
+            }
+            Effect::Reserve { db, key, length } => {
+                out.extend_from_slice(&[RESERVE, db.code()]);
+                put_bytes(out, key);
+                put_length(out, length);
+            }
+            Effect::Delete { db, key } => {
+                out.extend_from_slice(&[DELETE, db.code()]);
+                put_bytes(out, key);
+            }
+            Effect::Expire { db, key, at } => {
+                out.extend_from_slice(&[EXPIRE, db.code()]);
+                put_deadline(out, at);
+                put_bytes(out, key);
+            }
+            Effect::Persist { db, key } => {
+                out.extend_from_slice(&[PERSIST, db.code()]);
+                put_bytes(out, key);
+            }
+            Effect::Edit { db, key, of, edit } => {
+                out.extend_from_slice(&[EDIT + of as u8, db.code()]);
+                put_bytes(out, key);
+                put_bytes(out, edit);
+            }
+            Effect::Access { statistics } => {
+                out.push(ACCESS);
+                out.extend_from_slice(&statistics.to_le_bytes());
+            }
+            Effect::Flush { db } => {
+                out.extend_from_slice(&[FLUSH, db.map_or(ALL_DATABASES, Db::code)]);
+            }
+        }
+    }
+
+    /// Returns the effects in `bytes`, in order. Ends after the first error.
+    pub fn decode(bytes: &'a [u8]) -> EffectDecoder<'a> {
+        EffectDecoder { bytes, offset: 0 }
+    }
+
+    /// Returns the database and key that are changed, `None` if the effect names no key.
+    pub fn identity(&self) -> Option<(Db, &'a [u8])> {
+        match *self {
+            Effect::Put { db, key, .. }
+            | Effect::Append { db, key, .. }
+            | Effect::WriteAt { db, key, .. }
+            | Effect::Reserve { db, key, .. }
+            | Effect::Delete { db, key }
+            | Effect::Expire { db, key, .. }
+            | Effect::Edit { db, key, .. }
+            | Effect::Persist { db, key } => Some((db, key)),
+            Effect::Access { .. } | Effect::Flush { .. } => None,
+        }
+    }
+
+    /// Returns the key that is changed, `None` if the effect names no key.
+    pub fn key(&self) -> Option<&'a [u8]> {
+        self.identity().map(|(_, key)| key)
+    }
+
+    /// Returns the number of bytes that `encode` writes.
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        let bytes = |bytes: &[u8]| number_bytes(bytes.len() as u64) + bytes.len();
+        let rest = match *self {
+            Effect::Put { value, expires_at, .. } => {
+                expires_at.map_or(0, |_| DEADLINE_BYTES) + bytes(value)
+            }
+            Effect::Append { suffix, .. } => bytes(suffix),
+            Effect::Edit { edit, .. } => bytes(edit),
+            Effect::WriteAt { offset, part, .. } => number_bytes(offset as u64) + bytes(part),
+            Effect::Reserve { length, .. } => number_bytes(length as u64),
+            Effect::Access { statistics } => return 1 + size_of_val(&statistics),
+            Effect::Expire { .. } => DEADLINE_BYTES,
+            Effect::Delete { .. } | Effect::Persist { .. } | Effect::Flush { .. } => 0,
+        };
+        2 + self.key().map_or(0, bytes) + rest
+    }
+}
+
+/// Iterator over encoded effects. Borrows from the input and allocates nothing.
+#[derive(Clone, Debug)]
+pub struct EffectDecoder<'a> {
+    bytes: &'a [u8],
+    offset: usize,
+}
+
+impl EffectDecoder<'_> {
+    /// Returns the offset of the next effect.
+    pub fn offset(&self) -> usize {
+        self.offset
+    }
+}
+
+impl<'a> Iterator for EffectDecoder<'a> {
+    type Item = Result<Effect<'a>, CorruptEffects>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let rest = &self.bytes[self.offset..];
+        if rest.is_empty() {
+            return None;
+        }
+        let mut reader = ByteReader(rest);
+        let Some(effect) = reader.effect() else {
+            let corrupt = CorruptEffects { offset: self.offset };
+            self.offset = self.bytes.len();
+            return Some(Err(corrupt));
+        };
+        self.offset = self.bytes.len() - reader.0.len();
+        Some(Ok(effect))
+    }
+}
+
+impl<'a> ByteReader<'a> {
+    fn effect(&mut self) -> Option<Effect<'a>> {
+        let [kind] = self.array()?;
+        if kind == ACCESS {
+            return Some(Effect::Access { statistics: u32::from_le_bytes(self.array()?) });
+        }
+        let [db] = self.array()?;
+        if kind == FLUSH {
+            let db = if db == ALL_DATABASES { None } else { Some(Db::of_code(db)?) };
+            return Some(Effect::Flush { db });
+        }
+        let db = Db::of_code(db)?;
+        let effect = match kind {
+            PUT => Effect::Put { db, key: self.bytes()?, value: self.bytes()?, expires_at: None },
+            PUT_EXPIRING => {
+                let expires_at = Some(self.deadline()?);
+                Effect::Put { db, key: self.bytes()?, value: self.bytes()?, expires_at }
+            }
+            APPEND => Effect::Append { db, key: self.bytes()?, suffix: self.bytes()? },
+            WRITE_AT => {
+                let (key, offset) = (self.bytes()?, self.length()?);
+                Effect::WriteAt { db, key, offset, part: self.bytes()? }
+            }
+            RESERVE => Effect::Reserve { db, key: self.bytes()?, length: self.length()? },
+            DELETE => Effect::Delete { db, key: self.bytes()? },
+            EXPIRE => {
+                let at = self.deadline()?;
+                Effect::Expire { db, key: self.bytes()?, at }
+            }
+            PERSIST => Effect::Persist { db, key: self.bytes()? },
+            EDIT.. => {
+                let of = Type::of(kind - EDIT).filter(|of| *of != Type::String)?;
+                Effect::Edit { db, key: self.bytes()?, of, edit: self.bytes()? }
+            }
+            _ => return None,
+        };
+        Some(effect)
+    }
+}

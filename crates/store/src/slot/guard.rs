@@ -1,0 +1,201 @@
+//! The lock guard of one slot.
+
+use std::cell::UnsafeCell;
+use std::marker::PhantomData;
+use std::sync::atomic::AtomicU64;
+
+use annulet_ring::Slot;
+use dashmap::RwLockWriteGuard;
+
+use crate::base::key_hash::KeyHasher;
+use crate::slot::Entries;
+use crate::slot::metadata::SlotMetadata;
+use crate::slot::shared::SharedState;
+use crate::table::Detached;
+use crate::table::bucket::EntryTable;
+use crate::table::detached::Garbage;
+use crate::table::directory::TableDirectory;
+use crate::table::prefetch::TableAddress;
+use crate::table::tables::Tables;
+
+/// Data of one slot outside DashMap, protected by the lock of the slot's shard.
+///
+/// Takes two cache lines. The first has what a read needs: the table's address, a companion of up to 40 bytes, and
+/// whether the slot is exported. Aligned to 128 bytes, since processors fetch lines in pairs.
+#[repr(C, align(128))]
+pub(crate) struct SlotData<S> {
+    /// Readable without the lock.
+    pub(crate) table_address: TableAddress,
+    parts: UnsafeCell<LockedData<S>>,
+}
+
+#[repr(C)]
+struct LockedData<S> {
+    companion: S,
+    metadata: SlotMetadata,
+    /// The tables of a slot with many keys.
+    directory: Option<Box<TableDirectory>>,
+    /// Bytes of the slot's tables that are included in the keyspace's total.
+    counted_table_bytes: u64,
+}
+
+const _: () = assert!(size_of::<SlotData<[u64; 5]>>() == 128);
+
+// SAFETY: `parts` is reached only by `SlotGuard`, which holds the exclusive lock of the slot: one thread at a
+// time, as with a `Mutex`, which asks for `Send` too. `SlotGuard` is neither `Send` nor `Sync`: its marker says so.
+unsafe impl<S: Send> Sync for SlotData<S> {}
+
+impl<S> SlotData<S> {
+    pub(crate) fn new(companion: S) -> SlotData<S> {
+        let parts = LockedData {
+            companion,
+            metadata: SlotMetadata::default(),
+            directory: None,
+            counted_table_bytes: 0,
+        };
+        SlotData { table_address: TableAddress::default(), parts: UnsafeCell::new(parts) }
+    }
+
+    /// Returns the table directory of the slot.
+    ///
+    /// # Safety
+    /// The slot's lock must be held, shared or exclusively, for as long as the reference lives, and then not by a
+    /// `SlotGuard`.
+    pub(crate) unsafe fn directory(&self) -> Option<&TableDirectory> {
+        // SAFETY: the caller promises that no `SlotGuard` reaches the cell meanwhile, and nothing else writes to it. Only
+        // this field is borrowed: the companion need not be `Sync`, and a directory is.
+        unsafe { &(*self.parts.get()).directory }.as_deref()
+    }
+}
+
+/// The exclusive lock of one slot, held until it is dropped.
+///
+/// It stays on one thread, which [`Keyspace`](crate::Keyspace) relies on:
+///
+/// ```compile_fail
+/// fn is_sync<T: Sync>() {}
+/// is_sync::<annulet_store::SlotGuard<'static, std::cell::Cell<u64>>>();
+/// ```
+///
+/// Invariant: `slot_data` belongs to the shard that `rows` has locked; `Keyspace::guard` is the only maker.
+pub struct SlotGuard<'a, S> {
+    slot: Slot,
+    rows: RwLockWriteGuard<'a, EntryTable>,
+    slot_data: &'a SlotData<S>,
+    hash: &'a KeyHasher,
+    next_expiry: &'a AtomicU64,
+    shared: &'a SharedState,
+    /// Bytes of the entries when the slot was locked, and the generation of its tables.
+    before: (u64, u32),
+    /// Declared after `rows`, so it is dropped after the slot is unlocked.
+    garbage: Option<Box<Garbage>>,
+    /// Makes the guard neither `Send` nor `Sync`.
+    one_thread: PhantomData<*const ()>,
+}
+
+impl<'a, S> SlotGuard<'a, S> {
+    pub(crate) fn new(
+        slot: Slot,
+        rows: RwLockWriteGuard<'a, EntryTable>,
+        slot_data: &'a SlotData<S>,
+        hash: &'a KeyHasher,
+        next_expiry: &'a AtomicU64,
+        shared: &'a SharedState,
+    ) -> SlotGuard<'a, S> {
+        // SAFETY: the slot's lock is held by `rows`, and no other reference to the cell is there yet.
+        let metadata = &unsafe { &*slot_data.parts.get() }.metadata;
+        let before = (metadata.entry_bytes, metadata.generation);
+        SlotGuard {
+            slot,
+            rows,
+            slot_data,
+            hash,
+            next_expiry,
+            shared,
+            before,
+            garbage: None,
+            one_thread: PhantomData,
+        }
+    }
+
+    /// Returns the locked slot.
+    pub fn slot(&self) -> Slot {
+        self.slot
+    }
+
+    /// Returns the caller's data for this slot.
+    pub fn companion(&self) -> &S {
+        // SAFETY: the slot's lock is held by `rows`, so this guard alone reaches the cell; `&self` lets only shared
+        // references out until the next `&mut self`.
+        &unsafe { &*self.slot_data.parts.get() }.companion
+    }
+
+    /// Returns the caller's data for this slot, mutably.
+    pub fn companion_mut(&mut self) -> &mut S {
+        self.both().1
+    }
+
+    /// Takes out large entries that were removed. Without this call they are freed when this slot is unlocked. A caller
+    /// that holds several locks drops them after the last lock.
+    pub fn take_garbage(&mut self) -> Vec<Detached> {
+        self.garbage.take().map_or_else(Vec::new, |garbage| garbage.detached)
+    }
+
+    /// Returns whether there is something to [take out](Self::take_garbage).
+    #[inline]
+    pub fn has_garbage(&self) -> bool {
+        self.garbage.is_some()
+    }
+
+    /// Returns the hash function and the counters of the keyspace.
+    pub(crate) fn shared(&self) -> (&'a KeyHasher, &'a SharedState) {
+        (self.hash, self.shared)
+    }
+
+    /// Returns the entries of the slot.
+    pub fn entries(&mut self) -> Entries<'_> {
+        self.both().0
+    }
+
+    /// Returns the entries and the caller's data for this slot.
+    pub fn both(&mut self) -> (Entries<'_>, &mut S) {
+        // SAFETY: the slot's lock is held by `rows`, so this guard alone reaches the cell; `&mut self` lets no other
+        // reference live as long as these.
+        let LockedData { companion, metadata, directory, .. } =
+            unsafe { &mut *self.slot_data.parts.get() };
+        let entries = Entries {
+            slot: self.slot,
+            hash: self.hash,
+            tables: Tables { own: &mut self.rows, directory },
+            metadata,
+            table_address: &self.slot_data.table_address,
+            next_expiry: self.next_expiry,
+            shared: self.shared,
+            garbage: &mut self.garbage,
+        };
+        (entries, companion)
+    }
+}
+
+impl<S> Drop for SlotGuard<'_, S> {
+    /// Adds the change of the slot's memory to the keyspace's total.
+    fn drop(&mut self) {
+        // SAFETY: the slot's lock is held by `rows`, and the exclusive borrow of the guard ends all others.
+        let parts = unsafe { &mut *self.slot_data.parts.get() };
+        let (entry_bytes, generation) = self.before;
+        let mut change = parts.metadata.entry_bytes as i64 - entry_bytes as i64;
+        if parts.metadata.generation != generation {
+            let tables = Tables { own: &mut self.rows, directory: &mut parts.directory };
+            let table_bytes = tables.allocated_bytes();
+            change += table_bytes as i64 - parts.counted_table_bytes as i64;
+            parts.counted_table_bytes = table_bytes;
+        }
+        if change != 0 {
+            self.shared.used.add(change);
+            let unsharded = parts.metadata.take_unsharded_change(parts.counted_table_bytes);
+            if unsharded != 0 {
+                self.shared.unsharded_used.add(unsharded);
+            }
+        }
+    }
+}

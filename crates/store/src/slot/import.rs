@@ -1,0 +1,132 @@
+//! The target's side of migrating a slot: applies the effects that the source sends.
+
+use crate::base::access_stats::AccessStats;
+use crate::base::{ClockShift, Db};
+use crate::log::{CorruptEffects, Effect};
+use crate::slot::Entries;
+use crate::value::{Collection, TypeVisitor};
+
+/// Maximum length of a string. No more memory than this is reserved for one.
+const VALUE_BYTES_MAX: usize = 512 * 1024 * 1024;
+
+impl Entries<'_> {
+    /// Reserves room for `keys` entries in an empty slot, so that its table does not grow while they arrive.
+    pub fn reserve_keys(&mut self, keys: usize) {
+        self.grow_for(keys);
+    }
+
+    /// Applies effects of another node without logging them. Returns their number.
+    ///
+    /// # Errors
+    /// When the bytes are not valid effects, a key belongs to another slot, or a change does not fit the existing
+    /// value. The effects before the error have been applied, so the caller must abort the import and call
+    /// [`detach`](Self::detach).
+    pub fn apply(&mut self, effects: &[u8], shift: ClockShift) -> Result<usize, CorruptEffects> {
+        let mut decode = Effect::decode(effects);
+        let mut applied = 0;
+        let mut previous = None;
+        loop {
+            let offset = decode.offset();
+            let Some(effect) = decode.next().transpose()? else { return Ok(applied) };
+            if effect.identity().is_some_and(|(db, key)| db.slot_of(key) != self.slot) {
+                return Err(CorruptEffects { offset });
+            }
+            self.apply_one(effect, previous, shift).ok_or(CorruptEffects { offset })?;
+            previous = Some(effect);
+            applied += 1;
+        }
+    }
+
+    /// Continues numbering writes after the source's latest one.
+    pub fn set_sequence(&mut self, sequence: u64) {
+        self.metadata.sequence = sequence;
+    }
+
+    /// Applies the effect that follows `previous`. Returns `None` when it does not fit the existing value.
+    fn apply_one(
+        &mut self,
+        effect: Effect<'_>,
+        previous: Option<Effect<'_>>,
+        shift: ClockShift,
+    ) -> Option<()> {
+        match effect {
+            Effect::Put { db, key, value, expires_at } => {
+                let expires_at = expires_at.map(|deadline| shift.shift(deadline));
+                self.store(shift.receiver_now, db, key, value, expires_at);
+            }
+            Effect::Append { db, key, suffix } => {
+                self.string_or_nothing(db, key)?;
+                self.extend(shift.receiver_now, db, key, suffix);
+            }
+            Effect::WriteAt { db, key, offset, part } => {
+                let index =
+                    self.find(db, key).filter(|&at| self.contains_range(at, offset, part))?;
+                self.change_part(index, offset, part);
+            }
+            Effect::Reserve { db, key, length } => {
+                let index = self.string_or_nothing(db, key)??;
+                self.reserve_string(index, length.min(VALUE_BYTES_MAX));
+            }
+            Effect::Delete { db, key } => {
+                if let Some(index) = self.find(db, key) {
+                    let entry = self.take(index);
+                    self.discard(entry);
+                    self.shrink_if_sparse(index);
+                }
+            }
+            Effect::Expire { db, key, at } => {
+                if let Some(index) = self.find(db, key) {
+                    self.change_expiry(index, Some(shift.shift(at)));
+                }
+            }
+            Effect::Persist { db, key } => {
+                if let Some(index) = self.find(db, key) {
+                    self.change_expiry(index, None);
+                }
+            }
+            Effect::Edit { db, key, of, edit } => {
+                of.with(ApplyEdit { entries: self, db, key, edit, shift })??;
+            }
+            Effect::Access { statistics } => {
+                let (db, key) = previous?.identity()?;
+                if let Some(entry) = self.find(db, key).and_then(|at| self.tables.get_mut(at)) {
+                    entry.set_access(AccessStats::received(statistics, shift));
+                }
+            }
+            Effect::Flush { db } => {
+                let all = self.take_all(db);
+                self.garbage.get_or_insert_default().detached.push(all);
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the bucket index of a string, `Some(None)` for a missing key, and `None` when the key holds another
+    /// type.
+    fn string_or_nothing(&self, db: Db, key: &[u8]) -> Option<Option<usize>> {
+        let index = self.find(db, key);
+        let entry = index.and_then(|index| self.tables.get(index));
+        entry.is_none_or(|entry| entry.value().as_string().is_some()).then_some(index)
+    }
+}
+
+/// Applies an edit of a collection that another node has made.
+struct ApplyEdit<'a, 'b> {
+    entries: &'a mut Entries<'b>,
+    db: Db,
+    key: &'a [u8],
+    edit: &'a [u8],
+    shift: ClockShift,
+}
+
+impl TypeVisitor for ApplyEdit<'_, '_> {
+    /// `None` when the edit is invalid or the key holds another type.
+    type Result = Option<()>;
+
+    fn run<T: Collection>(self) -> Option<()> {
+        let ApplyEdit { entries, db, key, edit, shift } = self;
+        let edit = T::decode(edit, shift)?;
+        entries.edit_ignoring_expiry::<T>(shift.receiver_now, db, key).ok()?.apply_unrecorded(edit);
+        Some(())
+    }
+}

@@ -1,0 +1,254 @@
+//! Counters and rarely used state of one slot.
+
+use crate::base::Db;
+use crate::base::db::ALL_DATABASES;
+use crate::entry::Entry;
+use crate::slot::expiry::ExpiryScan;
+use crate::slot::export::ExportState;
+use crate::slot::watch::{KeyChange, WatchedKeys};
+
+/// The counters of one slot, and its export if one is under way.
+///
+/// The order of the fields matters: reads need only the first eight bytes, which share a cache line with the companion.
+#[derive(Default)]
+#[repr(C)]
+pub(crate) struct SlotMetadata {
+    /// Changes whenever entries may have changed their buckets, which invalidates remembered bucket indices.
+    pub(crate) generation: u32,
+    stage: ExportStage,
+    /// Whether transactions watch keys of this slot.
+    is_watched: bool,
+    /// The sequence number of the latest write. Continues when the slot migrates to another node.
+    pub(crate) sequence: u64,
+    /// Bytes of the allocations of all entries.
+    pub(crate) entry_bytes: u64,
+    /// The counts of database 0, which is usually the only one.
+    first: KeyCounts,
+    /// Number of keys that have expired since the process started.
+    pub(crate) expired_total: u64,
+    cold: Option<Box<ColdMetadata>>,
+}
+
+const _: () =
+    assert!(size_of::<SlotMetadata>() == 8 + 5 * 8, "with the companion, two cache lines");
+
+/// Whether writes must be logged for the target of an export.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum ExportStage {
+    /// The slot is not exported.
+    #[default]
+    None,
+    /// An export is under way: writes are logged.
+    Running,
+    /// The target has everything: nothing may change.
+    Complete,
+}
+
+/// State that only few slots have at a time.
+#[derive(Default)]
+struct ColdMetadata {
+    /// The current scan for expired entries.
+    scan: Option<Box<ExpiryScan>>,
+    /// The export under way. Taken out while it is changed.
+    export: Option<Box<ExportState>>,
+    /// Changes of keys, while they are collected.
+    changed: Option<Vec<KeyChange>>,
+    /// The watchers of keys.
+    watched: Option<WatchedKeys>,
+    /// The counts of the other databases.
+    others: [KeyCounts; ALL_DATABASES as usize - 1],
+    unsharded: UnshardedBytes,
+}
+
+/// The memory of the unsharded database that lies in a slot.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct UnshardedBytes {
+    /// Bytes of the allocations of its entries.
+    entries: u64,
+    /// Bytes of entries and tables that are included in the keyspace's total for unsharded databases.
+    counted: u64,
+}
+
+/// The number of keys of one database in one slot.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct KeyCounts {
+    pub(crate) keys: u32,
+    pub(crate) expires: u32,
+}
+
+impl SlotMetadata {
+    pub(crate) fn count(&self, db: Db) -> KeyCounts {
+        match (db.index().checked_sub(1), &self.cold) {
+            (None, _) => self.first,
+            (Some(_), None) => KeyCounts::default(),
+            (Some(other), Some(cold)) => cold.others[other],
+        }
+    }
+
+    /// Counts an entry that was added.
+    pub(crate) fn add(&mut self, entry: &Entry) {
+        self.add_bytes(entry.db(), entry.allocated_bytes());
+        let expires = u32::from(entry.expires_at().is_some());
+        let count = self.count_mut(entry.db());
+        count.keys += 1;
+        count.expires += expires;
+    }
+
+    /// Subtracts an entry that is removed or about to change.
+    pub(crate) fn subtract(&mut self, entry: &Entry) {
+        self.subtract_bytes(entry.db(), entry.allocated_bytes());
+        let expires = u32::from(entry.expires_at().is_some());
+        let count = self.count_mut(entry.db());
+        count.keys -= 1;
+        count.expires -= expires;
+    }
+
+    /// Counts bytes by which the entries of `db` have grown.
+    #[inline]
+    pub(crate) fn add_bytes(&mut self, db: Db, bytes: u64) {
+        self.entry_bytes += bytes;
+        if db.is_unsharded() {
+            self.cold.get_or_insert_default().unsharded.entries += bytes;
+        }
+    }
+
+    /// Subtracts bytes by which the entries of `db` have shrunk.
+    #[inline]
+    pub(crate) fn subtract_bytes(&mut self, db: Db, bytes: u64) {
+        self.entry_bytes -= bytes;
+        if db.is_unsharded() {
+            self.cold.get_or_insert_default().unsharded.entries -= bytes;
+        }
+    }
+
+    /// Returns by how many bytes the slot's unsharded database has changed since the last call. The slot's tables, which take
+    /// `table_bytes`, count for that database while it has most of the slot's memory.
+    #[inline]
+    pub(crate) fn take_unsharded_change(&mut self, table_bytes: u64) -> i64 {
+        let Some(cold) = &mut self.cold else { return 0 };
+        let UnshardedBytes { entries, counted } = cold.unsharded;
+        let bytes = entries + if entries > self.entry_bytes / 2 { table_bytes } else { 0 };
+        cold.unsharded.counted = bytes;
+        bytes as i64 - counted as i64
+    }
+
+    /// Resets the counters after all entries were removed.
+    pub(crate) fn clear(&mut self) {
+        self.entry_bytes = 0;
+        self.first = KeyCounts::default();
+        if let Some(cold) = &mut self.cold {
+            cold.scan = None;
+            cold.others = Default::default();
+            cold.unsharded.entries = 0;
+        }
+        self.drop_cold_if_unused();
+    }
+
+    /// Returns whether writes must be logged. Reads only the first cache line.
+    #[inline]
+    pub(crate) fn stage(&self) -> ExportStage {
+        self.stage
+    }
+
+    /// Returns the state of the export under way.
+    pub(crate) fn export(&self) -> Option<&ExportState> {
+        self.cold.as_ref()?.export.as_deref()
+    }
+
+    /// Takes out the state of the export, to be set again after a change.
+    pub(crate) fn take_export(&mut self) -> Option<Box<ExportState>> {
+        self.cold.as_mut()?.export.take()
+    }
+
+    pub(crate) fn set_export(&mut self, export: Box<ExportState>) {
+        self.cold.get_or_insert_default().export = Some(export);
+    }
+
+    /// Sets the stage of the export.
+    pub(crate) fn set_stage(&mut self, stage: ExportStage) {
+        self.stage = stage;
+        if let (ExportStage::None, Some(cold)) = (stage, &mut self.cold) {
+            cold.export = None;
+            self.drop_cold_if_unused();
+        }
+    }
+
+    /// Returns whether changes need not be recorded: the slot is neither exported nor watched.
+    #[inline]
+    pub(crate) fn is_unobserved(&self) -> bool {
+        self.stage == ExportStage::None && !self.is_watched
+    }
+
+    /// Returns the watchers of keys, if there are any.
+    pub(crate) fn watched_mut(&mut self) -> Option<&mut WatchedKeys> {
+        self.cold.as_mut()?.watched.as_mut()
+    }
+
+    pub(crate) fn set_watched(&mut self, watched: Option<WatchedKeys>) {
+        if watched.is_some() || self.cold.is_some() {
+            self.cold.get_or_insert_default().watched = watched;
+        }
+        self.note_watchers();
+    }
+
+    /// Returns the changes of keys, while they are collected.
+    pub(crate) fn changed_mut(&mut self) -> Option<&mut Vec<KeyChange>> {
+        self.cold.as_mut()?.changed.as_mut()
+    }
+
+    pub(crate) fn set_changed(&mut self, changed: Option<Vec<KeyChange>>) {
+        if changed.is_some() || self.cold.is_some() {
+            self.cold.get_or_insert_default().changed = changed;
+        }
+        self.note_watchers();
+    }
+
+    fn note_watchers(&mut self) {
+        let has_watchers = |cold: &ColdMetadata| cold.watched.is_some() || cold.changed.is_some();
+        self.is_watched = self.cold.as_deref().is_some_and(has_watchers);
+        self.drop_cold_if_unused();
+    }
+
+    /// Returns the current scan for expired entries.
+    pub(crate) fn scan_mut(&mut self) -> Option<&mut ExpiryScan> {
+        self.cold.as_mut()?.scan.as_deref_mut()
+    }
+
+    /// Takes out the current scan for expired entries, to be set again when it has continued.
+    pub(crate) fn take_scan(&mut self) -> Option<Box<ExpiryScan>> {
+        self.cold.as_mut()?.scan.take()
+    }
+
+    pub(crate) fn set_scan(&mut self, scan: Option<Box<ExpiryScan>>) {
+        match scan {
+            Some(scan) => self.cold.get_or_insert_default().scan = Some(scan),
+            None => {
+                if let Some(cold) = &mut self.cold {
+                    cold.scan = None;
+                }
+                self.drop_cold_if_unused();
+            }
+        }
+    }
+
+    fn drop_cold_if_unused(&mut self) {
+        let none = [KeyCounts::default(); ALL_DATABASES as usize - 1];
+        let is_unused = |cold: &ColdMetadata| {
+            if cold.unsharded != UnshardedBytes::default() {
+                return false;
+            }
+            let is_idle = cold.scan.is_none() && cold.export.is_none();
+            is_idle && cold.watched.is_none() && cold.changed.is_none() && cold.others == none
+        };
+        if self.stage == ExportStage::None && self.cold.as_deref().is_some_and(is_unused) {
+            self.cold = None;
+        }
+    }
+
+    fn count_mut(&mut self, db: Db) -> &mut KeyCounts {
+        match db.index().checked_sub(1) {
+            None => &mut self.first,
+            Some(other) => &mut self.cold.get_or_insert_default().others[other],
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! State that all slots of a keyspace share: used memory, the backlogs of exports and the eviction rule.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+use crate::base::DbKind;
+use crate::base::heat_model::HeatModel;
+use crate::log::backlog::BacklogBudget;
+
+/// Number of per-thread counters. With more threads, some share a counter.
+const PARTS: usize = 16;
+/// A thread adds its count to the total when it exceeds this many bytes.
+const PART_BYTES_MAX: i64 = 16 * 1024;
+
+/// State that all slots of a keyspace share.
+#[derive(Debug, Default)]
+pub(crate) struct SharedState {
+    pub(crate) backlogs: BacklogBudget,
+    /// The eviction rule of each kind of databases.
+    pub(crate) heats: [HeatModel; 2],
+    pub(crate) used: MemoryCounter,
+    /// The part of `used` that unsharded databases take.
+    pub(crate) unsharded_used: MemoryCounter,
+    /// Whether expired keys are removed without delay, however much scanning that takes.
+    pub(crate) expires_promptly: AtomicBool,
+    /// Number of random numbers drawn so far.
+    pub(crate) draws: AtomicU64,
+}
+
+impl SharedState {
+    /// Returns the eviction rule of one kind of databases.
+    #[inline]
+    pub(crate) fn heat(&self, kind: DbKind) -> &HeatModel {
+        &self.heats[kind as usize]
+    }
+}
+
+/// The memory of all entries and tables in bytes. Each thread counts separately, to avoid contention on one cache line.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryCounter {
+    total: AtomicI64,
+    parts: [CounterShard; PARTS],
+}
+
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct CounterShard(AtomicI64);
+
+impl MemoryCounter {
+    /// Returns the bytes in use. Each thread may hold back up to 16 KiB of changes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.total.load(Relaxed).max(0) as u64
+    }
+
+    /// Adds the change of one slot's memory in bytes.
+    pub(crate) fn add(&self, bytes: i64) {
+        let part = &self.parts[part_of_this_thread()].0;
+        let counted = part.fetch_add(bytes, Relaxed) + bytes;
+        if counted.abs() >= PART_BYTES_MAX {
+            self.total.fetch_add(part.swap(0, Relaxed), Relaxed);
+        }
+    }
+}
+
+fn part_of_this_thread() -> usize {
+    static THREADS: AtomicUsize = AtomicUsize::new(0);
+    thread_local! { static PART: usize = THREADS.fetch_add(1, Relaxed) % PARTS; }
+    PART.with(|part| *part)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_all_threads_count_comes_together_but_for_a_small_rest() {
+        let used = MemoryCounter::default();
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| (0..10_000).for_each(|_| used.add(100)));
+            }
+        });
+        let missing = 4_000_000 - used.bytes();
+        assert!(missing < 4 * PART_BYTES_MAX as u64, "{missing}");
+        used.add(-(4_000_000 - missing as i64));
+        assert_eq!(used.bytes(), 0);
+    }
+}

@@ -1,0 +1,174 @@
+//! Copies of a few entries of one slot, which can be read while the slot is unlocked.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use annulet_ring::Slot;
+
+use crate::base::key_hash::KeyHasher;
+use crate::base::{Db, UnixMillis};
+use crate::entry::{EntryRef, Value};
+use crate::slot::expiry::NO_EXPIRY;
+use crate::slot::metadata::SlotMetadata;
+use crate::slot::shared::SharedState;
+use crate::slot::{Entries, SlotGuard};
+use crate::table::bucket::EntryTable;
+use crate::table::detached::Garbage;
+use crate::table::directory::TableDirectory;
+use crate::table::prefetch::TableAddress;
+use crate::table::tables::Tables;
+use crate::value::AnyCollection;
+
+/// Copies of entries, as they were when [`SlotGuard::snapshot`] took them. Large values are shared with the slot, whose next
+/// write copies the part that it changes.
+///
+/// Commands read it through the same [`Entries`] as a slot. What they change is lost.
+pub struct Snapshot<'k> {
+    slot: Slot,
+    hash: &'k KeyHasher,
+    shared: &'k SharedState,
+    rows: EntryTable,
+    directory: Option<Box<TableDirectory>>,
+    metadata: SlotMetadata,
+    table_address: TableAddress,
+    next_expiry: AtomicU64,
+    garbage: Option<Box<Garbage>>,
+}
+
+impl Snapshot<'_> {
+    /// Returns the copies, to be read like the entries of a slot.
+    pub fn entries(&mut self) -> Entries<'_> {
+        Entries {
+            slot: self.slot,
+            hash: self.hash,
+            tables: Tables { own: &mut self.rows, directory: &mut self.directory },
+            metadata: &mut self.metadata,
+            table_address: &self.table_address,
+            next_expiry: &self.next_expiry,
+            shared: self.shared,
+            garbage: &mut self.garbage,
+        }
+    }
+
+    fn put(&mut self, now: UnixMillis, db: Db, key: &[u8], entry: EntryRef<'_>) {
+        let (expires_at, mut copies) = (entry.expires_at(), self.entries());
+        match (entry.shared_value(), entry.value()) {
+            (Some(shared), _) => copies.put_shared(now, db, key, Arc::clone(shared), expires_at),
+            (None, Value::String(value)) => copies.put(now, db, key, value, expires_at),
+            (None, value) => {
+                if let Some(members) = value.collection() {
+                    copies.put_collection(now, db, key, members, expires_at);
+                }
+            }
+        }
+    }
+}
+
+impl<'k, S> SlotGuard<'k, S> {
+    /// Returns copies of the entries of these keys, which counts as a use of each. Keys that do not exist are left out.
+    pub fn snapshot<'n>(
+        &mut self,
+        now: UnixMillis,
+        db: Db,
+        keys: impl IntoIterator<Item = &'n [u8]>,
+    ) -> Snapshot<'k> {
+        let (hash, shared) = self.shared();
+        let mut snapshot = Snapshot {
+            slot: self.slot(),
+            hash,
+            shared,
+            rows: EntryTable::new(),
+            directory: None,
+            metadata: SlotMetadata::default(),
+            table_address: TableAddress::default(),
+            next_expiry: AtomicU64::new(NO_EXPIRY),
+            garbage: None,
+        };
+        let mut entries = self.entries();
+        for key in keys {
+            if let Some(entry) = entries.get(now, db, key) {
+                snapshot.put(now, db, key, entry);
+            }
+        }
+        snapshot
+    }
+}
+
+impl<S> SlotGuard<'_, S> {
+    /// Returns whether these keys have not changed since `copies` was taken, at the moment `copied`. May return false for unchanged
+    /// hashes and streams.
+    pub fn has_same<'n>(
+        &mut self,
+        now: UnixMillis,
+        db: Db,
+        mut keys: impl Iterator<Item = &'n [u8]>,
+        (copies, copied): (&mut Snapshot<'_>, UnixMillis),
+    ) -> bool {
+        let (mut entries, mut copies) = (self.entries(), copies.entries());
+        keys.all(|key| match (entries.peek(now, db, key), copies.peek(copied, db, key)) {
+            (Some(entry), Some(copy)) => is_same(entry.value(), copy.value()),
+            (entry, copy) => entry.is_none() && copy.is_none(),
+        })
+    }
+}
+
+fn is_same(value: Value<'_>, copy: Value<'_>) -> bool {
+    match (value, copy) {
+        // A large string is shared, and then need not be compared.
+        (Value::String(value), Value::String(copy)) => std::ptr::eq(value, copy) || value == copy,
+        (Value::Packed(of, value), Value::Packed(copied, copy)) => of == copied && value == copy,
+        (Value::Large(value), Value::Large(copy)) => match (value, copy) {
+            (AnyCollection::Set(value), AnyCollection::Set(copy)) => value.is_clone_of(copy),
+            (AnyCollection::List(value), AnyCollection::List(copy)) => value.is_clone_of(copy),
+            (AnyCollection::SortedSet(value), AnyCollection::SortedSet(copy)) => {
+                value.is_clone_of(copy)
+            }
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Keyspace;
+    use crate::value::{Set, SetEdit};
+
+    const NOW: UnixMillis = UnixMillis(1_000);
+
+    #[test]
+    fn a_snapshot_keeps_what_the_slot_changes_later() {
+        let db = Db::new(0).unwrap();
+        let keyspace = Keyspace::new(0x5eed, |_| ());
+        let slot = Slot::of_key(b"{k}set");
+        let mut guard = keyspace.lock(slot);
+        for number in 0..10_000 {
+            let member = format!("member:{number}");
+            let mut entries = guard.entries();
+            let mut set = entries.edit::<Set>(NOW, db, b"{k}set").unwrap();
+            set.apply(SetEdit::Add(member.as_bytes()));
+        }
+        guard.entries().put(NOW, db, b"{k}text", b"old", Some(UnixMillis(2_000)));
+        let keys: [&[u8]; 3] = [b"{k}set", b"{k}text", b"{k}missing"];
+        let mut snapshot = guard.snapshot(NOW, db, keys);
+        assert!(guard.has_same(NOW, db, keys.into_iter(), (&mut snapshot, NOW)));
+        let mut entries = guard.entries();
+        let mut set = entries.edit::<Set>(NOW, db, b"{k}set").unwrap();
+        set.apply(SetEdit::Remove(b"member:7"));
+        drop(set);
+        assert!(!guard.has_same(NOW, db, keys.into_iter(), (&mut snapshot, NOW)));
+        guard.entries().remove(NOW, db, b"{k}set");
+        guard.entries().put(NOW, db, b"{k}text", b"new", None);
+        drop(guard);
+
+        let mut copies = snapshot.entries();
+        let set = copies.get(NOW, db, b"{k}set").unwrap().value().view::<Set>().unwrap();
+        assert_eq!(set.len(), 10_000);
+        let text = copies.get(NOW, db, b"{k}text").unwrap();
+        assert_eq!(text.value().as_string(), Some(&b"old"[..]));
+        assert_eq!(text.expires_at(), Some(UnixMillis(2_000)));
+        assert!(copies.get(NOW, db, b"{k}missing").is_none());
+        assert!(copies.get(UnixMillis(2_000), db, b"{k}text").is_none(), "it expires here too");
+    }
+}

@@ -1,0 +1,90 @@
+//! Entries that were removed from a slot and are not freed yet.
+
+use std::fmt;
+
+use crate::base::Db;
+use crate::entry::Entry;
+use crate::table::bucket::{self, EntryTable};
+use crate::table::directory::TableDirectory;
+use crate::table::prefetch;
+
+/// Entries removed by a flush, an eviction or a move. Freeing many of them takes long: drop this while no slot is
+/// locked.
+#[must_use = "drop it when the slot is no longer locked"]
+#[derive(Default)]
+pub struct Detached {
+    pub(crate) rows: EntryTable,
+    pub(crate) directory: Option<Box<TableDirectory>>,
+    pub(crate) entries: Vec<Entry>,
+}
+
+/// Memory of large entries that a guard keeps until its slot is unlocked; further ones are freed at once. A script may replace
+/// a large value a thousand times.
+const GARBAGE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Entries to free when the slot has been unlocked. Boxed, since most guards have none.
+#[derive(Default)]
+pub(crate) struct Garbage {
+    pub(crate) detached: Vec<Detached>,
+    /// Memory of the single entries, in bytes.
+    bytes: u64,
+}
+
+impl Garbage {
+    /// Keeps an entry until the slot is unlocked, or frees it now if that would take too much memory.
+    pub(crate) fn add(&mut self, entry: Entry) {
+        if self.bytes < GARBAGE_BYTES_MAX {
+            self.bytes += entry.allocated_bytes();
+            self.detached.push(Detached::of(vec![entry]));
+        }
+    }
+}
+
+impl Detached {
+    pub(crate) fn of(entries: Vec<Entry>) -> Detached {
+        Detached { rows: EntryTable::new(), directory: None, entries }
+    }
+
+    /// Returns the number of entries.
+    pub fn len(&self) -> usize {
+        let in_directory = self.directory.as_ref().map_or(0, |directory| directory.len());
+        self.rows.len() + in_directory + self.entries.len()
+    }
+
+    /// Returns the memory of entries that were removed one by one, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.entries.iter().map(Entry::allocated_bytes).sum()
+    }
+
+    /// Returns the databases and keys of evicted entries.
+    pub fn evicted(&self) -> impl Iterator<Item = (Db, &[u8])> {
+        self.entries.iter().map(|entry| (entry.db(), entry.key()))
+    }
+
+    /// Returns whether there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+impl Drop for Detached {
+    fn drop(&mut self) {
+        free(std::mem::take(&mut self.rows));
+        if let Some(directory) = &mut self.directory {
+            directory.drain().for_each(free);
+        }
+    }
+}
+
+fn free(mut rows: EntryTable) {
+    for index in 0..rows.buckets() {
+        prefetch::ahead_of(&rows, index);
+        drop(bucket::take(&mut rows, index));
+    }
+}
+
+impl fmt::Debug for Detached {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Detached").field("len", &self.len()).finish()
+    }
+}

@@ -1,0 +1,84 @@
+//! The encoding of a whole collection, for another node.
+//!
+//! ```text
+//! collection = [type u8]([length, LEB128][edit])...    the edits create the collection from an empty one
+//! ```
+
+use super::{AnyCollection, Collection, Type, TypeVisitor};
+use crate::base::ClockShift;
+use crate::base::varint::{ByteReader, put_bytes};
+
+impl AnyCollection {
+    /// Appends the encoded collection to `out`. Its first byte, the type, is not 0.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.type_of() as u8);
+        let (mut edit, mut position) = (Vec::new(), Some(0));
+        while let Some(from) = position {
+            edit.clear();
+            position = self.export_from(from, usize::MAX, &mut edit);
+            put_bytes(out, &edit);
+        }
+    }
+
+    /// Decodes what [`encode`](Self::encode) has written; `None` if the bytes are invalid. `clock` converts the deadlines of
+    /// fields.
+    pub fn decode(bytes: &[u8], clock: ClockShift) -> Option<AnyCollection> {
+        let (of, edits) = bytes.split_first()?;
+        Type::of(*of)?.with(CollectionDecoder { edits: ByteReader(edits), clock })?
+    }
+}
+
+struct CollectionDecoder<'a> {
+    edits: ByteReader<'a>,
+    clock: ClockShift,
+}
+
+impl TypeVisitor for CollectionDecoder<'_> {
+    type Result = Option<AnyCollection>;
+
+    fn run<T: Collection>(self) -> Option<AnyCollection> {
+        let CollectionDecoder { mut edits, clock } = self;
+        let mut collection = T::default();
+        while !edits.is_empty() {
+            collection.apply(T::decode(edits.bytes()?, clock)?);
+        }
+        Some(collection.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::UnixMillis;
+    use crate::value::{CollectionType, Hash, HashEdit, Set, SetEdit};
+
+    #[test]
+    fn a_decoded_collection_is_equal_and_its_deadlines_follow_the_clock() {
+        let mut set = Set::default();
+        let members: Vec<_> = (0..10_000).map(|number: u32| format!("member:{number}")).collect();
+        for member in &members {
+            set.apply(SetEdit::Add(member.as_bytes()));
+        }
+        let mut bytes = Vec::new();
+        AnyCollection::from(set).encode(&mut bytes);
+        let decoded = AnyCollection::decode(&bytes, ClockShift::NONE).expect("a set");
+        let decoded = Set::of(&decoded).expect("a set").view();
+        assert!(
+            decoded.len() == 10_000 && members.iter().all(|it| decoded.contains(it.as_bytes()))
+        );
+        bytes.truncate(bytes.len() - 1);
+        assert!(AnyCollection::decode(&bytes, ClockShift::NONE).is_none());
+        assert!(AnyCollection::decode(&[], ClockShift::NONE).is_none());
+        assert!(AnyCollection::decode(&[0], ClockShift::NONE).is_none(), "a string is none");
+
+        let (mut hash, field) = (Hash::default(), b"field".as_slice());
+        hash.apply(HashEdit::Set { field, value: b"value", keeps_deadline: false });
+        hash.apply(HashEdit::SetDeadline { field, deadline: Some(UnixMillis(1_000)) });
+        bytes.clear();
+        AnyCollection::from(hash).encode(&mut bytes);
+        let later = ClockShift { sender_now: UnixMillis(0), receiver_now: UnixMillis(500) };
+        let decoded = AnyCollection::decode(&bytes, later).expect("a hash");
+        let deadline = Hash::of(&decoded).expect("a hash").view().next_deadline();
+        assert_eq!(deadline, Some(UnixMillis(1_500)));
+    }
+}
