@@ -1,6 +1,8 @@
 //! The settings of a DataNode. `config/datanode.toml` states every key with its default.
 
+pub(crate) mod eviction_policy;
 mod password;
+pub(crate) mod size;
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::PathBuf;
@@ -10,9 +12,12 @@ use annulet_net::secret::{Secret, SecretError};
 use annulet_ring::{InvalidNodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
+use self::eviction_policy::Policy;
 pub use self::password::Password;
-use crate::memory::{self, Policy};
-use crate::settings::size::memory_or_percent;
+use self::size::memory_or_percent;
+
+/// The value of `maxmemory` by which a node works out its limit itself.
+pub(crate) const AUTO: &str = "auto";
 
 /// Distance of the cluster port from the client port.
 const CLUSTER_PORT_OFFSET: u16 = 100;
@@ -274,7 +279,7 @@ impl Config {
         if self.weight == 0 {
             return Err(ConfigError::Weight);
         }
-        if self.maxmemory != memory::AUTO && memory_or_percent(&self.maxmemory, 1).is_none() {
+        if self.maxmemory != AUTO && memory_or_percent(&self.maxmemory, 1).is_none() {
             return Err(ConfigError::MaxMemory(self.maxmemory.clone()));
         }
         for (key, value) in [

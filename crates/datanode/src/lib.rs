@@ -18,46 +18,20 @@
 //! | `metrics` | the table behind INFO, `GET /metrics` and CONFIG RESETSTAT |
 //! | `lock_time` | how long slots are locked |
 
-#[cfg(annulet_sim)]
-pub mod audit;
-mod channels;
-mod clients;
-mod computing;
 mod config;
-mod control;
-mod drain;
-mod execute;
-mod fair;
-mod garbage;
-mod given_away;
-mod handoff;
-mod held;
-mod histogram;
-mod housekeeping;
-mod key_events;
-mod link;
-mod lock_time;
-mod long;
-mod memory;
-mod metrics;
-mod node;
-mod pace;
-mod scripts;
-mod server_info;
+mod exec;
+mod info;
+mod peer;
+mod server;
 mod session;
-mod settings;
-mod slot_figures;
-mod slot_work;
-mod socket;
-mod start;
-mod stats;
+mod state;
+mod tasks;
 #[cfg(test)]
 mod tests;
-mod unit;
-mod wait;
-mod waiting;
-mod workers;
+mod util;
 
 pub use config::{Config, ConfigError, Password, Ports, Resolved};
-pub use start::{DataNode, DrainError, StartError};
-pub use workers::Workers;
+pub use server::start::{DataNode, DrainError, StartError};
+#[cfg(annulet_sim)]
+pub use state::audit;
+pub use state::workers::Workers;

@@ -1,12 +1,12 @@
 //! A node with a frozen slot: which commands wait for it, and how many may. The test plays the clients and the other
 //! node.
 
-mod door;
-mod large;
-mod long;
+mod fragments;
+mod handshake;
+mod large_requests;
 mod memory;
-mod pieces;
-mod reach;
+mod offload;
+mod reachability;
 mod transactions;
 
 use std::sync::Arc;
@@ -25,14 +25,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::config::Config;
-use crate::control::Standing;
-use crate::held::Hold;
-use crate::link;
-use crate::node::{Node, WAITING_BYTES_MAX};
-use crate::session;
-use crate::start::accept;
-use crate::stats;
-use crate::workers::Workers;
+use crate::server::start::accept;
+use crate::state::busy_slots::BusyGuard;
+use crate::state::lifecycle::ControlLinkState;
+use crate::state::node::{Node, WAITING_BYTES_MAX};
+use crate::state::stats;
+use crate::state::workers::Workers;
+use crate::{peer, session};
 
 const ATTEMPT: Attempt = Attempt { generation: Generation(1), number: 1 };
 const EPOCH: Epoch = Epoch(1);
@@ -76,7 +75,7 @@ impl Member {
         accept(&member.node, client, |node, worker, stream| {
             session::serve(node, worker, stream, Mode::Standalone)
         });
-        link::listen(&member.node, peer);
+        crate::server::handshake::listen(&member.node, peer);
         member
     }
 
@@ -271,10 +270,11 @@ async fn commands_wait_beyond_their_deadline_for_backpressure_and_for_a_namenode
     for is_backpressure in [false, true] {
         let member = Member::with(Config { forward_timeout_ms: 100, ..Config::default() });
         let node = &member.node;
-        let pause = is_backpressure.then(|| Hold::new(node, &node.held, &[Slot::of_key(b"a")]));
+        let pause =
+            is_backpressure.then(|| BusyGuard::new(node, &node.held, &[Slot::of_key(b"a")]));
         match is_backpressure {
             true => member.thaw(),
-            false => drop(node.standing.send_replace(Standing::Linked)),
+            false => drop(node.standing.send_replace(ControlLinkState::Linked)),
         }
         let mut client = Wire::to(&member.client).await;
         client.send(&[CLOSED, &request(&["DEL", "a", "b"]), CLOSED].concat()).await;

@@ -17,13 +17,14 @@ use annulet_ring::Slot;
 use annulet_store::{KeyHash, UnixMillis};
 use bytes::{Buf, BytesMut};
 
-use super::order::Slots;
+use super::chunked::Size;
 use super::shared::Request;
-use super::stretches::{self, Size};
-use super::{Connection, everywhere, info, lcs, scan, scripts, transaction, transfer};
-use crate::execute::{self, KeysCommand, Ran};
-use crate::node::Node;
-use crate::socket::Lender;
+use super::{Connection, chunked, info, lcs, scan, scatter_gather, scripts, transaction, transfer};
+use crate::exec::call::Slots;
+use crate::exec::run;
+use crate::exec::run::{KeysCommand, Ran};
+use crate::state::node::Node;
+use crate::util::socket::BufferPool;
 
 /// The size of a batch. It is limited so that the first replies of a long pipeline are sent early.
 const BATCH_REQUESTS_MAX: usize = 64;
@@ -35,14 +36,14 @@ const LONG_BYTES_MIN: usize = 64 * 1024;
 
 /// Buffers that a connection uses while it works. Each worker has one set.
 #[derive(Default)]
-pub(crate) struct Workbench {
-    pub(super) lender: Lender,
+pub(crate) struct WorkerBuffers {
+    pub(super) pool: BufferPool,
     batch: Batch,
-    requests: Vec<Parsed>,
+    requests: Vec<ParsedRequest>,
 }
 
 /// A parsed request.
-struct Parsed {
+struct ParsedRequest {
     /// The command's row; `None` when its name or number of arguments is wrong.
     spec: Option<&'static Spec>,
     /// The slot of the command's first key, and the key's hash.
@@ -51,7 +52,7 @@ struct Parsed {
     length: usize,
 }
 
-impl Parsed {
+impl ParsedRequest {
     /// Returns whether the clock should be read after the request has run. `replies_bytes` is the length of the batch's
     /// replies so far.
     fn may_take_long(&self, replies_bytes: usize) -> bool {
@@ -74,7 +75,7 @@ impl Parsed {
 
 /// A request in the input.
 #[derive(Clone, Copy)]
-struct Arrived<'a> {
+struct ReceivedRequest<'a> {
     args: Args<'a>,
     /// The request's encoding, if it can be forwarded unchanged.
     encoded: Option<&'a [u8]>,
@@ -82,7 +83,7 @@ struct Arrived<'a> {
 }
 
 /// Why no further request was parsed.
-enum End {
+enum BatchEnd {
     /// The batch is full, or the last request changes how the next one has to be parsed.
     Batch,
     /// The input ends within a request, of which this many bytes are missing.
@@ -93,7 +94,7 @@ enum End {
 
 /// What the loop over a batch has to do after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum BatchFlow {
     /// Continue with the next request.
     Continue,
     /// Leave this request in the input until all earlier ones have finished.
@@ -102,7 +103,7 @@ pub(super) enum Next {
 
 impl Connection {
     /// Runs up to one batch of requests from the input. True: there may be more in it.
-    pub(super) fn run_batch(&mut self, bench: &mut Workbench) -> bool {
+    pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
         if self.session.closing || self.session.slowed_down || self.is_held() {
             if let Some(callback) = self.shared.callback.take() {
                 callback(self);
@@ -113,25 +114,25 @@ impl Connection {
         let node = Arc::clone(&self.shared.node);
         // Taken out, since requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.socket.input);
-        let end = self.read_batch(&input, bench);
-        prefetch(&node, bench);
+        let end = self.read_batch(&input, buffers);
+        prefetch(&node, buffers);
         let (mut used_bytes, mut ran, mut is_over) = (0, 0, false);
         let unsent_bytes = self.socket.unsent_bytes();
         // The batch ends when a request changes it.
         let authenticated = self.session.authenticated;
-        for (index, request) in bench.requests.iter().enumerate() {
+        for (index, request) in buffers.requests.iter().enumerate() {
             // For the first request this was checked by the caller.
             if index > 0 && (self.session.closing || self.is_held()) {
                 break;
             }
-            let args = bench.batch.args(index, &input);
+            let args = buffers.batch.args(index, &input);
             let bytes = used_bytes..used_bytes + request.length;
-            let encoded = bench.batch.is_encoded(index).then(|| &input[bytes]);
-            let arrived = Arrived { args, encoded, now_micros };
+            let encoded = buffers.batch.is_encoded(index).then(|| &input[bytes]);
+            let arrived = ReceivedRequest { args, encoded, now_micros };
             if !authenticated && request.needs_password() {
                 self.tally.commands += 1;
                 self.reject(request.spec, &Error::NoAuth);
-            } else if !args.is_empty() && self.answer(&node, request, arrived) == Next::Hold {
+            } else if !args.is_empty() && self.answer(&node, request, arrived) == BatchFlow::Hold {
                 self.blocked = true;
                 break;
             }
@@ -148,12 +149,12 @@ impl Connection {
                 break;
             }
         }
-        let all_ran = ran == bench.requests.len();
+        let all_ran = ran == buffers.requests.len();
         if !all_ran {
-            bench.batch.put_back(&mut input);
+            buffers.batch.put_back(&mut input);
         }
-        bench.batch.clear();
-        bench.requests.clear();
+        buffers.batch.clear();
+        buffers.requests.clear();
         input.advance(used_bytes);
         if ran > 0 {
             self.session.active_at_micros = now_micros;
@@ -177,21 +178,21 @@ impl Connection {
     }
 
     /// First stage: parses requests, finds their rows and slots.
-    fn read_batch(&mut self, input: &[u8], bench: &mut Workbench) -> End {
+    fn read_batch(&mut self, input: &[u8], buffers: &mut WorkerBuffers) -> BatchEnd {
         let keyspace = self.shared.node.keyspace();
         let db = self.session.db;
         let mut start = 0;
-        while bench.requests.len() < BATCH_REQUESTS_MAX {
+        while buffers.requests.len() < BATCH_REQUESTS_MAX {
             let length = match self.parser.parse(&input[start..]) {
                 Ok(Progress::Request { length, .. }) => length,
                 Ok(Progress::Incomplete { missing_bytes_min }) => {
-                    return End::Input { missing_bytes: missing_bytes_min };
+                    return BatchEnd::Input { missing_bytes: missing_bytes_min };
                 }
-                Err(error) => return End::Error(error),
+                Err(error) => return BatchEnd::Error(error),
             };
-            bench.batch.push(&mut self.parser, start);
+            buffers.batch.push(&mut self.parser, start);
             start += length;
-            let args = bench.batch.args(bench.requests.len(), input);
+            let args = buffers.batch.args(buffers.requests.len(), input);
             let spec = annulet_commands::resolve(args).ok();
             let key = spec.and_then(|spec| spec.keys.first(args)).map(|at| args.at(at));
             let place = key.map(|key| {
@@ -199,22 +200,22 @@ impl Connection {
                 keyspace.prefetch_slot(slot);
                 (slot, keyspace.hash(slot, db, key))
             });
-            bench.requests.push(Parsed { spec, place, length });
-            if bench.batch.is_closed() || spec.is_some_and(Spec::ends_batch) {
-                return End::Batch;
+            buffers.requests.push(ParsedRequest { spec, place, length });
+            if buffers.batch.is_closed() || spec.is_some_and(Spec::ends_batch) {
+                return BatchEnd::Batch;
             }
         }
-        End::Batch
+        BatchEnd::Batch
     }
 
     /// Handles the end of a batch. True: there may be more requests in the input.
-    fn after_batch(&mut self, end: End, input: &mut BytesMut) -> bool {
+    fn after_batch(&mut self, end: BatchEnd, input: &mut BytesMut) -> bool {
         match end {
-            End::Batch => return !self.session.closing,
-            End::Input { missing_bytes } => self.missing_bytes = missing_bytes,
-            End::Error(_) if self.session.closing => {}
-            End::Error(ProtocolError::Foreign(foreign)) => self.turn_away(foreign),
-            End::Error(error) => {
+            BatchEnd::Batch => return !self.session.closing,
+            BatchEnd::Input { missing_bytes } => self.missing_bytes = missing_bytes,
+            BatchEnd::Error(_) if self.session.closing => {}
+            BatchEnd::Error(ProtocolError::Foreign(foreign)) => self.turn_away(foreign),
+            BatchEnd::Error(error) => {
                 let error = self.told(error, input);
                 self.reply(|reply| reply.error(&error));
                 self.session.closing = true;
@@ -230,12 +231,17 @@ impl Connection {
     }
 
     /// Runs a request, and discards its reply if the client does not want it (CLIENT REPLY).
-    fn answer(&mut self, node: &Arc<Node>, parsed: &Parsed, arrived: Arrived<'_>) -> Next {
+    fn answer(
+        &mut self,
+        node: &Arc<Node>,
+        parsed: &ParsedRequest,
+        arrived: ReceivedRequest<'_>,
+    ) -> BatchFlow {
         // Nothing to discard while every reply is wanted: CLIENT REPLY OFF and SKIP write no reply themselves.
         let before = (!self.session.wants_every_reply())
             .then(|| (self.socket.output.len(), self.shared.replies.borrow().mark()));
         let next = self.request(node, parsed, arrived);
-        if next == Next::Continue
+        if next == BatchFlow::Continue
             && !self.session.wants_reply()
             && !parsed.is_subscription()
             && let Some((length, mark)) = before
@@ -259,18 +265,23 @@ impl Connection {
         Error::Other(format!("ERR Protocol error: unauthenticated {what} length"))
     }
 
-    fn request(&mut self, node: &Arc<Node>, parsed: &Parsed, arrived: Arrived<'_>) -> Next {
-        let Arrived { args, encoded, now_micros } = arrived;
+    fn request(
+        &mut self,
+        node: &Arc<Node>,
+        parsed: &ParsedRequest,
+        arrived: ReceivedRequest<'_>,
+    ) -> BatchFlow {
+        let ReceivedRequest { args, encoded, now_micros } = arrived;
         let Some(spec) = parsed.spec else {
             if annulet_resp::is_http(args.name()) {
                 self.turn_away(Foreign::Http);
-                return Next::Continue;
+                return BatchFlow::Continue;
             }
             // Resolved again to get the text of the error.
             if let Err(error) = annulet_commands::resolve(args) {
                 self.refuse(&error);
             }
-            return Next::Continue;
+            return BatchFlow::Continue;
         };
         self.session.command = spec.name;
         self.has_written |= spec.is_write();
@@ -280,10 +291,10 @@ impl Connection {
             && let Err(error) = self.check_subscribed(spec)
         {
             self.reject(Some(spec), &error);
-            return Next::Continue;
+            return BatchFlow::Continue;
         }
         if self.shared.published.get() > 0 && self.waits_for_messages(request) {
-            return Next::Hold;
+            return BatchFlow::Hold;
         }
         if let Run::Transaction(step) = spec.run {
             self.tally.commands += 1;
@@ -296,12 +307,12 @@ impl Connection {
         if self.queue.is_some() && !transaction::runs_at_once(spec) {
             self.tally.commands += 1;
             self.enqueue(request);
-            return Next::Continue;
+            return BatchFlow::Continue;
         }
         if spec.group == Group::Scripting {
             match spec.run {
                 // SCRIPT FLUSH must not overtake the requests before it, which may need the scripts.
-                Run::Session(_) if !self.shared.is_idle() => return Next::Hold,
+                Run::Session(_) if !self.shared.is_idle() => return BatchFlow::Hold,
                 _ => scripts::cache(node, request),
             }
         }
@@ -317,11 +328,11 @@ impl Connection {
             }
         } else if matches!(spec.run, Run::Session(_)) && !info::needs_other_nodes(&request) {
             self.session_command(node, request, now_micros);
-        } else if self.spread(node, request) == Next::Hold {
-            return Next::Hold;
+        } else if self.spread(node, request) == BatchFlow::Hold {
+            return BatchFlow::Hold;
         }
         self.tally.commands += 1;
-        Next::Continue
+        BatchFlow::Continue
     }
 
     /// Runs a command that takes any number of keys. `length` is that of the encoded request in bytes.
@@ -332,72 +343,72 @@ impl Connection {
         request: Request<'_>,
         length: usize,
         now: UnixMillis,
-    ) -> Next {
+    ) -> BatchFlow {
         let Request { spec, args, db, .. } = request;
         match Size::of(spec, args, length) {
-            Size::TooLarge => self.fail(&stretches::too_large(spec)),
+            Size::TooLarge => self.fail(&chunked::too_large(spec)),
             _ if matches!(spec.run, Run::Blocking(_)) => {
                 return self.blocking_command(node, command, request, now);
             }
             Size::Small => {
-                let slots = execute::slots_of(spec, db, args);
+                let slots = run::slots_of(spec, db, args);
                 // No slot keeps a script without keys, and so its messages, behind earlier commands.
                 if slots.is_empty() && !self.shared.is_idle() {
-                    return Next::Hold;
+                    return BatchFlow::Hold;
                 }
                 self.keys_command(node, command, request, &slots, now);
             }
-            Size::Large if !self.shared.is_idle() => return Next::Hold,
-            Size::Large => stretches::spawn(&self.shared, request),
+            Size::Large if !self.shared.is_idle() => return BatchFlow::Hold,
+            Size::Large => chunked::spawn(&self.shared, request),
         }
         self.tally.commands += 1;
-        Next::Continue
+        BatchFlow::Continue
     }
 
     /// Runs a command that involves other nodes or takes long, exclusively.
-    fn spread(&mut self, node: &Arc<Node>, request: Request<'_>) -> Next {
+    fn spread(&mut self, node: &Arc<Node>, request: Request<'_>) -> BatchFlow {
         let Request { spec, args, db, .. } = request;
         if let Run::Slots { check, .. } = spec.run {
             if let Err(error) = check(args) {
                 self.fail(&error);
             } else if !self.shared.is_idle() {
-                return Next::Hold;
+                return BatchFlow::Hold;
             } else {
-                everywhere::spawn(&self.shared, request);
+                scatter_gather::spawn(&self.shared, request);
             }
         } else if let Run::Keys(_) = spec.run {
             if !self.shared.is_idle() {
-                return Next::Hold;
+                return BatchFlow::Hold;
             }
             transfer::spawn(&self.shared, request);
         } else if let Run::Session(_) = spec.run {
             if !self.shared.is_idle() {
-                return Next::Hold;
+                return BatchFlow::Hold;
             }
             info::spawn(&self.shared, request, &self.local);
         } else if let Run::Lcs = spec.run {
             if let Err(error) = lcs::check(args, db) {
                 self.fail(&error);
             } else if !self.shared.is_idle() {
-                return Next::Hold;
+                return BatchFlow::Hold;
             } else {
                 lcs::spawn(&self.shared, request);
             }
         } else if let Run::PubSub(command) = spec.run {
             if !self.shared.is_idle() {
-                return Next::Hold;
+                return BatchFlow::Hold;
             }
             return self.pub_sub(node, command, request);
         } else if let Run::Scan = spec.run {
             if let Err(error) = Scan::parse(args) {
                 self.fail(&error);
             } else if !self.shared.is_idle() {
-                return Next::Hold;
+                return BatchFlow::Hold;
             } else {
                 scan::spawn(&self.shared, request);
             }
         }
-        Next::Continue
+        BatchFlow::Continue
     }
 
     /// Runs a command on keys at once if possible, else queues it for its slots.
@@ -420,10 +431,10 @@ impl Connection {
             let ran = match replies.is_empty() {
                 true => {
                     let mut reply = self.socket.reply(version);
-                    execute::run_keys(node, command, at, args, slots, &mut reply)
+                    run::run_keys(node, command, at, args, slots, &mut reply)
                 }
                 false => replies.push_with(|out| {
-                    execute::run_keys_apart(node, command, at, args, slots, (out, version))
+                    run::run_keys_apart(node, command, at, args, slots, (out, version))
                 }),
             };
             if let Ran::Done(lookups) = ran {
@@ -465,16 +476,16 @@ impl Connection {
 }
 
 /// Second and third stage: prefetches the buckets, then the entries.
-fn prefetch(node: &Node, bench: &Workbench) {
+fn prefetch(node: &Node, buffers: &WorkerBuffers) {
     let keyspace = node.keyspace();
-    for (slot, hash) in bench.requests.iter().filter_map(|request| request.place) {
+    for (slot, hash) in buffers.requests.iter().filter_map(|request| request.place) {
         keyspace.prefetch_bucket(slot, hash);
     }
     // A single request would only wait for its bucket here instead of later.
-    if bench.requests.len() == 1 {
+    if buffers.requests.len() == 1 {
         return;
     }
-    for (slot, hash) in bench.requests.iter().filter_map(|request| request.place) {
+    for (slot, hash) in buffers.requests.iter().filter_map(|request| request.place) {
         keyspace.prefetch_entry(slot, hash);
     }
 }

@@ -10,17 +10,19 @@ use annulet_ring::Slot;
 use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
-use super::alone::{self, Alone};
-use super::batch::Next;
-use super::frame::Head;
-use super::shared::{Request, Shared};
-use super::{Connection, forward};
-use crate::execute::{self, KeysCommand};
-use crate::link::wire_waiting::{BlockRequest, BlockResult};
-use crate::link::{Link, Word, exchange};
-use crate::node::Node;
-use crate::wait::{self, Cancellation};
-use crate::waiting::{self, Blocked, CHECK_INTERVAL, Since, TURN_MS, Waited};
+use super::barrier::BarrierCommand;
+use super::batch::BatchFlow;
+use super::frame::RequestHead;
+use super::shared::{ConnectionState, Request};
+use super::{Connection, barrier, forward};
+use crate::exec::blocking::{ArrivalOrder, BlockedRequest, CHECK_INTERVAL, TURN_MS, WaitOutcome};
+use crate::exec::run::KeysCommand;
+use crate::exec::{blocking, run};
+use crate::peer::wire_blocking::{BlockRequest, BlockResult};
+use crate::peer::{Link, PeerResponse, exchange};
+use crate::state::node::Node;
+use crate::util::notify;
+use crate::util::notify::Cancellation;
 
 /// Pause before a request is repeated that could not run, in milliseconds.
 const RETRY_PAUSE_MS: u64 = 5;
@@ -42,20 +44,20 @@ impl Connection {
         command: KeysCommand,
         request: Request<'_>,
         now: UnixMillis,
-    ) -> Next {
-        let slots = execute::slots_of(request.spec, request.db, request.args);
+    ) -> BatchFlow {
+        let slots = run::slots_of(request.spec, request.db, request.args);
         match (timeout(request.spec, request.args), &slots[..]) {
             (Err(error), _) => self.fail(&error),
             (Ok(Some(timeout_ms)), &[slot]) => {
                 if !self.shared.is_idle() {
-                    return Next::Hold;
+                    return BatchFlow::Hold;
                 }
                 spawn(&self.shared, slot, timeout_ms, request);
             }
             (Ok(_), _) => self.keys_command(node, command, request, &slots, now),
         }
         self.tally.commands += 1;
-        Next::Continue
+        BatchFlow::Continue
     }
 }
 
@@ -68,10 +70,10 @@ fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
 }
 
 /// Runs a blocking command whose keys are all in `slot`, with a timeout in milliseconds.
-fn spawn(shared: &Rc<Shared>, slot: Slot, timeout_ms: u64, request: Request<'_>) {
+fn spawn(shared: &Rc<ConnectionState>, slot: Slot, timeout_ms: u64, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
     shared.is_blocked.set(true);
-    alone::spawn(shared, request, async move |shared, command, out| {
+    barrier::spawn(shared, request, async move |shared, command, out| {
         let ended = run(shared, command, (slot, timeout_ms), out).await;
         shared.is_blocked.set(false);
         ended
@@ -81,8 +83,8 @@ fn spawn(shared: &Rc<Shared>, slot: Slot, timeout_ms: u64, request: Request<'_>)
 
 /// Runs the command until it has a reply or is cancelled: at least once, however short its timeout is.
 async fn run(
-    shared: &Shared,
-    command: &Alone,
+    shared: &ConnectionState,
+    command: &BarrierCommand,
     (slot, timeout_ms): (Slot, u64),
     out: &mut BytesMut,
 ) -> Result<(), Error> {
@@ -118,25 +120,27 @@ async fn run(
             }
         }
         let budget_ms = deadline.saturating_sub(now).min(TURN_MS);
-        let turn = Turn { slot, since, has_waited: has_run, budget_ms };
+        let turn = WaitRound { slot, since, has_waited: has_run, budget_ms };
         match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
-            Waited::Reply(reply) => {
+            WaitOutcome::Reply(reply) => {
                 out.extend_from_slice(&reply);
                 return Ok(());
             }
-            Waited::Again(_) | Waited::NotNow if shared.has_hung_up() => shared.client.close(),
-            Waited::NotNow if blocking.cancellation.is_cancelled() => {}
-            Waited::Again(pinned) => {
+            WaitOutcome::Again(_) | WaitOutcome::NotNow if shared.has_hung_up() => {
+                shared.client.close()
+            }
+            WaitOutcome::NotNow if blocking.cancellation.is_cancelled() => {}
+            WaitOutcome::Again(pinned) => {
                 has_run = true;
                 args = pinned;
                 failing_since_ms = None;
                 let reached_ms = clock::boot_millis();
                 if reached_ms < now + budget_ms {
                     // The slot has moved; this node may learn the new owner later than the old one did.
-                    wait::for_change(&mut changes, reached_ms + RETRY_PAUSE_MS).await;
+                    notify::for_change(&mut changes, reached_ms + RETRY_PAUSE_MS).await;
                 }
             }
-            Waited::NotNow => {
+            WaitOutcome::NotNow => {
                 let now = clock::boot_millis();
                 if now
                     >= *failing_since_ms.get_or_insert(now) + shared.node.config.forward_timeout_ms
@@ -145,38 +149,46 @@ async fn run(
                         reason: format!("The owner of slot {slot} cannot be reached"),
                     });
                 }
-                wait::for_change(&mut changes, now + RETRY_PAUSE_MS).await;
+                notify::for_change(&mut changes, now + RETRY_PAUSE_MS).await;
             }
         }
     }
 }
 
 /// One wait at the owner of the slot.
-struct Turn {
+struct WaitRound {
     slot: Slot,
-    since: Since,
+    since: ArrivalOrder,
     /// Whether the client has waited before.
     has_waited: bool,
     budget_ms: u64,
 }
 
-/// Waits once at the owner of the slot, for [`TURN_MS`](crate::waiting::TURN_MS) at most.
+/// Waits once at the owner of the slot, for [`TURN_MS`](crate::exec::blocking::TURN_MS) at most.
 async fn ask(
-    shared: &Shared,
-    command: &Alone,
-    Turn { slot, since, has_waited, budget_ms }: Turn,
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    WaitRound { slot, since, has_waited, budget_ms }: WaitRound,
     args: OwnedArgs,
     cancellation: &Cancellation,
-) -> Result<Waited, Error> {
+) -> Result<WaitOutcome, Error> {
     let (head, view) = (command.head, shared.node.view());
     if view.owner(slot) == Some(&shared.node.me()) {
-        let Head { spec, db, version } = head;
+        let RequestHead { spec, db, version } = head;
         let cancellation = cancellation.clone();
-        let blocked =
-            Blocked { spec, db, version, args, since, has_waited, origin: None, cancellation };
-        return Ok(waiting::wait(&shared.node, slot, blocked, budget_ms).await);
+        let blocked = BlockedRequest {
+            spec,
+            db,
+            version,
+            args,
+            since,
+            has_waited,
+            origin: None,
+            cancellation,
+        };
+        return Ok(blocking::wait(&shared.node, slot, blocked, budget_ms).await);
     }
-    let Some(route) = forward::route(shared, &view, slot) else { return Ok(Waited::NotNow) };
+    let Some(route) = forward::route(shared, &view, slot) else { return Ok(WaitOutcome::NotNow) };
     let mut request = BytesMut::new();
     write_request(&mut request, args.as_args().iter());
     // Each sign of life of the owner extends this deadline.
@@ -200,18 +212,21 @@ async fn ask(
             word.await
         }
     };
-    if let (Some(wait), Word::Unknown(..)) = (shared.remote_wait.take(), &word) {
+    if let (Some(wait), PeerResponse::Unknown(..)) = (shared.remote_wait.take(), &word) {
         // The owner is late, and must take no element when it goes on.
         wait.link.end_wait(wait.id);
     }
     match word {
-        Word::Gathered(parts) => {
+        PeerResponse::Gathered(parts) => {
             let result = parts.first().and_then(|(_, result)| BlockResult::decode(result));
-            Ok(result.map_or(Waited::NotNow, BlockResult::into_waited))
+            Ok(result.map_or(WaitOutcome::NotNow, BlockResult::into_waited))
         }
-        Word::Unknown(reason, _) if head.spec.is_write() => {
+        PeerResponse::Unknown(reason, _) if head.spec.is_write() => {
             Err(forward::unknown(head.spec, &reason))
         }
-        Word::Unsent(_) | Word::Unknown(..) | Word::NotHere | Word::Reply(_) => Ok(Waited::NotNow),
+        PeerResponse::Unsent(_)
+        | PeerResponse::Unknown(..)
+        | PeerResponse::NotHere
+        | PeerResponse::Reply(_) => Ok(WaitOutcome::NotNow),
     }
 }

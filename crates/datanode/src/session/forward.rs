@@ -12,16 +12,18 @@ use annulet_ring::Slot;
 use annulet_store::UnixMillis;
 
 use super::frame::Route;
-use super::obstacle::Obstacle;
-use super::order::{Attempt, Command, FrameId, Ground, Settled};
-use super::shared::Shared;
-use super::{long, split};
-use crate::execute::{self, KeysCommand, Ran};
-use crate::link::wire::{Forward, LIMITS, NO_ROOM, Verdict};
-use crate::link::{Answer, Asker, Link};
-use crate::node::Node;
-use crate::server_info::cluster_host_and_port;
-use crate::{stats, wait};
+use super::order::{Attempt, Command, Executor, FrameId, Settled};
+use super::retry::WaitReason;
+use super::shared::ConnectionState;
+use super::{offload, split};
+use crate::exec::run;
+use crate::exec::run::{KeysCommand, Ran};
+use crate::info::server_view::cluster_host_and_port;
+use crate::peer::wire::{Forward, ForwardResult, LIMITS, NO_ROOM};
+use crate::peer::{Answer, Link, Links, ResponseHandler};
+use crate::state::node::Node;
+use crate::state::stats;
+use crate::util::notify;
 
 /// Pause before an owner that could not be reached is tried again, unless the topology changes first, in milliseconds.
 pub(super) const RETRY_PAUSE_MS: u64 = 20;
@@ -29,20 +31,20 @@ pub(super) const RETRY_PAUSE_MS: u64 = 20;
 const REDIRECT_PATIENCE_MS: u64 = 100;
 
 /// Returns the link to the owner of a slot, if it is another node that can be reached.
-pub(super) fn route(shared: &Shared, view: &View, slot: Slot) -> Option<Route<Rc<Link>>> {
+pub(super) fn route(shared: &ConnectionState, view: &View, slot: Slot) -> Option<Route<Rc<Link>>> {
     let node = &shared.node;
     let member = view.owner_member(slot).filter(|member| member.node != node.me())?;
-    let owner = shared.worker.links.to(node, &shared.worker, member);
+    let owner = shared.worker.local::<Links>().to(node, &shared.worker, member);
     Some(Route { owner, topology: view.version() })
 }
 
 /// Runs or sends commands that are ready, and starts the task that retries blocked ones.
-pub(super) fn advance(shared: &Rc<Shared>) {
+pub(super) fn advance(shared: &Rc<ConnectionState>) {
     let mut order = shared.order.borrow_mut();
     let (mut started, mut published) = (Vec::new(), 0);
     if order.is_ready() {
         shared.tried_at(change(&shared.node));
-        let mut here = Here { shared, started, published };
+        let mut here = LocalExecutor { shared, started, published };
         order.advance(&mut here);
         (started, published) = (here.started, here.published);
     }
@@ -51,7 +53,7 @@ pub(super) fn advance(shared: &Rc<Shared>) {
     shared.note_published(published);
     for command in started {
         match command.slots.len() {
-            0 | 1 => long::spawn(shared, command),
+            0 | 1 => offload::spawn(shared, command),
             _ => split::spawn(shared, command),
         }
     }
@@ -69,7 +71,7 @@ fn change(node: &Node) -> u64 {
 }
 
 /// Retries blocked lanes after each change, and after a pause.
-async fn retry(shared: Rc<Shared>) {
+async fn retry(shared: Rc<ConnectionState>) {
     let mut changes = shared.node.changes();
     let mut tried_ms = clock::boot_millis();
     while let Some(until) = next_try(&shared, tried_ms + RETRY_PAUSE_MS) {
@@ -77,7 +79,7 @@ async fn retry(shared: Rc<Shared>) {
         if now == shared.tried.get() && clock::boot_millis() < until {
             tokio::select! {
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(wait::until(until)) => {}
+                () = tokio::time::sleep(notify::until(until)) => {}
                 () = shared.blocked.raised() => {}
             }
             continue;
@@ -93,37 +95,37 @@ async fn retry(shared: Rc<Shared>) {
 }
 
 /// Returns when a blocked lane is to be retried even without a change, in boot milliseconds, but not before `soon`.
-fn next_try(shared: &Shared, soon: u64) -> Option<u64> {
+fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     let order = shared.order.borrow();
     let tries = order.obstacles().map(|(obstacle, deadline)| match obstacle {
         // In time to renew the deadline.
-        Obstacle::Closed => deadline.min(soon + shared.node.config.forward_timeout_ms / 4),
-        Obstacle::NoOwner => deadline,
-        Obstacle::Promised => patience(shared, deadline),
-        Obstacle::Unreachable(_) => deadline.min(soon),
+        WaitReason::Closed => deadline.min(soon + shared.node.config.forward_timeout_ms / 4),
+        WaitReason::NoOwner => deadline,
+        WaitReason::Promised => patience(shared, deadline),
+        WaitReason::Unreachable(_) => deadline.min(soon),
     });
     tries.min()
 }
 
 /// Returns until when a command with this deadline waits for a slot that is promised to this node.
-fn patience(shared: &Shared, deadline: u64) -> u64 {
+fn patience(shared: &ConnectionState, deadline: u64) -> u64 {
     deadline.saturating_sub(shared.node.config.forward_timeout_ms) + REDIRECT_PATIENCE_MS
 }
 
 /// Runs waiting commands on this node.
-struct Here<'a> {
-    shared: &'a Rc<Shared>,
+struct LocalExecutor<'a> {
+    shared: &'a Rc<ConnectionState>,
     started: Vec<Rc<Command>>,
     /// Number of the last message that the commands have published; 0 if none.
     published: u64,
 }
 
-impl Ground<Rc<Link>> for Here<'_> {
+impl Executor<Rc<Link>> for LocalExecutor<'_> {
     fn attempt(
         &mut self,
         slot: Slot,
         command: &Command,
-        last: Option<&Obstacle>,
+        last: Option<&WaitReason>,
     ) -> Attempt<Rc<Link>> {
         let (shared, now) = (self.shared, clock::boot_millis());
         let node = &shared.node;
@@ -136,7 +138,7 @@ impl Ground<Rc<Link>> for Here<'_> {
         if !shared.has_room_at(command.place) && node.view().owner(slot) == Some(&node.me()) {
             // Backpressure: tried again after a pause, for as long as the client needs.
             command.deadline.set(now + node.config.forward_timeout_ms);
-            return Attempt::Blocked(Obstacle::Unreachable(
+            return Attempt::Blocked(WaitReason::Unreachable(
                 "earlier replies are unread".to_owned(),
             ));
         }
@@ -148,12 +150,12 @@ impl Ground<Rc<Link>> for Here<'_> {
                 return Attempt::Settled;
             }
             (Ran::Long, _) => return Attempt::Long,
-            (Ran::Wait, _) => Obstacle::Closed,
+            (Ran::Wait, _) => WaitReason::Closed,
             // The owner has redirected the client here, and this node has not received that configuration yet.
             (Ran::Elsewhere, Mode::Cluster)
                 if is_about_to_be_ours(shared, slot) && now < patience(shared, deadline) =>
             {
-                Obstacle::Promised
+                WaitReason::Promised
             }
             (Ran::Elsewhere, Mode::Cluster) => match address(shared, slot) {
                 Some(address) => {
@@ -162,13 +164,13 @@ impl Ground<Rc<Link>> for Here<'_> {
                     shared.fail(command.place, command.head.version, &error);
                     return Attempt::Settled;
                 }
-                None => Obstacle::NoOwner,
+                None => WaitReason::NoOwner,
             },
             (Ran::Elsewhere, Mode::Standalone | Mode::Unsharded) => {
                 match route(shared, &shared.node.view(), slot) {
                     Some(route) if !is_late => return Attempt::Elsewhere(route),
                     Some(_) => last.cloned().unwrap_or_else(|| overdue(shared, slot)),
-                    None => Obstacle::NoOwner,
+                    None => WaitReason::NoOwner,
                 }
             }
         };
@@ -177,7 +179,7 @@ impl Ground<Rc<Link>> for Here<'_> {
         let is_due = now + timeout_ms / 2 >= deadline;
         // The slot may have reopened since the command was tried.
         let is_passing = || shared.node.will_reopen(slot) || shared.node.is_open(slot);
-        if is_due && obstacle == Obstacle::Closed && is_passing() {
+        if is_due && obstacle == WaitReason::Closed && is_passing() {
             command.deadline.set(now + timeout_ms);
         }
         if now < command.deadline.get() {
@@ -193,7 +195,7 @@ impl Ground<Rc<Link>> for Here<'_> {
 }
 
 /// Returns the address for cluster clients of a slot's owner, if it is another node.
-pub(super) fn address(shared: &Shared, slot: Slot) -> Option<String> {
+pub(super) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     let (view, me) = (shared.node.view(), shared.node.me());
     let owner = view.owner_member(slot).filter(|member| member.node != me)?;
     let (host, port) = cluster_host_and_port(&owner.addresses);
@@ -201,21 +203,21 @@ pub(super) fn address(shared: &Shared, slot: Slot) -> Option<String> {
 }
 
 /// The error for a command that was not sent in time, because earlier ones were not answered.
-fn overdue(shared: &Shared, slot: Slot) -> Obstacle {
+fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
     let view = shared.node.view();
     let reason = view.owner(slot).and_then(|owner| shared.node.unreachable.reason(owner));
     let silent = || "it has not answered the commands before this one".to_owned();
-    Obstacle::Unreachable(reason.unwrap_or_else(silent))
+    WaitReason::Unreachable(reason.unwrap_or_else(silent))
 }
 
 /// Whether this node holds a complete copy of the slot that the NameNode has not confirmed yet.
-fn is_about_to_be_ours(shared: &Shared, slot: Slot) -> bool {
+fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
     let guard = shared.node.keyspace().lock(slot);
     matches!(guard.companion().state(), SlotState::Learner { sealed: true, .. })
 }
 
 /// Runs a waiting command on this node if possible, and stores its reply.
-fn run_here(shared: &Shared, slot: Slot, command: &Command) -> Ran {
+fn run_here(shared: &ConnectionState, slot: Slot, command: &Command) -> Ran {
     let (head, now) = (command.head, UnixMillis(clock::unix_millis()));
     let mut parser = RequestParser::new(LIMITS);
     let parsed = parser.parse(&command.request);
@@ -227,7 +229,7 @@ fn run_here(shared: &Shared, slot: Slot, command: &Command) -> Ran {
     let args = parser.args(&command.request);
     let slots = [slot];
     let out_of = (&mut out, head.version);
-    let ran = execute::run_keys_apart(&shared.node, keys, (head.db, now), args, &slots, out_of);
+    let ran = run::run_keys_apart(&shared.node, keys, (head.db, now), args, &slots, out_of);
     if let Ran::Done(lookups) = ran {
         shared.node.stats.look(lookups);
         shared.answer(command.place, &out);
@@ -236,12 +238,12 @@ fn run_here(shared: &Shared, slot: Slot, command: &Command) -> Ran {
 }
 
 /// Sends a frame to its owner.
-pub(super) fn send(shared: &Rc<Shared>, id: FrameId) {
+pub(super) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
     let sent = {
         let order = shared.order.borrow();
         let Some(frame) = order.frame(id) else { return };
         stats::add(&shared.node.stats.forwarded, frame.commands.len() as u64);
-        let asker = Rc::clone(shared) as Rc<dyn Asker>;
+        let asker = Rc::clone(shared) as Rc<dyn ResponseHandler>;
         frame.owner.ask((asker, id), frame.deadline, |id, out| {
             Forward {
                 id,
@@ -261,7 +263,7 @@ pub(super) fn send(shared: &Rc<Shared>, id: FrameId) {
     }
 }
 
-impl Asker for Shared {
+impl ResponseHandler for ConnectionState {
     fn answered(&self, id: usize, answer: Answer<'_>) -> bool {
         match answer {
             Answer::Results(table, replies) => {
@@ -286,40 +288,40 @@ impl Asker for Shared {
     }
 }
 
-impl Shared {
+impl ConnectionState {
     /// Notes for [`retry`] the number of changes at which lanes were tried.
     fn tried_at(&self, change: u64) {
         self.tried.set(self.tried.get().min(change));
     }
 
     /// Stores the replies of an answer, and puts back the commands that did not run.
-    fn settle<'a>(&self, id: FrameId, verdicts: impl Iterator<Item = Verdict<'a>>) {
+    fn settle<'a>(&self, id: FrameId, verdicts: impl Iterator<Item = ForwardResult<'a>>) {
         let (mut order, mut replies) = (self.order.borrow_mut(), self.replies.borrow_mut());
         for (index, verdict) in verdicts.enumerate() {
-            if verdict == Verdict::Later {
+            if verdict == ForwardResult::Later {
                 continue;
             }
             let Some(sent) = order.unsettled(id, index) else { continue };
             let settled = match verdict {
-                Verdict::Reply(reply) => {
+                ForwardResult::Reply(reply) => {
                     replies.fill(sent.place, reply);
                     Settled::Answered
                 }
-                Verdict::Later | Verdict::Again => Settled::Again,
-                Verdict::NotHere => {
+                ForwardResult::Later | ForwardResult::Again => Settled::Again,
+                ForwardResult::NotHere => {
                     // The number first, then the view: a change in between leads to one more try.
                     self.tried_at(change(&self.node));
                     match order.frame(id).map(|frame| frame.topology) {
                         Some(topology) if topology == self.node.view().version() => {
-                            Settled::Blocked(Obstacle::Closed)
+                            Settled::Blocked(WaitReason::Closed)
                         }
                         Some(_) | None => Settled::Again,
                     }
                 }
-                Verdict::NoRoom | Verdict::Bad => {
+                ForwardResult::NoRoom | ForwardResult::Bad => {
                     self.tried_at(change(&self.node));
                     let reason = match verdict {
-                        Verdict::NoRoom => {
+                        ForwardResult::NoRoom => {
                             // Backpressure: the owner is up, and the commands that wait there end.
                             let timeout_ms = self.node.config.forward_timeout_ms;
                             order.extend_frame(id, clock::boot_millis() + timeout_ms);
@@ -327,7 +329,7 @@ impl Shared {
                         }
                         _ => "it does not know the command",
                     };
-                    Settled::Blocked(Obstacle::Unreachable(reason.to_owned()))
+                    Settled::Blocked(WaitReason::Unreachable(reason.to_owned()))
                 }
             };
             order.settle(id, index, settled);
@@ -339,7 +341,7 @@ impl Shared {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();
         for (index, _) in order.all_unsettled(id) {
-            order.settle(id, index, Settled::Blocked(Obstacle::Unreachable(reason.to_owned())));
+            order.settle(id, index, Settled::Blocked(WaitReason::Unreachable(reason.to_owned())));
         }
     }
 
@@ -350,7 +352,7 @@ impl Shared {
         let version = order.frame(id).map(|frame| frame.version).unwrap_or_default();
         for (index, sent, again) in order.all_unknown(id) {
             let settled = match again {
-                true => Settled::Blocked(Obstacle::Unreachable(reason.to_owned())),
+                true => Settled::Blocked(WaitReason::Unreachable(reason.to_owned())),
                 false => {
                     self.fail(sent.place, version, &unknown(sent.spec, reason));
                     Settled::Answered

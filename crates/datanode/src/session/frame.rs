@@ -6,7 +6,7 @@ use annulet_ring::Slot;
 use annulet_store::Db;
 use bytes::BytesMut;
 
-use super::replies::Place;
+use super::replies::ReplyIndex;
 
 /// Commands in one frame.
 const FRAME_COMMANDS_MAX: usize = 256;
@@ -19,7 +19,7 @@ const FIRST_COMMANDS: usize = 8;
 
 /// Properties of a command that are needed besides its arguments.
 #[derive(Clone, Copy)]
-pub(crate) struct Head {
+pub(crate) struct RequestHead {
     pub(crate) spec: &'static Spec,
     pub(crate) db: Db,
     pub(crate) version: Version,
@@ -34,8 +34,8 @@ pub(crate) struct Route<O> {
 
 /// A command in a frame; its request ends at offset `end`.
 #[derive(Clone, Copy)]
-pub(crate) struct Sent {
-    pub(crate) place: Place,
+pub(crate) struct SentCommand {
+    pub(crate) place: ReplyIndex,
     pub(crate) spec: &'static Spec,
     pub(crate) slot: Slot,
     pub(crate) end: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Frame<O> {
     pub(crate) topology: u64,
     /// The concatenated requests.
     pub(crate) requests: BytesMut,
-    pub(crate) commands: Vec<Sent>,
+    pub(crate) commands: Vec<SentCommand>,
     /// Number of commands that are not settled.
     pub(crate) unsettled: usize,
     /// The frame is sent or about to be: no command is added.
@@ -63,7 +63,7 @@ pub(crate) struct Frame<O> {
 }
 
 impl<O> Frame<O> {
-    pub(crate) fn new(route: Route<O>, head: Head, deadline: u64) -> Self {
+    pub(crate) fn new(route: Route<O>, head: RequestHead, deadline: u64) -> Self {
         Self {
             owner: route.owner,
             db: head.db,
@@ -78,7 +78,7 @@ impl<O> Frame<O> {
     }
 
     /// Whether a command with a request of `length` bytes may be added. Any fits into an empty frame.
-    pub(crate) fn takes(&self, head: Head, length: usize) -> bool {
+    pub(crate) fn takes(&self, head: RequestHead, length: usize) -> bool {
         !self.sent
             && self.db == head.db
             && self.version == head.version
@@ -90,13 +90,13 @@ impl<O> Frame<O> {
     pub(crate) fn add(
         &mut self,
         slot: Slot,
-        (place, head): (Place, Head),
+        (place, head): (ReplyIndex, RequestHead),
         write: impl FnOnce(&mut BytesMut),
     ) -> usize {
         let start = self.requests.len();
         write(&mut self.requests);
         let end = self.requests.len();
-        self.commands.push(Sent { place, spec: head.spec, slot, end, settled: false });
+        self.commands.push(SentCommand { place, spec: head.spec, slot, end, settled: false });
         self.unsettled += 1;
         end - start
     }

@@ -8,13 +8,15 @@ use annulet_net::clock;
 use annulet_resp::Reply;
 use annulet_ring::{Slot, SlotSet};
 
-use super::alone;
+use super::barrier;
 use super::owners::by_owner;
-use super::shared::{Request, Shared};
-use crate::link::wire::GatherRequest;
-use crate::link::{Word, exchange};
-use crate::metrics::{self, Figures, KEYSPACE, UnshardedCounts};
-use crate::server_info::host_and_port;
+use super::shared::{ConnectionState, Request};
+use crate::info::metrics;
+use crate::info::metrics::{Figures, KEYSPACE};
+use crate::info::server_view::host_and_port;
+use crate::peer::wire::GatherRequest;
+use crate::peer::{PeerResponse, exchange};
+use crate::state::unsharded_counts::UnshardedCounts;
 
 /// How long INFO waits for other nodes. It then leaves their databases out and does not fail, because clients send INFO to
 /// check a new connection.
@@ -32,10 +34,10 @@ pub(super) fn needs_other_nodes(request: &Request<'_>) -> bool {
 }
 
 /// Runs INFO on an idle connection. `local` is the address that the client connected to.
-pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>, local: &str) {
+pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>, local: &str) {
     let (_, port) = host_and_port(local);
     shared.node.stats.calls.count(annulet_commands::number(request.spec), 1);
-    alone::spawn(shared, request, async move |shared, command, out| {
+    barrier::spawn(shared, request, async move |shared, command, out| {
         let counts = count(shared).await;
         let mut figures = Figures::new(&shared.node, Mode::Unsharded, port);
         figures.cluster_counts = Some(counts);
@@ -48,7 +50,7 @@ pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>, local: &str) {
 }
 
 /// Counts the keys of all unsharded databases whose owners answer within [`TIMEOUT_MS`].
-async fn count(shared: &Shared) -> UnshardedCounts {
+async fn count(shared: &ConnectionState) -> UnshardedCounts {
     let until_ms = clock::boot_millis() + TIMEOUT_MS;
     let link_deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     let (db, mut counts) = (Mode::Unsharded.first_db(), UnshardedCounts::default());
@@ -64,7 +66,9 @@ async fn count(shared: &Shared) -> UnshardedCounts {
         for answer in answers {
             let left = Duration::from_millis(until_ms.saturating_sub(clock::boot_millis()));
             // An answer that has arrived is taken also after the timeout.
-            if let Ok(Word::Gathered(parts)) = tokio::time::timeout(left, answer.word()).await {
+            if let Ok(PeerResponse::Gathered(parts)) =
+                tokio::time::timeout(left, answer.word()).await
+            {
                 parts.iter().for_each(|(_, part)| counts.merge_encoded(part));
             }
         }

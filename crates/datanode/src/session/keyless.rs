@@ -8,11 +8,11 @@ use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
-use super::shared::{Request, Shared};
-use super::{Connection, alone, everywhere, scripts, transaction};
-use crate::node::Node;
-use crate::server_info::ServerView;
-use crate::settings::change_cluster;
+use super::shared::{ConnectionState, Request};
+use super::{Connection, barrier, scatter_gather, scripts, transaction};
+use crate::info::server_view::ServerView;
+use crate::state::node::Node;
+use crate::state::settings::change_cluster;
 
 impl Connection {
     /// Runs a command without keys.
@@ -30,7 +30,7 @@ impl Connection {
         }
         if spec.group == Group::Scripting {
             node.stats.calls.count(annulet_commands::number(spec), 1);
-            return alone::spawn(&self.shared, request, async move |shared, command, out| {
+            return barrier::spawn(&self.shared, request, async move |shared, command, out| {
                 *out = scripts::run(shared, spec, command.args.as_args()).await?;
                 Ok(())
             });
@@ -38,7 +38,7 @@ impl Connection {
         if matches!(spec.name, "client|kill" | "client|unblock") && node.clients.count_blocked() > 0
         {
             node.stats.calls.count(annulet_commands::number(spec), 1);
-            return alone::spawn(&self.shared, request, async move |shared, command, out| {
+            return barrier::spawn(&self.shared, request, async move |shared, command, out| {
                 *out = run_deferred(shared, spec, command.args.as_args()).await?;
                 shared.node.clients.cancellations_confirmed().await;
                 Ok(())
@@ -75,7 +75,7 @@ impl Connection {
             }
         }
         if let Some(change) = change {
-            everywhere::change_settings(&self.shared, request, change);
+            scatter_gather::change_settings(&self.shared, request, change);
         }
     }
 
@@ -104,7 +104,7 @@ impl Connection {
 
 /// Runs a command without keys as part of the command that runs exclusively. Returns its reply.
 pub(super) async fn run_deferred(
-    shared: &Shared,
+    shared: &ConnectionState,
     spec: &Spec,
     args: Args<'_>,
 ) -> Result<BytesMut, Error> {

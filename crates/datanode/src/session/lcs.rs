@@ -8,12 +8,12 @@ use annulet_resp::{Args, Error, Reply};
 use annulet_store::Db;
 use tokio::sync::Semaphore;
 
-use super::alone::{self, Alone};
-use super::frame::Head;
-use super::shared::{Request, Shared};
-use super::split::{self, Split};
-use super::stretches;
-use crate::fair::Stretch;
+use super::barrier::BarrierCommand;
+use super::frame::RequestHead;
+use super::shared::{ConnectionState, Request};
+use super::split::SplitRequest;
+use super::{barrier, chunked, split};
+use crate::util::time_slice::TimeSlice;
 
 /// Steps of a comparison between two reads of the clock.
 const STEPS: usize = 32 * 1024;
@@ -30,27 +30,31 @@ pub(super) fn check(args: Args<'_>, db: Db) -> Result<(), Error> {
 }
 
 /// Runs a command that [`check`] has accepted.
-pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
-    alone::spawn(shared, request, async |shared, command, out| {
+pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
         run(shared, command, &mut Reply::new(out, command.head.version)).await
     });
 }
 
-async fn run(shared: &Shared, command: &Alone, reply: &mut Reply<'_>) -> Result<(), Error> {
+async fn run(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    reply: &mut Reply<'_>,
+) -> Result<(), Error> {
     let args = command.args.as_args();
     let _turn = TURN.acquire().await;
     let request = Lcs::request(args);
     let spec = annulet_commands::find_internal(request.as_args().name()).ok_or(Error::Syntax)?;
-    let split = Split {
-        head: Head { spec, ..command.head },
+    let split = SplitRequest {
+        head: RequestHead { spec, ..command.head },
         args: request.as_args(),
         deadline: clock::boot_millis() + shared.node.config.forward_timeout_ms,
     };
-    stretches::check_slot(shared, &split).await?;
+    chunked::check_slot(shared, &split).await?;
     let [a, b] = split::run_parts(shared, &split, 0..2).await?.into_strings();
     let lcs = Lcs::parse(args)?;
     let mut comparison = lcs.compare(a, b)?;
-    let mut pause = Stretch::new();
+    let mut pause = TimeSlice::new();
     while !comparison.go_on(STEPS) {
         pause.step().await;
     }

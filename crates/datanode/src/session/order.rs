@@ -14,7 +14,7 @@
 //! So the commands of a slot run in the order in which they were sent, however often its owner changes; different slots
 //! do not wait for each other.
 
-mod lane;
+mod slot_queue;
 
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
@@ -25,13 +25,11 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
-use self::lane::{Lane, SlotHasher};
-use super::frame::{Frame, Head, Route, Sent};
-use super::obstacle::Obstacle;
-use super::replies::Place;
-
-/// Slots of a command, in ascending order without duplicates.
-pub(crate) type Slots = SmallVec<[Slot; 2]>;
+use self::slot_queue::{SlotHasher, SlotQueue};
+use super::frame::{Frame, RequestHead, Route, SentCommand};
+use super::replies::ReplyIndex;
+use super::retry::WaitReason;
+use crate::exec::call::Slots;
 
 /// The largest number of frames of one connection that are under way. Further commands fill the next ones.
 const FRAMES_IN_FLIGHT_MAX: usize = 16;
@@ -41,8 +39,8 @@ const KEPT_LANES_MAX: usize = 28;
 /// A command that waits in the lanes of its slots.
 pub(crate) struct Command {
     /// The place of the command's reply; also the command's rank within a lane.
-    pub(crate) place: Place,
-    pub(crate) head: Head,
+    pub(crate) place: ReplyIndex,
+    pub(crate) head: RequestHead,
     pub(crate) slots: Slots,
     /// The encoded request.
     pub(crate) request: Vec<u8>,
@@ -57,17 +55,17 @@ pub(crate) enum Attempt<O> {
     /// The command takes long: it has to be started, as one on several slots.
     Long,
     /// The command cannot run now.
-    Blocked(Obstacle),
+    Blocked(WaitReason),
     /// Another node owns the slot.
     Elsewhere(Route<O>),
 }
 
 /// Runs the commands that are ready.
-pub(crate) trait Ground<O> {
+pub(crate) trait Executor<O> {
     /// Runs a command on this node if possible, or returns its owner. `last` is why it could not run before.
-    fn attempt(&mut self, slot: Slot, command: &Command, last: Option<&Obstacle>) -> Attempt<O>;
+    fn attempt(&mut self, slot: Slot, command: &Command, last: Option<&WaitReason>) -> Attempt<O>;
 
-    /// Starts a command on several slots, or one that takes long; [`Order::release`] ends it.
+    /// Starts a command on several slots, or one that takes long; [`CommandOrder::release`] ends it.
     fn start(&mut self, command: Rc<Command>);
 }
 
@@ -78,14 +76,14 @@ pub(crate) enum Settled {
     /// The command did not run, and can be tried again at once.
     Again,
     /// The command did not run, for this reason.
-    Blocked(Obstacle),
+    Blocked(WaitReason),
 }
 
 /// Identifies a frame until it is settled.
 pub(crate) type FrameId = usize;
 
 #[derive(Debug)]
-enum Holder {
+enum QueueState {
     /// The lane has sent no command: its first one may be tried.
     Nobody,
     /// A frame contains the first `commands` of the lane.
@@ -93,12 +91,12 @@ enum Holder {
     /// A command on several slots, or one that takes long.
     Command,
     /// The first command cannot run now, for this reason.
-    Obstacle(Obstacle),
+    Blocked(WaitReason),
 }
 
 /// All lanes and frames of one connection.
-pub(crate) struct Order<O> {
-    lanes: HashMap<Slot, Lane, BuildHasherDefault<SlotHasher>>,
+pub(crate) struct CommandOrder<O> {
+    lanes: HashMap<Slot, SlotQueue, BuildHasherDefault<SlotHasher>>,
     frames: Vec<Option<Frame<O>>>,
     /// Frames that are still being filled, oldest first.
     open: VecDeque<FrameId>,
@@ -113,7 +111,7 @@ pub(crate) struct Order<O> {
     bytes: usize,
 }
 
-impl<O> Default for Order<O> {
+impl<O> Default for CommandOrder<O> {
     fn default() -> Self {
         Self {
             lanes: HashMap::default(),
@@ -129,7 +127,7 @@ impl<O> Default for Order<O> {
     }
 }
 
-impl<O: PartialEq> Order<O> {
+impl<O: PartialEq> CommandOrder<O> {
     /// Whether every command has been answered.
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
@@ -156,7 +154,7 @@ impl<O: PartialEq> Order<O> {
     pub(crate) fn join(
         &mut self,
         slot: Slot,
-        (place, head, length): (Place, Head, usize),
+        (place, head, length): (ReplyIndex, RequestHead, usize),
         route: impl FnOnce() -> Option<(Route<O>, u64)>,
         write: impl FnOnce(&mut BytesMut),
     ) -> bool {
@@ -164,10 +162,10 @@ impl<O: PartialEq> Order<O> {
             None => {
                 let Some((route, deadline)) = route() else { return false };
                 let id = self.open_frame(route, (head, length), deadline);
-                self.lanes.insert(slot, Lane::held(Holder::Frame { id, commands: 1 }));
+                self.lanes.insert(slot, SlotQueue::held(QueueState::Frame { id, commands: 1 }));
                 id
             }
-            Some(Lane { holder: Holder::Frame { id, commands }, queue, .. })
+            Some(SlotQueue { holder: QueueState::Frame { id, commands }, queue, .. })
                 if queue.is_empty()
                     && self.frames[*id].as_ref().is_some_and(|frame| frame.takes(head, length)) =>
             {
@@ -191,7 +189,7 @@ impl<O: PartialEq> Order<O> {
         for slot in &command.slots {
             let lane = self.lanes.entry(*slot).or_insert_with(|| {
                 self.ready.push_back(*slot);
-                Lane::held(Holder::Nobody)
+                SlotQueue::held(QueueState::Nobody)
             });
             lane.queue.push_back(Rc::clone(&command));
         }
@@ -211,16 +209,16 @@ impl<O: PartialEq> Order<O> {
     }
 
     /// Tries all commands that are ready: runs them, starts them, or adds them to a frame.
-    pub(crate) fn advance(&mut self, ground: &mut impl Ground<O>) {
+    pub(crate) fn advance(&mut self, ground: &mut impl Executor<O>) {
         while let Some(slot) = self.ready.pop_front() {
             while self.try_first(slot, ground) {}
         }
     }
 
     /// Tries the first command of a lane. True: it was answered, and the next one may be tried.
-    fn try_first(&mut self, slot: Slot, ground: &mut impl Ground<O>) -> bool {
+    fn try_first(&mut self, slot: Slot, ground: &mut impl Executor<O>) -> bool {
         let Some(lane) = self.lanes.get_mut(&slot) else { return false };
-        if !matches!(lane.holder, Holder::Nobody) {
+        if !matches!(lane.holder, QueueState::Nobody) {
             return false;
         }
         let Some(command) = lane.queue.front().cloned() else {
@@ -230,7 +228,7 @@ impl<O: PartialEq> Order<O> {
         if command.slots.len() > 1 {
             if command.slots.iter().all(|&slot| self.is_first(slot, &command)) {
                 for slot in &command.slots {
-                    self.hold(*slot, Holder::Command);
+                    self.hold(*slot, QueueState::Command);
                 }
                 ground.start(command);
             }
@@ -245,7 +243,7 @@ impl<O: PartialEq> Order<O> {
                 true
             }
             Attempt::Long => {
-                lane.holder = Holder::Command;
+                lane.holder = QueueState::Command;
                 ground.start(command);
                 false
             }
@@ -253,7 +251,7 @@ impl<O: PartialEq> Order<O> {
                 if command.deadline.get() > deadline {
                     lane.extend(command.deadline.get());
                 }
-                lane.holder = Holder::Obstacle(obstacle);
+                lane.holder = QueueState::Blocked(obstacle);
                 self.block(slot);
                 false
             }
@@ -267,12 +265,12 @@ impl<O: PartialEq> Order<O> {
 
     fn is_first(&self, slot: Slot, command: &Rc<Command>) -> bool {
         self.lanes.get(&slot).is_some_and(|lane| {
-            matches!(lane.holder, Holder::Nobody)
+            matches!(lane.holder, QueueState::Nobody)
                 && lane.queue.front().is_some_and(|first| Rc::ptr_eq(first, command))
         })
     }
 
-    fn hold(&mut self, slot: Slot, holder: Holder) {
+    fn hold(&mut self, slot: Slot, holder: QueueState) {
         if let Some(lane) = self.lanes.get_mut(&slot) {
             lane.holder = holder;
         }
@@ -287,7 +285,7 @@ impl<O: PartialEq> Order<O> {
     fn open_frame(
         &mut self,
         route: Route<O>,
-        (head, length): (Head, usize),
+        (head, length): (RequestHead, usize),
         deadline: u64,
     ) -> FrameId {
         let frames = &self.frames;
@@ -323,7 +321,7 @@ impl<O: PartialEq> Order<O> {
             commands += 1;
         }
         lane.last = None;
-        lane.holder = Holder::Frame { id, commands };
+        lane.holder = QueueState::Frame { id, commands };
     }
 
     /// Returns the next frame to be sent, if there is one. The caller sends it.
@@ -343,12 +341,12 @@ impl<O: PartialEq> Order<O> {
     }
 
     /// Returns a command of a frame, if it is not settled.
-    pub(crate) fn unsettled(&self, id: FrameId, index: usize) -> Option<Sent> {
+    pub(crate) fn unsettled(&self, id: FrameId, index: usize) -> Option<SentCommand> {
         self.frame(id)?.commands.get(index).copied().filter(|sent| !sent.settled)
     }
 
     /// Returns the commands of a frame that are not settled, with their indices.
-    pub(crate) fn all_unsettled(&self, id: FrameId) -> Vec<(usize, Sent)> {
+    pub(crate) fn all_unsettled(&self, id: FrameId) -> Vec<(usize, SentCommand)> {
         let commands = self.frame(id).map_or(&[][..], |frame| &frame.commands);
         commands.iter().copied().enumerate().filter(|(_, sent)| !sent.settled).collect()
     }
@@ -356,11 +354,12 @@ impl<O: PartialEq> Order<O> {
     /// Returns the commands of a frame that are not settled, after its answer was lost, and whether each may be sent
     /// again. Reads may run twice, but not on a slot of a write that may have run: a read that was sent before it could
     /// see its value.
-    pub(crate) fn all_unknown(&self, id: FrameId) -> Vec<(usize, Sent, bool)> {
+    pub(crate) fn all_unknown(&self, id: FrameId) -> Vec<(usize, SentCommand, bool)> {
         let unsettled = self.all_unsettled(id);
         let writes = unsettled.iter().filter(|(_, sent)| sent.spec.is_write());
         let written: SmallVec<[Slot; 8]> = writes.map(|(_, sent)| sent.slot).collect();
-        let judge = |(index, sent): (usize, Sent)| (index, sent, !written.contains(&sent.slot));
+        let judge =
+            |(index, sent): (usize, SentCommand)| (index, sent, !written.contains(&sent.slot));
         unsettled.into_iter().map(judge).collect()
     }
 
@@ -390,7 +389,7 @@ impl<O: PartialEq> Order<O> {
         frame.unsettled -= 1;
         let sent = *sent;
         let Some(lane) = self.lanes.get_mut(&sent.slot) else { return };
-        let Holder::Frame { commands, .. } = &mut lane.holder else { return };
+        let QueueState::Frame { commands, .. } = &mut lane.holder else { return };
         *commands -= 1;
         let is_free = *commands == 0;
         let obstacle = match settled {
@@ -400,7 +399,7 @@ impl<O: PartialEq> Order<O> {
                 None
             }
             Settled::Again | Settled::Blocked(_) => {
-                let head = Head { spec: sent.spec, db: frame.db, version: frame.version };
+                let head = RequestHead { spec: sent.spec, db: frame.db, version: frame.version };
                 let (place, slots) = (sent.place, SmallVec::from_slice(&[sent.slot]));
                 let request = frame.request(index).to_vec();
                 let at = lane.queue.partition_point(|other| other.place < place);
@@ -432,10 +431,10 @@ impl<O: PartialEq> Order<O> {
         if lane.queue.is_empty() {
             self.lanes.remove(&slot);
         } else if let Some(obstacle) = lane.last.clone() {
-            lane.holder = Holder::Obstacle(obstacle);
+            lane.holder = QueueState::Blocked(obstacle);
             self.block(slot);
         } else {
-            lane.holder = Holder::Nobody;
+            lane.holder = QueueState::Nobody;
             self.ready.push_back(slot);
         }
     }
@@ -448,7 +447,7 @@ impl<O: PartialEq> Order<O> {
     /// Lets a command be tried again that was started and has not run.
     pub(crate) fn put_back(&mut self, command: &Command) {
         for slot in &command.slots {
-            self.hold(*slot, Holder::Nobody);
+            self.hold(*slot, QueueState::Nobody);
             self.free(*slot);
         }
     }
@@ -460,16 +459,16 @@ impl<O: PartialEq> Order<O> {
             if let Some(lane) = self.lanes.get_mut(slot) {
                 lane.queue.pop_front();
             }
-            self.hold(*slot, Holder::Nobody);
+            self.hold(*slot, QueueState::Nobody);
             self.free(*slot);
         }
     }
 
     /// Returns why each blocked lane cannot continue, with the deadline of its first command.
-    pub(crate) fn obstacles(&self) -> impl Iterator<Item = (&Obstacle, u64)> {
+    pub(crate) fn obstacles(&self) -> impl Iterator<Item = (&WaitReason, u64)> {
         self.blocked.iter().filter_map(|slot| {
             let lane = self.lanes.get(slot)?;
-            let Holder::Obstacle(obstacle) = &lane.holder else { return None };
+            let QueueState::Blocked(obstacle) = &lane.holder else { return None };
             Some((obstacle, lane.queue.front()?.deadline.get()))
         })
     }
@@ -483,8 +482,8 @@ impl<O: PartialEq> Order<O> {
     pub(crate) fn unblock(&mut self) {
         for slot in std::mem::take(&mut self.blocked) {
             if let Some(lane) = self.lanes.get_mut(&slot)
-                && let Holder::Obstacle(obstacle) =
-                    std::mem::replace(&mut lane.holder, Holder::Nobody)
+                && let QueueState::Blocked(obstacle) =
+                    std::mem::replace(&mut lane.holder, QueueState::Nobody)
             {
                 lane.last = Some(obstacle);
                 self.ready.push_back(slot);

@@ -6,11 +6,11 @@ use annulet_ring::{NodeRef, Slot};
 
 use super::forward;
 use super::frame::Route;
-use super::shared::Shared;
-use crate::link::Link;
+use super::shared::ConnectionState;
+use crate::peer::Link;
 
 /// Items of this node, of other nodes, and those whose owner is unknown or out of reach.
-pub(super) struct Owners<C> {
+pub(super) struct OwnerGroups<C> {
     pub(super) here: C,
     pub(super) there: Vec<(Route<Rc<Link>>, C)>,
     pub(super) nowhere: C,
@@ -18,11 +18,11 @@ pub(super) struct Owners<C> {
 
 /// Groups items by the owners of their slots.
 pub(super) fn by_owner<C: Default + Extend<I>, I>(
-    shared: &Shared,
+    shared: &ConnectionState,
     items: impl Iterator<Item = (Slot, I)>,
-) -> Owners<C> {
+) -> OwnerGroups<C> {
     let (view, me) = (shared.node.view(), shared.node.me());
-    let mut owners = Owners { here: C::default(), there: Vec::new(), nowhere: C::default() };
+    let mut owners = OwnerGroups { here: C::default(), there: Vec::new(), nowhere: C::default() };
     // For each owner its index in `there`; `None` is one that cannot be reached.
     let mut known: Vec<(&NodeRef, Option<usize>)> = Vec::new();
     for (slot, item) in items {

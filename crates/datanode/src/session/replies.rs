@@ -14,7 +14,7 @@ const DEAD_BYTES_MAX: usize = 1024 * 1024;
 
 /// The place of the reply to one request in the queue. Later requests have greater places.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place(u64);
+pub(crate) struct ReplyIndex(u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Segment {
@@ -26,9 +26,9 @@ enum Segment {
     Unwanted,
 }
 
-/// The state of the queue at some moment: see [`Replies::silence`].
+/// The state of the queue at some moment: see [`ReplyQueue::silence`].
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mark {
+pub(crate) struct ReplyMark {
     front_bytes: usize,
     bytes: usize,
     places: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Mark {
 /// - `segments` is empty or begins with a reply that is not ready: ready ones before it are in `front`
 /// - places count segments: the first segment has the place `left`
 #[derive(Debug, Default)]
-pub(crate) struct Replies {
+pub(crate) struct ReplyQueue {
     /// Replies that can be sent.
     front: BytesMut,
     segments: VecDeque<Segment>,
@@ -52,7 +52,7 @@ pub(crate) struct Replies {
     ready_bytes: usize,
 }
 
-impl Replies {
+impl ReplyQueue {
     /// Whether no reply is queued, so that the next one may go straight to the output.
     pub(crate) fn is_empty(&self) -> bool {
         self.segments.is_empty() && self.front.is_empty()
@@ -64,7 +64,7 @@ impl Replies {
     }
 
     /// Returns the bytes of memory that the queue takes.
-    pub(crate) fn held_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.front.capacity() + self.bytes.capacity()
     }
 
@@ -74,7 +74,7 @@ impl Replies {
     }
 
     /// Returns whether no earlier reply is missing before the one at `place`.
-    pub(crate) fn is_next(&self, place: Place) -> bool {
+    pub(crate) fn is_next(&self, place: ReplyIndex) -> bool {
         place.0 == self.left
     }
 
@@ -106,13 +106,13 @@ impl Replies {
     }
 
     /// Reserves the place of a reply that comes later.
-    pub(crate) fn reserve(&mut self) -> Place {
+    pub(crate) fn reserve(&mut self) -> ReplyIndex {
         self.segments.push_back(Segment::Waiting);
-        Place(self.left + self.segments.len() as u64 - 1)
+        ReplyIndex(self.left + self.segments.len() as u64 - 1)
     }
 
     /// Sets the reply of a reserved place.
-    pub(crate) fn fill(&mut self, place: Place, reply: &[u8]) {
+    pub(crate) fn fill(&mut self, place: ReplyIndex, reply: &[u8]) {
         let index = place.0.checked_sub(self.left).and_then(|index| usize::try_from(index).ok());
         let segment = index.and_then(|index| self.segments.get_mut(index));
         let segment = segment.filter(|segment| !matches!(segment, Segment::Ready { .. }));
@@ -133,7 +133,7 @@ impl Replies {
 
     /// Appends a part of the reply at `place`, which must be the first in the queue; [`fill`](Self::fill) adds the
     /// rest.
-    pub(crate) fn extend(&mut self, place: Place, part: &[u8]) {
+    pub(crate) fn extend(&mut self, place: ReplyIndex, part: &[u8]) {
         debug_assert_eq!(place.0, self.left, "nothing waits in front of it");
         if self.segments.front() == Some(&Segment::Waiting) {
             self.front.extend_from_slice(part);
@@ -141,8 +141,8 @@ impl Replies {
     }
 
     /// Returns the present state of the queue.
-    pub(crate) fn mark(&self) -> Mark {
-        Mark {
+    pub(crate) fn mark(&self) -> ReplyMark {
+        ReplyMark {
             front_bytes: self.front.len(),
             bytes: self.bytes.len(),
             places: self.left + self.segments.len() as u64,
@@ -150,7 +150,7 @@ impl Replies {
     }
 
     /// Discards the one reply that was added, or reserved, since `mark`.
-    pub(crate) fn silence(&mut self, mark: Mark) {
+    pub(crate) fn silence(&mut self, mark: ReplyMark) {
         self.front.truncate(mark.front_bytes);
         let added = self.bytes.len() - mark.bytes;
         self.bytes.truncate(mark.bytes);
@@ -231,7 +231,7 @@ impl Replies {
 mod tests {
     use super::*;
 
-    fn drained(replies: &mut Replies) -> Vec<u8> {
+    fn drained(replies: &mut ReplyQueue) -> Vec<u8> {
         let mut output = BytesMut::new();
         replies.drain_into(&mut output);
         output.to_vec()
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_reply_may_leave_part_by_part_unless_nobody_wants_it() {
-        let mut replies = Replies::default();
+        let mut replies = ReplyQueue::default();
         let mark = replies.mark();
         let first = replies.reserve();
         replies.extend(first, b"1");
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn replies_leave_in_the_order_of_their_requests() {
-        let mut replies = Replies::default();
+        let mut replies = ReplyQueue::default();
         let first = replies.reserve();
         replies.push(b"2");
         replies.push(b"3");
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn places_stay_right_after_earlier_ones_have_left() {
-        let mut replies = Replies::default();
+        let mut replies = ReplyQueue::default();
         let (first, second) = (replies.reserve(), replies.reserve());
         replies.fill(first, b"1");
         assert_eq!(drained(&mut replies), b"1");
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn the_buffer_of_the_output_stays_where_it_is() {
-        let mut replies = Replies::default();
+        let mut replies = ReplyQueue::default();
         let mut output = BytesMut::with_capacity(1000);
         replies.drain_into(&mut output);
         assert_eq!(output.capacity(), 1000, "nothing to take");
@@ -305,8 +305,8 @@ mod tests {
 
     #[test]
     fn a_reply_that_is_not_wanted_is_left_out_wherever_it_was_or_will_be() {
-        let mut replies = Replies::default();
-        let quietly = |replies: &mut Replies, add: fn(&mut Replies) -> Option<Place>| {
+        let mut replies = ReplyQueue::default();
+        let quietly = |replies: &mut ReplyQueue, add: fn(&mut ReplyQueue) -> Option<ReplyIndex>| {
             let mark = replies.mark();
             let place = add(replies);
             replies.silence(mark);
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn what_stands_behind_a_reply_that_is_still_to_come_is_not_sent_yet() {
-        let mut replies = Replies::default();
+        let mut replies = ReplyQueue::default();
         let first = replies.reserve();
         replies.push(&[b'x'; 10_000]);
         assert_eq!((replies.front_bytes(), replies.ready_bytes()), (0, 10_000));
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn replies_that_have_left_take_no_memory_while_others_wait() {
-        let mut replies = Replies::default();
+        let mut replies = ReplyQueue::default();
         let reply = vec![b'x'; 100_000];
         let mut oldest = replies.reserve();
         for round in 0..1000 {

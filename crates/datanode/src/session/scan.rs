@@ -13,27 +13,28 @@ use annulet_resp::{Error, Reply, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::alone::{self, Alone};
-use super::forward;
-use super::obstacle::{DeadlineRenewals, Obstacle};
-use super::shared::{Request, Shared};
-use crate::link::wire::ScanRequest;
-use crate::link::{Word, exchange, scan_here};
-use crate::node::Node;
-use crate::wait;
+use super::barrier::BarrierCommand;
+use super::retry::{DeadlineRenewals, WaitReason};
+use super::shared::{ConnectionState, Request};
+use super::{barrier, forward};
+use crate::exec::scan::scan_local;
+use crate::peer::wire::ScanRequest;
+use crate::peer::{PeerResponse, exchange};
+use crate::state::node::Node;
+use crate::util::notify;
 
 /// Pause before a slot that could not be scanned is tried again, unless there is a change before, in milliseconds.
 const RETRY_PAUSE_MS: u64 = 5;
 
 /// Runs one call of SCAN.
-pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
-    alone::spawn(shared, request, async |shared, command, out| {
+pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
         run(shared, command).await?.write(&mut Reply::new(out, command.head.version));
         Ok(())
     });
 }
 
-async fn run(shared: &Shared, command: &Alone) -> Result<Scanned, Error> {
+async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Scanned, Error> {
     let scan = Scan::parse(command.args.as_args())?;
     let mut scanned = Scanned::at(scan.cursor);
     // An unsharded database is in one slot.
@@ -72,7 +73,7 @@ async fn run(shared: &Shared, command: &Alone) -> Result<Scanned, Error> {
         } else if now >= deadline {
             return Err(obstacle.error(cursor.slot()));
         }
-        wait::for_change(&mut changes, deadline.min(now + RETRY_PAUSE_MS)).await;
+        notify::for_change(&mut changes, deadline.min(now + RETRY_PAUSE_MS)).await;
     }
     Ok(scanned)
 }
@@ -80,20 +81,20 @@ async fn run(shared: &Shared, command: &Alone) -> Result<Scanned, Error> {
 /// Continues through slots of the node that owns the cursor's slot, up to slot `last`. Returns the reason if it could
 /// not scan anything.
 async fn go_on(
-    shared: &Shared,
-    command: &Alone,
+    shared: &ConnectionState,
+    command: &BarrierCommand,
     scan: &Scan<'_>,
     last: Slot,
     scanned: &mut Scanned,
-) -> Result<Obstacle, Error> {
-    let Some(cursor) = scanned.next else { return Ok(Obstacle::Closed) };
+) -> Result<WaitReason, Error> {
+    let Some(cursor) = scanned.next else { return Ok(WaitReason::Closed) };
     let view = shared.node.view();
     if view.owner(cursor.slot()) == Some(&shared.node.me()) {
-        scan_here(&shared.node, command.head.db, scan, last, scanned).await;
-        return Ok(Obstacle::Closed);
+        scan_local(&shared.node, command.head.db, scan, last, scanned).await;
+        return Ok(WaitReason::Closed);
     }
     let Some(route) = forward::route(shared, &view, cursor.slot()) else {
-        return Ok(Obstacle::NoOwner);
+        return Ok(WaitReason::NoOwner);
     };
     let mut request = BytesMut::new();
     write_request(&mut request, scanned.rest(scan, command.args.as_args()).as_args().iter());
@@ -102,28 +103,30 @@ async fn go_on(
         ScanRequest { id, db: command.head.db, last, request: &request }.encode(out);
     });
     match answer.word().await {
-        Word::Gathered(parts) => {
+        PeerResponse::Gathered(parts) => {
             let part = parts.first().and_then(|(_, result)| Scanned::decode(result));
             match part.is_some_and(|part| scanned.advance(&part)) {
-                true => Ok(Obstacle::Closed),
+                true => Ok(WaitReason::Closed),
                 false => Err(Error::Other("ERR unexpected reply from another node".to_owned())),
             }
         }
-        Word::Unsent(reason) | Word::Unknown(reason, _) => Ok(Obstacle::Unreachable(reason)),
-        Word::NotHere | Word::Reply(_) => Ok(Obstacle::Closed),
+        PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
+            Ok(WaitReason::Unreachable(reason))
+        }
+        PeerResponse::NotHere | PeerResponse::Reply(_) => Ok(WaitReason::Closed),
     }
 }
 
 /// Continues for a cluster client, which scans each node itself: through the slots of this node, and at their new
 /// owners through those that this node has given away within the last hour.
 async fn go_on_for_one(
-    shared: &Shared,
-    command: &Alone,
+    shared: &ConnectionState,
+    command: &BarrierCommand,
     scan: &Scan<'_>,
     scanned: &mut Scanned,
-) -> Result<Obstacle, Error> {
+) -> Result<WaitReason, Error> {
     let (node, db) = (&shared.node, command.head.db);
-    while scan_here(node, db, scan, Slot::LAST, scanned).await == Access::Elsewhere
+    while scan_local(node, db, scan, Slot::LAST, scanned).await == Access::Elsewhere
         && let Some(cursor) = scanned.next
     {
         if let Some(last) = end_of_given_away(node, cursor.slot()) {
@@ -131,7 +134,7 @@ async fn go_on_for_one(
         }
         scanned.next = cursor.next_slot();
     }
-    Ok(Obstacle::Closed)
+    Ok(WaitReason::Closed)
 }
 
 /// Returns the last of the consecutive slots from `first` on that this node has given away lately; `None` if `first` is
@@ -139,5 +142,5 @@ async fn go_on_for_one(
 fn end_of_given_away(node: &Node, first: Slot) -> Option<Slot> {
     let now_ms = clock::boot_millis();
     let slots = (first.get()..).map_while(Slot::new);
-    slots.take_while(|&slot| node.given_away.lately(slot, now_ms)).last()
+    slots.take_while(|&slot| node.migration.recently_migrated.lately(slot, now_ms)).last()
 }

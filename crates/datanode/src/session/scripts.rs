@@ -1,13 +1,13 @@
-//! Requests of a client that concern the script caches of all nodes: see [`crate::scripts`].
+//! Requests of a client that concern the script caches of all nodes: see [`crate::peer::scripts`].
 
 use annulet_commands::{Killed, ScriptSource, Sha1, Spec};
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
 use super::keyless;
-use super::shared::{Request, Shared};
-use crate::node::Node;
-use crate::scripts;
+use super::shared::{ConnectionState, Request};
+use crate::peer::scripts;
+use crate::state::node::Node;
 
 /// Keeps the script that a request runs in the cache of the client's node, where the owner of any key can fetch it.
 pub(super) fn cache(node: &Node, request: Request<'_>) {
@@ -21,7 +21,7 @@ pub(super) fn cache(node: &Node, request: Request<'_>) {
 
 /// Runs a subcommand of SCRIPT on the whole cluster, as part of the command that runs exclusively. Returns its reply.
 pub(super) async fn run(
-    shared: &Shared,
+    shared: &ConnectionState,
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Result<BytesMut, Error> {

@@ -13,20 +13,19 @@ use annulet_store::Db;
 use bytes::BytesMut;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-use super::Connection;
 use super::blocking::RemoteWait;
-use super::forward;
-use super::frame::Head;
-use super::long;
-use super::order::{Command, Order, Slots};
-use super::replies::{Place, Replies};
+use super::frame::RequestHead;
+use super::order::{Command, CommandOrder};
+use super::replies::{ReplyIndex, ReplyQueue};
 use super::watch::WatchedKeys;
-use crate::clients::Client;
-use crate::link::Link;
-use crate::node::Node;
-use crate::stats;
-use crate::wait::Signal;
-use crate::workers::Worker;
+use super::{Connection, forward, offload};
+use crate::exec::call::Slots;
+use crate::peer::Link;
+use crate::state::clients::Client;
+use crate::state::node::Node;
+use crate::state::stats;
+use crate::state::workers::Worker;
+use crate::util::notify::Signal;
 
 /// Unread replies, above which no further frame is sent to other nodes. The answers to frames that are under way come
 /// on top.
@@ -68,16 +67,16 @@ impl Request<'_> {
 type Callback = Box<dyn FnOnce(&mut Connection)>;
 
 /// The state of one connection that outlives a single request.
-pub(super) struct Shared {
+pub(super) struct ConnectionState {
     pub(super) node: Arc<Node>,
     pub(super) worker: Rc<Worker>,
     /// The connection in the registry of clients.
     pub(super) client: Arc<Client>,
     pub(super) mode: Mode,
-    pub(super) replies: RefCell<Replies>,
+    pub(super) replies: RefCell<ReplyQueue>,
     /// Raised when there is a reply, or a command to start: the loop calls [`Self::start_new`] and takes the replies.
     pub(super) wake: Signal,
-    /// Whether a command runs exclusively: see [`super::alone`].
+    /// Whether a command runs exclusively: see [`super::barrier`].
     pub(super) everywhere: Cell<bool>,
     /// Whether the client waits in a blocking command. Messages for it do not wait for the reply.
     pub(super) is_blocked: Cell<bool>,
@@ -85,7 +84,7 @@ pub(super) struct Shared {
     pub(super) published: Cell<u64>,
     /// The blocking command that waits at another node.
     pub(super) remote_wait: Cell<Option<Box<RemoteWait>>>,
-    pub(super) order: RefCell<Order<Rc<Link>>>,
+    pub(super) order: RefCell<CommandOrder<Rc<Link>>>,
     /// Whether a task retries blocked lanes.
     pub(super) retrying: Cell<bool>,
     /// Raised when a lane was blocked.
@@ -117,7 +116,7 @@ pub(super) struct Shared {
     counted: Cell<(usize, usize)>,
 }
 
-impl Shared {
+impl ConnectionState {
     pub(super) fn new(
         node: Arc<Node>,
         worker: Rc<Worker>,
@@ -224,8 +223,8 @@ impl Shared {
     }
 
     /// Returns the bytes of memory that waiting commands and replies take.
-    pub(super) fn held_bytes(&self) -> usize {
-        self.order.borrow().bytes() + self.replies.borrow().held_bytes() + self.aside_bytes.get()
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.order.borrow().bytes() + self.replies.borrow().memory_bytes() + self.aside_bytes.get()
     }
 
     /// Sets the memory of the command that runs exclusively, in bytes.
@@ -243,7 +242,7 @@ impl Shared {
 
     /// Sends a part of the reply to the command that runs exclusively, if it has become long, and waits until the
     /// client has read enough. False: it is short, and stays in `part`.
-    pub(super) async fn send_part(&self, place: Place, part: &mut BytesMut) -> bool {
+    pub(super) async fn send_part(&self, place: ReplyIndex, part: &mut BytesMut) -> bool {
         if part.len() < PART_BYTES_MIN {
             return false;
         }
@@ -258,7 +257,7 @@ impl Shared {
 
     /// Returns whether a queued command may add its reply at `place`. Later replies do not count against the next one: the
     /// client cannot read them before it.
-    pub(super) fn has_room_at(&self, place: Place) -> bool {
+    pub(super) fn has_room_at(&self, place: ReplyIndex) -> bool {
         let replies = self.replies.borrow();
         let ready =
             if replies.is_next(place) { replies.front_bytes() } else { replies.ready_bytes() };
@@ -267,7 +266,7 @@ impl Shared {
     }
 
     /// Stores the reply to a queued command, unless the connection has ended.
-    pub(super) fn answer(&self, place: Place, reply: &[u8]) {
+    pub(super) fn answer(&self, place: ReplyIndex, reply: &[u8]) {
         self.replies.borrow_mut().fill(place, if self.is_abandoned.get() { &[] } else { reply });
     }
 
@@ -297,7 +296,7 @@ impl Shared {
     /// Gives a command its place among the replies and in the lanes of its slots. [`Self::start_new`] starts it.
     pub(super) fn queue(self: &Rc<Self>, slots: Slots, request: Request<'_>) {
         let place = self.replies.borrow_mut().reserve();
-        let head = Head { spec: request.spec, db: request.db, version: request.version };
+        let head = RequestHead { spec: request.spec, db: request.db, version: request.version };
         let mut order = self.order.borrow_mut();
         let length = request.length();
         if let [slot] = slots[..]
@@ -314,7 +313,7 @@ impl Shared {
         let deadline = Cell::new(self.deadline());
         let command = order.wait(Command { place, head, slots, request: bytes.into(), deadline });
         if command.slots.is_empty() {
-            long::spawn(self, command);
+            offload::spawn(self, command);
         }
     }
 
@@ -383,7 +382,7 @@ impl Shared {
     }
 
     /// Replies to a command with an error.
-    pub(super) fn fail(&self, place: Place, version: Version, error: &Error) {
+    pub(super) fn fail(&self, place: ReplyIndex, version: Version, error: &Error) {
         self.node.stats.errors.add(error);
         let mut out = BytesMut::new();
         Reply::new(&mut out, version).error(error);
@@ -391,7 +390,7 @@ impl Shared {
     }
 }
 
-impl Drop for Shared {
+impl Drop for ConnectionState {
     /// Removes the commands of a client that has gone away from the node's counters.
     fn drop(&mut self) {
         self.count_as((0, 0));

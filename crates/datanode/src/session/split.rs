@@ -1,7 +1,7 @@
 //! A command with keys of several owners: split into one part per owner, run in parallel, merged into one reply.
 //!
 //! Each owner runs its part atomically. So a command whose slots are all on one node is atomic, unless it is so large
-//! that it runs in stretches: see [`super::stretches`].
+//! that it runs in stretches: see [`super::chunked`].
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -14,23 +14,26 @@ use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
 use super::forward;
-use super::frame::{Head, Route};
-use super::merged::Merged;
-use super::obstacle::{DeadlineRenewals, Obstacle};
-use super::order::{Command, Slots};
-use super::owners::{Owners, by_owner};
-use super::shared::Shared;
-use crate::execute::{self, KeysCommand, Ran};
-use crate::link::wire::{Forward, LIMITS};
-use crate::link::{Exchanged, Link, Word, exchange};
-use crate::long::{self, Until};
-use crate::{stats, wait};
+use super::frame::{RequestHead, Route};
+use super::merge::MergedReply;
+use super::order::Command;
+use super::owners::{OwnerGroups, by_owner};
+use super::retry::{DeadlineRenewals, WaitReason};
+use super::shared::ConnectionState;
+use crate::exec::call::Slots;
+use crate::exec::offload::CommitDeadline;
+use crate::exec::run::{KeysCommand, Ran};
+use crate::exec::{offload, run};
+use crate::peer::wire::{Forward, LIMITS};
+use crate::peer::{Link, PeerResponse, PendingResponse, exchange};
+use crate::state::stats;
+use crate::util::notify;
 
 /// Indices among the keys of the command.
 type KeyIndices = Vec<usize>;
 
 /// Runs a command that holds all its lanes, and sets its reply.
-pub(super) fn spawn(shared: &Rc<Shared>, command: Rc<Command>) {
+pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<Command>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
         let mut parser = RequestParser::new(LIMITS);
@@ -43,16 +46,16 @@ pub(super) fn spawn(shared: &Rc<Shared>, command: Rc<Command>) {
 }
 
 /// A command that is being split.
-pub(super) struct Split<'a> {
-    pub(super) head: Head,
+pub(super) struct SplitRequest<'a> {
+    pub(super) head: RequestHead,
     pub(super) args: Args<'a>,
     /// The deadline of the parts, in boot milliseconds.
     pub(super) deadline: u64,
 }
 
-async fn run(shared: &Shared, command: &Command, args: Args<'_>) {
+async fn run(shared: &ConnectionState, command: &Command, args: Args<'_>) {
     let Command { place, head, .. } = *command;
-    let split = Split { head, args, deadline: command.deadline.get() };
+    let split = SplitRequest { head, args, deadline: command.deadline.get() };
     let mut out = BytesMut::new();
     match run_parts(shared, &split, 0..split.keys()).await {
         Ok(merged) => merged.write(&mut Reply::new(&mut out, head.version)),
@@ -68,12 +71,12 @@ async fn run(shared: &Shared, command: &Command, args: Args<'_>) {
 
 /// Runs the command for some of its keys, on all their owners concurrently.
 pub(super) async fn run_parts(
-    shared: &Shared,
-    split: &Split<'_>,
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
     keys: Range<usize>,
-) -> Result<Merged, Error> {
-    let mut split = Split { ..*split };
-    let mut merged = Merged::new(&split.head.spec.run, keys.clone());
+) -> Result<MergedReply, Error> {
+    let mut split = SplitRequest { ..*split };
+    let mut merged = MergedReply::new(&split.head.spec.run, keys.clone());
     let mut todo: KeyIndices = keys.clone().collect();
     let mut changes = shared.node.changes();
     let mut renewals = DeadlineRenewals::default();
@@ -89,12 +92,12 @@ pub(super) async fn run_parts(
         let Some(&first) = todo.first() else { return Ok(merged) };
         let deadline = split.deadline;
         let until = match obstacle {
-            Obstacle::Unreachable(_) => {
+            WaitReason::Unreachable(_) => {
                 deadline.min(clock::boot_millis() + forward::RETRY_PAUSE_MS)
             }
-            Obstacle::Closed | Obstacle::Promised | Obstacle::NoOwner => deadline,
+            WaitReason::Closed | WaitReason::Promised | WaitReason::NoOwner => deadline,
         };
-        wait::for_change(&mut changes, until).await;
+        notify::for_change(&mut changes, until).await;
         if clock::boot_millis() >= deadline {
             if renewals.grant(&shared.node, split.slot(first), &obstacle) {
                 split.renew_deadline(shared);
@@ -109,22 +112,23 @@ pub(super) async fn run_parts(
 struct SplitAttempt {
     /// The keys for which the command has not run.
     left: KeyIndices,
-    obstacle: Obstacle,
+    obstacle: WaitReason,
     /// The error reply of an owner, such as `-OOM`.
     refusal: Option<Error>,
 }
 
 /// Tries all remaining keys once, and waits for all owners.
 async fn round(
-    shared: &Shared,
-    split: &Split<'_>,
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
     todo: &[usize],
-    merged: &mut Merged,
+    merged: &mut MergedReply,
 ) -> Result<SplitAttempt, Error> {
     let spec = split.head.spec;
     let keys = todo.iter().map(|&key| (split.slot(key), key));
-    let Owners { here, there, nowhere: mut left } = by_owner::<KeyIndices, usize>(shared, keys);
-    let mut obstacle = Obstacle::NoOwner;
+    let OwnerGroups { here, there, nowhere: mut left } =
+        by_owner::<KeyIndices, usize>(shared, keys);
+    let mut obstacle = WaitReason::NoOwner;
     let (mut sent, mut replies) = (Vec::new(), Vec::new());
     for (route, keys) in there {
         sent.push((split.send(shared, route, &keys), keys));
@@ -134,23 +138,23 @@ async fn round(
             Some(reply) => replies.push((here, Vec::from(reply))),
             None => {
                 left.extend(here);
-                obstacle = Obstacle::Closed;
+                obstacle = WaitReason::Closed;
             }
         }
     }
     for (answer, keys) in sent {
         match answer.word().await {
-            Word::Reply(reply) => replies.push((keys, reply)),
-            Word::NotHere | Word::Gathered(..) => {
+            PeerResponse::Reply(reply) => replies.push((keys, reply)),
+            PeerResponse::NotHere | PeerResponse::Gathered(..) => {
                 left.extend(keys);
-                obstacle = Obstacle::Closed;
+                obstacle = WaitReason::Closed;
             }
-            Word::Unknown(reason, _) if spec.is_write() => {
+            PeerResponse::Unknown(reason, _) if spec.is_write() => {
                 return Err(forward::unknown(spec, &reason));
             }
-            Word::Unsent(reason) | Word::Unknown(reason, _) => {
+            PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
                 left.extend(keys);
-                obstacle = Obstacle::Unreachable(reason);
+                obstacle = WaitReason::Unreachable(reason);
             }
         }
     }
@@ -167,11 +171,11 @@ async fn round(
 
 /// Sends a command to the owner of its slots.
 pub(super) fn send(
-    shared: &Shared,
+    shared: &ConnectionState,
     route: Route<Rc<Link>>,
-    (head, deadline): (Head, u64),
+    (head, deadline): (RequestHead, u64),
     args: Args<'_>,
-) -> Exchanged {
+) -> PendingResponse {
     let mut request = BytesMut::new();
     write_request(&mut request, args.iter());
     stats::add(&shared.node.stats.forwarded, 1);
@@ -189,7 +193,7 @@ pub(super) fn send(
     })
 }
 
-impl Split<'_> {
+impl SplitRequest<'_> {
     /// Returns the error of the whole command when it has run for `ran` keys, and a part has failed with `error`. That error says
     /// that nothing was changed, which may not be true of the whole command.
     fn failure(&self, ran: usize, error: Error) -> Error {
@@ -203,24 +207,29 @@ impl Split<'_> {
     }
 
     /// Sends the part with these keys to their owner.
-    fn send(&self, shared: &Shared, route: Route<Rc<Link>>, keys: &[usize]) -> Exchanged {
+    fn send(
+        &self,
+        shared: &ConnectionState,
+        route: Route<Rc<Link>>,
+        keys: &[usize],
+    ) -> PendingResponse {
         send(shared, route, (self.head, self.deadline), self.part(keys).as_args())
     }
 
     /// Runs the part with these keys on this node. `None` if it has not run.
-    async fn run_here(&self, shared: &Shared, keys: &[usize]) -> Option<BytesMut> {
+    async fn run_here(&self, shared: &ConnectionState, keys: &[usize]) -> Option<BytesMut> {
         let head = self.head;
         let part = self.part(keys);
         let args = part.as_args();
-        let slots: Slots = execute::slots_of(head.spec, head.db, args);
+        let slots: Slots = run::slots_of(head.spec, head.db, args);
         let now = UnixMillis(clock::unix_millis());
         let mut out = BytesMut::new();
         let command = KeysCommand::of(head.spec)?;
         let (at, reply) = ((head.db, now), (&mut out, head.version));
-        let mut ran = execute::run_keys_apart(&shared.node, command, at, args, &slots, reply);
+        let mut ran = run::run_keys_apart(&shared.node, command, at, args, &slots, reply);
         if ran == Ran::Long {
-            let (at, until) = ((head.db, head.version), Until::ever());
-            (ran, out) = long::run(&shared.node, command, slots, part, at, &until).await;
+            let (at, until) = ((head.db, head.version), CommitDeadline::ever());
+            (ran, out) = offload::run(&shared.node, command, slots, part, at, &until).await;
         }
         let Ran::Done(lookups) = ran else { return None };
         shared.node.stats.look(lookups);
@@ -241,7 +250,7 @@ impl Split<'_> {
     }
 
     /// Gives the next parts a deadline as long as that of a new command.
-    pub(super) fn renew_deadline(&mut self, shared: &Shared) {
+    pub(super) fn renew_deadline(&mut self, shared: &ConnectionState) {
         self.deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     }
 

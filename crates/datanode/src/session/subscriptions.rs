@@ -8,14 +8,14 @@ use annulet_commands::{ChannelKind, Glob, Group, Message, Mode, PubSub, Run, Spe
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
-use super::batch::Next;
-use super::shared::{Request, Shared};
-use super::{Connection, alone};
-use crate::channels::{Channels, Mailbox};
-use crate::clients::Client;
-use crate::execute;
-use crate::fair::Stretch;
-use crate::node::Node;
+use super::batch::BatchFlow;
+use super::shared::{ConnectionState, Request};
+use super::{Connection, barrier};
+use crate::exec::run;
+use crate::state::clients::Client;
+use crate::state::node::Node;
+use crate::state::pubsub::{Channels, Mailbox};
+use crate::util::time_slice::TimeSlice;
 
 /// Subscriptions that end before other clients of the worker are served.
 const ENDED_AT_ONCE: usize = 128;
@@ -97,10 +97,10 @@ impl Connection {
         node: &Arc<Node>,
         command: PubSub,
         request: Request<'_>,
-    ) -> Next {
+    ) -> BatchFlow {
         let (channels, args, mode) = (&node.channels, request.args, self.shared.mode);
         if self.has_to_wait(command) {
-            return Next::Hold;
+            return BatchFlow::Hold;
         }
         let mut confirmation = None;
         match command {
@@ -135,7 +135,7 @@ impl Connection {
         match confirmation {
             Some(confirmation) if channels.has_peers() => {
                 // Messages that arrive meanwhile are queued behind the confirmation.
-                alone::spawn(&self.shared, request, async move |shared, _, out| {
+                barrier::spawn(&self.shared, request, async move |shared, _, out| {
                     shared.node.channels.replicated().await;
                     *out = confirmation;
                     Ok(())
@@ -144,7 +144,7 @@ impl Connection {
             Some(confirmation) => self.reply(|reply| reply.raw(&confirmation)),
             None => {}
         }
-        Next::Continue
+        BatchFlow::Continue
     }
 
     /// Returns whether a command on channels has to wait, and pauses the connection for that time.
@@ -173,7 +173,7 @@ impl Connection {
             return false;
         }
         let (view, me) = (self.shared.node.view(), self.shared.node.me());
-        let slots = execute::slots_of(spec, db, args);
+        let slots = run::slots_of(spec, db, args);
         let may_leave =
             is_exec && slots.is_empty() || slots.iter().any(|slot| view.owner(*slot) != Some(&me));
         if may_leave {
@@ -319,7 +319,7 @@ impl Connection {
         let node = Arc::clone(&self.shared.node);
         if subscriptions.end_some(&node) {
             tokio::task::spawn_local(async move {
-                let mut pause = Stretch::new();
+                let mut pause = TimeSlice::new();
                 while subscriptions.end_some(&node) {
                     pause.step().await;
                 }
@@ -345,7 +345,7 @@ fn write_change(
 }
 
 /// Runs no further request of the connection until `wait` has ended.
-fn pause(shared: &Rc<Shared>, wait: impl AsyncFnOnce(&Channels) + 'static) {
+fn pause(shared: &Rc<ConnectionState>, wait: impl AsyncFnOnce(&Channels) + 'static) {
     let shared = Rc::clone(shared);
     shared.everywhere.set(true);
     shared.count();

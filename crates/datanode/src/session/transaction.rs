@@ -18,17 +18,18 @@ use annulet_ring::Slot;
 use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
-use super::batch::Next;
-use super::cut::Cut;
-use super::frame::Head;
-use super::merged::Merged;
-use super::shared::{Request, Shared};
-use super::split::{self, Split};
-use super::stretches::{self, Size};
-use super::watch::{self, Registration};
-use super::{Connection, alone, keyless, scripts};
-use crate::execute::{self, KeysCommand};
-use crate::node::Node;
+use super::batch::BatchFlow;
+use super::chunked::Size;
+use super::frame::RequestHead;
+use super::merge::MergedReply;
+use super::shared::{ConnectionState, Request};
+use super::split::SplitRequest;
+use super::transaction_split::SplitCommand;
+use super::watch::Registration;
+use super::{Connection, barrier, chunked, keyless, scripts, split, watch};
+use crate::exec::run;
+use crate::exec::run::KeysCommand;
+use crate::state::node::Node;
 
 /// Memory that the queue of a transaction may take, in bytes: it has to fit into one frame between nodes. The queue also
 /// counts towards `maxmemory-clients`.
@@ -42,8 +43,8 @@ static PARTS: Spec = EXEC_PARTS;
 
 /// The commands queued since MULTI.
 #[derive(Default)]
-pub(super) struct Queue {
-    commands: Vec<Queued>,
+pub(super) struct TransactionQueue {
+    commands: Vec<QueuedCommand>,
     /// Memory of the commands, in bytes.
     bytes: usize,
     /// Whether a command was refused, so that EXEC fails.
@@ -54,12 +55,12 @@ pub(super) struct Queue {
     flushes_scripts: bool,
 }
 
-enum Queued {
+enum QueuedCommand {
     /// A command that runs under the locks of the transaction. `key` determines its slot; a command without one, such as
     /// PUBLISH, runs at the node of the others.
     Keys { key: Option<Vec<u8>>, request: Vec<u8> },
     /// A command with keys in several slots.
-    Cut(Cut),
+    Split(SplitCommand),
     /// A command on the connection or the server, which runs on this node.
     Session(&'static Spec, OwnedArgs),
     /// UNWATCH, which has no effect inside a transaction.
@@ -68,12 +69,12 @@ enum Queued {
     NoScript,
 }
 
-impl Queued {
+impl QueuedCommand {
     /// Returns the bytes of memory that the queued command takes.
-    fn held_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         let apart = match self {
             Self::Keys { key, request } => key.as_ref().map_or(0, Vec::len) + request.capacity(),
-            Self::Cut(cut) => cut.held_bytes(),
+            Self::Split(cut) => cut.memory_bytes(),
             Self::Session(_, args) => args.held_bytes(),
             Self::Unwatch | Self::NoScript => 0,
         };
@@ -81,17 +82,21 @@ impl Queued {
     }
 }
 
-impl Queue {
+impl TransactionQueue {
     /// Returns whether the reply of the keys' owners is the reply to EXEC, and nothing is left to do on this node.
     fn is_keys_only(&self) -> bool {
         !self.commands.is_empty()
             && self.new_scripts.is_empty()
-            && self.commands.iter().all(|queued| matches!(queued, Queued::Keys { .. }))
+            && self.commands.iter().all(|queued| matches!(queued, QueuedCommand::Keys { .. }))
     }
 
     /// Converts a scripting command to its queued form. No script cache changes before the transaction runs, so an EVALSHA
     /// that depends on an earlier command of the transaction is resolved here.
-    fn queued_script(&mut self, shared: &Shared, request: Request<'_>) -> Result<Queued, Error> {
+    fn queued_script(
+        &mut self,
+        shared: &ConnectionState,
+        request: Request<'_>,
+    ) -> Result<QueuedCommand, Error> {
         let (Request { spec, args, .. }, cache) = (request, &shared.node.scripts);
         let loaded = (spec.name == "script|load").then(|| ScriptSource::Text(args.at(2)));
         match ScriptSource::of(spec, args).or(loaded) {
@@ -109,7 +114,7 @@ impl Queue {
                     let request = Request { args: eval.as_args(), encoded: None, ..request };
                     return queued(request, shared.mode);
                 }
-                None if self.flushes_scripts => return Ok(Queued::NoScript),
+                None if self.flushes_scripts => return Ok(QueuedCommand::NoScript),
                 None => scripts::cache(&shared.node, request),
             },
             None if spec.name == "script|flush" && is_script_flush(args) => {
@@ -124,9 +129,9 @@ impl Queue {
     /// Moves the watchers and the commands on keys into the request that their owners run.
     fn take_request(&mut self, node: &Node, watched: &[Registration]) -> OwnedArgs {
         let keys = self.commands.iter().filter_map(|queued| match queued {
-            Queued::Keys { key, .. } => key.as_ref(),
-            Queued::Cut(cut) => cut.requests.first().map(|(key, _)| key),
-            Queued::Session(..) | Queued::Unwatch | Queued::NoScript => None,
+            QueuedCommand::Keys { key, .. } => key.as_ref(),
+            QueuedCommand::Split(cut) => cut.requests.first().map(|(key, _)| key),
+            QueuedCommand::Session(..) | QueuedCommand::Unwatch | QueuedCommand::NoScript => None,
         });
         let first_key = keys.chain(watched.iter().map(|it| &it.key)).next();
         // Stands for the first key, which may be long and would be repeated.
@@ -140,17 +145,17 @@ impl Queue {
         watched.iter().for_each(|it| add(&it.key, Part::Watched(it.watcher)));
         for queued in &mut self.commands {
             match queued {
-                Queued::Keys { key, request } => {
+                QueuedCommand::Keys { key, request } => {
                     let key = match key {
                         Some(key) => key,
                         None => anywhere.get_or_insert_with(|| routing_key(node, slot)),
                     };
                     add(key, Part::Request(&std::mem::take(request)));
                 }
-                Queued::Cut(cut) => {
+                QueuedCommand::Split(cut) => {
                     cut.requests.drain(..).for_each(|(key, part)| add(&key, Part::Request(&part)));
                 }
-                Queued::Session(..) | Queued::Unwatch | Queued::NoScript => {}
+                QueuedCommand::Session(..) | QueuedCommand::Unwatch | QueuedCommand::NoScript => {}
             }
         }
         args
@@ -159,7 +164,7 @@ impl Queue {
     /// Runs the commands without keys, and writes the reply to EXEC. `replies` are those of the commands on keys.
     async fn finish(
         self,
-        shared: &Shared,
+        shared: &ConnectionState,
         mut replies: impl Iterator<Item = Vec<u8>>,
         version: Version,
         out: &mut BytesMut,
@@ -169,11 +174,11 @@ impl Queue {
         let mut keyless_bytes = 0;
         for queued in self.commands {
             match queued {
-                Queued::Keys { .. } => reply.raw(&replies.next().unwrap_or_default()),
-                Queued::Cut(cut) => cut.replies.merge(&mut replies, reply),
-                Queued::Unwatch => reply.ok(),
-                Queued::NoScript => reply.error(&no_script()),
-                Queued::Session(spec, args) => {
+                QueuedCommand::Keys { .. } => reply.raw(&replies.next().unwrap_or_default()),
+                QueuedCommand::Split(cut) => cut.replies.merge(&mut replies, reply),
+                QueuedCommand::Unwatch => reply.ok(),
+                QueuedCommand::NoScript => reply.error(&no_script()),
+                QueuedCommand::Session(spec, args) => {
                     let ran = match spec.group {
                         _ if keyless_bytes > KEYLESS_REPLIES_BYTES_MAX => Err(Error::Other(
                             "ERR not run: the replies of the transaction take too much memory"
@@ -213,7 +218,7 @@ impl Connection {
         step: Transaction,
         request: Request<'_>,
         now_micros: u64,
-    ) -> Next {
+    ) -> BatchFlow {
         let other = |text: &str| Error::Other(text.to_owned());
         match (step, self.queue.is_some()) {
             (Transaction::Multi, false) => {
@@ -223,7 +228,7 @@ impl Connection {
             (Transaction::Multi, true) => self.fail(&other("ERR MULTI calls can not be nested")),
             (Transaction::Exec, false) => self.fail(&other("ERR EXEC without MULTI")),
             (Transaction::Exec, true) if !self.shared.is_idle() && self.is_exec_exclusive() => {
-                return Next::Hold;
+                return BatchFlow::Hold;
             }
             (Transaction::Exec, true) => self.exec(node, request, now_micros),
             (Transaction::Discard, false) => self.fail(&other("ERR DISCARD without MULTI")),
@@ -234,15 +239,15 @@ impl Connection {
             (Transaction::Watch, true) => {
                 self.fail(&other("ERR WATCH inside MULTI is not allowed"));
             }
-            (Transaction::Watch, false) if !self.shared.is_idle() => return Next::Hold,
+            (Transaction::Watch, false) if !self.shared.is_idle() => return BatchFlow::Hold,
             (Transaction::Watch, false) => watch::spawn(&self.shared, request),
-            (Transaction::Unwatch, true) => self.put(Queued::Unwatch),
+            (Transaction::Unwatch, true) => self.put(QueuedCommand::Unwatch),
             (Transaction::Unwatch, false) => {
                 self.forget_transaction();
                 self.reply(|reply| reply.ok());
             }
         }
-        Next::Continue
+        BatchFlow::Continue
     }
 
     /// Drops the queue and the watched keys.
@@ -281,9 +286,9 @@ impl Connection {
     }
 
     /// Adds a command to the queue, if there is room.
-    fn put(&mut self, queued: Queued) {
+    fn put(&mut self, queued: QueuedCommand) {
         let Some(queue) = &mut self.queue else { return };
-        let bytes = queue.bytes + queued.held_bytes();
+        let bytes = queue.bytes + queued.memory_bytes();
         if bytes > BYTES_MAX {
             queue.is_spoiled = true;
             return self.fail(&Error::Other(format!(
@@ -314,7 +319,7 @@ impl Connection {
         let args = queue.take_request(node, &watched);
         if !is_exclusive && let Some(command) = KeysCommand::of(&PARTS) {
             let request = Request { spec: &PARTS, args: args.as_args(), encoded: None, ..request };
-            let slots = execute::slots_of(&PARTS, request.db, request.args);
+            let slots = run::slots_of(&PARTS, request.db, request.args);
             return self.keys_command(
                 node,
                 command,
@@ -323,11 +328,11 @@ impl Connection {
                 UnixMillis(now_micros / 1000),
             );
         }
-        alone::spawn(&self.shared, request, async move |shared, command, out| {
+        barrier::spawn(&self.shared, request, async move |shared, command, out| {
             shared.set_more_aside(queue.bytes);
-            let head = Head { spec: &PARTS, ..command.head };
+            let head = RequestHead { spec: &PARTS, ..command.head };
             match run_at_owners(shared, head, args, &watched).await {
-                Ok(Merged::Aborted) => Reply::new(out, head.version).null_array(),
+                Ok(MergedReply::Aborted) => Reply::new(out, head.version).null_array(),
                 Ok(merged) => {
                     let replies = merged.into_values().into_iter().skip(watched.len());
                     queue.finish(shared, replies, head.version, out).await;
@@ -345,25 +350,25 @@ impl Connection {
 
 /// Runs the request of a transaction at the owners of its keys. Returns a reply for each of its parts.
 async fn run_at_owners(
-    shared: &Rc<Shared>,
-    head: Head,
+    shared: &Rc<ConnectionState>,
+    head: RequestHead,
     args: OwnedArgs,
     watched: &[Registration],
-) -> Result<Merged, Error> {
+) -> Result<MergedReply, Error> {
     let args = args.as_args();
     if args.len() == 1 {
-        return Ok(Merged::Ok);
+        return Ok(MergedReply::Ok);
     }
     if watched.iter().any(|it| it.db != head.db) {
         let reason = "ERR a watched key is in another database than the one selected now: SELECT the database before WATCH";
         return Err(Error::Other(reason.to_owned()));
     }
-    if !watched.is_empty() && execute::slots_of(head.spec, head.db, args).len() > 1 {
+    if !watched.is_empty() && run::slots_of(head.spec, head.db, args).len() > 1 {
         return Err(Error::CrossSlot);
     }
     let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    let split = Split { head, args, deadline };
-    stretches::check_slot(shared, &split).await?;
+    let split = SplitRequest { head, args, deadline };
+    chunked::check_slot(shared, &split).await?;
     split::run_parts(shared, &split, 0..split.keys()).await
 }
 
@@ -380,7 +385,7 @@ fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
 }
 
 /// Converts a request to the form in which it is queued until EXEC.
-fn queued(request: Request<'_>, mode: Mode) -> Result<Queued, Error> {
+fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     let Request { spec, args, db, .. } = request;
     check_in_transaction(spec)?;
     if let Run::Session(_) = spec.run {
@@ -389,14 +394,14 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<Queued, Error> {
                 "ERR {} cannot be part of a transaction; send it before MULTI",
                 spec.name.to_ascii_uppercase()
             ))),
-            _ => Ok(Queued::Session(spec, args.to_owned())),
+            _ => Ok(QueuedCommand::Session(spec, args.to_owned())),
         };
     }
     let mut bytes = BytesMut::new();
     request.write(&mut bytes);
     match spec.run {
         Run::PubSub(PubSub::Publish(_)) => {
-            return Ok(Queued::Keys { key: None, request: bytes.to_vec() });
+            return Ok(QueuedCommand::Keys { key: None, request: bytes.to_vec() });
         }
         Run::PubSub(_) => {
             return Err(Error::Other("ERR Command not allowed inside a transaction".to_owned()));
@@ -404,17 +409,17 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<Queued, Error> {
         _ => {}
     }
     if Size::of(spec, args, bytes.len()) == Size::TooLarge {
-        return Err(stretches::too_large(spec));
+        return Err(chunked::too_large(spec));
     }
     check_flush_within_reach(spec, db)?;
     if Transfer::parse(spec, args, db).is_some() {
         return Err(only_alone());
     }
-    let slots = execute::slots_of(spec, db, args);
+    let slots = run::slots_of(spec, db, args);
     if slots.len() > 1 {
         // Cluster clients have to send each command to the owner of all its keys.
-        let cut = if mode == Mode::Cluster { None } else { Cut::of(request) };
-        return cut.map(Queued::Cut).ok_or(Error::CrossSlot);
+        let cut = if mode == Mode::Cluster { None } else { SplitCommand::of(request) };
+        return cut.map(QueuedCommand::Split).ok_or(Error::CrossSlot);
     }
     let key = spec.keys.first(args).map(|at| args.at(at).to_vec());
     if key.is_none() && !db.is_unsharded() && spec.group != Group::Scripting {
@@ -423,5 +428,5 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<Queued, Error> {
             spec.name.to_ascii_uppercase()
         )));
     }
-    Ok(Queued::Keys { key, request: bytes.to_vec() })
+    Ok(QueuedCommand::Keys { key, request: bytes.to_vec() })
 }

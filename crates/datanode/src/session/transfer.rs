@@ -13,16 +13,17 @@ use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis, WatchToken};
 use bytes::BytesMut;
 
-use super::alone::{self, Alone};
-use super::forward;
-use super::frame::Head;
-use super::obstacle::{DeadlineRenewals, Obstacle};
-use super::shared::{Request, Shared};
-use super::split::{self, Split};
-use super::watch::{self, Registration};
-use crate::execute::{self, KeysCommand, Ran};
-use crate::link::Word;
-use crate::wait;
+use super::barrier::BarrierCommand;
+use super::frame::RequestHead;
+use super::retry::{DeadlineRenewals, WaitReason};
+use super::shared::{ConnectionState, Request};
+use super::split::SplitRequest;
+use super::watch::Registration;
+use super::{barrier, forward, split, watch};
+use crate::exec::run;
+use crate::exec::run::{KeysCommand, Ran};
+use crate::peer::PeerResponse;
+use crate::util::notify;
 
 /// How often a key is moved anew because it has changed meanwhile.
 const TRIES_MAX: usize = 100;
@@ -34,13 +35,13 @@ enum Together {
     /// The databases are on different nodes.
     Apart,
     /// The command has not run.
-    NotNow(Obstacle),
+    NotNow(WaitReason),
 }
 
 /// Runs MOVE or COPY with a key that goes to another unsharded database.
-pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
-    alone::spawn(shared, request, async |shared, command, out| {
-        let slots = execute::slots_of(command.head.spec, command.head.db, command.args.as_args());
+pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        let slots = run::slots_of(command.head.spec, command.head.db, command.args.as_args());
         let mut deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
         let mut changes = shared.node.changes();
         let mut renewals = DeadlineRenewals::default();
@@ -60,21 +61,21 @@ pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
             if now >= deadline {
                 return Err(obstacle.error(slots[0]));
             }
-            wait::for_change(&mut changes, deadline.min(now + forward::RETRY_PAUSE_MS)).await;
+            notify::for_change(&mut changes, deadline.min(now + forward::RETRY_PAUSE_MS)).await;
         }
     });
 }
 
 /// Runs the command on the node that holds both databases, if one does.
 async fn run_together(
-    shared: &Shared,
-    command: &Alone,
+    shared: &ConnectionState,
+    command: &BarrierCommand,
     (slots, deadline): (&[Slot], u64),
     out: &mut BytesMut,
 ) -> Result<Together, Error> {
     let (head, args, view) = (command.head, command.args.as_args(), shared.node.view());
     let Some(owner) = view.owner(slots[0]) else {
-        return Ok(Together::NotNow(Obstacle::NoOwner));
+        return Ok(Together::NotNow(WaitReason::NoOwner));
     };
     if slots.iter().any(|slot| view.owner(*slot) != Some(owner)) {
         return Ok(Together::Apart);
@@ -83,31 +84,37 @@ async fn run_together(
         let Some(keys) = KeysCommand::of(head.spec) else { return Err(Error::Syntax) };
         let at = (head.db, UnixMillis(clock::unix_millis()));
         let reply = (&mut *out, head.version);
-        return Ok(match execute::run_keys_apart(&shared.node, keys, at, args, slots, reply) {
+        return Ok(match run::run_keys_apart(&shared.node, keys, at, args, slots, reply) {
             Ran::Done(lookups) => {
                 shared.node.stats.look(lookups);
                 Together::Done
             }
             // Neither command takes long.
-            Ran::Wait | Ran::Elsewhere | Ran::Long => Together::NotNow(Obstacle::Closed),
+            Ran::Wait | Ran::Elsewhere | Ran::Long => Together::NotNow(WaitReason::Closed),
         });
     }
     let Some(route) = forward::route(shared, &view, slots[0]) else {
-        return Ok(Together::NotNow(Obstacle::NoOwner));
+        return Ok(Together::NotNow(WaitReason::NoOwner));
     };
     match split::send(shared, route, (head, deadline), args).word().await {
-        Word::Reply(reply) => {
+        PeerResponse::Reply(reply) => {
             out.extend_from_slice(&reply);
             Ok(Together::Done)
         }
-        Word::NotHere | Word::Gathered(_) => Ok(Together::NotNow(Obstacle::Closed)),
-        Word::Unsent(reason) => Ok(Together::NotNow(Obstacle::Unreachable(reason))),
-        Word::Unknown(reason, _) => Err(forward::unknown(head.spec, &reason)),
+        PeerResponse::NotHere | PeerResponse::Gathered(_) => {
+            Ok(Together::NotNow(WaitReason::Closed))
+        }
+        PeerResponse::Unsent(reason) => Ok(Together::NotNow(WaitReason::Unreachable(reason))),
+        PeerResponse::Unknown(reason, _) => Err(forward::unknown(head.spec, &reason)),
     }
 }
 
 /// Runs the command between two nodes.
-async fn run_apart(shared: &Rc<Shared>, command: &Alone, out: &mut BytesMut) -> Result<(), Error> {
+async fn run_apart(
+    shared: &Rc<ConnectionState>,
+    command: &BarrierCommand,
+    out: &mut BytesMut,
+) -> Result<(), Error> {
     let (head, args) = (command.head, command.args.clone());
     let shared = Rc::clone(shared);
     // It goes on when the client has closed its connection: a key that is half moved would stay in both databases.
@@ -130,7 +137,11 @@ async fn run_apart(shared: &Rc<Shared>, command: &Alone, out: &mut BytesMut) -> 
     Ok(())
 }
 
-async fn copy_key(shared: &Shared, transfer: Transfer<'_>, source: Db) -> Result<bool, Error> {
+async fn copy_key(
+    shared: &ConnectionState,
+    transfer: Transfer<'_>,
+    source: Db,
+) -> Result<bool, Error> {
     let value = ask(shared, &VALUE, source, &[transfer.key]).await?;
     if value.is_empty() {
         return Ok(false);
@@ -141,7 +152,7 @@ async fn copy_key(shared: &Shared, transfer: Transfer<'_>, source: Db) -> Result
 }
 
 async fn move_key(
-    shared: &Shared,
+    shared: &ConnectionState,
     transfer: Transfer<'_>,
     source: Db,
     watcher: &[u8],
@@ -185,7 +196,7 @@ async fn move_key(
 
 /// Asks the node that holds a database, and returns the string that it answers; it is empty for null.
 async fn ask(
-    shared: &Shared,
+    shared: &ConnectionState,
     spec: &'static Spec,
     db: Db,
     words: &[&[u8]],
@@ -193,8 +204,8 @@ async fn ask(
     let args: OwnedArgs =
         std::iter::once(spec.name.as_bytes()).chain(words.iter().copied()).collect();
     let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    let head = Head { spec, db, version: Version::Resp2 };
-    let split = Split { head, args: args.as_args(), deadline };
+    let head = RequestHead { spec, db, version: Version::Resp2 };
+    let split = SplitRequest { head, args: args.as_args(), deadline };
     let [answer] = split::run_parts(shared, &split, 0..1).await?.into_strings();
     // The value, and its request to the other node.
     shared.set_aside(2 * answer.len());

@@ -12,14 +12,13 @@ use annulet_net::{clock, random};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, WatchToken};
 
-use super::alone;
-use super::frame::Head;
-use super::shared::{Request, Shared};
-use super::split::{self, Split};
-use super::stretches;
-use crate::fair::Stretch;
-use crate::node::Node;
-use crate::stats;
+use super::frame::RequestHead;
+use super::shared::{ConnectionState, Request};
+use super::split::SplitRequest;
+use super::{barrier, chunked, split};
+use crate::state::node::Node;
+use crate::state::stats;
+use crate::util::time_slice::TimeSlice;
 
 /// Memory of a watched key besides its name, here and at its owner, in bytes.
 const OVERHEAD_BYTES: usize = 256;
@@ -47,13 +46,13 @@ pub(super) fn new_watcher(node: &Node) -> WatchToken {
 }
 
 /// Runs WATCH: for keys of any node, or for a cluster client of this one.
-pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
-    alone::spawn(shared, request, async |shared, command, out| {
+pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
         let (head, args) = (command.head, command.args.as_args());
-        stretches::check_slot(shared, &Split { head, args, deadline: 0 }).await?;
-        let mut pause = Stretch::new();
-        for first in (1..args.len()).step_by(stretches::KEYS_MAX) {
-            let keys = (first..args.len()).take(stretches::KEYS_MAX).map(|at| args.at(at));
+        chunked::check_slot(shared, &SplitRequest { head, args, deadline: 0 }).await?;
+        let mut pause = TimeSlice::new();
+        for first in (1..args.len()).step_by(chunked::KEYS_MAX) {
+            let keys = (first..args.len()).take(chunked::KEYS_MAX).map(|at| args.at(at));
             watch(shared, head.db, keys.collect()).await?;
             pause.step().await;
         }
@@ -63,7 +62,11 @@ pub(super) fn spawn(shared: &Rc<Shared>, request: Request<'_>) {
 }
 
 /// Adds keys to those of the connection.
-async fn watch(shared: &Rc<Shared>, db: Db, mut keys: BTreeSet<&[u8]>) -> Result<(), Error> {
+async fn watch(
+    shared: &Rc<ConnectionState>,
+    db: Db,
+    mut keys: BTreeSet<&[u8]>,
+) -> Result<(), Error> {
     if let Some(watched) = &*shared.watched.borrow() {
         // A second WATCH of a key must not hide a change since the first one.
         keys.retain(|key| !watched.watchers.contains_key(&(db, key.to_vec())));
@@ -97,7 +100,7 @@ async fn watch(shared: &Rc<Shared>, db: Db, mut keys: BTreeSet<&[u8]>) -> Result
 }
 
 /// Takes the watched keys of a connection. The caller sends them with a transaction, or [releases](release) them.
-pub(super) fn take(shared: &Shared) -> Vec<Registration> {
+pub(super) fn take(shared: &ConnectionState) -> Vec<Registration> {
     let Some(watched) = shared.watched.take() else { return Vec::new() };
     stats::follow(&shared.node.stats.watching_clients, 1, 0);
     stats::follow(&shared.node.stats.watched_keys, watched.watchers.len(), 0);
@@ -109,15 +112,15 @@ pub(super) fn take(shared: &Shared) -> Vec<Registration> {
 }
 
 /// Removes watchers at the owners of their keys, in the background. No later request uses them, so none has to wait.
-pub(super) fn release(shared: &Rc<Shared>, registrations: Vec<Registration>) {
+pub(super) fn release(shared: &Rc<ConnectionState>, registrations: Vec<Registration>) {
     if registrations.is_empty() {
         return;
     }
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
-        let mut pause = Stretch::new();
+        let mut pause = TimeSlice::new();
         let databases = registrations.chunk_by(|one, other| one.db == other.db);
-        for chunk in databases.flat_map(|database| database.chunks(stretches::KEYS_MAX)) {
+        for chunk in databases.flat_map(|database| database.chunks(chunked::KEYS_MAX)) {
             while send(&shared, &UNWATCH_KEYS, chunk).await.is_err() && !*shared.node.stop.borrow()
             {
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -129,7 +132,7 @@ pub(super) fn release(shared: &Rc<Shared>, registrations: Vec<Registration>) {
 
 /// Runs [`WATCH_KEYS`] or [`UNWATCH_KEYS`] for keys of one database at their owners.
 async fn send(
-    shared: &Shared,
+    shared: &ConnectionState,
     spec: &'static Spec,
     registrations: &[Registration],
 ) -> Result<(), Error> {
@@ -139,8 +142,8 @@ async fn send(
         args.push(key);
         args.push(&watcher.encode());
     }
-    let head = Head { spec, db: first.db, version: Version::Resp2 };
+    let head = RequestHead { spec, db: first.db, version: Version::Resp2 };
     let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    let split = Split { head, args: args.as_args(), deadline };
+    let split = SplitRequest { head, args: args.as_args(), deadline };
     split::run_parts(shared, &split, 0..split.keys()).await.map(drop)
 }

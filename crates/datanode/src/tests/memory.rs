@@ -3,8 +3,9 @@
 use annulet_store::{Db, DbKind, UnixMillis};
 
 use super::*;
-use crate::execute::{KeysCommand, run_keys};
-use crate::memory::{self, Policy};
+use crate::config::eviction_policy::Policy;
+use crate::exec::run::{KeysCommand, run_keys};
+use crate::state::memory;
 
 const LIMIT: u64 = 8_000_000;
 
@@ -45,11 +46,14 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
     };
     let unsharded = Db::unsharded(0).expect("a database");
     put(unsharded, b"queue", &vec![0; LIMIT as usize]);
-    assert!((0..100).all(|_| !memory::make_room(node, unsharded, None)), "unsharded keys are kept");
+    assert!(
+        (0..100).all(|_| !memory::evict_to_fit(node, unsharded, None)),
+        "unsharded keys are kept"
+    );
     put(Db::default(), b"b", &vec![0; 1_000_000]);
     let evicted = async {
         while stats::get(&node.memory.evicted) == 0 {
-            assert!(!memory::make_room(node, unsharded, None));
+            assert!(!memory::evict_to_fit(node, unsharded, None));
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -59,7 +63,7 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
 /// Writes values of 10 kB, as much as twice the limit. Returns how many were refused.
 fn overfill(node: &Node, db: Db) -> usize {
     let is_refused = |number: &u64| {
-        let has_room = memory::has_room(node, db, None) || memory::make_room(node, db, None);
+        let has_room = memory::has_room(node, db, None) || memory::evict_to_fit(node, db, None);
         if has_room {
             let key = number.to_string().into_bytes();
             let mut guard = node.keyspace().lock(db.slot_of(&key));
@@ -174,10 +178,10 @@ async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_wri
     };
     put(Db::default(), b"b", LIMIT / 4);
     (0..50).for_each(|key| put(db, &[key], LIMIT / 64));
-    let busy = crate::unit::occupy(node, &[db.slot_of(b"")], true);
-    assert!(!memory::has_room(node, db, None) && memory::make_room(node, db, None));
+    let busy = crate::exec::locked_slots::occupy(node, &[db.slot_of(b"")], true);
+    assert!(!memory::has_room(node, db, None) && memory::evict_to_fit(node, db, None));
     assert_eq!(stats::get(&node.memory.evicted), 0);
     drop(busy);
     (50..90).for_each(|key| put(db, &[key], LIMIT / 64));
-    assert!(memory::make_room(node, db, None));
+    assert!(memory::evict_to_fit(node, db, None));
 }

@@ -8,10 +8,10 @@ use annulet_ring::Slot;
 use annulet_store::Db;
 use proptest::prelude::*;
 
+use self::model::{Event, Model};
 use super::*;
 use crate::session::frame::Route;
-use crate::session::replies::Replies;
-use model::{Event, Model};
+use crate::session::replies::ReplyQueue;
 
 fn slot(number: u16) -> Slot {
     Slot::new(number).expect("a slot")
@@ -27,15 +27,15 @@ fn spec(name: &str) -> &'static Spec {
     annulet_commands::resolve(args.as_args()).expect("a command")
 }
 
-fn head(name: &str) -> Head {
-    Head { spec: spec(name), db: Db::default(), version: Version::Resp2 }
+fn head(name: &str) -> RequestHead {
+    RequestHead { spec: spec(name), db: Db::default(), version: Version::Resp2 }
 }
 
 /// Another node that owns all slots.
 struct Remote;
 
-impl Ground<u8> for Remote {
-    fn attempt(&mut self, _: Slot, _: &Command, _: Option<&Obstacle>) -> Attempt<u8> {
+impl Executor<u8> for Remote {
+    fn attempt(&mut self, _: Slot, _: &Command, _: Option<&WaitReason>) -> Attempt<u8> {
         Attempt::Elsewhere(Route { owner: 1, topology: 1 })
     }
 
@@ -43,16 +43,16 @@ impl Ground<u8> for Remote {
 }
 
 struct Connection {
-    order: Order<u8>,
-    replies: Replies,
+    order: CommandOrder<u8>,
+    replies: ReplyQueue,
 }
 
 impl Connection {
     fn new() -> Self {
-        Self { order: Order::default(), replies: Replies::default() }
+        Self { order: CommandOrder::default(), replies: ReplyQueue::default() }
     }
 
-    fn queue(&mut self, numbers: &[u16], request: &str) -> Place {
+    fn queue(&mut self, numbers: &[u16], request: &str) -> ReplyIndex {
         let (place, head) = (self.replies.reserve(), head("set"));
         if let [number] = *numbers {
             let route = || Some((Route { owner: 1, topology: 1 }, 10));
@@ -102,7 +102,7 @@ fn what_did_not_run_goes_before_what_came_later() {
     let (first, _) = connection.depart().expect("a frame");
     connection.queue(&[1], "c");
     connection.order.settle(first, 1, Settled::Again);
-    connection.order.settle(first, 0, Settled::Blocked(Obstacle::Closed));
+    connection.order.settle(first, 0, Settled::Blocked(WaitReason::Closed));
     assert_eq!(connection.depart(), None, "something is in the way");
     assert!(connection.order.take_newly_blocked());
     connection.order.unblock();
@@ -131,9 +131,9 @@ fn a_command_on_two_slots_waits_for_both_and_holds_both() {
 
 struct Starter(Option<Rc<Command>>);
 
-impl Ground<u8> for Starter {
-    fn attempt(&mut self, _: Slot, _: &Command, _: Option<&Obstacle>) -> Attempt<u8> {
-        Attempt::Blocked(Obstacle::Closed)
+impl Executor<u8> for Starter {
+    fn attempt(&mut self, _: Slot, _: &Command, _: Option<&WaitReason>) -> Attempt<u8> {
+        Attempt::Blocked(WaitReason::Closed)
     }
 
     fn start(&mut self, command: Rc<Command>) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use proptest::prelude::*;
 
 use super::*;
-use crate::link::{Hindrance, Stopped};
+use crate::peer::{DeferReason, StalledSlots};
 
 const NODES: usize = 3;
 const SLOTS: u16 = 3;
@@ -146,23 +146,23 @@ impl World {
         may_wait: bool,
     ) -> (Verdicts, Option<Travelling>) {
         let (mut verdicts, mut rest) = (Vec::new(), Vec::new());
-        let mut stopped = Stopped::default();
+        let mut stopped = StalledSlots::default();
         for (index, number) in frame.commands {
             let known = self.commands[number];
             let slots = slots(&[known.slot]);
-            let closed = if may_wait { Hindrance::Closed } else { Hindrance::NoRoom };
+            let closed = if may_wait { DeferReason::Closed } else { DeferReason::NoRoom };
             let hindrance = stopped.before(&slots).or_else(|| match self.access(node, known) {
                 Access::Run => None,
                 Access::Wait => Some(closed),
                 Access::Elsewhere if self.heard[node] < frame.topology => Some(closed),
-                Access::Elsewhere => Some(Hindrance::Elsewhere),
+                Access::Elsewhere => Some(DeferReason::Elsewhere),
             });
             match hindrance {
                 None => verdicts.push((index, Some(self.run(number)))),
                 Some(hindrance) => {
                     stopped.add(&slots, hindrance);
                     match hindrance {
-                        Hindrance::Closed => rest.push((index, number)),
+                        DeferReason::Closed => rest.push((index, number)),
                         _ => verdicts.push((index, None)),
                     }
                 }
@@ -173,8 +173,8 @@ impl World {
     }
 }
 
-impl Ground<usize> for World {
-    fn attempt(&mut self, slot: Slot, command: &Command, _: Option<&Obstacle>) -> Attempt<usize> {
+impl Executor<usize> for World {
+    fn attempt(&mut self, slot: Slot, command: &Command, _: Option<&WaitReason>) -> Attempt<usize> {
         let number = number(&command.request);
         let known = self.commands[number];
         assert_eq!(known.slot, slot.get());
@@ -184,7 +184,7 @@ impl Ground<usize> for World {
                 self.reply(number, Some(execution));
                 Attempt::Settled
             }
-            Access::Wait => Attempt::Blocked(Obstacle::Closed),
+            Access::Wait => Attempt::Blocked(WaitReason::Closed),
             Access::Elsewhere => Attempt::Elsewhere(Route {
                 owner: self.owner(0, known.slot),
                 topology: self.heard[0] as u64,
@@ -203,10 +203,10 @@ fn number(request: &[u8]) -> usize {
 
 pub(super) struct Model {
     world: World,
-    order: Order<usize>,
-    replies: Replies,
+    order: CommandOrder<usize>,
+    replies: ReplyQueue,
     peers: [Peer; NODES],
-    places: BTreeMap<Place, usize>,
+    places: BTreeMap<ReplyIndex, usize>,
 }
 
 impl Model {
@@ -224,8 +224,8 @@ impl Model {
         };
         Self {
             world,
-            order: Order::default(),
-            replies: Replies::default(),
+            order: CommandOrder::default(),
+            replies: ReplyQueue::default(),
             peers: Default::default(),
             places: BTreeMap::new(),
         }
@@ -359,7 +359,7 @@ impl Model {
                     self.world.reply(self.places[&sent.place], Some(execution));
                     Settled::Answered
                 }
-                None => Settled::Blocked(Obstacle::Closed),
+                None => Settled::Blocked(WaitReason::Closed),
             };
             self.order.settle(id, index, settled);
         }
@@ -379,7 +379,7 @@ impl Model {
             for (index, sent, again) in self.order.all_unknown(id) {
                 let number = self.places[&sent.place];
                 let settled = match again {
-                    true => Settled::Blocked(Obstacle::Unreachable(String::new())),
+                    true => Settled::Blocked(WaitReason::Unreachable(String::new())),
                     false => {
                         self.world.reply(number, None);
                         self.world.unknown.push(number);

@@ -1,0 +1,4 @@
+//! The layer `info`.
+
+pub(crate) mod metrics;
+pub(crate) mod server_view;

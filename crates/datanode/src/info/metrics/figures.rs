@@ -1,0 +1,130 @@
+//! The data that the rows of the table read: a node, and sums that are computed once for all rows.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use annulet_commands::Mode;
+use annulet_net::process::AllocatorStats;
+use annulet_net::{clock, process};
+use annulet_ring::Slot;
+use annulet_store::{DATABASES, Db};
+
+use crate::state::memory;
+use crate::state::node::Node;
+use crate::state::slot_stats::Database;
+use crate::state::stats::LocalCounters;
+use crate::state::unsharded_counts::UnshardedCounts;
+
+/// The figures of a node at one time.
+pub(crate) struct Figures {
+    pub(crate) node: Arc<Node>,
+    /// The kind of port through which the figures are read.
+    pub(super) mode: Mode,
+    /// The number of that port.
+    pub(super) port: u16,
+    pub(super) now_micros: u64,
+    /// Counts of all connections since the start of the node.
+    pub(super) tally: LocalCounters,
+    allocator: OnceCell<AllocatorStats>,
+    resident_bytes: OnceCell<u64>,
+    slots: OnceCell<Slots>,
+    /// The unsharded databases of the whole cluster, if their owners were asked.
+    pub(crate) cluster_counts: Option<UnshardedCounts>,
+}
+
+/// Sums over the slots of a node.
+#[derive(Debug, Default)]
+pub(super) struct Slots {
+    /// Number of keys that have expired since the start, removed by commands or in the background.
+    pub(super) expired: u64,
+    /// The node's part of each sharded database.
+    pub(super) sharded: [Database; DATABASES as usize],
+    /// The unsharded databases that the node serves.
+    pub(super) unsharded: UnshardedCounts,
+}
+
+impl Figures {
+    /// Reads the figures of a node. `mode` and `port` are those of the port where INFO was asked for.
+    pub(crate) fn new(node: &Arc<Node>, mode: Mode, port: u16) -> Self {
+        Self {
+            node: Arc::clone(node),
+            mode,
+            port,
+            now_micros: clock::unix_micros(),
+            tally: node.stats.tally(),
+            allocator: OnceCell::new(),
+            resident_bytes: OnceCell::new(),
+            slots: OnceCell::new(),
+            cluster_counts: None,
+        }
+    }
+
+    /// Returns whether the node has a keyspace.
+    pub(super) fn has_joined(&self) -> bool {
+        self.node.cluster_id().is_some()
+    }
+
+    pub(super) fn uptime_seconds(&self) -> u64 {
+        (self.now_micros / 1000).saturating_sub(self.node.started_at_millis) / 1000
+    }
+
+    /// Returns the bytes that count towards the memory limit.
+    pub(super) fn used_bytes(&self) -> u64 {
+        if self.has_joined() { memory::used_bytes(&self.node) } else { 0 }
+    }
+
+    /// Returns the bytes of entries and their tables.
+    pub(super) fn dataset_bytes(&self) -> u64 {
+        if self.has_joined() { self.node.keyspace().used_bytes() } else { 0 }
+    }
+
+    pub(super) fn resident_bytes(&self) -> u64 {
+        *self.resident_bytes.get_or_init(process::resident_bytes)
+    }
+
+    /// Returns the allocator's statistics. Without an allocator that has any, the bytes that count towards the memory
+    /// limit stand for the allocated ones.
+    pub(super) fn allocator(&self) -> &AllocatorStats {
+        self.allocator.get_or_init(|| {
+            process::allocator().unwrap_or_else(|| AllocatorStats {
+                name: "unknown".to_owned(),
+                allocated_bytes: self.used_bytes(),
+                active_bytes: self.resident_bytes(),
+                resident_bytes: self.resident_bytes(),
+            })
+        })
+    }
+
+    /// Returns the unsharded databases of the cluster if their owners were asked, else those of this node.
+    pub(super) fn unsharded(&self) -> &UnshardedCounts {
+        self.cluster_counts.as_ref().unwrap_or_else(|| &self.slots().unsharded)
+    }
+
+    /// Returns the sums over all slots. Locks each slot, one after another.
+    pub(super) fn slots(&self) -> &Slots {
+        self.slots.get_or_init(|| match self.has_joined() {
+            true => Slots::of(&self.node),
+            false => Slots::default(),
+        })
+    }
+}
+
+impl Slots {
+    fn of(node: &Node) -> Self {
+        let mut sums = Self::default();
+        sums.unsharded.count_local(node);
+        for slot in Slot::all() {
+            let figures = node.slot_figures(slot);
+            sums.expired += figures.expired;
+            if !figures.serves || figures.keys == 0 {
+                continue;
+            }
+            for (db, database) in Db::default().siblings().zip(&mut sums.sharded) {
+                let Database { keys, expires } = figures.database(db);
+                database.keys += keys;
+                database.expires += expires;
+            }
+        }
+        sums
+    }
+}

@@ -1,0 +1,59 @@
+//! The pages of the metrics port: `/metrics`, `/healthz` and `/readyz`.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use annulet_commands::Mode;
+use annulet_net::clock;
+use annulet_net::http::Page;
+use tokio::sync::watch;
+
+use super::{Figures, exposition};
+use crate::state::lifecycle::DrainState;
+use crate::state::node::Node;
+
+/// Metrics are computed at most this often, in milliseconds, since that locks every slot once.
+const INTERVAL_MS: u64 = 100;
+
+/// Whether the client ports are open, once that is known.
+type Opened = watch::Receiver<Option<Result<(), String>>>;
+
+/// Returns the function that answers the requests of the metrics port by path.
+pub(crate) fn pages(node: &Arc<Node>, opened: Opened) -> impl Fn(&str) -> Option<Page> + use<> {
+    let (node, latest) = (Arc::clone(node), RefCell::new((0, Page::found(""))));
+    move |path| match path {
+        "/metrics" => {
+            let (now_ms, mut latest) = (clock::boot_millis(), latest.borrow_mut());
+            if latest.0 == 0 || now_ms >= latest.0 + INTERVAL_MS {
+                *latest = (now_ms, Page::found(metrics(&node)));
+            }
+            Some(latest.1.clone())
+        }
+        "/healthz" => Some(Page::found("ok\n")),
+        "/readyz" => Some(match obstacle(&node, &opened) {
+            None => Page::found("ok\n"),
+            Some(reason) => Page::unavailable(format!("{reason}\n")),
+        }),
+        _ => None,
+    }
+}
+
+fn metrics(node: &Arc<Node>) -> String {
+    let address = &node.resolved.listen.client;
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    exposition(&Figures::new(node, Mode::Standalone, port.unwrap_or_default()))
+}
+
+/// Returns why clients should use another node; `None`: they should not.
+fn obstacle(node: &Node, opened: &Opened) -> Option<String> {
+    match &*opened.borrow() {
+        None => return Some("waiting for the NameNode, or for slots without an owner".to_owned()),
+        Some(Err(reason)) => return Some(reason.clone()),
+        Some(Ok(())) => {}
+    }
+    match *node.drain.borrow() {
+        DrainState::Staying | DrainState::Refused(_) => None,
+        DrainState::Asked { .. } | DrainState::Leaving { .. } => Some("draining".to_owned()),
+        DrainState::Drained { .. } => Some("drained".to_owned()),
+    }
+}

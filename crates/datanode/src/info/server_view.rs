@@ -1,0 +1,233 @@
+//! What commands can read of the server: INFO, CONFIG GET, CLIENT LIST, CLUSTER.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use annulet_cluster::message::Addresses;
+use annulet_commands::{
+    ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Outcome,
+    ScriptCache, Server, SlowCommand, Unblocked,
+};
+use annulet_net::{clock, secret};
+use annulet_ring::{NodeRef, Slot, SlotSet};
+use annulet_store::{DATABASES, Db, UnixMillis};
+
+use super::metrics;
+use super::metrics::Figures;
+use crate::config::Password;
+use crate::state::node::Node;
+use crate::state::settings;
+use crate::state::settings::{Change, TABLE};
+
+/// The server as seen by a client on one of its ports.
+pub(crate) struct ServerView<'a> {
+    pub(crate) node: &'a Arc<Node>,
+    pub(crate) mode: Mode,
+    /// The address the client connected to.
+    pub(crate) local: &'a str,
+    /// The change of cluster settings that the command asks for. The caller of the command has it made, and then
+    /// replies.
+    pub(crate) change: Cell<Option<Change>>,
+}
+
+/// The largest number of keys that CLUSTER GETKEYSINSLOT returns at once.
+const SLOT_KEYS_MAX: usize = 100_000;
+
+impl<'a> ServerView<'a> {
+    pub(crate) fn new(node: &'a Arc<Node>, mode: Mode, local: &'a str) -> Self {
+        Self { node, mode, local, change: Cell::new(None) }
+    }
+
+    fn figures(&self) -> Figures {
+        Figures::new(self.node, self.mode, port(self.local))
+    }
+}
+
+impl Server for ServerView<'_> {
+    fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    fn info(&self, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
+        metrics::info(&self.figures(), is_wanted)
+    }
+
+    fn scripts(&self) -> &ScriptCache {
+        &self.node.scripts
+    }
+
+    fn clients(&self) -> Vec<ClientSnapshot> {
+        self.node.clients.snapshots(clock::unix_micros())
+    }
+
+    fn is_password(&self, password: &[u8]) -> Option<bool> {
+        let right = self.node.config.requirepass.as_ref()?;
+        Some(secret::same(right.reveal().as_bytes(), password))
+    }
+
+    fn config(&self) -> Vec<(&'static str, String)> {
+        let text = |value: &str| value.to_owned();
+        let port = port(self.local).to_string();
+        let password = self.node.config.requirepass.as_ref();
+        let cluster = if self.mode == Mode::Cluster { "yes" } else { "no" };
+        let mut settings = vec![
+            ("appendonly", text("no")),
+            ("bind", self.local.rsplit_once(':').map_or_else(String::new, |(host, _)| text(host))),
+            ("client-query-buffer-limit", text("1073741824")),
+            ("cluster-enabled", text(cluster)),
+            ("cluster-require-full-coverage", text("no")),
+            ("databases", DATABASES.to_string()),
+            ("dbfilename", String::new()),
+            ("dir", text("/")),
+            ("hz", text("10")),
+            ("io-threads", self.node.workers.count().to_string()),
+            ("latency-tracking", text("yes")),
+            ("port", port),
+            ("proto-max-bulk-len", text("536870912")),
+            ("replica-read-only", text("yes")),
+            ("requirepass", text(password.map_or("", Password::reveal))),
+            ("save", String::new()),
+            ("slave-read-only", text("yes")),
+            ("tcp-keepalive", text("300")),
+            ("tls-port", text("0")),
+        ];
+        settings.extend(TABLE.iter().map(|setting| (setting.name, (setting.read)(self.node))));
+        if self.mode == Mode::Unsharded {
+            let policy = settings.iter_mut().find(|(name, _)| *name == "maxmemory-policy");
+            policy
+                .into_iter()
+                .for_each(|(_, value)| *value = text(self.node.memory.policy_of(self.mode).name()));
+        }
+        settings.sort_unstable_by_key(|(name, _)| *name);
+        settings
+    }
+
+    fn kill(&self, ids: &[u64]) {
+        ids.iter().for_each(|id| self.node.clients.close(*id));
+    }
+
+    fn unblock(&self, id: u64, by: Unblocked) -> bool {
+        self.node.clients.unblock(id, by)
+    }
+
+    fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
+        let change = Change::check(self.node, self.mode, settings)?;
+        match self.mode {
+            Mode::Standalone | Mode::Unsharded => self.change.set(Some(change)),
+            Mode::Cluster => change.apply(self.node),
+        }
+        Ok(())
+    }
+
+    fn may_differ_elsewhere(&self, name: &str) -> bool {
+        self.mode != Mode::Cluster && settings::find(name).is_some()
+    }
+
+    fn reset_stats(&self) {
+        metrics::reset(&self.figures());
+    }
+
+    fn slow_commands(&self, count_max: usize) -> Vec<SlowCommand> {
+        self.node.stats.slow_log.latest(count_max)
+    }
+
+    fn forget_slow_commands(&self) {
+        self.node.stats.slow_log.clear();
+    }
+
+    fn latency_events(&self) -> Vec<LatencyEvent> {
+        self.node.stats.spikes.events()
+    }
+
+    fn forget_latency_events(&self, is_meant: &dyn Fn(&str) -> bool) -> usize {
+        self.node.stats.spikes.forget(is_meant)
+    }
+
+    fn latency_histograms(&self) -> Vec<LatencyHistogram> {
+        metrics::latency_histograms(self.node)
+    }
+
+    fn slot_len(&self, db: Db, slot: Slot) -> usize {
+        let figures = self.node.slot_figures(slot);
+        if figures.serves { figures.database(db).keys as usize } else { 0 }
+    }
+
+    fn slot_keys(&self, db: Db, slot: Slot, keys_max: usize) -> Vec<Vec<u8>> {
+        let (mut keys, mut next) = (Vec::new(), Some(0));
+        let keys_max = keys_max.min(SLOT_KEYS_MAX);
+        let now = UnixMillis(clock::unix_millis());
+        // Unlocked after each step, so that other commands can use the slot.
+        while let Some(position) = next.filter(|_| keys.len() < keys_max) {
+            let mut guard = self.node.keyspace().lock(slot);
+            if !guard.companion().serves() {
+                return Vec::new();
+            }
+            let step = guard.entries().scan(now, db, position, |key, _| keys.push(key.to_vec()));
+            next = step.next;
+        }
+        keys.truncate(keys_max);
+        keys
+    }
+
+    fn topology(&self) -> ClusterTopology {
+        let (view, me) = (self.node.view(), self.node.me());
+        let members = view.members().iter().map(|member| {
+            let slots: SlotSet =
+                Slot::all().filter(|&slot| view.owner(slot) == Some(&member.node)).collect();
+            let epoch = slots.iter().map(|slot| view.epoch(slot).0).max().unwrap_or_default();
+            let (host, port_of_clients) = cluster_host_and_port(&member.addresses);
+            ClusterMember {
+                node_id: cluster_node_id(&member.node),
+                host: host.to_owned(),
+                port: port_of_clients,
+                peer_port: port(&member.addresses.peer),
+                slots,
+                epoch,
+                myself: member.node == me,
+            }
+        });
+        ClusterTopology { members: members.collect(), epoch: view.epoch_max().0 }
+    }
+}
+
+/// Returns the 40 hexadecimal digits that identify a node to cluster clients: its incarnation, filled up by a digest of
+/// its id.
+fn cluster_node_id(node: &NodeRef) -> String {
+    let folded = node
+        .id
+        .as_str()
+        .bytes()
+        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    format!("{}{folded:08x}", node.inc)
+}
+
+fn port(address: &str) -> u16 {
+    host_and_port(address).1
+}
+
+/// Returns where cluster clients reach a member. A cluster port that is off is port 0: clients then fail with an error,
+/// instead of leaving out the member's keys.
+pub(crate) fn cluster_host_and_port(addresses: &Addresses) -> (&str, u16) {
+    match addresses.cluster.is_empty() {
+        true => (host_and_port(&addresses.client).0, 0),
+        false => host_and_port(&addresses.cluster),
+    }
+}
+
+/// Splits an address into host and port for cluster clients: an IPv6 host has no brackets there.
+pub(crate) fn host_and_port(address: &str) -> (&str, u16) {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    (bare.unwrap_or(host), port.parse().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cluster_clients_are_told_an_ipv6_host_without_brackets() {
+        assert_eq!(host_and_port("[fd00::7]:7101"), ("fd00::7", 7101));
+        assert_eq!(host_and_port("cache-a.example:7101"), ("cache-a.example", 7101));
+    }
+}

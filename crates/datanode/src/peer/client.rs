@@ -1,0 +1,500 @@
+//! The calling side of the node link.
+
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_cluster::message::{MemberInfo, PROTOCOL_VERSION};
+use annulet_net::secret::Caller;
+use annulet_net::{clock, tcp};
+use annulet_resp::{Args, OwnedArgs, Progress, RequestParser, write_request};
+use annulet_ring::NodeRef;
+use bytes::{Buf, BytesMut};
+
+use super::fragments::{FrameAssembler, FrameWriter};
+use super::in_flight::InFlightRequests;
+use super::wire::{Gathered, Greeting, LIMITS, Purpose, ResultTable};
+use super::{reachability, wire};
+use crate::state::node::Node;
+use crate::state::workers::Worker;
+use crate::util::notify::Signal;
+use crate::util::socket::{Socket, Turn};
+use crate::util::time_slice;
+
+/// How long connecting to another node may take, with its greeting.
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_millis(1000);
+/// How long the link to a node that has left the cluster waits for the last answers.
+const RETIRE_GRACE: Duration = Duration::from_millis(300);
+/// How often a link checks for requests whose deadline has passed.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+/// When a node that owes an answer has been silent for this long, it is sent a PROBE, in milliseconds.
+const PROBE_AFTER_MS: u64 = 500;
+/// When a node that owes an answer has been silent for this long, its connection is closed: a link can break without
+/// notice. A thread of a node may wait for a slot while one script runs there, and then run another one.
+const SILENCE_MS: u64 = 3000;
+/// How much longer than the owner's time limit the sender waits for its answer, in milliseconds.
+const ANSWER_GRACE_MS: u64 = 250;
+/// Unsent bytes of one link, above which it takes no more requests.
+const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The outcome of a request to another node.
+pub(crate) enum Answer<'a> {
+    /// The outcome of each forwarded request, and the replies of those that ran.
+    Results(ResultTable<'a>, &'a [u8]),
+    /// The slots on which a cluster-wide command ran, and its result.
+    Gathered(Gathered<'a>),
+    /// The request did not run: the link broke before it was sent.
+    Unsent(&'a str),
+    /// The request may have run: the link broke after it was sent, or no answer came in time.
+    Unknown(&'a str),
+}
+
+/// Receives the answers to requests on a link.
+pub(crate) trait ResponseHandler {
+    /// Takes an answer to the request with this `token`. Returns false if more answers are to come.
+    fn answered(&self, token: usize, answer: Answer<'_>) -> bool;
+
+    /// Notes that a part of the answer has extended the deadline.
+    fn waits_until(&self, _token: usize, _deadline: u64) {}
+
+    /// Whether the answer is not needed any more, so that the other node may stop working on the request.
+    fn has_left(&self) -> bool {
+        false
+    }
+}
+
+/// A request that is not answered completely.
+struct InFlightRequest {
+    asker: Rc<dyn ResponseHandler>,
+    token: usize,
+    /// When to stop waiting, in boot milliseconds.
+    deadline: u64,
+    /// Each part of the answer extends the deadline to this long from then, in milliseconds.
+    patience_ms: u64,
+}
+
+/// One connection to one other node, owned by one worker.
+pub(crate) struct Link {
+    from: NodeRef,
+    to: NodeRef,
+    state: RefCell<LinkState>,
+    /// Raised when there is something to send.
+    wake: Signal,
+    /// The other node has left, or this node stops or starts over: the link takes no more requests.
+    retiring: Cell<bool>,
+}
+
+#[derive(Default)]
+struct LinkState {
+    output: FrameWriter,
+    pending: InFlightRequests<InFlightRequest>,
+    /// The number of requests at the last time that bytes were moved to the socket.
+    given: u64,
+    /// When the last bytes arrived, or when there was last no request to answer, in boot milliseconds.
+    heard_ms: u64,
+    /// No request times out before this boot time in milliseconds: its answer may be, or wait behind, a long one that is arriving.
+    receiving_until_ms: u64,
+    /// A PROBE was sent and is not answered.
+    probed: bool,
+    broken: Option<String>,
+}
+
+impl LinkState {
+    fn heard(&mut self, now_ms: u64) {
+        self.heard_ms = now_ms;
+        self.probed = false;
+    }
+}
+
+/// The links of one worker.
+#[derive(Default)]
+pub(crate) struct Links(RefCell<Vec<Rc<Link>>>);
+
+impl Links {
+    /// Returns the link to `member`, and opens one if there is none.
+    pub(crate) fn to(
+        &self,
+        node: &Arc<Node>,
+        worker: &Rc<Worker>,
+        member: &MemberInfo,
+    ) -> Rc<Link> {
+        let me = node.me();
+        let mut links = self.0.borrow_mut();
+        let found = links.iter().find(|link| link.joins(&me, &member.node) && !link.is_broken());
+        if let Some(link) = found {
+            return Rc::clone(link);
+        }
+        let link = Rc::new(Link {
+            from: me,
+            to: member.node.clone(),
+            state: RefCell::default(),
+            wake: Signal::default(),
+            retiring: Cell::new(false),
+        });
+        links.push(Rc::clone(&link));
+        let (node, worker, member, running) =
+            (Arc::clone(node), Rc::clone(worker), member.clone(), Rc::clone(&link));
+        tokio::task::spawn_local(async move {
+            let reason = match reachability::open(&node, &member, Purpose::Link).await {
+                Err(reason) => reason,
+                Ok(socket) => match running.run(&node, socket).await {
+                    Ok(()) => format!("{} has left the cluster", member.node.id),
+                    Err(error) => format!(
+                        "the connection to {} at {} broke: {error}",
+                        member.node.id, member.addresses.peer
+                    ),
+                },
+            };
+            worker.local::<Links>().0.borrow_mut().retain(|link| !Rc::ptr_eq(link, &running));
+            running.fail(&reason);
+        });
+        link
+    }
+}
+
+/// Compares identity: each link is a connection of its own.
+impl PartialEq for Link {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Link {
+    fn joins(&self, from: &NodeRef, to: &NodeRef) -> bool {
+        // Incarnations almost always differ where nodes do, and are cheap to compare.
+        self.to.inc == to.inc && self.from.inc == from.inc && self.to == *to && self.from == *from
+    }
+
+    fn is_broken(&self) -> bool {
+        self.state.borrow().broken.is_some()
+    }
+
+    /// Sends a request. `encode` writes it with the id that it is given. `asker` gets the answers, the last one soon
+    /// after `deadline` (boot milliseconds) at the latest; a part of an answer extends the deadline by the time that
+    /// was left at first.
+    ///
+    /// # Errors
+    /// When the link takes no requests, with the reason for the client. Nothing was sent, and no answer comes.
+    pub(crate) fn ask(
+        &self,
+        (asker, token): (Rc<dyn ResponseHandler>, usize),
+        deadline: u64,
+        encode: impl FnOnce(u64, &mut BytesMut),
+    ) -> Result<(), String> {
+        let mut state = self.state.borrow_mut();
+        if let Some(reason) = &state.broken {
+            return Err(reason.clone());
+        }
+        if state.output.len() >= OUTPUT_BYTES_MAX || state.pending.is_full() {
+            return Err(format!("{} takes no more requests at the moment", self.to.id));
+        }
+        let now_ms = clock::boot_millis();
+        if state.pending.is_empty() {
+            state.heard(now_ms);
+        }
+        let patience_ms = deadline.saturating_sub(now_ms) + ANSWER_GRACE_MS;
+        let deadline = deadline + ANSWER_GRACE_MS;
+        let id = state.pending.add(InFlightRequest { asker, token, deadline, patience_ms });
+        state.output.add(id, |out| encode(id, out));
+        drop(state);
+        self.wake.raise();
+        Ok(())
+    }
+
+    /// Asks the other node to end the wait of a blocking command, and to answer at once.
+    pub(crate) fn end_wait(&self, id: u64) {
+        let mut state = self.state.borrow_mut();
+        let is_unsent = state.output.cancel(id);
+        if !is_unsent {
+            state.output.drop_request(id);
+        }
+        drop(state);
+        self.wake.raise();
+        if is_unsent {
+            self.answer(id, Answer::Unsent("it was cancelled"));
+        }
+    }
+
+    async fn run(&self, node: &Node, mut socket: Socket) -> Result<(), String> {
+        let mut parser = RequestParser::new(LIMITS);
+        let mut pieces = FrameAssembler::default();
+        let mut missing = 0;
+        let mut reads = 0;
+        // Created once per link: they cost more than one turn of the loop.
+        let mut retired = pin!(self.retired(node));
+        let mut sweep = pin!(tokio::time::sleep(SWEEP_INTERVAL));
+        loop {
+            let more = self.give(&mut socket)?;
+            if self.retiring.get() && self.state.borrow().pending.is_empty() {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                () = self.wake.raised(), if !more => {}
+                turn = socket.turn(true, missing) => {
+                    let turn = turn.map_err(|error| error.to_string())?;
+                    missing = self.take_answers(&mut socket.input, &mut parser, Some(&mut pieces))?;
+                    if turn == Turn::Closed {
+                        return Err("it closed the connection".to_owned());
+                    }
+                    time_slice::turn().await;
+                }
+                () = &mut sweep, if !self.state.borrow().pending.is_empty() => {
+                    self.sweep();
+                    let heard = socket.traffic.reads != std::mem::replace(&mut reads, socket.traffic.reads);
+                    self.check_silence(&mut socket, heard)?;
+                    sweep.set(tokio::time::sleep(SWEEP_INTERVAL));
+                }
+                () = &mut retired => return Ok(()),
+                () = tokio::task::yield_now(), if more => {}
+            }
+        }
+    }
+
+    /// Writes queued requests, many at a time. True: more can be written at once.
+    fn give(&self, socket: &mut Socket) -> Result<bool, String> {
+        let mut state = self.state.borrow_mut();
+        let written = state.output.write(socket);
+        if state.output.has_given_short() {
+            state.given = state.pending.issued();
+        }
+        written.map_err(|error| error.to_string())
+    }
+
+    /// Waits until the other node has left the cluster, or this node stops or starts over, and then for the last
+    /// answers.
+    async fn retired(&self, node: &Node) {
+        let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
+        while !*stop.borrow() && node.me() == self.from && node.view().knows(&self.to) {
+            tokio::select! {
+                _ = changes.changed() => {}
+                _ = stop.changed() => {}
+            }
+        }
+        self.retiring.set(true);
+        self.wake.raise();
+        tokio::time::sleep(RETIRE_GRACE).await;
+    }
+
+    fn take_answers(
+        &self,
+        input: &mut BytesMut,
+        parser: &mut RequestParser,
+        mut pieces: Option<&mut FrameAssembler>,
+    ) -> Result<usize, String> {
+        loop {
+            match parser.parse(input).map_err(|error| error.to_string())? {
+                Progress::Incomplete { missing_bytes_min } => return Ok(missing_bytes_min),
+                Progress::Request { length, .. } => {
+                    let (frame, behind) = input.split_at(length);
+                    let args = parser.args(frame);
+                    if let (b"PART" | b"DROP", Some(pieces)) = (args.name(), &mut pieces) {
+                        let whole =
+                            pieces.take(args).ok_or("it sent an unexpected piece of a frame")?;
+                        input.advance(length);
+                        self.state.borrow_mut().receiving_until_ms =
+                            clock::boot_millis() + SILENCE_MS;
+                        if let Some(mut whole) = whole {
+                            self.take_answers(&mut whole, &mut RequestParser::new(LIMITS), None)?;
+                            (whole.is_empty())
+                                .then_some(())
+                                .ok_or("it sent an incomplete answer")?;
+                        }
+                        continue;
+                    }
+                    match self.take_answer(args, behind).ok_or("it sent an unexpected frame")? {
+                        Taken::Missing(bytes) => return Ok(bytes),
+                        Taken::Whole { behind } => input.advance(length + behind),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Gives a frame, with the replies that follow it, to the sender of the request. `None`: it is not an answer.
+    fn take_answer(&self, args: Args<'_>, behind: &[u8]) -> Option<Taken> {
+        match args.name() {
+            b"RES" => {
+                let (id, table) = ResultTable::decode(args)?;
+                let bytes = table.replies_bytes();
+                let Some(replies) = behind.get(..bytes) else {
+                    return Some(Taken::Missing(bytes - behind.len()));
+                };
+                self.answer(id, Answer::Results(table, replies));
+                Some(Taken::Whole { behind: bytes })
+            }
+            b"ALIVE" => Some(Taken::Whole { behind: 0 }),
+            b"GATHERED" => {
+                let gathered = Gathered::decode(args)?;
+                self.answer(gathered.id, Answer::Gathered(gathered));
+                Some(Taken::Whole { behind: 0 })
+            }
+            _ => None,
+        }
+    }
+
+    fn answer(&self, id: u64, answer: Answer<'_>) {
+        let asked = match self.state.borrow_mut().pending.get_mut(id) {
+            Some(asked) => (Rc::clone(&asked.asker), asked.token),
+            // The deadline had passed before this answer came.
+            None => return,
+        };
+        let ended = asked.0.answered(asked.1, answer);
+        let mut state = self.state.borrow_mut();
+        if ended {
+            state.pending.remove(id);
+        } else if let Some(waiting) = state.pending.get_mut(id) {
+            waiting.deadline = clock::boot_millis() + waiting.patience_ms;
+            asked.0.waits_until(asked.1, waiting.deadline - ANSWER_GRACE_MS);
+        }
+    }
+
+    /// Ends requests whose deadline has passed, and those whose answer is not needed any more.
+    fn sweep(&self) {
+        let now = clock::boot_millis();
+        let left = self.state.borrow().pending.ids(|asked| asked.asker.has_left());
+        for id in left {
+            let mut state = self.state.borrow_mut();
+            state.pending.remove(id);
+            if !state.output.cancel(id) {
+                state.output.drop_request(id);
+            }
+            self.wake.raise();
+        }
+        if now < self.state.borrow().receiving_until_ms {
+            return;
+        }
+        let late = self.state.borrow().pending.ids(|asked| asked.deadline <= now);
+        for id in late {
+            let (asked, unsent) = {
+                let mut state = self.state.borrow_mut();
+                (state.pending.remove(id), state.output.cancel(id))
+            };
+            if let Some(asked) = asked {
+                let reason = format!("{} does not answer", self.to.id);
+                let answer =
+                    if unsent { Answer::Unsent(&reason) } else { Answer::Unknown(&reason) };
+                asked.asker.answered(asked.token, answer);
+            }
+        }
+    }
+
+    /// Sends a PROBE to a node that has been silent: answers may wait for a slot, but a PROBE is answered at once.
+    fn check_silence(&self, socket: &mut Socket, heard: bool) -> Result<(), String> {
+        let (mut state, now_ms) = (self.state.borrow_mut(), clock::boot_millis());
+        if heard {
+            state.heard(now_ms);
+        }
+        let silent_ms = now_ms.saturating_sub(state.heard_ms);
+        if silent_ms >= SILENCE_MS {
+            return Err(format!("it has been silent for {silent_ms} ms"));
+        }
+        if silent_ms >= PROBE_AFTER_MS && !state.probed {
+            state.probed = true;
+            write_request(&mut socket.output, [b"PROBE".as_slice()]);
+        }
+        Ok(())
+    }
+
+    /// Ends the link. Requests that were moved to the socket may have run, the others have not.
+    fn fail(&self, reason: &str) {
+        let (ids, unsent, mut output) = {
+            let mut state = self.state.borrow_mut();
+            state.broken = Some(reason.to_owned());
+            let output = std::mem::take(&mut state.output);
+            (
+                state.pending.ids(|_| true),
+                InFlightRequests::<InFlightRequest>::first_id(state.given),
+                output,
+            )
+        };
+        for id in ids {
+            let asked = self.state.borrow_mut().pending.remove(id);
+            if let Some(asked) = asked {
+                let answer = match id >= unsent || output.cancel(id) {
+                    true => Answer::Unsent(reason),
+                    false => Answer::Unknown(reason),
+                };
+                asked.asker.answered(asked.token, answer);
+            }
+        }
+    }
+}
+
+/// The outcome of looking for an answer in the input.
+enum Taken {
+    /// The number of bytes of the replies that have not arrived.
+    Missing(usize),
+    /// The answer is complete, with `behind` bytes of replies after the frame.
+    Whole { behind: usize },
+}
+
+/// Connects to another node's peer port and exchanges greetings.
+///
+/// # Errors
+/// What went wrong, as text for people.
+pub(crate) async fn open(
+    node: &Node,
+    member: &MemberInfo,
+    purpose: Purpose,
+) -> Result<Socket, String> {
+    let cluster_id = node.cluster_id().ok_or("this node has not joined a cluster yet")?.clone();
+    let stream = tcp::connect(&member.addresses.peer, OPEN_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
+    tcp::limit_unsent(&stream).map_err(|error| error.to_string())?;
+    let mut socket = Socket::new(stream);
+    let greeting = Greeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.me(), purpose };
+    if let Some(secret) = &node.secret {
+        let mut caller = Caller::new(secret.clone(), greeting.identity());
+        write_request(&mut socket.output, caller.challenge().map(str::as_bytes));
+        let answer = next_frame(&mut socket).await?;
+        let proof = caller.prove(&words(&answer))?;
+        write_request(&mut socket.output, proof.each_ref().map(String::as_bytes));
+        let answer = next_frame(&mut socket).await?;
+        caller.check(&words(&answer))?;
+    }
+    greeting.encode(&mut socket.output);
+    let answer = next_frame(&mut socket).await?;
+    check_answer(answer.as_args(), &member.node)?;
+    Ok(socket)
+}
+
+/// Sends the output and waits for one frame.
+pub(super) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, String> {
+    let mut parser = RequestParser::new(LIMITS);
+    loop {
+        if let Progress::Request { length, .. } =
+            parser.parse(&socket.input).map_err(|error| error.to_string())?
+        {
+            let frame = parser.args(&socket.input).to_owned();
+            socket.input.advance(length);
+            return Ok(frame);
+        }
+        if socket.turn(true, 0).await.map_err(|error| error.to_string())? == Turn::Closed {
+            return Err("it closed the connection instead of greeting".to_owned());
+        }
+    }
+}
+
+fn words(frame: &OwnedArgs) -> Vec<&[u8]> {
+    frame.as_args().iter().collect()
+}
+
+fn check_answer(args: Args<'_>, expected: &NodeRef) -> Result<(), String> {
+    match (args.get(0), args.get(1)) {
+        (Some(b"PEER"), Some(b"ok")) if args.len() == 4 => {
+            match wire::node_ref(args.at(2), args.at(3)) {
+                Some(found) if found == *expected => Ok(()),
+                Some(found) => Err(format!("{found} answered instead of {expected}")),
+                None => Err("its greeting is not understood".to_owned()),
+            }
+        }
+        (Some(b"PEER"), Some(b"refused")) => {
+            Err(format!("it refused: {}", String::from_utf8_lossy(args.get(2).unwrap_or_default())))
+        }
+        _ => Err("its greeting is not understood".to_owned()),
+    }
+}

@@ -1,0 +1,347 @@
+//! Answers on a node link that come later than their frame, because they wait for a slot or for room in the output.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use annulet_net::clock;
+use annulet_ring::NodeRef;
+use bytes::BytesMut;
+use tokio::sync::Notify;
+
+use super::forwarded::{FrameHeader, PendingRequests};
+use super::fragments::FrameWriter;
+use crate::exec::offload::CommitDeadline;
+use crate::state::node::Node;
+use crate::state::stats;
+use crate::util::notify;
+use crate::util::notify::{CancelGuard, Cancellation, Signal};
+
+/// Unsent bytes of answers on one link, above which the link is not read and waiting requests do not run.
+const OUTPUT_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Unsent bytes of answers that one link may have, however little memory the node has.
+const OUTPUT_BYTES_MIN: usize = 1024 * 1024;
+
+/// Returns whether `bytes` of answers fill the share of one link. The links from all workers of all other nodes together
+/// may hold as much as the buffers of all clients.
+pub(super) fn fills_link(node: &Node, bytes: usize) -> bool {
+    bytes >= OUTPUT_BYTES_MIN && {
+        let links = node.view().members().len().saturating_sub(1) * node.workers.count();
+        bytes >= (node.clients.buffer_bytes_max() / links.max(1)).min(OUTPUT_BYTES_MAX)
+    }
+}
+
+/// How long the sender of a request that takes long waits on after each answer at least, in milliseconds. It allows somewhat more.
+const PATIENCE_MS_MIN: u64 = 100;
+
+/// Late answers that have not been moved to the socket.
+#[derive(Default)]
+pub(super) struct DeferredReplies {
+    pub(super) ready: RefCell<FrameWriter>,
+    /// Number of frames that are not answered completely.
+    pub(super) frames: Cell<usize>,
+    pub(super) wake: Signal,
+    /// Bytes of answers in the connection's output.
+    unsent_bytes: Cell<usize>,
+    /// Whether a frame waits for room in the output.
+    wants_room: Cell<bool>,
+    /// Notified when there is room, or when the connection has ended.
+    relief: Notify,
+    /// Running cluster-wide and blocking commands by the caller's ids.
+    at_work: RefCell<BTreeMap<u64, CancelGuard>>,
+    /// The node that has opened the link.
+    caller: Option<NodeRef>,
+    /// The connection has ended: waiting requests do not run any more.
+    closed: Cell<bool>,
+}
+
+impl DeferredReplies {
+    /// Returns the state of a new link from `caller`.
+    pub(super) fn new(caller: NodeRef) -> Self {
+        Self { caller: Some(caller), ..Self::default() }
+    }
+
+    /// Returns the node that has opened the link.
+    pub(super) fn caller(&self) -> Option<&NodeRef> {
+        self.caller.as_ref()
+    }
+
+    fn has_room(&self) -> bool {
+        self.unsent_bytes.get() + self.ready.borrow().len() < OUTPUT_BYTES_MAX
+    }
+
+    /// Notes that the connection has ended.
+    pub(super) fn close(&self) {
+        self.closed.set(true);
+        self.at_work.borrow_mut().clear();
+        self.relief.notify_waiters();
+    }
+
+    /// Notes the number of bytes in the connection's output.
+    pub(super) fn follow(&self, unsent_bytes: usize) {
+        self.unsent_bytes.set(unsent_bytes);
+        if self.wants_room.get() && self.has_room() {
+            self.wants_room.set(false);
+            self.relief.notify_waiters();
+        }
+    }
+
+    /// Sends an empty answer, so that the sender of a frame waits on. Returns until when, in boot milliseconds.
+    fn send_keepalive(&self, (id, frame): (u64, FrameHeader), patience_ms: u64) -> u64 {
+        self.ready.borrow_mut().add(id, |out| frame.answer_none(out));
+        self.wake.raise();
+        clock::boot_millis() + patience_ms
+    }
+
+    /// Waits until there is room in the output.
+    async fn room(&self) {
+        while !self.has_room() && !self.closed.get() {
+            self.wants_room.set(true);
+            self.relief.notified().await;
+        }
+    }
+
+    /// Adds an answer when the message with this number has reached its subscribers: the client may publish through
+    /// another node next.
+    pub(super) async fn add_held(
+        &self,
+        node: &Node,
+        (id, frame): (u64, FrameHeader),
+        (last, answer): (u64, BytesMut),
+    ) {
+        let interval = Duration::from_millis(PATIENCE_MS_MIN);
+        while tokio::time::timeout(interval, node.channels.arrived(last)).await.is_err() {
+            self.send_keepalive((id, frame), 0);
+        }
+        self.ready.borrow_mut().add(id, |out| out.extend_from_slice(&answer));
+    }
+
+    /// Ends the cluster-wide command with this id, if it is running: its answer is not needed any more.
+    pub(super) fn drop_request(&self, id: u64) {
+        self.at_work.borrow_mut().remove(&id);
+    }
+
+    /// Returns the cancellation of request `id`: by a DROP, or by the end of the connection.
+    pub(super) fn dropped(&self, id: u64) -> Cancellation {
+        let (wanted, dropped) = Cancellation::new();
+        self.at_work.borrow_mut().insert(id, wanted);
+        dropped
+    }
+
+    /// Runs `work` until the answer to request `id` is not needed any more; `None`: it was ended.
+    pub(super) async fn while_wanted<T>(
+        &self,
+        id: u64,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let dropped = self.dropped(id);
+        let until_dropped = async {
+            tokio::select! {
+                biased;
+                () = dropped.cancelled() => None,
+                done = work => Some(done),
+            }
+        };
+        self.while_open(id, until_dropped).await.flatten()
+    }
+
+    /// Runs `work` for request `id` until the connection has ended; `None`: it has.
+    pub(super) async fn while_open<T>(&self, id: u64, work: impl Future<Output = T>) -> Option<T> {
+        let done = tokio::select! {
+            biased;
+            () = self.closed() => None,
+            done = work => Some(done),
+        };
+        self.drop_request(id);
+        done
+    }
+
+    /// Waits until the connection has ended.
+    async fn closed(&self) {
+        while !self.closed.get() {
+            self.relief.notified().await;
+        }
+    }
+}
+
+/// Works on a frame concurrently with others of its link.
+pub(super) fn spawn<F>(deferred: &Rc<DeferredReplies>, task: F)
+where
+    F: AsyncFnOnce(&DeferredReplies) + 'static,
+{
+    deferred.frames.set(deferred.frames.get() + 1);
+    let deferred = Rc::clone(deferred);
+    tokio::task::spawn_local(async move {
+        task(&deferred).await;
+        deferred.frames.set(deferred.frames.get() - 1);
+        deferred.wake.raise();
+    });
+}
+
+/// Runs requests that wait for a slot as soon as possible, and answers whenever some have finished.
+pub(super) async fn run_rest(
+    node: &Arc<Node>,
+    (id, frame): (u64, FrameHeader),
+    mut rest: PendingRequests,
+    mut deadline: u64,
+    deferred: &DeferredReplies,
+) {
+    // Subscribed before the next try, so that no change is missed.
+    let mut changes = node.changes();
+    let patience_ms = deadline.saturating_sub(clock::boot_millis()).max(PATIENCE_MS_MIN);
+    stats::add(&node.stats.waiting, 1);
+    let mut bytes = rest.bytes();
+    loop {
+        changes.mark_unchanged();
+        if deferred.closed.get() {
+            break;
+        }
+        if !deferred.has_room() {
+            let room = tokio::time::timeout(notify::until(deadline), deferred.room());
+            if room.await.is_ok() && clock::boot_millis() < deadline {
+                continue;
+            }
+            deferred.ready.borrow_mut().add(id, |out| frame.give_up(&rest, out));
+            break;
+        }
+        if rest.takes_long() {
+            run_long(node, (id, frame), &mut rest, (&mut deadline, patience_ms), deferred).await;
+            if deferred.closed.get() {
+                break;
+            }
+        }
+        let before = deferred.ready.borrow().len();
+        let held;
+        (rest, held) = deferred.ready.borrow_mut().add(id, |out| {
+            let start = out.len();
+            let rest = frame.run_rest(node, rest, out);
+            let held = rest.hold_answer(out, start);
+            (rest, held)
+        });
+        if let Some(held) = held {
+            deferred.add_held(node, (id, frame), held).await;
+        }
+        stats::follow(&node.stats.waiting_bytes, bytes, rest.bytes());
+        bytes = rest.bytes();
+        if deferred.ready.borrow().len() > before {
+            deferred.wake.raise();
+        }
+        if rest.is_empty() {
+            break;
+        }
+        if rest.takes_long() {
+            // Its slot is open, so no change is to come that would end a wait.
+            tokio::task::yield_now().await;
+            continue;
+        }
+        // Asked before the wait, since the slot may reopen just at the deadline.
+        let may_extend_deadline = rest.may_extend_deadline(node);
+        notify::for_change(&mut changes, deadline.min(clock::boot_millis() + patience_ms / 4))
+            .await;
+        let now = clock::boot_millis();
+        // Early enough that the sender has time left to ask a new owner.
+        if now + patience_ms / 2 >= deadline && may_extend_deadline {
+            deadline = deferred.send_keepalive((id, frame), patience_ms);
+        } else if now >= deadline {
+            deferred.ready.borrow_mut().add(id, |out| frame.give_up(&rest, out));
+            break;
+        }
+    }
+    stats::follow(&node.stats.waiting_bytes, bytes, 0);
+    node.stats.waiting.fetch_sub(1, Ordering::Relaxed);
+}
+
+/// Runs the first request that takes long, and answers it. Meanwhile the sender gets empty answers, so that it waits on.
+/// Each answer extends the deadline by `patience_ms`, here and at the sender.
+async fn run_long(
+    node: &Arc<Node>,
+    (id, frame): (u64, FrameHeader),
+    rest: &mut PendingRequests,
+    (deadline, patience_ms): (&mut u64, u64),
+    deferred: &DeferredReplies,
+) {
+    let until = CommitDeadline::new(*deadline);
+    let mut work = pin!(frame.run_long(node, rest, &until));
+    loop {
+        tokio::select! {
+            biased;
+            () = deferred.closed() => {
+                // The sender has given the request up.
+                until.end();
+                return;
+            }
+            done = &mut work => {
+                let answer = |out: &mut BytesMut| match &done {
+                    Some((index, reply)) => frame.answer_one(*index, reply, out),
+                    None => frame.answer_none(out),
+                };
+                *deadline = clock::boot_millis() + patience_ms;
+                deferred.ready.borrow_mut().add(id, answer);
+                deferred.wake.raise();
+                return;
+            }
+            () = tokio::time::sleep(notify::until(*deadline) / 2) => {
+                *deadline = deferred.send_keepalive((id, frame), patience_ms);
+                until.extend(*deadline);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn a_command_ends_when_nobody_waits_for_its_answer() {
+        let deferred = DeferredReplies::default();
+        let mut context = Context::from_waker(Waker::noop());
+        let (mut one, mut other) = (
+            pin!(deferred.while_wanted(1, std::future::pending::<()>())),
+            pin!(deferred.while_wanted(2, std::future::pending::<()>())),
+        );
+        assert!(one.as_mut().poll(&mut context).is_pending());
+        assert!(other.as_mut().poll(&mut context).is_pending());
+        deferred.drop_request(1);
+        assert_eq!(one.as_mut().poll(&mut context), Poll::Ready(None));
+        assert!(other.as_mut().poll(&mut context).is_pending());
+        deferred.close();
+        assert_eq!(other.as_mut().poll(&mut context), Poll::Ready(None));
+        assert!(deferred.at_work.borrow().is_empty());
+    }
+
+    #[test]
+    fn what_waits_for_room_goes_on_when_the_caller_has_taken_something_or_is_gone() {
+        let deferred = DeferredReplies::default();
+        let mut context = Context::from_waker(Waker::noop());
+        deferred.follow(OUTPUT_BYTES_MAX);
+        assert!(!deferred.has_room());
+        let mut room = pin!(deferred.room());
+        assert!(room.as_mut().poll(&mut context).is_pending());
+        deferred.follow(OUTPUT_BYTES_MAX + 1);
+        assert!(room.as_mut().poll(&mut context).is_pending());
+        deferred.follow(OUTPUT_BYTES_MAX - 1);
+        assert_eq!(room.as_mut().poll(&mut context), Poll::Ready(()));
+        // Late answers count as unsent at once, before they are moved to the output.
+        deferred.ready.borrow_mut().add(1, |out| out.extend_from_slice(b"+"));
+        let mut room = pin!(deferred.room());
+        assert!(room.as_mut().poll(&mut context).is_pending());
+        *deferred.ready.borrow_mut() = FrameWriter::default();
+        deferred.follow(OUTPUT_BYTES_MAX - 1);
+        assert_eq!(room.as_mut().poll(&mut context), Poll::Ready(()));
+        deferred.follow(OUTPUT_BYTES_MAX);
+        let (mut room, mut closed) = (pin!(deferred.room()), pin!(deferred.closed()));
+        assert!(room.as_mut().poll(&mut context).is_pending());
+        assert!(closed.as_mut().poll(&mut context).is_pending());
+        deferred.close();
+        assert_eq!(room.as_mut().poll(&mut context), Poll::Ready(()));
+        assert_eq!(closed.as_mut().poll(&mut context), Poll::Ready(()));
+    }
+}

@@ -1,0 +1,97 @@
+//! Sends one request to another node and waits for its outcome: for the parts of commands that are split by owner.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use annulet_ring::SlotSet;
+use bytes::BytesMut;
+use tokio::sync::oneshot;
+
+use super::client::{Answer, Link, ResponseHandler};
+use super::wire::{ForwardResult, NO_ROOM};
+
+/// The answer of another node to a request.
+#[derive(Debug)]
+pub(crate) enum PeerResponse {
+    /// The reply to the request that was forwarded.
+    Reply(Vec<u8>),
+    /// The request did not run where it was sent.
+    NotHere,
+    /// The slots on which a cluster-wide command ran, and its results there.
+    Gathered(Vec<(SlotSet, Vec<u8>)>),
+    /// The request did not run.
+    Unsent(String),
+    /// The request may have run. It certainly ran where it has results.
+    Unknown(String, Vec<(SlotSet, Vec<u8>)>),
+}
+
+struct Exchange {
+    parts: RefCell<Vec<(SlotSet, Vec<u8>)>>,
+    done: RefCell<Option<oneshot::Sender<PeerResponse>>>,
+}
+
+/// A request that is under way.
+pub(crate) struct PendingResponse(oneshot::Receiver<PeerResponse>);
+
+impl PendingResponse {
+    /// Waits for the outcome, which comes soon after the deadline at the latest.
+    pub(crate) async fn word(self) -> PeerResponse {
+        match self.0.await {
+            Ok(word) => word,
+            Err(_) => PeerResponse::Unknown("the link ended".to_owned(), Vec::new()),
+        }
+    }
+}
+
+/// Sends one request; see [`Link::ask`].
+pub(crate) fn exchange(
+    link: &Link,
+    deadline: u64,
+    encode: impl FnOnce(u64, &mut BytesMut),
+) -> PendingResponse {
+    let (sender, receiver) = oneshot::channel();
+    let exchange =
+        Rc::new(Exchange { parts: RefCell::default(), done: RefCell::new(Some(sender)) });
+    let asker = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
+    if let Err(reason) = link.ask((asker, 0), deadline, encode) {
+        exchange.answered(0, Answer::Unsent(&reason));
+    }
+    PendingResponse(receiver)
+}
+
+impl ResponseHandler for Exchange {
+    fn has_left(&self) -> bool {
+        self.done.borrow().as_ref().is_some_and(oneshot::Sender::is_closed)
+    }
+
+    fn answered(&self, _: usize, answer: Answer<'_>) -> bool {
+        let parts = || std::mem::take(&mut *self.parts.borrow_mut());
+        let word = match answer {
+            Answer::Results(table, replies) => match table.verdicts(replies).next() {
+                Some(ForwardResult::Reply(reply)) => PeerResponse::Reply(reply.to_vec()),
+                Some(ForwardResult::Later) => return false,
+                Some(ForwardResult::NoRoom) => PeerResponse::Unsent(NO_ROOM.to_owned()),
+                Some(ForwardResult::NotHere | ForwardResult::Again | ForwardResult::Bad) | None => {
+                    PeerResponse::NotHere
+                }
+            },
+            Answer::Gathered(part) => {
+                // An empty part only says that the other node still works on the request.
+                if part.last || !part.result.is_empty() {
+                    self.parts.borrow_mut().push((part.slots, part.result.to_vec()));
+                }
+                if !part.last {
+                    return false;
+                }
+                PeerResponse::Gathered(parts())
+            }
+            Answer::Unsent(reason) => PeerResponse::Unsent(reason.to_owned()),
+            Answer::Unknown(reason) => PeerResponse::Unknown(reason.to_owned(), parts()),
+        };
+        if let Some(done) = self.done.borrow_mut().take() {
+            // Fails only if the caller has stopped waiting.
+            let _ = done.send(word);
+        }
+        true
+    }
+}

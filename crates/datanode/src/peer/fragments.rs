@@ -1,0 +1,249 @@
+//! Sends frames over a node link. Long frames are cut into pieces that alternate with short frames, so that no request
+//! and no answer waits for a large value.
+//!
+//! A piece is a frame `PART id left bytes`: `left` is the number of bytes that follow in later pieces. `DROP id` says
+//! that the answer to a request is not needed any more, whether all of it has arrived or not.
+
+use std::collections::VecDeque;
+use std::io;
+
+use annulet_resp::{Args, write_request};
+use bytes::{Buf, BytesMut};
+
+use super::wire::{DIGITS_MAX, LIMITS, decimal};
+use crate::util::parse::number;
+use crate::util::socket::Socket;
+
+/// Size of a piece. Longer frames are cut.
+const PIECE_BYTES: usize = 64 * 1024;
+/// The largest number of long frames that are sent concurrently; the next one begins when one of them has ended.
+const LONG_FRAMES_MAX: usize = 4;
+/// Pieces that are written before other tasks of the worker get their turn.
+const PIECES_PER_TURN: usize = 8;
+/// The longest frame that arrives in pieces, with the replies behind it.
+const LONG_FRAME_BYTES_MAX: usize = 2 * LIMITS.request_bytes_max;
+
+/// The unsent frames of one side of a link.
+#[derive(Debug, Default)]
+pub(super) struct FrameWriter {
+    short: BytesMut,
+    long: VecDeque<LargeFrame>,
+    long_bytes: usize,
+}
+
+/// The unsent part of a long frame.
+#[derive(Debug)]
+struct LargeFrame {
+    id: u64,
+    bytes: BytesMut,
+    begun: bool,
+}
+
+impl FrameWriter {
+    /// The number of unsent bytes.
+    pub(super) fn len(&self) -> usize {
+        self.short.len() + self.long_bytes
+    }
+
+    /// Whether all short frames have been moved to the output of the socket.
+    pub(super) fn has_given_short(&self) -> bool {
+        self.short.is_empty()
+    }
+
+    /// Adds the frames that `write` appends for request `id`. They are sent after earlier ones of that request.
+    pub(super) fn add<T>(&mut self, id: u64, write: impl FnOnce(&mut BytesMut) -> T) -> T {
+        let start = self.short.len();
+        let written = write(&mut self.short);
+        let length = self.short.len() - start;
+        if length <= PIECE_BYTES && self.long.is_empty() {
+            return written;
+        }
+        match self.long.iter_mut().find(|long| long.id == id) {
+            Some(long) => long.bytes.extend_from_slice(&self.short.split_off(start)),
+            None if length <= PIECE_BYTES => return written,
+            None => {
+                let bytes = self.short.split_off(start);
+                self.long.push_back(LargeFrame { id, bytes, begun: false });
+            }
+        }
+        if length > PIECE_BYTES {
+            // The short frames must not keep the memory of the long one alive.
+            self.short = BytesMut::from(&self.short[..]);
+        }
+        self.long_bytes += length;
+        written
+    }
+
+    /// Removes a long frame that has not been sent completely. False: there is none for this request.
+    pub(super) fn cancel(&mut self, id: u64) -> bool {
+        let Some(at) = self.long.iter().position(|long| long.id == id) else { return false };
+        let Some(long) = self.long.remove(at) else { return false };
+        self.long_bytes -= long.bytes.len();
+        if long.begun {
+            self.drop_request(id);
+        }
+        true
+    }
+
+    /// Tells the other side that the answer to a request is not needed any more.
+    pub(super) fn drop_request(&mut self, id: u64) {
+        let mut digits = [0; DIGITS_MAX];
+        write_request(&mut self.short, [b"DROP", decimal(&mut digits, id)]);
+    }
+
+    /// Writes as much as the kernel takes. True: it would take more, but other tasks get their turn first.
+    ///
+    /// # Errors
+    /// When the connection is broken.
+    pub(super) fn write(&mut self, socket: &mut Socket) -> io::Result<bool> {
+        for _ in 0..PIECES_PER_TURN {
+            if socket.output.is_empty() {
+                socket.trim();
+                self.give(&mut socket.output);
+            }
+            socket.write_ready()?;
+            if !socket.output.is_empty() || self.len() == 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Moves the next frames to the empty `output`: all short ones, and a piece of a long one.
+    fn give(&mut self, output: &mut BytesMut) {
+        std::mem::swap(output, &mut self.short);
+        let Some(mut long) = self.long.pop_front() else { return };
+        let piece = long.bytes.len().min(PIECE_BYTES);
+        let left = long.bytes.len() - piece;
+        let (mut id, mut rest) = ([0; DIGITS_MAX], [0; DIGITS_MAX]);
+        let (id, rest) = (decimal(&mut id, long.id), decimal(&mut rest, left as u64));
+        write_request(output, [b"PART", id, rest, &long.bytes[..piece]]);
+        self.long_bytes -= piece;
+        if left > 0 {
+            long.bytes.advance(piece);
+            long.begun = true;
+            self.long.insert(self.long.len().min(LONG_FRAMES_MAX - 1), long);
+        }
+    }
+}
+
+/// Long frames that have arrived in part.
+#[derive(Debug, Default)]
+pub(super) struct FrameAssembler(Vec<(u64, BytesMut)>);
+
+impl FrameAssembler {
+    /// Adds a piece, and returns the frame if it was the last one. `None`: the piece breaks the protocol.
+    pub(super) fn take(&mut self, args: Args<'_>) -> Option<Option<BytesMut>> {
+        let id = number(args.get(1)?)?;
+        let at = self.0.iter().position(|(known, _)| *known == id);
+        if args.name() == b"DROP" {
+            self.0.retain(|(known, _)| *known != id);
+            return Some(None);
+        }
+        let (left, piece): (usize, _) = (number(args.get(2)?)?, args.get(3)?);
+        let at = match at {
+            Some(at) => at,
+            None if self.0.len() >= LONG_FRAMES_MAX => return None,
+            None => {
+                self.0.push((id, BytesMut::new()));
+                self.0.len() - 1
+            }
+        };
+        let bytes = &mut self.0[at].1;
+        if left > LONG_FRAME_BYTES_MAX || bytes.len() + piece.len() > LONG_FRAME_BYTES_MAX {
+            return None;
+        }
+        bytes.extend_from_slice(piece);
+        Some((left == 0).then(|| self.0.swap_remove(at).1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulet_resp::{Progress, RequestParser};
+
+    use super::*;
+
+    /// Passes everything from `outgoing` to `incoming`. Returns the complete frames in the order in which they were
+    /// complete.
+    fn pass(
+        outgoing: &mut FrameWriter,
+        incoming: &mut FrameAssembler,
+        turns: usize,
+    ) -> Vec<BytesMut> {
+        let mut frames = Vec::new();
+        for _ in 0..turns {
+            let (mut output, mut parser) = (BytesMut::new(), RequestParser::new(LIMITS));
+            outgoing.give(&mut output);
+            assert!(output.len() < 2 * PIECE_BYTES, "nothing waits for long");
+            while let Ok(Progress::Request { length, .. }) = parser.parse(&output) {
+                let args = parser.args(&output);
+                match args.name() {
+                    b"PART" | b"DROP" => frames.extend(incoming.take(args).expect("a piece")),
+                    _ => frames.push(output[..length].into()),
+                }
+                output.advance(length);
+            }
+            assert!(output.is_empty());
+        }
+        frames
+    }
+
+    fn frame(byte: u8, length: usize) -> BytesMut {
+        let mut frame = BytesMut::new();
+        write_request(&mut frame, [vec![byte; length].as_slice()]);
+        frame
+    }
+
+    fn add(outgoing: &mut FrameWriter, id: u64, frame: &BytesMut) {
+        outgoing.add(id, |out| out.extend_from_slice(frame));
+    }
+
+    #[test]
+    fn short_frames_pass_long_ones_and_long_ones_take_turns() {
+        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        let long = frame(b'l', 100 * PIECE_BYTES);
+        let (shorter, short) = (frame(b'm', 2 * PIECE_BYTES), frame(b's', 10));
+        add(&mut outgoing, 1, &long);
+        assert_eq!(pass(&mut outgoing, &mut incoming, 10), Vec::<BytesMut>::new());
+        add(&mut outgoing, 2, &short);
+        add(&mut outgoing, 3, &shorter);
+        assert_eq!(pass(&mut outgoing, &mut incoming, 1), [short]);
+        assert_eq!(pass(&mut outgoing, &mut incoming, 6), [shorter]);
+        assert!(pass(&mut outgoing, &mut incoming, 100) == [long]);
+        assert_eq!(outgoing.len(), 0);
+    }
+
+    #[test]
+    fn frames_of_one_request_keep_their_order() {
+        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        let (long, last) = (frame(b'l', 3 * PIECE_BYTES), frame(b'z', 1));
+        add(&mut outgoing, 1, &long);
+        add(&mut outgoing, 1, &last);
+        let arrived = pass(&mut outgoing, &mut incoming, 4);
+        assert!(arrived == [[long, last].concat().as_slice()]);
+    }
+
+    #[test]
+    fn no_more_long_frames_are_under_way_than_the_other_side_takes() {
+        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        for id in 0..3 * LONG_FRAMES_MAX as u64 {
+            add(&mut outgoing, id, &frame(b'l', 2 * PIECE_BYTES));
+        }
+        assert_eq!(
+            pass(&mut outgoing, &mut incoming, 9 * LONG_FRAMES_MAX).len(),
+            3 * LONG_FRAMES_MAX
+        );
+    }
+
+    #[test]
+    fn a_long_frame_that_is_taken_back_leaves_nothing_on_either_side() {
+        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        add(&mut outgoing, 1, &frame(b'l', 3 * PIECE_BYTES));
+        assert!(pass(&mut outgoing, &mut incoming, 1).is_empty());
+        assert_eq!(incoming.0.len(), 1);
+        assert!(outgoing.cancel(1) && !outgoing.cancel(1));
+        assert!(pass(&mut outgoing, &mut incoming, 1).is_empty());
+        assert!(incoming.0.is_empty() && outgoing.len() == 0);
+    }
+}

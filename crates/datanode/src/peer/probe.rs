@@ -1,0 +1,57 @@
+//! PROBE: which process runs at a peer port, and whether it is stopping.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_cluster::message::MemberState;
+use annulet_net::tcp;
+use annulet_resp::write_request;
+use bytes::BytesMut;
+use tokio::task::JoinSet;
+
+use super::client::{OPEN_TIMEOUT, next_frame};
+use crate::state::node::Node;
+use crate::util::socket::Socket;
+
+/// The fourth word of the answer of a process that was told to stop.
+const STOPPING: &[u8] = b"stopping";
+
+/// Answers a PROBE with this node's identity.
+pub(crate) fn answer_probe(node: &Node, out: &mut BytesMut) {
+    let me = node.me();
+    let inc = me.inc.to_string();
+    let mut words = vec![b"ALIVE", me.id.as_str().as_bytes(), inc.as_bytes()];
+    words.extend(node.is_stopping.load(Relaxed).then_some(STOPPING));
+    write_request(out, words);
+}
+
+/// Returns whether some other member that takes slots is running and not stopping. Needs no NameNode.
+pub(crate) async fn has_staying_peer(node: &Node) -> bool {
+    let mut probes = JoinSet::new();
+    for member in node.view().members() {
+        let takes_slots = matches!(member.state, MemberState::Joining | MemberState::Active);
+        if takes_slots && member.node.id != node.resolved.id {
+            probes.spawn(is_staying(member.addresses.peer.clone()));
+        }
+    }
+    while let Some(answer) = probes.join_next().await {
+        if answer.unwrap_or(false) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns whether a DataNode that is not stopping runs at a peer port.
+async fn is_staying(address: String) -> bool {
+    let Ok(stream) = tcp::connect(&address, OPEN_TIMEOUT).await else { return false };
+    let mut socket = Socket::new(stream);
+    write_request(&mut socket.output, [b"PROBE".as_slice()]);
+    match tokio::time::timeout(OPEN_TIMEOUT, next_frame(&mut socket)).await {
+        Ok(Ok(answer)) => {
+            answer.as_args().name() == b"ALIVE" && answer.as_args().get(3) != Some(STOPPING)
+        }
+        Ok(Err(_)) => false,
+        // The port is open, so the process is only slow.
+        Err(_) => true,
+    }
+}

@@ -1,0 +1,130 @@
+//! The tasks that send batches of messages to the other nodes, one batch at a time for each.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_net::{Backoff, clock};
+use annulet_ring::NodeRef;
+
+use super::{Links, PeerResponse, exchange};
+use crate::state::node::Node;
+use crate::state::pubsub::batch::{Acknowledgement, MessageBatch};
+use crate::state::pubsub::peer::{IDLE_MS, Peer};
+use crate::state::workers::Worker;
+
+/// How long one attempt to send a batch may take, in milliseconds. The link notices a silent node much sooner.
+const ATTEMPT_MS: u64 = 60_000;
+/// First and longest pause between attempts, in milliseconds.
+const RETRY_FIRST_MS: u64 = 5;
+const RETRY_MAX_MS: u64 = 250;
+/// The silence of a peer is counted in steps of this many milliseconds, so that a pause of this node is only one step.
+const TICK_MS: u64 = 100;
+
+/// Starts a sending task for each new peer, until the node stops.
+pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
+    let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
+    // Dropping the set ends its tasks.
+    let (mut tasks, mut started) = (tokio::task::JoinSet::new(), 0);
+    loop {
+        {
+            let state = node.channels.state.lock();
+            for (to, peer) in state.peers.iter().filter(|(_, peer)| peer.session > started) {
+                let (node, worker) = (Arc::clone(&node), Rc::clone(&worker));
+                let (from, to, session) = (state.me.clone(), to.clone(), peer.session);
+                tasks.spawn_local(BatchSender { node, worker, from, to, session }.run());
+            }
+            started = state.sequence;
+        }
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => return,
+            _ = changes.changed() => {}
+            Some(_) = tasks.join_next() => {}
+        }
+    }
+}
+
+/// Sends to one peer.
+struct BatchSender {
+    node: Arc<Node>,
+    worker: Rc<Worker>,
+    from: Option<NodeRef>,
+    to: NodeRef,
+    session: u64,
+}
+
+impl BatchSender {
+    /// Sends batches until the session ends.
+    async fn run(self) -> Option<()> {
+        let wake = self.update(|peer, _| Arc::clone(&peer.wake))?;
+        let mut expects_more = false;
+        loop {
+            let now_ms = clock::boot_millis();
+            let Some(batch) = self.update(|peer, sequence| peer.next_batch(sequence, now_ms))?
+            else {
+                tokio::select! {
+                    biased;
+                    () = wake.notified() => {}
+                    () = tokio::time::sleep(Duration::from_millis(IDLE_MS)), if expects_more => {}
+                }
+                continue;
+            };
+            let mut sent = pin!(self.send(&batch));
+            let answer = loop {
+                match tokio::time::timeout(Duration::from_millis(TICK_MS), &mut sent).await {
+                    Ok(answer) => break answer,
+                    Err(_) => self.update(|peer, _| peer.silent_ms += TICK_MS)?,
+                }
+            };
+            self.update(|peer, _| peer.acknowledge(&batch, answer, now_ms))?;
+            expects_more = batch.is_publishing;
+        }
+    }
+
+    /// Calls `change` with the peer and a new sequence number, and wakes what waits for the peer. `None`: the session has
+    /// ended.
+    fn update<T>(&self, change: impl FnOnce(&mut Peer, u64) -> T) -> Option<T> {
+        let channels = &self.node.channels;
+        let mut state = channels.state.lock();
+        state.sequence += 1;
+        let sequence = state.sequence;
+        let peer = state.peers.get_mut(&self.to).filter(|peer| peer.session == self.session)?;
+        let result = change(peer, sequence);
+        channels.shed(peer);
+        let is_relieved = channels.update_backpressure(&state);
+        drop(state);
+        if is_relieved {
+            self.node.changed();
+        }
+        Some(result)
+    }
+
+    /// Sends a batch until it is acknowledged. The receiver recognises a repetition.
+    async fn send(&self, batch: &MessageBatch) -> Acknowledgement {
+        let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
+        loop {
+            if let Some(answer) = self.attempt(batch).await {
+                return answer;
+            }
+            tokio::time::sleep(backoff.next_wait()).await;
+        }
+    }
+
+    async fn attempt(&self, batch: &MessageBatch) -> Option<Acknowledgement> {
+        // Under a new identity of this node a repetition would not be recognised.
+        self.from.as_ref().filter(|from| **from == self.node.me())?;
+        let view = self.node.view();
+        let member = view.member(&self.to.id).filter(|member| member.node == self.to)?;
+        let link = self.worker.local::<Links>().to(&self.node, &self.worker, member);
+        let deadline = clock::boot_millis() + ATTEMPT_MS;
+        match exchange(&link, deadline, |id, out| batch.encode(id, out)).word().await {
+            PeerResponse::Gathered(parts) => Acknowledgement::decode(&parts.first()?.1),
+            PeerResponse::Reply(_)
+            | PeerResponse::NotHere
+            | PeerResponse::Unsent(_)
+            | PeerResponse::Unknown(..) => None,
+        }
+    }
+}

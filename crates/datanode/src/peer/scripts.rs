@@ -1,0 +1,178 @@
+//! Keeps scripts known on every node: a client that has sent a text once sends only its SHA1 afterwards, through any
+//! node and for any key.
+//!
+//! - SCRIPT LOAD and SCRIPT FLUSH are [broadcast] before they are answered.
+//! - A node that joins [copies](sync) the loaded scripts of the others, and a migration sends all scripts ahead of its slots.
+//! - A node that still lacks a script [fetches](fetch) it from the others before it answers `-NOSCRIPT`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_cluster::message::MemberInfo;
+use annulet_commands::{CachedScript, Gather, Sha1};
+use annulet_net::clock;
+use annulet_resp::{Args, write_request};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use super::{Links, PeerResponse, PendingResponse, exchange};
+use crate::state::node::Node;
+use crate::state::workers::Worker;
+use crate::util::parse::number;
+
+/// Most scripts that are fetched with one request.
+const FETCHED_MAX: usize = 16;
+/// An answer to LIST ends when it has this many bytes.
+const PAGE_BYTES: usize = 1024 * 1024;
+/// Pause before a node that has not answered is asked for its scripts again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Encodes a script for another node: `L` if it is loaded or else `E`, then its text.
+pub(crate) fn encode(cached: &CachedScript) -> Vec<u8> {
+    [if cached.is_loaded { b"L" } else { b"E" }, cached.script.text()].concat()
+}
+
+/// Stores a script that another node has [encoded](encode), and returns it.
+pub(crate) fn store(node: &Node, encoded: &[u8]) -> Option<CachedScript> {
+    let (kind, text) = encoded.split_first()?;
+    // Where loaded scripts are at their limit it is evictable, and is fetched again when it is needed.
+    let script =
+        node.scripts.insert(text, *kind == b'L').or_else(|_| node.scripts.insert(text, false));
+    node.scripts.find(script.ok()?.sha1())
+}
+
+/// Answers the frame `SCRIPTS id verb argument...` of another node; `None` if it is malformed.
+pub(crate) fn answer(node: &Node, frame: Args<'_>) -> Option<Gather> {
+    let mut answer = Gather::new();
+    match frame.get(2)? {
+        b"STORE" => drop(store(node, frame.get(3)?)),
+        b"FLUSH" => node.scripts.flush(),
+        b"KILL" => answer.count = node.scripts.running.kill() as i64,
+        b"GET" => {
+            let find = |word| node.scripts.find(Sha1::from_hex(word)?);
+            frame.iter().skip(3).filter_map(find).for_each(|cached| answer.push(&encode(&cached)));
+        }
+        b"LIST" => {
+            let later = node.scripts.inserted_after(number(frame.get(3)?)?);
+            for cached in later.iter().filter(|cached| cached.is_loaded) {
+                answer.push(&encode(cached));
+                if answer.items_bytes() >= PAGE_BYTES {
+                    answer.count = cached.sequence as i64;
+                    break;
+                }
+            }
+        }
+        _ => return None,
+    }
+    Some(answer)
+}
+
+/// Sends a verb of [`answer`] and its arguments to all other nodes. Returns the answers of those that could be reached.
+pub(crate) async fn broadcast(
+    node: &Arc<Node>,
+    worker: &Rc<Worker>,
+    words: &[&[u8]],
+) -> Vec<Gather> {
+    let requests: Vec<_> = peers(node).iter().map(|peer| send(node, worker, peer, words)).collect();
+    let mut answers = Vec::new();
+    for request in requests {
+        answers.extend(receive(request).await);
+    }
+    answers
+}
+
+/// Fetches those of the scripts that this node lacks from the others. Returns all that some node knows.
+pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<CachedScript> {
+    wanted.sort_unstable();
+    wanted.dedup();
+    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    for sha1 in wanted {
+        match node.scripts.find(sha1) {
+            Some(cached) => found.push(cached),
+            None => missing.push(sha1.to_string()),
+        }
+    }
+    if missing.is_empty() {
+        return found;
+    }
+    let (sender, fetched) = oneshot::channel();
+    let (workers, node) = (&node.workers, Arc::clone(node));
+    // A task of a worker, because links belong to workers.
+    let ask = async move |worker| {
+        for sha1s in missing.chunks(FETCHED_MAX).take_while(|_| !sender.is_closed()) {
+            let mut words: Vec<&[u8]> = vec![b"GET"];
+            words.extend(sha1s.iter().map(String::as_bytes));
+            let mut answers = JoinSet::new();
+            for peer in peers(&node) {
+                answers.spawn_local(receive(send(&node, &worker, &peer, &words)));
+            }
+            // A node that is silent delays only scripts that no other node has.
+            let mut fetched = BTreeMap::new();
+            while fetched.len() < sha1s.len()
+                && let Some(answer) = answers.join_next().await
+            {
+                let Ok(Some(answer)) = answer else { continue };
+                let stored = answer.items().filter_map(|encoded| store(&node, encoded));
+                fetched.extend(stored.map(|cached| (cached.script.sha1(), cached)));
+            }
+            found.extend(fetched.into_values());
+        }
+        // Fails only if the command was cancelled.
+        let _ = sender.send(found);
+    };
+    workers.spawn(ask).await;
+    fetched.await.unwrap_or_default()
+}
+
+/// Copies the loaded scripts of the nodes that are members now, so that the scripts outlive those nodes.
+pub(crate) async fn sync(node: Arc<Node>, worker: Rc<Worker>) {
+    let mut peers = peers(&node);
+    while !peers.is_empty() && !*node.stop.borrow() {
+        for peer in std::mem::take(&mut peers) {
+            if node.view().knows(&peer.node) && copy_from(&node, &worker, &peer).await.is_none() {
+                peers.push(peer);
+            }
+        }
+        if !peers.is_empty() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Copies the loaded scripts of one node; `None` if it has not answered.
+async fn copy_from(node: &Arc<Node>, worker: &Rc<Worker>, peer: &MemberInfo) -> Option<()> {
+    let mut cursor = 0;
+    loop {
+        let request = send(node, worker, peer, &[b"LIST", cursor.to_string().as_bytes()]);
+        let page = receive(request).await?;
+        page.items().for_each(|encoded| drop(store(node, encoded)));
+        cursor = page.count;
+        if cursor == 0 {
+            return Some(());
+        }
+    }
+}
+
+fn peers(node: &Node) -> Vec<MemberInfo> {
+    let me = node.me();
+    node.view().members().iter().filter(|member| member.node != me).cloned().collect()
+}
+
+fn send(
+    node: &Arc<Node>,
+    worker: &Rc<Worker>,
+    peer: &MemberInfo,
+    words: &[&[u8]],
+) -> PendingResponse {
+    let deadline = clock::boot_millis() + node.config.forward_timeout_ms;
+    exchange(&worker.local::<Links>().to(node, worker, peer), deadline, |id, out| {
+        write_request(out, [&[b"SCRIPTS", id.to_string().as_bytes()], words].concat());
+    })
+}
+
+async fn receive(request: PendingResponse) -> Option<Gather> {
+    let PeerResponse::Gathered(parts) = request.word().await else { return None };
+    Gather::decode(&parts.first()?.1)
+}

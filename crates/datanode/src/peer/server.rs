@@ -1,0 +1,313 @@
+//! The answering side of the node link: runs forwarded commands and parts of cluster-wide commands.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_commands::{Gather, Run, Scan, Scanned, Spec};
+use annulet_net::clock;
+use annulet_resp::{Args, OwnedArgs, Progress, RequestParser};
+use annulet_ring::{NodeRef, SlotSet};
+use annulet_store::Db;
+use bytes::Buf;
+
+use super::deferred_replies::{DeferredReplies, fills_link, run_rest, spawn};
+use super::forwarded::FrameHeader;
+use super::fragments::FrameAssembler;
+use super::probe::answer_probe;
+use super::scripts;
+use super::wire::{Forward, GatherRequest, Gathered, LIMITS, ScanRequest};
+use super::wire_blocking::{BlockRequest, BlockResult};
+use crate::exec::blocking::{BlockedRequest, CHECK_INTERVAL, TURN_MS};
+use crate::exec::gather::gather_local;
+use crate::exec::scan::scan_local;
+use crate::exec::{blocking, gather, run};
+use crate::state::node::Node;
+use crate::state::pubsub::MessageBatch;
+use crate::state::stats;
+use crate::state::unsharded_counts::UnshardedCounts;
+use crate::util::parse::number;
+use crate::util::socket::{Socket, Turn};
+use crate::util::time_slice;
+
+/// Frames of one link that may wait for a slot; further requests that would have to wait are sent back.
+const WAITING_FRAMES_MAX: usize = 16 * 1024;
+/// The time after which answers are sent, and other connections get their turn, before the next frame runs, in microseconds.
+const TURN_MICROS_MAX: u64 = 2000;
+/// A link whose answers are not read for this long is closed.
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Frames of one link that may be in progress or waiting; above it the link is not read.
+const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
+
+/// Serves the link of another node until it ends.
+pub(crate) async fn serve_link(node: &Arc<Node>, socket: Socket, caller: NodeRef) {
+    let deferred = Rc::new(DeferredReplies::new(caller));
+    let ended = answer_link(node, socket, &deferred).await;
+    deferred.close();
+    if let Err(reason) = ended {
+        tracing::debug!(%reason, "a link from another node ended");
+    }
+}
+
+async fn answer_link(
+    node: &Arc<Node>,
+    mut socket: Socket,
+    deferred: &Rc<DeferredReplies>,
+) -> Result<(), String> {
+    let mut parser = RequestParser::new(LIMITS);
+    let mut stop = node.stop.subscribe();
+    let mut stopped = pin!(stop.wait_for(|stop| *stop));
+    let (mut missing, mut pieces) = (None, FrameAssembler::default());
+    loop {
+        let full = is_full(node, &socket, deferred);
+        if !full {
+            missing = take_requests(node, &mut socket, (&mut parser, &mut pieces), deferred)?;
+        }
+        time_slice::turn().await;
+        let has_more =
+            deferred.ready.borrow_mut().write(&mut socket).map_err(|error| error.to_string())?;
+        deferred.follow(socket.output.len());
+        let more =
+            has_more || if full { !is_full(node, &socket, deferred) } else { missing.is_none() };
+        tokio::select! {
+            biased;
+            turn = socket.turn(!full, missing.unwrap_or(0)) => {
+                if turn.map_err(|error| error.to_string())? == Turn::Closed {
+                    return Ok(());
+                }
+            }
+            () = deferred.wake.raised(), if !more => {}
+            _ = &mut stopped => return Ok(()),
+            () = tokio::task::yield_now(), if more => {}
+            () = tokio::time::sleep(UNREAD_TIMEOUT), if !socket.output.is_empty() => {
+                return Err(format!("it has taken no answers for {UNREAD_TIMEOUT:?}"));
+            }
+        }
+        deferred.follow(socket.output.len());
+    }
+}
+
+fn is_full(node: &Node, socket: &Socket, deferred: &DeferredReplies) -> bool {
+    let unsent_bytes = socket.output.len() + deferred.ready.borrow().len();
+    fills_link(node, unsent_bytes) || deferred.frames.get() >= FRAMES_MAX
+}
+
+/// Takes the frames in the input, and runs what they ask for. Returns how many bytes are missing of the next frame; `None` if there
+/// was no room or no time for all of them.
+fn take_requests(
+    node: &Arc<Node>,
+    socket: &mut Socket,
+    (parser, pieces): (&mut RequestParser, &mut FrameAssembler),
+    deferred: &Rc<DeferredReplies>,
+) -> Result<Option<usize>, String> {
+    let began_micros = clock::unix_micros();
+    while !is_full(node, socket, deferred)
+        && clock::unix_micros().abs_diff(began_micros) < TURN_MICROS_MAX
+    {
+        let input = &mut socket.input;
+        match parser.parse(input).map_err(|error| error.to_string())? {
+            Progress::Incomplete { missing_bytes_min } => return Ok(Some(missing_bytes_min)),
+            Progress::Request { length, .. } => {
+                let args = parser.args(input);
+                let taken = match args.name() {
+                    b"DROP" => {
+                        if let Some(id) = number(args.get(1).unwrap_or_default()) {
+                            deferred.drop_request(id);
+                        }
+                        pieces.take(args).map(drop)
+                    }
+                    b"PART" => pieces.take(args).and_then(|whole| match whole {
+                        Some(whole) => take_whole(node, &whole, deferred),
+                        None => Some(()),
+                    }),
+                    _ => take_request(node, args, deferred),
+                };
+                taken.ok_or("it sent an unexpected frame")?;
+                input.advance(length);
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Decodes and runs a request that has come in pieces.
+fn take_whole(node: &Arc<Node>, whole: &[u8], deferred: &Rc<DeferredReplies>) -> Option<()> {
+    let mut parser = RequestParser::new(LIMITS);
+    match parser.parse(whole) {
+        Ok(Progress::Request { length, .. }) if length == whole.len() => {
+            take_request(node, parser.args(whole), deferred)
+        }
+        Ok(_) | Err(_) => None,
+    }
+}
+
+fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
+    match args.name() {
+        b"FWD" => {
+            let forward = Forward::decode(args)?;
+            stats::add(&node.stats.served_for_others, u64::from(forward.count));
+            let frame = FrameHeader::new(&forward);
+            let may_wait = node.has_room_to_wait() && deferred.frames.get() < WAITING_FRAMES_MAX;
+            let (rest, held) = deferred.ready.borrow_mut().add(forward.id, |out| {
+                let start = out.len();
+                let rest = frame.run(node, forward.requests, may_wait, out);
+                let held = rest.hold_answer(out, start);
+                (rest, held)
+            });
+            if let Some(held) = held {
+                let (node, id) = (Arc::clone(node), forward.id);
+                spawn(deferred, async move |deferred| {
+                    deferred.add_held(&node, (id, frame), held).await
+                });
+            }
+            if !rest.is_empty() {
+                // Counted before the next frame is read.
+                stats::follow(&node.stats.waiting_bytes, 0, rest.bytes());
+                let deadline = clock::boot_millis() + forward.budget_ms;
+                let (node, frame) = (Arc::clone(node), (forward.id, frame));
+                spawn(deferred, async move |deferred| {
+                    run_rest(&node, frame, rest, deadline, deferred).await;
+                });
+            }
+        }
+        b"GATHER" => {
+            let GatherRequest { id, db, slots, request } = GatherRequest::decode(args)?;
+            let request = parse_one(request)?;
+            let spec = annulet_commands::resolve(request.as_args()).ok()?;
+            if spec.name == "info" {
+                return count_databases(node, id, deferred);
+            }
+            let Run::Slots { check, .. } = spec.run else { return None };
+            check(request.as_args()).ok()?;
+            gather(Arc::clone(node), (id, spec, db), slots, request, deferred);
+        }
+        b"SCAN" => {
+            let ScanRequest { id, db, last, request } = ScanRequest::decode(args)?;
+            let request = parse_one(request)?;
+            let spec = annulet_commands::resolve(request.as_args()).ok()?;
+            let Run::Scan = spec.run else { return None };
+            Scan::parse(request.as_args()).ok()?;
+            let node = Arc::clone(node);
+            spawn(deferred, async move |deferred| {
+                let Ok(scan) = Scan::parse(request.as_args()) else { return };
+                let mut scanned = Scanned::at(scan.cursor);
+                // The cursor in the result shows where it had to stop.
+                scan_local(&node, db, &scan, last, &mut scanned).await;
+                let mut result = Vec::new();
+                scanned.encode(&mut result);
+                let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
+                deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+            });
+        }
+        b"BLOCK" => block(node, args, deferred)?,
+        b"SCRIPTS" => {
+            answer_gather(number(args.get(1)?)?, &scripts::answer(node, args)?, deferred)?
+        }
+        b"MESSAGES" => messages(node, args, deferred)?,
+        b"PROBE" => deferred.ready.borrow_mut().add(0, |out| answer_probe(node, out)),
+        _ => return None,
+    }
+    Some(())
+}
+
+/// Runs a blocking command, which waits here until there is an element in its keys.
+fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
+    let BlockRequest { id, db, version, since, has_waited, budget_ms, request } =
+        BlockRequest::decode(args)?;
+    let args = parse_one(request)?;
+    let spec = annulet_commands::resolve(args.as_args()).ok()?;
+    let slots = run::slots_of(spec, db, args.as_args());
+    let &[slot] = &slots[..] else { return None };
+    let (node, budget_ms) = (Arc::clone(node), budget_ms.min(TURN_MS));
+    let origin = deferred.caller().filter(|caller| node.view().knows(caller)).cloned();
+    // The sender waits for the budget and its timeout, and backpressure can keep the request here for longer.
+    let keepalive = Duration::from_millis(budget_ms + node.config.forward_timeout_ms / 2);
+    // A DROP ends the wait, and is answered: an element may have been taken just before.
+    let cancellation = deferred.dropped(id);
+    spawn(deferred, async move |deferred| {
+        let blocked =
+            BlockedRequest { spec, db, version, args, since, has_waited, origin, cancellation };
+        let wait = async {
+            let mut wait = pin!(blocking::wait(&node, slot, blocked, budget_ms));
+            loop {
+                tokio::select! {
+                    biased;
+                    waited = &mut wait => return waited,
+                    () = tokio::time::sleep(keepalive.min(CHECK_INTERVAL)) => {
+                        // An empty part of the answer, after which the sender waits on.
+                        let part = Gathered { id, last: false, slots: SlotSet::new(), result: b"" };
+                        deferred.ready.borrow_mut().add(id, |out| part.encode(out));
+                        deferred.wake.raise();
+                    }
+                }
+            }
+        };
+        let Some(waited) = deferred.while_open(id, wait).await else { return };
+        let result = BlockResult::encode(&waited);
+        let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
+        deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+    });
+    Some(())
+}
+
+/// Delivers a batch of messages, and acknowledges it.
+fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<()> {
+    let (id, batch) = (number(args.get(1)?)?, MessageBatch::decode(args)?);
+    let acknowledgement = node.channels.receive(deferred.caller()?, &batch);
+    let result = acknowledgement.map(|it| it.encode()).unwrap_or_default();
+    let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
+    deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+    Some(())
+}
+
+fn answer_gather(id: u64, gather: &Gather, deferred: &DeferredReplies) -> Option<()> {
+    let mut result = Vec::new();
+    gather.encode(&mut result);
+    let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
+    deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+    Some(())
+}
+
+/// Runs a cluster-wide command on these slots as they open, and answers in parts.
+fn gather(
+    node: Arc<Node>,
+    (id, spec, db): (u64, &'static Spec, Db),
+    slots: SlotSet,
+    request: OwnedArgs,
+    deferred: &Rc<DeferredReplies>,
+) {
+    spawn(deferred, async move |deferred| {
+        let answer = |part: gather::PartialGather, last| {
+            let mut result = Vec::new();
+            part.gather.encode(&mut result);
+            let answer = Gathered { id, last, slots: part.done, result: &result };
+            deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+            deferred.wake.raise();
+        };
+        let args = request.as_args();
+        let progress = |part| answer(part, false);
+        // A flush whose answer is not needed any more stops.
+        let work = gather_local(&node, spec, db, args, &slots, progress);
+        if let Some(rest) = deferred.while_wanted(id, work).await {
+            answer(rest, true);
+        }
+    });
+}
+
+/// Answers with the key counts of this node's unsharded databases, for INFO on another node.
+fn count_databases(node: &Node, id: u64, deferred: &DeferredReplies) -> Option<()> {
+    let mut counts = UnshardedCounts::default();
+    counts.count_local(node);
+    let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &counts.encode() };
+    deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+    Some(())
+}
+
+fn parse_one(request: &[u8]) -> Option<OwnedArgs> {
+    let mut parser = RequestParser::new(LIMITS);
+    match parser.parse(request) {
+        Ok(Progress::Request { .. }) => Some(parser.args(request).to_owned()),
+        Ok(Progress::Incomplete { .. }) | Err(_) => None,
+    }
+}

@@ -1,0 +1,103 @@
+//! The frames of the node link for blocking commands.
+
+use annulet_resp::{Args, Progress, RequestParser, Version};
+use annulet_store::Db;
+use bytes::BytesMut;
+
+use super::wire::{DIGITS_MAX, LIMITS, decimal};
+use crate::exec::blocking::{ArrivalOrder, WaitOutcome};
+use crate::util::parse::number;
+
+/// A blocking command, which waits at the receiver until there is an element in its keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BlockRequest<'a> {
+    pub(crate) id: u64,
+    pub(crate) db: Db,
+    pub(crate) version: Version,
+    pub(crate) since: ArrivalOrder,
+    /// Whether the client has waited already, so that a value of another type is no error.
+    pub(crate) has_waited: bool,
+    /// How long the command may wait, in milliseconds.
+    pub(crate) budget_ms: u64,
+    pub(crate) request: &'a [u8],
+}
+
+impl<'a> BlockRequest<'a> {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        let mut numbers = [[0; DIGITS_MAX]; 6];
+        let [id, db, version, micros, random, budget] = &mut numbers;
+        let args: [&[u8]; 9] = [
+            b"BLOCK",
+            decimal(id, self.id),
+            decimal(db, u64::from(self.db.code())),
+            decimal(version, if self.version == Version::Resp3 { 3 } else { 2 }),
+            decimal(micros, self.since.0),
+            decimal(random, self.since.1),
+            if self.has_waited { b"1" } else { b"0" },
+            decimal(budget, self.budget_ms),
+            self.request,
+        ];
+        annulet_resp::write_request(out, args);
+    }
+
+    pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
+        (args.len() == 9).then_some(())?;
+        Some(Self {
+            id: number(args.at(1))?,
+            db: Db::of_code(number(args.at(2))?)?,
+            version: match args.at(3) {
+                b"2" => Version::Resp2,
+                b"3" => Version::Resp3,
+                _ => return None,
+            },
+            since: (number(args.at(4))?, number(args.at(5))?),
+            has_waited: match args.at(6) {
+                b"0" => false,
+                b"1" => true,
+                _ => return None,
+            },
+            budget_ms: number(args.at(7))?,
+            request: args.at(8),
+        })
+    }
+}
+
+/// The outcome of a blocking command: one byte for its kind, then the data.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct BlockResult(WaitOutcome);
+
+impl BlockResult {
+    pub(crate) fn encode(waited: &WaitOutcome) -> Vec<u8> {
+        match waited {
+            WaitOutcome::Reply(reply) => [b"=", &reply[..]].concat(),
+            WaitOutcome::NotNow => b"-".to_vec(),
+            WaitOutcome::Again(args) => {
+                let mut request = BytesMut::from(&b"+"[..]);
+                annulet_resp::write_request(&mut request, args.as_args().iter());
+                request.to_vec()
+            }
+        }
+    }
+
+    pub(crate) fn decode(result: &[u8]) -> Option<Self> {
+        let (kind, rest) = result.split_first()?;
+        match kind {
+            b'=' => Some(Self(WaitOutcome::Reply(rest.to_vec()))),
+            b'-' => Some(Self(WaitOutcome::NotNow)),
+            b'+' => {
+                let mut parser = RequestParser::new(LIMITS);
+                match parser.parse(rest) {
+                    Ok(Progress::Request { .. }) => {
+                        Some(Self(WaitOutcome::Again(parser.args(rest).to_owned())))
+                    }
+                    _ => None,
+                }
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn into_waited(self) -> WaitOutcome {
+        self.0
+    }
+}

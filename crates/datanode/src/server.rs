@@ -1,0 +1,6 @@
+//! The layer `server`.
+
+pub(crate) mod handshake;
+pub(crate) mod ports;
+pub(crate) mod start;
+pub(crate) mod strangers;

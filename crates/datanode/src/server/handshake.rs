@@ -1,0 +1,229 @@
+//! The peer port, up to the point where a caller has proved its identity and named its purpose.
+//!
+//! This runs on the control runtime, so that probes are answered and nodes are accepted while every worker is busy.
+//! Then the connection moves to a worker or to a thread for hand-offs.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use annulet_net::LogLimit;
+use annulet_net::secret::Doorkeeper;
+use annulet_net::tcp::{self, TcpListener, TcpStream};
+use annulet_resp::{Args, Limits, Progress, RequestParser, write_request};
+use bytes::{Buf, BytesMut};
+
+use super::start::next_connection;
+use super::strangers::{STRANGERS_MAX, Seat, Strangers};
+use crate::peer::probe::answer_probe;
+use crate::peer::server::serve_link;
+use crate::peer::wire::{Greeting, Purpose};
+use crate::state::node::Node;
+use crate::tasks::migration;
+use crate::util::socket::{Socket, Turn};
+
+/// How long a caller may take to identify itself.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Frames that a caller may send before it has identified itself; a node needs three. This also limits the unsent
+/// answers.
+const GREETING_FRAMES_MAX: usize = 16;
+/// Limits of those frames: the longest one names a cluster and a node.
+const GREETING_LIMITS: Limits = Limits {
+    bulk_bytes_max: 2 * 1024,
+    args_max: 8,
+    inline_bytes_max: 1024,
+    request_bytes_max: 8 * 1024,
+};
+/// How long a caller waits if this node has not joined the cluster yet.
+const JOIN_TIMEOUT: Duration = Duration::from_millis(900);
+
+static REFUSED: LogLimit = LogLimit::new();
+static CROWDED: LogLimit = LogLimit::new();
+
+/// Accepts connections on the peer port until the node stops. Must be called inside the control runtime.
+pub(crate) fn listen(node: &Arc<Node>, listener: TcpListener) {
+    let (node, strangers) = (Arc::clone(node), Arc::new(Strangers::default()));
+    tokio::spawn(async move {
+        while let Some(stream) = next_connection(&node, &listener).await {
+            // Fails only for a broken connection, which the next read notices.
+            let _ = tcp::limit_unsent(&stream);
+            let address = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |a| a.ip());
+            let (seat, crowded) = strangers.enter(address);
+            if crowded {
+                CROWDED.log(|others| tracing::warn!(%address, others, "more than {STRANGERS_MAX} connections to the peer port have not said who they are: the oldest are closed"));
+            }
+            tokio::spawn(serve(Arc::clone(&node), stream, (address, seat)));
+        }
+    });
+}
+
+/// Why a connection ended.
+enum HandshakeEnd {
+    /// The caller was refused, with the reason.
+    Refused(String),
+    /// The connection broke or sent something invalid.
+    Broken(String),
+}
+
+impl From<String> for HandshakeEnd {
+    fn from(reason: String) -> Self {
+        Self::Broken(reason)
+    }
+}
+
+async fn serve(node: Arc<Node>, stream: TcpStream, (caller, seat): (IpAddr, Seat)) {
+    let ended = match greet(&node, stream, seat).await {
+        Ok(Some((socket, greeting))) => {
+            pass_on(&node, socket, greeting).await.map_err(HandshakeEnd::from)
+        }
+        Ok(None) => Ok(()),
+        Err(ended) => Err(ended),
+    };
+    match ended {
+        Ok(()) => {}
+        Err(HandshakeEnd::Refused(reason)) => {
+            REFUSED.log(|others| tracing::warn!(%caller, %reason, others, "refused a connection on the peer port"));
+        }
+        Err(HandshakeEnd::Broken(reason)) => {
+            tracing::debug!(%caller, %reason, "a connection on the peer port ended");
+        }
+    }
+}
+
+/// Gives a connection of another node to a worker or to a thread for hand-offs.
+async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: Greeting) -> Result<(), String> {
+    let inbound = InboundGuard::new(node);
+    match greeting.purpose {
+        Purpose::Handoff => migration::target::start(node, socket).await,
+        Purpose::Link => {
+            let socket = socket.park().map_err(|error| error.to_string())?;
+            let serve = move |_| async move {
+                // Fails only if the connection has broken on its way to the worker.
+                if let Ok(socket) = socket.wake() {
+                    serve_link(&inbound.0, socket, greeting.node).await;
+                }
+            };
+            node.workers.spawn(serve).await;
+            Ok(())
+        }
+    }
+}
+
+/// Counts a connection of another node for as long as it is open.
+struct InboundGuard(Arc<Node>);
+
+impl InboundGuard {
+    fn new(node: &Arc<Node>) -> Self {
+        node.peers_inbound.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(node))
+    }
+}
+
+impl Drop for InboundGuard {
+    fn drop(&mut self) {
+        self.0.peers_inbound.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Answers probes until the caller names its purpose; `None` when it closes the connection instead.
+async fn greet(
+    node: &Node,
+    stream: TcpStream,
+    mut seat: Seat,
+) -> Result<Option<(Socket, Greeting)>, HandshakeEnd> {
+    let mut stop = node.stop.subscribe();
+    tokio::select! {
+        greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, Socket::new(stream))) => {
+            greeting.map_err(|_| format!("it did not say who it is within {GREETING_TIMEOUT:?}"))?
+        }
+        () = seat.lost() => Err("it made room for a newer one".to_owned().into()),
+        _ = stop.wait_for(|stop| *stop) => Ok(None),
+    }
+}
+
+async fn greeting(
+    node: &Node,
+    mut socket: Socket,
+) -> Result<Option<(Socket, Greeting)>, HandshakeEnd> {
+    let mut parser = RequestParser::new(GREETING_LIMITS);
+    let mut door = Doorkeeper::new(node.secret.clone());
+    let mut frames = 0;
+    loop {
+        match parser.parse(&socket.input).map_err(|error| error.to_string())? {
+            Progress::Request { length, .. } => {
+                frames += 1;
+                if frames > GREETING_FRAMES_MAX {
+                    return Err("it did not identify itself within the allowed frames"
+                        .to_owned()
+                        .into());
+                }
+                if parser.args(&socket.input).name() == b"PEER" {
+                    joined(node).await;
+                }
+                let args = parser.args(&socket.input);
+                let answered = answer(node, &mut door, args, &mut socket.output);
+                socket.input.advance(length);
+                socket.write_ready().map_err(|error| error.to_string())?;
+                if let Some(greeting) = answered.map_err(HandshakeEnd::Refused)? {
+                    return Ok(Some((socket, greeting)));
+                }
+            }
+            Progress::Incomplete { .. } => {
+                if socket.turn(true, 0).await.map_err(|error| error.to_string())? == Turn::Closed {
+                    return Ok(None);
+                }
+            }
+        }
+    }
+}
+
+/// Waits until this node has joined the cluster. Other nodes may connect as soon as the NameNode has accepted this one,
+/// which can be before it has received the answer.
+async fn joined(node: &Node) {
+    let mut changes = node.changes();
+    let welcomed = changes.wait_for(|_| node.cluster_id().is_some());
+    // On a timeout the caller is refused with the reason.
+    let _ = tokio::time::timeout(JOIN_TIMEOUT, welcomed).await;
+}
+
+/// Answers one frame of the greeting. Returns the greeting after PEER, and `None` after a probe and between the parts of
+/// the handshake.
+fn answer(
+    node: &Node,
+    door: &mut Doorkeeper,
+    args: Args<'_>,
+    out: &mut BytesMut,
+) -> Result<Option<Greeting>, String> {
+    if let Some(heard) = door.hear(args, out) {
+        return heard.map(|()| None);
+    }
+    if args.name() == b"PROBE" {
+        answer_probe(node, out);
+        return Ok(None);
+    }
+    let greeting = Greeting::decode(args);
+    let objection = match &greeting {
+        Some(greeting) => greeting.objection(node.cluster_id(), door),
+        None => Some(
+            "the peer port is for other nodes: PEER version cluster-id node-id incarnation purpose"
+                .to_owned(),
+        ),
+    };
+    match (greeting, objection) {
+        (Some(greeting), None) => {
+            let me = node.me();
+            let inc = me.inc.to_string();
+            write_request(
+                out,
+                [b"PEER", b"ok".as_slice(), me.id.as_str().as_bytes(), inc.as_bytes()],
+            );
+            Ok(Some(greeting))
+        }
+        (_, objection) => {
+            let reason = objection.unwrap_or_default();
+            write_request(out, [b"PEER", b"refused".as_slice(), reason.as_bytes()]);
+            Err(reason)
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! Starting, draining and stopping a DataNode.
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use annulet_cluster::message::Addresses;
+use annulet_net::tcp::{self, Parked, TcpListener, TcpStream};
+use annulet_net::{LogLimit, http, task};
+use tokio::sync::{mpsc, watch};
+
+use super::ports::{BoundPorts, ClientPort};
+use super::{handshake, ports};
+use crate::config::{Config, ConfigError};
+use crate::info::metrics;
+use crate::peer::scripts;
+use crate::state::lifecycle::{ClientPortState, ControlLinkState, DrainState};
+use crate::state::memory;
+use crate::state::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
+use crate::state::workers::Workers;
+use crate::tasks::drain::shutdown;
+use crate::tasks::{control, drain, housekeeping};
+use crate::util::job_thread::JobThread;
+use crate::{peer, session};
+
+/// After a failed accept (no file descriptors left) the listener waits before it tries again.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long clients may take to read their last replies when the node stops without a complete drain.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+static NOT_ACCEPTED: LogLimit = LogLimit::new();
+/// How often a stopping node that cannot drain checks whether a peer is left to wait for.
+const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why a DataNode cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// A setting cannot be used.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A port cannot be opened; the text names it.
+    #[error(transparent)]
+    Listen(#[from] io::Error),
+    /// The NameNode refuses this node.
+    #[error("the NameNode at {namenode} refused this node: {reason}")]
+    Refused {
+        /// The NameNode's address.
+        namenode: String,
+        /// The NameNode's reason.
+        reason: String,
+    },
+}
+
+/// Why a drain has not finished.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DrainError {
+    /// The NameNode refused.
+    #[error("{0}")]
+    Refused(String),
+    /// There is no link to the NameNode, which alone can give the slots to others.
+    #[error("the NameNode at {namenode} is down, and only it can place this node's slots")]
+    NameNodeAway {
+        /// The NameNode's address.
+        namenode: String,
+    },
+    /// The timeout was reached.
+    #[error("{left} after {seconds} s")]
+    Timeout {
+        /// What is left on the node.
+        left: String,
+        /// The timeout in seconds.
+        seconds: u64,
+    },
+}
+
+/// A running DataNode.
+pub struct DataNode {
+    node: Arc<Node>,
+    opened: watch::Receiver<Option<Result<(), String>>>,
+    /// True when the node has stopped and nothing needs it any more.
+    ended: watch::Receiver<bool>,
+}
+
+impl std::fmt::Debug for DataNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "DataNode({})", self.node.me())
+    }
+}
+
+impl DataNode {
+    /// Takes the node's ports and starts to register. The peer port opens at once, so that the NameNode's probes find
+    /// this incarnation and the first copies wait instead of failing. Client ports open when the node is registered and
+    /// every slot of the cluster is served; see [`Self::opened`]. Must be called inside the control runtime.
+    ///
+    /// # Errors
+    /// When a setting cannot be used or a port cannot be had.
+    pub fn start(config: Config, workers: Arc<Workers>) -> Result<Self, StartError> {
+        let resolved = config.resolve()?;
+        let ports = &resolved.listen;
+        let secret = config.cluster_secret().map_err(ConfigError::from)?;
+        if secret.is_none() && !tcp::is_loopback(&ports.peer)? {
+            return Err(ConfigError::NoSecret { listen: ports.peer.clone() }.into());
+        }
+        let secret = secret.or_else(|| config.password_secret());
+        if let Some(drain) = &ports.drain
+            && !config.drain_open
+            && !tcp::is_loopback(drain)?
+        {
+            return Err(ConfigError::DrainOpen { listen: drain.clone() }.into());
+        }
+        let BoundPorts { clients, peer, drain, metrics } = BoundPorts::bind(ports)?;
+        let (control, queue) = mpsc::channel(CONTROL_QUEUE_MESSAGES_MAX);
+        let node = Arc::new(Node::new((config, secret), resolved, workers, control));
+        handshake::listen(&node, peer);
+        let standing = node.standing.subscribe();
+        let (opened, opened_seen) = watch::channel(None);
+        if let Some(port) = metrics {
+            let pages = metrics::pages(&node, opened_seen.clone());
+            http::serve(port, node.stop.subscribe(), pages)
+                .map_err(ports::naming("metrics_listen"))?;
+        }
+        let slot_work = JobThread::start()?;
+        tokio::spawn(control::run(Arc::clone(&node), queue, slot_work));
+        let keeper = Arc::clone(&node);
+        task::thread("annulet-keeper", move || housekeeping::run(keeper))?;
+        let evicting = Arc::clone(&node);
+        task::thread("annulet-evictor", move || memory::keep_free(evicting))?;
+        tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));
+        tokio::spawn(open(Arc::clone(&node), clients, drain, standing, opened));
+        let (ended, ended_seen) = watch::channel(false);
+        tokio::spawn(shutdown::run(Arc::clone(&node), ended));
+        Ok(Self { node, opened: opened_seen, ended: ended_seen })
+    }
+
+    /// Returns a handle to read this node's state for as long as the node lives.
+    #[cfg(annulet_sim)]
+    pub fn audit(&self) -> crate::state::audit::Audit {
+        crate::state::audit::Audit(Arc::downgrade(&self.node))
+    }
+
+    /// Waits until the client ports are open.
+    ///
+    /// # Errors
+    /// When the NameNode refuses the node, or a port cannot be opened.
+    pub async fn opened(&self) -> Result<(), StartError> {
+        let mut opened = self.opened.clone();
+        let outcome = opened.wait_for(Option::is_some).await.map(|outcome| outcome.clone());
+        match outcome {
+            Ok(Some(Ok(()))) => Ok(()),
+            Ok(Some(Err(reason)))
+                if matches!(*self.node.standing.borrow(), ControlLinkState::Refused(_)) =>
+            {
+                Err(StartError::Refused { namenode: self.node.config.namenode.clone(), reason })
+            }
+            Ok(Some(Err(reason))) => Err(StartError::Listen(io::Error::other(reason))),
+            Ok(None) | Err(_) => Err(StartError::Listen(io::Error::other(
+                "the node stopped before its ports were open",
+            ))),
+        }
+    }
+
+    /// Moves all slots to other nodes before the process ends. Waits until none is left, for `timeout` at most.
+    ///
+    /// # Errors
+    /// When the timeout is reached, or when the NameNode refuses or is down and no peer stays up to take the keys. The
+    /// node continues to serve.
+    pub async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
+        self.node.is_stopping.store(true, Ordering::Relaxed);
+        let mut state = self.node.drain.subscribe();
+        let ended = async {
+            drain::ask(&self.node, false).await;
+            tokio::select! {
+                biased;
+                _ = state.wait_for(|state| matches!(state, DrainState::Drained { .. })) => Ok(()),
+                error = self.retry_while_a_peer_stays() => Err(error),
+            }
+        };
+        tokio::time::timeout(timeout, ended).await.unwrap_or_else(|_| {
+            if self.node.slots_owned() == 0 {
+                // Only clients are left.
+                return Ok(());
+            }
+            let (left, seconds) = (drain::status(&self.node), timeout.as_secs());
+            Err(self.drain_obstacle().unwrap_or(DrainError::Timeout { left, seconds }))
+        })
+    }
+
+    /// Repeats a drain that is refused. Returns when it cannot go on and two checks in a row have found no peer that
+    /// stays up: then the whole cluster is stopping.
+    async fn retry_while_a_peer_stays(&self) -> DrainError {
+        let (mut was_alone, mut is_logged) = (false, false);
+        loop {
+            tokio::time::sleep(PEER_CHECK_INTERVAL).await;
+            match self.drain_obstacle() {
+                Some(error) if !peer::has_staying_peer(&self.node).await => {
+                    if std::mem::replace(&mut was_alone, true) {
+                        return error;
+                    }
+                }
+                Some(error) => {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        tracing::warn!("the drain waits, since other nodes stay up: {error}");
+                    }
+                    was_alone = false;
+                    drain::ask(&self.node, false).await;
+                }
+                None => was_alone = false,
+            }
+        }
+    }
+
+    /// Returns why the drain cannot go on now.
+    fn drain_obstacle(&self) -> Option<DrainError> {
+        if let DrainState::Refused(reason) = &*self.node.drain.borrow() {
+            return Some(DrainError::Refused(reason.clone()));
+        }
+        let namenode = self.node.config.namenode.clone();
+        (!self.node.has_namenode()).then_some(DrainError::NameNodeAway { namenode })
+    }
+
+    /// Waits until the node has left the cluster and nothing needs it any more. Returns one line that says so.
+    pub async fn finished(&self) -> String {
+        // An error means that the runtime has ended.
+        let _ = self.ended.clone().wait_for(|ended| *ended).await;
+        drain::farewell(&self.node)
+    }
+
+    /// Closes the connections of clients after the replies that are under way, within a second.
+    pub async fn close_clients(&self) {
+        shutdown::close_clients(&self.node, CLOSE_TIMEOUT).await;
+    }
+
+    /// Stops the node at once; its keys are lost.
+    pub fn stop(&self) {
+        self.node.halt();
+    }
+
+    /// Returns the announced addresses of the node's ports.
+    pub fn addresses(&self) -> &Addresses {
+        &self.node.resolved.announce
+    }
+}
+
+/// Serves the drain port when the node is registered, and opens the client ports when every slot is served.
+async fn open(
+    node: Arc<Node>,
+    clients: Vec<ClientPort>,
+    drain: Option<TcpListener>,
+    mut standing: watch::Receiver<ControlLinkState>,
+    opened: watch::Sender<Option<Result<(), String>>>,
+) {
+    let registered = standing
+        .wait_for(|standing| *standing != ControlLinkState::New)
+        .await
+        .map(|standing| standing.clone());
+    if let Ok(ControlLinkState::Refused(reason)) = registered {
+        opened.send_replace(Some(Err(reason)));
+        return;
+    }
+    let publishing = Arc::clone(&node);
+    node.workers.spawn(move |worker| peer::pubsub_sender::run(publishing, worker)).await;
+    let early = async {
+        if let Some(drain) = drain {
+            tokio::spawn(drain::listen(Arc::clone(&node), drain));
+        }
+        let mut changes = node.changes();
+        while !node.view().is_complete() {
+            if changes.changed().await.is_err() {
+                break;
+            }
+        }
+        memory::share(&node);
+        let syncing = Arc::clone(&node);
+        node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
+        node.channels.snapshots_received().await;
+        for port in clients {
+            let mode = port.mode;
+            accept(&node, port.listen()?, move |node, worker, stream| {
+                session::serve(node, worker, stream, mode)
+            });
+        }
+        io::Result::Ok(())
+    };
+    let outcome = early.await.map_err(|error| error.to_string());
+    if outcome.is_ok() {
+        tracing::info!(address = %node.resolved.announce.client, "open for clients");
+    }
+    opened.send_replace(Some(outcome));
+}
+
+/// Accepts connections while the node serves clients, and gives them to the workers in turn.
+pub(crate) fn accept<S, F>(node: &Arc<Node>, listener: TcpListener, serve: S)
+where
+    S: Fn(Arc<Node>, std::rc::Rc<crate::state::workers::Worker>, TcpStream) -> F
+        + Copy
+        + Send
+        + 'static,
+    F: Future<Output = ()> + 'static,
+{
+    let node = Arc::clone(node);
+    let mut service = node.client_ports.subscribe();
+    let accept = async move {
+        while let Some(stream) = next_connection(&node, &listener).await {
+            let Ok(stream) = Parked::new(stream) else { continue };
+            let served = Arc::clone(&node);
+            let serve = move |worker| async move {
+                // Fails only if the connection has broken on its way to the worker.
+                if let Ok(stream) = stream.wake() {
+                    serve(served, worker, stream).await;
+                }
+            };
+            node.workers.spawn(serve).await;
+        }
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            // A load balancer tries another node when a connection is refused.
+            _ = service.wait_for(|service| *service != ClientPortState::Open) => {}
+            () = accept => {}
+        }
+    });
+}
+
+/// Accepts one connection; `None` when the node has stopped.
+pub(crate) async fn next_connection(node: &Node, listener: &TcpListener) -> Option<TcpStream> {
+    let mut stop = node.stop.subscribe();
+    loop {
+        let accepted: io::Result<(TcpStream, SocketAddr)> = tokio::select! {
+            accepted = listener.accept() => accepted,
+            _ = stop.wait_for(|stop| *stop) => return None,
+        };
+        match accepted {
+            // The connection is already broken: accept the next one.
+            Ok((stream, _)) if tcp::tune(&stream).is_err() => {}
+            Ok((stream, _)) => return Some(stream),
+            Err(error) => {
+                NOT_ACCEPTED.log(
+                    |others| tracing::warn!(%error, others, "a connection could not be accepted"),
+                );
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,471 @@
+//! One client connection: read, run or queue, write; replies leave in request order.
+
+mod barrier;
+mod batch;
+mod blocking;
+mod chunked;
+mod forward;
+mod frame;
+mod info;
+mod keyless;
+mod lcs;
+mod merge;
+mod offload;
+pub(crate) mod order;
+mod owners;
+mod replies;
+mod retry;
+mod scan;
+mod scatter_gather;
+mod scripts;
+mod shared;
+mod split;
+mod subscriptions;
+mod transaction;
+mod transaction_split;
+mod transfer;
+mod watch;
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use annulet_commands::{Mode, Session};
+use annulet_net::clock;
+use annulet_net::tcp::{self, TcpStream};
+use annulet_resp::{Error, Limits, Reply, RequestParser, Version};
+use bytes::BytesMut;
+
+use self::batch::WorkerBuffers;
+use self::shared::ConnectionState;
+use self::subscriptions::Subscriptions;
+use self::transaction::TransactionQueue;
+use crate::state::clients::{BufferUsage, Client};
+use crate::state::lifecycle::ClientPortState;
+use crate::state::node::Node;
+use crate::state::stats::LocalCounters;
+use crate::state::workers::Worker;
+use crate::util::socket::{Read, Socket, Traffic, Turn};
+
+/// Commands of one connection that may wait for a slot or another node; above it no further request runs.
+const WAITING_COMMANDS_MAX: usize = 1024;
+/// Bytes of the commands of one connection that may wait; above it no further request runs.
+const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Unsent replies of one connection, above which no further request runs. Requests are still read, so that a client can
+/// send a long pipeline before it reads the first reply.
+const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Unsent replies of one connection, above which no further request runs, for clients that have not authenticated, and
+/// for all while the buffers of all clients take much of their limit. Before authentication requests are not read above
+/// it either.
+const OUTPUT_BYTES_SHORT: usize = 16 * 1024;
+/// Bytes of requests that are read while a command of the connection waits for a slot or another node.
+const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
+/// How often the buffers of a connection are measured while they share values with other holders, which may drop them.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the client may take no bytes of the last replies before a connection is closed.
+const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection may stay open without authentication.
+const PASSWORD_TIMEOUT_MS: u64 = 10_000;
+/// Delay before the next request of a connection that has sent several wrong passwords.
+const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
+/// Batches that run before other connections of the worker get their turn.
+const BATCHES_PER_TURN: usize = 16;
+/// The time after which other connections get their turn even after fewer batches, in microseconds.
+const TURN_MICROS_MAX: u64 = 5000;
+
+/// Serves one client until its connection ends.
+pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream, mode: Mode) {
+    let now_micros = clock::unix_micros();
+    let address = |address: io::Result<std::net::SocketAddr>| {
+        address.map_or_else(|_| "?:0".to_owned(), |a| a.to_string())
+    };
+    let (remote, local) = (address(stream.peer_addr()), address(stream.local_addr()));
+    let mut session = Session::new(node.clients.next_id(), remote, local, now_micros);
+    session.db = mode.first_db();
+    session.fd = tcp::number(&stream);
+    session.authenticated = node.config.requirepass.is_none();
+    crate::state::stats::add(&node.stats.connections_received, 1);
+    let is_stranger = !stream.peer_addr().is_ok_and(|a| a.ip().to_canonical().is_loopback());
+    if is_stranger
+        && node.is_protected.load(std::sync::atomic::Ordering::Relaxed)
+        && session.authenticated
+    {
+        return turn_away(&node, stream, &Error::ProtectedMode).await;
+    }
+    let Some(record) = node.clients.admit(&session) else {
+        return turn_away(&node, stream, &Error::TooManyClients).await;
+    };
+    let id = session.id;
+    let mut connection = Connection {
+        local: session.local.as_ref().into(),
+        buffers: worker.local(),
+        shared: Rc::new(ConnectionState::new(Arc::clone(&node), worker, Arc::clone(&record), mode)),
+        parser: RequestParser::new(limits(&session)),
+        session,
+        record,
+        socket: Socket::new(stream),
+        missing_bytes: 0,
+        tally: LocalCounters::default(),
+        subscriptions: None,
+        queue: None,
+        blocked: false,
+        full: false,
+        batches: 0,
+        usage: BufferUsage::default(),
+        has_written: false,
+        stranger_until_ms: None,
+        idle_timeout_s: 0,
+    };
+    connection.run().await;
+    connection.shared.abandon();
+    connection.forget_transaction();
+    connection.end_subscriptions();
+    node.clients.forget(id);
+}
+
+/// Replies with an error and closes the connection.
+async fn turn_away(node: &Node, stream: TcpStream, reason: &Error) {
+    crate::state::stats::add(&node.stats.rejected_connections, 1);
+    let mut socket = Socket::new(stream);
+    Reply::new(&mut socket.output, Version::Resp2).error(reason);
+    socket.finish().await;
+}
+
+/// Returns the limits for requests, which are lower before authentication.
+fn limits(session: &Session) -> Limits {
+    if session.authenticated { Limits::default() } else { Limits::unauthenticated() }
+}
+
+struct Connection {
+    shared: Rc<ConnectionState>,
+    /// The buffers of the worker.
+    buffers: Rc<RefCell<WorkerBuffers>>,
+    session: Session,
+    record: Arc<Client>,
+    /// The address the client connected to.
+    local: Rc<str>,
+    socket: Socket,
+    parser: RequestParser,
+    /// Number of bytes that are missing of the request that is being received.
+    missing_bytes: usize,
+    tally: LocalCounters,
+    /// Channels and patterns to which the client has subscribed.
+    subscriptions: Option<Box<Subscriptions>>,
+    /// Commands queued since MULTI.
+    queue: Option<Box<TransactionQueue>>,
+    /// The next request has to wait until all earlier ones of this connection have finished.
+    blocked: bool,
+    /// There was no room for the reply to the next request at the last check.
+    full: bool,
+    /// Batches that have run since other connections had their turn.
+    batches: usize,
+    /// Size of the buffers, as the registry of clients knows it.
+    usage: BufferUsage,
+    /// The client has sent a write since it last had all of its replies.
+    has_written: bool,
+    /// When the connection is closed unless it has authenticated, in boot milliseconds.
+    stranger_until_ms: Option<u64>,
+    /// The setting `timeout` as the connection last read it, in seconds.
+    idle_timeout_s: u32,
+}
+
+impl Connection {
+    /// By reference: a future that owns the connection would hold it twice.
+    async fn run(&mut self) {
+        // The registry wakes this task when the connection is to end.
+        std::future::poll_fn(|cx| {
+            self.record.wake_with(cx.waker());
+            Poll::Ready(())
+        })
+        .await;
+        loop {
+            // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.
+            let mut buffers = self.buffers.take();
+            self.socket.borrow_from(&mut buffers.pool);
+            let worked = self.work(&mut buffers);
+            self.socket.return_to(&mut buffers.pool);
+            self.buffers.replace(buffers);
+            self.count();
+            self.measure();
+            if self.record.is_evicted() {
+                return self.say_goodbye().await;
+            }
+            match worked {
+                Ok(true) => {
+                    tokio::task::yield_now().await;
+                    self.batches = 0;
+                    continue;
+                }
+                Ok(false) => {}
+                Err(_) => return,
+            }
+            if std::mem::take(&mut self.session.slowed_down) && !self.session.closing {
+                tokio::time::sleep(WRONG_PASSWORD_DELAY).await;
+                continue;
+            }
+            let has_room = self.has_room();
+            let ending =
+                self.session.closing || (self.shared.has_hung_up() && !self.blocked && has_room);
+            if ending && self.has_sent_all() {
+                break;
+            }
+            self.shared.rest();
+            let read = !self.shared.has_hung_up()
+                && if ending { self.discard_input() } else { self.may_read(has_room) };
+            let limit = match self.shared.has_hung_up() || ending && self.shared.is_idle() {
+                // A client that does not read its last replies is gone. So is, most likely, one that has closed its
+                // sending side while a command runs for long.
+                true => Some(LAST_REPLIES_TIMEOUT),
+                false => self.stranger_time_left().or_else(|| self.idle_timeout()),
+            };
+            let waited = match limit {
+                None => self.wait(read).await,
+                Some(Duration::ZERO) => return,
+                Some(limit) => match tokio::time::timeout(limit, self.wait(read)).await {
+                    Ok(waited) => waited,
+                    Err(_) => return,
+                },
+            };
+            match waited {
+                Ok(Turn::Moved) => {}
+                // Requests before the end are still answered.
+                Ok(Turn::Closed) => self.shared.hang_up(),
+                Err(_) => return,
+            }
+        }
+        self.finish().await;
+    }
+
+    /// Returns whether the client is owed no reply and no message.
+    fn has_sent_all(&self) -> bool {
+        self.shared.is_idle() && self.socket.unsent_bytes() == 0 && !self.has_messages()
+    }
+
+    /// Closes the connection after its last reply.
+    async fn finish(&mut self) {
+        match self.is_node_closing() {
+            true => Box::pin(self.socket.linger()).await,
+            false => self.socket.finish().await,
+        }
+        self.count();
+    }
+
+    /// Returns whether the node closes all its clients, which do not expect that and may go on sending.
+    fn is_node_closing(&self) -> bool {
+        *self.shared.node.client_ports.borrow() != ClientPortState::Open
+    }
+
+    /// Drops the requests of a closing connection that will not run. Returns whether to read on: some clients read
+    /// replies only after they have sent all of their requests.
+    fn discard_input(&mut self) -> bool {
+        self.socket.input.clear();
+        self.parser = RequestParser::new(limits(&self.session));
+        self.is_node_closing()
+    }
+
+    /// Returns how long the connection may still stay without authentication; `None` for an authenticated one.
+    fn stranger_time_left(&mut self) -> Option<Duration> {
+        if self.session.authenticated {
+            self.stranger_until_ms = None;
+            return None;
+        }
+        let now_ms = clock::boot_millis();
+        let until_ms = *self.stranger_until_ms.get_or_insert(now_ms + PASSWORD_TIMEOUT_MS);
+        Some(Duration::from_millis(until_ms.saturating_sub(now_ms)))
+    }
+
+    /// Returns how long the connection may wait without traffic. As in Redis there is no limit for subscribers and for
+    /// clients that wait for a command, such as BLPOP.
+    fn idle_timeout(&self) -> Option<Duration> {
+        (self.idle_timeout_s > 0 && self.shared.is_idle() && self.session.subscriptions == [0; 3])
+            .then(|| Duration::from_secs(self.idle_timeout_s.into()))
+    }
+
+    /// Waits until bytes were received or sent, a waiting command has finished, or the connection is to end.
+    async fn wait(&mut self, read: bool) -> io::Result<Turn> {
+        while self.socket.is_sharing() {
+            let moved = std::future::poll_fn(|cx| self.poll_wait(cx, read));
+            if let Ok(moved) = tokio::time::timeout(MEASURE_INTERVAL, moved).await {
+                return moved;
+            }
+            self.measure();
+        }
+        std::future::poll_fn(|cx| self.poll_wait(cx, read)).await
+    }
+
+    fn poll_wait(&mut self, cx: &mut Context<'_>, read: bool) -> Poll<io::Result<Turn>> {
+        if self.record.is_closing() && !self.session.closing {
+            // Requests under way are answered; no further one is accepted.
+            self.session.closing = true;
+            return Poll::Ready(Ok(Turn::Moved));
+        }
+        let timeout_s = self.shared.node.idle_timeout_s.load(std::sync::atomic::Ordering::Relaxed);
+        if std::mem::replace(&mut self.idle_timeout_s, timeout_s) != timeout_s {
+            // The wait begins again, with the new limit.
+            return Poll::Ready(Ok(Turn::Moved));
+        }
+        if self.has_messages() || self.shared.wake.poll_raised(cx).is_ready() {
+            return Poll::Ready(Ok(Turn::Moved));
+        }
+        let read = match self.parser.large() {
+            _ if !read => Read::Nothing,
+            Some(large) => Read::Large(large),
+            None => Read::Input { missing_bytes: self.missing_bytes },
+        };
+        let mut buffers = self.buffers.borrow_mut();
+        self.socket.borrow_from(&mut buffers.pool);
+        let turn = self.socket.poll_turn(cx, read);
+        if turn.is_pending() {
+            self.batches = 0;
+            self.socket.return_to(&mut buffers.pool);
+        }
+        turn
+    }
+
+    /// Whether the next request may run: there is room for its reply, and for the request if it has to wait.
+    fn has_room(&self) -> bool {
+        self.has_room_for_replies() && self.shared.has_room(WAITING_COMMANDS_MAX, WAITING_BYTES_MAX)
+    }
+
+    fn has_room_for_replies(&self) -> bool {
+        let unsent = self.socket.unsent_bytes() + self.shared.replies.borrow().ready_bytes();
+        unsent < OUTPUT_BYTES_SHORT
+            || unsent < OUTPUT_BYTES_MAX
+                && self.session.authenticated
+                && !self.shared.node.clients.is_memory_short()
+    }
+
+    /// Whether requests are read although they cannot run yet.
+    fn may_read(&self, has_room: bool) -> bool {
+        if has_room && !self.blocked {
+            return true;
+        }
+        if self.shared.is_blocked.get() && !self.shared.node.clients.is_memory_short() {
+            // The end of the connection is seen only behind all of its requests.
+            return true;
+        }
+        // Some clients read replies only after they have sent all of their requests.
+        self.session.authenticated
+            && (!self.has_room_for_replies() || self.socket.input.len() < READ_AHEAD_BYTES_MAX)
+    }
+
+    /// Reports a change in the memory of the buffers to the registry of clients.
+    fn measure(&mut self) {
+        let held = self.socket.memory_bytes()
+            + self.parser.held_bytes()
+            + self.shared.memory_bytes()
+            // The registry of clients has copies of the names.
+            + 2 * self.session.names_bytes()
+            + self.subscriptions_bytes()
+            + self.transaction_bytes();
+        let unsent_bytes = self.socket.unsent_bytes();
+        let replies = self.shared.replies.borrow();
+        self.has_written &= unsent_bytes > 0 || !replies.is_empty() || self.queue.is_some();
+        let reply_bytes = self.socket.held_output_bytes() + replies.memory_bytes();
+        let usage = BufferUsage {
+            bytes: held,
+            reply_bytes,
+            unsent_bytes,
+            answers_writes: self.has_written,
+        };
+        if usage != self.usage {
+            self.usage = usage;
+            self.shared.node.clients.measured(&self.record, usage, !self.session.authenticated);
+        }
+    }
+
+    /// Tells a client why its connection is closed to free memory, if possible: after a part of a reply the error would
+    /// be read as its rest.
+    async fn say_goodbye(&mut self) {
+        self.socket.input = BytesMut::new();
+        if self.socket.unsent_bytes() > 0 || !self.shared.is_idle() {
+            return;
+        }
+        let reason = "ERR connection closed: the buffers of all clients take too much memory, and those of this one the most";
+        Reply::new(&mut self.socket.output, self.session.version)
+            .error(&Error::Other(reason.to_owned()));
+        self.socket.finish().await;
+    }
+
+    /// Runs the requests in the input, batch by batch, and writes the replies. True: there is more to do at once.
+    fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<bool> {
+        self.blocked = false;
+        // No request may run behind a blocking command that was cancelled without a reply.
+        self.session.closing |= self.record.is_closing();
+        let mut began_micros = None;
+        // The socket may have more once the input is used up.
+        while self.batches < BATCHES_PER_TURN {
+            self.batches += 1;
+            self.take_messages();
+            let more = self.run_batch(buffers);
+            let now_micros = self.session.active_at_micros;
+            let took_micros = now_micros.saturating_sub(*began_micros.get_or_insert(now_micros));
+            self.shared.start_new(self.socket.unsent_bytes());
+            self.shared.replies.borrow_mut().drain_into(&mut self.socket.output);
+            self.socket.write_ready()?;
+            self.shared.start_held_back(self.socket.unsent_bytes());
+            // The request that the next one waits for may have ended at once; then nothing else would wake this task.
+            let released = self.blocked && self.shared.is_idle();
+            self.blocked &= !released;
+            let has_room_again = std::mem::take(&mut self.full) && self.has_room();
+            match more || released || has_room_again {
+                false => return Ok(false),
+                true if took_micros > TURN_MICROS_MAX => break,
+                true => {}
+            }
+        }
+        Ok(true)
+    }
+
+    /// Adds up the counters, and updates the fields that CLIENT LIST shows if they have changed.
+    fn count(&mut self) {
+        let Traffic { reads, input_bytes, writes, output_bytes } =
+            std::mem::take(&mut self.socket.traffic);
+        let tally = &mut self.tally;
+        (tally.reads, tally.input_bytes) = (reads, input_bytes);
+        (tally.writes, tally.output_bytes) = (writes, output_bytes);
+        if *tally == LocalCounters::default() {
+            return;
+        }
+        if self.tally.commands > 0 {
+            self.update_record();
+        }
+        self.shared.node.stats.add(self.shared.worker.index, &mut self.tally);
+    }
+
+    /// Updates the fields that CLIENT LIST shows.
+    fn update_record(&self) {
+        let mut record = self.record.session();
+        let session = &self.session;
+        record.active_at_micros = session.active_at_micros;
+        (record.command, record.db, record.version) =
+            (session.command, session.db, session.version);
+        (record.no_evict, record.no_touch) = (session.no_evict, session.no_touch);
+        record.subscriptions = session.subscriptions;
+        if record.name != session.name {
+            record.name.clone_from(&session.name);
+        }
+        if record.lib_name != session.lib_name || record.lib_version != session.lib_version {
+            record.lib_name.clone_from(&session.lib_name);
+            record.lib_version.clone_from(&session.lib_version);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn future_bytes<A, B, C, D, F: Future>(_: fn(A, B, C, D) -> F) -> usize {
+        size_of::<F>()
+    }
+
+    #[test]
+    fn ten_thousand_idle_connections_take_little() {
+        let each = future_bytes(serve) + size_of::<ConnectionState>() + size_of::<Client>();
+        assert!(each <= 2464, "{each} bytes, without what tokio and the kernel keep");
+    }
+}

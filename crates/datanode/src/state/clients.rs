@@ -1,0 +1,457 @@
+//! The registry of client connections: for CLIENT LIST and CLIENT KILL, and for the limits on their number and memory.
+
+mod protected_replies;
+mod unblock;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::task::Waker;
+
+use annulet_commands::{ClientSnapshot, Session};
+use annulet_net::{LogLimit, clock, process};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+pub(crate) use self::protected_replies::BufferUsage;
+use self::unblock::BlockState;
+use super::stats;
+
+/// The buffers of all clients may take 1/16 of the memory limit of the process.
+const BUFFERS_SHARE: u64 = 16;
+/// Bounds of that share, in bytes.
+const BUFFERS_BYTES_MIN: u64 = 32 * 1024 * 1024;
+const BUFFERS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// A client that has not read its replies for this long is closed before others.
+const STUCK_MS: u64 = 500;
+/// How often all clients are examined while their buffers take too much.
+const LOOK_INTERVAL_MS: u64 = 50;
+/// Buffers that grow by this much at a time hold a large request.
+const LARGE_GROWTH_BYTES: usize = 64 * 1024;
+static EVICTED: LogLimit = LogLimit::new();
+/// The buffers of all clients may take 1/4 of the node's memory limit.
+const MEMORY_SHARE: u64 = 4;
+/// The buffers of all clients that have not authenticated may take 1/8 of what all clients may.
+const STRANGERS_SHARE: usize = 8;
+
+/// The limit in bytes for the buffers of all clients: `bytes`, or for 0 a share of what the process may take.
+pub(crate) fn buffers_max(bytes: u64) -> usize {
+    let share = || process::memory_limit_bytes() / BUFFERS_SHARE;
+    let bytes =
+        if bytes == 0 { share().clamp(BUFFERS_BYTES_MIN, BUFFERS_BYTES_MAX) } else { bytes };
+    bytes as usize
+}
+
+/// One connection as other threads see it: its session, and requests to close or wake it.
+#[derive(Debug)]
+pub(crate) struct Client {
+    session: Mutex<Session>,
+    /// The connection ends when the requests under way are answered.
+    closing: AtomicBool,
+    waker: Mutex<Option<Waker>>,
+    buffers: Mutex<Buffers>,
+    unblock: Mutex<BlockState>,
+}
+
+/// The memory of one connection's buffers.
+#[derive(Debug, Default)]
+struct Buffers {
+    /// Bytes of the buffers when the connection last measured them, without `protected_bytes`.
+    bytes: usize,
+    /// Bytes of [`protected`] replies.
+    protected_bytes: usize,
+    /// Some of the unread replies answer writes.
+    answers_writes: bool,
+    /// The client has unread replies.
+    has_unread: bool,
+    /// When the client last read replies or its buffers changed, in boot milliseconds.
+    changed_ms: u64,
+    /// The client has not authenticated.
+    is_stranger: bool,
+    /// The connection was closed to free its buffers.
+    is_evicted: bool,
+}
+
+impl Client {
+    /// Whether the connection has to end at once, without its last replies, so that its buffers are freed.
+    pub(crate) fn is_evicted(&self) -> bool {
+        // The flag is set before the connection is told to close.
+        self.is_closing() && self.buffers.lock().is_evicted
+    }
+
+    /// The session as it was after the last batch.
+    pub(crate) fn session(&self) -> MutexGuard<'_, Session> {
+        self.session.lock()
+    }
+
+    /// Sets the waker of the connection's task.
+    pub(crate) fn wake_with(&self, waker: &Waker) {
+        *self.waker.lock() = Some(waker.clone());
+    }
+
+    /// Whether the connection is to end.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Acquire)
+    }
+
+    /// Ends the connection when the requests under way are answered. A blocking command is cancelled without a reply.
+    pub(crate) fn close(&self) {
+        self.closing.store(true, Ordering::Release);
+        self.unblock(None);
+        self.wake();
+    }
+
+    /// Wakes the connection's task.
+    pub(crate) fn wake(&self) {
+        if let Some(waker) = &*self.waker.lock() {
+            waker.wake_by_ref();
+        }
+    }
+}
+
+/// All client connections of one node.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    issued: AtomicU64,
+    /// The setting `maxclients`.
+    max: AtomicUsize,
+    /// The largest number of clients for which the process may have open files.
+    ceiling: usize,
+    open: Mutex<Open>,
+    /// Number of clients in a blocking command.
+    blocked: AtomicUsize,
+    /// Buffers of clients that have authenticated or need no password.
+    known: BufferAccount,
+    /// Buffers of the other clients.
+    strangers: BufferAccount,
+    /// Bytes of the [`protected`] replies of all clients.
+    protected_bytes: AtomicU64,
+    /// Number of connections closed to free their buffers.
+    evicted: AtomicU64,
+    /// When all clients may be examined again because of the limit, in boot milliseconds.
+    next_look_ms: AtomicU64,
+    /// Raised when the buffers of a client grow by much at a time.
+    large_request: Notify,
+}
+
+/// The memory of the buffers of many connections.
+#[derive(Debug)]
+struct BufferAccount {
+    bytes: AtomicU64,
+    bytes_max: AtomicUsize,
+    /// The part of the node's memory limit that is for buffers, in bytes.
+    ceiling: AtomicUsize,
+}
+
+impl BufferAccount {
+    fn new(bytes_max: usize) -> Self {
+        let ceiling = AtomicUsize::new(usize::MAX);
+        Self { bytes: AtomicU64::new(0), bytes_max: AtomicUsize::new(bytes_max), ceiling }
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.bytes_max.load(Ordering::Relaxed).min(self.ceiling.load(Ordering::Relaxed))
+    }
+
+    /// Whether the limit is exceeded by so much that clients are closed although they may be about to read.
+    fn is_urgent(&self) -> bool {
+        stats::get(&self.bytes) > self.bytes_max() as u64 / 4 * 5
+    }
+
+    fn is_over(&self) -> bool {
+        stats::get(&self.bytes) > self.bytes_max() as u64
+    }
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    clients: BTreeMap<u64, Arc<Client>>,
+    /// The node stops: new connections end at once.
+    closing: bool,
+}
+
+impl Clients {
+    /// Creates an empty registry for `clients_max` clients, or `ceiling` if that is less. Their buffers may take
+    /// `buffers_max` bytes together, those of clients that have not authenticated a part of it.
+    pub(crate) fn new(clients_max: usize, ceiling: usize, buffers_max: usize) -> Self {
+        if clients_max > ceiling {
+            tracing::warn!(
+                "at most {ceiling} clients instead of {clients_max}: the system allows this process no more open files (ulimit -n, LimitNOFILE)"
+            );
+        }
+        Self {
+            issued: AtomicU64::default(),
+            max: AtomicUsize::new(clients_max.min(ceiling)),
+            ceiling,
+            open: Mutex::default(),
+            blocked: AtomicUsize::new(0),
+            known: BufferAccount::new(buffers_max),
+            strangers: BufferAccount::new(buffers_max / STRANGERS_SHARE),
+            protected_bytes: AtomicU64::new(0),
+            evicted: AtomicU64::new(0),
+            next_look_ms: AtomicU64::new(0),
+            large_request: Notify::new(),
+        }
+    }
+
+    /// Bytes of the buffers of all clients.
+    pub(crate) fn buffer_bytes(&self) -> u64 {
+        stats::get(&self.known.bytes)
+            + stats::get(&self.strangers.bytes)
+            + stats::get(&self.protected_bytes)
+    }
+
+    /// The limit in bytes for the buffers of all clients.
+    pub(crate) fn buffer_bytes_max(&self) -> usize {
+        self.known.bytes_max()
+    }
+
+    /// Changes the limit for buffers. Clients above it are closed when buffers are measured next.
+    pub(crate) fn set_buffer_bytes_max(&self, buffers_max: usize) {
+        self.known.bytes_max.store(buffers_max, Ordering::Relaxed);
+        self.strangers.bytes_max.store(buffers_max / STRANGERS_SHARE, Ordering::Relaxed);
+    }
+
+    /// Whether buffers take more than half of their limit, so that clients should get fewer replies ahead of their
+    /// reading.
+    pub(crate) fn is_memory_short(&self) -> bool {
+        stats::get(&self.known.bytes) + stats::get(&self.protected_bytes)
+            > self.known.bytes_max() as u64 / 2
+    }
+
+    /// Limits buffers to a part of the node's memory limit. 0: there is no limit.
+    pub(crate) fn follow_memory_limit(&self, memory_max: u64) {
+        let ceiling = match memory_max {
+            0 => usize::MAX,
+            max => (max / MEMORY_SHARE) as usize,
+        };
+        self.known.ceiling.store(ceiling, Ordering::Relaxed);
+        self.strangers.ceiling.store(ceiling / STRANGERS_SHARE, Ordering::Relaxed);
+    }
+
+    /// The number of connections that were closed to free their buffers.
+    pub(crate) fn evicted(&self) -> u64 {
+        stats::get(&self.evicted)
+    }
+
+    /// Notes how many bytes a client's buffers take now, and whether it has unread replies. If all clients' buffers take too much
+    /// together, connections are closed: see [`keep_to_limit`](Self::keep_to_limit).
+    pub(crate) fn measured(&self, client: &Client, usage: BufferUsage, is_stranger: bool) {
+        let has_grown;
+        let account = {
+            let mut buffers = client.buffers.lock();
+            if buffers.is_evicted {
+                return;
+            }
+            if buffers.is_stranger && !is_stranger {
+                stats::follow(&self.strangers.bytes, buffers.bytes, 0);
+                *buffers = Buffers::default();
+            }
+            let account = self.account(buffers.is_stranger);
+            let protected_bytes = self.bytes_to_protect(&buffers, usage);
+            has_grown = protected_bytes >= buffers.protected_bytes + LARGE_GROWTH_BYTES;
+            stats::follow(&self.protected_bytes, buffers.protected_bytes, protected_bytes);
+            buffers.protected_bytes = protected_bytes;
+            buffers.answers_writes = usage.answers_writes;
+            let bytes = usage.bytes - protected_bytes;
+            stats::follow(&account.bytes, buffers.bytes, bytes);
+            if bytes >= buffers.bytes + LARGE_GROWTH_BYTES {
+                self.large_request.notify_one();
+            }
+            (buffers.bytes, buffers.has_unread) = (bytes, usage.unsent_bytes > 0);
+            buffers.changed_ms = clock::boot_millis();
+            account
+        };
+        if has_grown {
+            self.limit_protected();
+        }
+        // Examining all clients takes long: not for each measurement, unless a client has to be closed at once.
+        let now_ms = clock::boot_millis();
+        if account.is_over()
+            && (account.is_urgent() || now_ms >= self.next_look_ms.load(Ordering::Relaxed))
+        {
+            self.next_look_ms.store(now_ms + LOOK_INTERVAL_MS, Ordering::Relaxed);
+            self.keep_to_limit();
+        }
+    }
+
+    /// Waits until the buffers of a client have grown by much at a time: a large value is arriving, which will need
+    /// memory. For one task only.
+    pub(crate) async fn large_request(&self) {
+        self.large_request.notified().await;
+    }
+
+    fn account(&self, is_stranger: bool) -> &BufferAccount {
+        if is_stranger { &self.strangers } else { &self.known }
+    }
+
+    /// Closes clients while the buffers of all take too much: those that have not read for a while, the largest first.
+    /// Others are closed only when the limit is exceeded by a quarter.
+    pub(crate) fn keep_to_limit(&self) {
+        self.limit_protected();
+        for strangers in [false, true] {
+            while self.account(strangers).is_over() && self.evict_largest(strangers) {}
+        }
+    }
+
+    /// Closes the connection with the largest buffers among those that may be closed now. False: there is none.
+    fn evict_largest(&self, strangers: bool) -> bool {
+        let account = self.account(strangers);
+        let is_urgent = account.is_urgent();
+        let open = self.open.lock();
+        let now_ms = clock::boot_millis();
+        let candidates = open.clients.values().filter_map(|client| {
+            let buffers = client.buffers.lock();
+            let is_stuck = buffers.has_unread
+                && buffers.protected_bytes == 0
+                && now_ms >= buffers.changed_ms + STUCK_MS;
+            let counts = buffers.is_stranger == strangers && !buffers.is_evicted;
+            let may_go = counts && buffers.bytes > 0 && (is_stuck || is_urgent);
+            may_go.then_some((is_stuck, buffers.bytes, client))
+        });
+        let largest = candidates.max_by_key(|(is_stuck, bytes, _)| (*is_stuck, *bytes));
+        let Some((_, _, largest)) = largest else { return false };
+        let largest = Arc::clone(largest);
+        // Heartbeats take this lock to count the clients: a slow log must not hold them up.
+        drop(open);
+        self.evict_and_log(&largest, account.bytes_max())
+    }
+
+    /// Closes a connection because buffers exceed `limit` bytes. False: its buffers were freed already.
+    fn evict_and_log(&self, largest: &Client, limit: usize) -> bool {
+        let bytes = self.evict(largest);
+        if bytes > 0 {
+            let client = largest.session().remote.clone();
+            EVICTED.log(|others| tracing::warn!(
+                %client,
+                bytes,
+                limit,
+                others,
+                "closed the client with the largest buffers: all clients together have too many unread replies or unfinished requests"
+            ));
+        }
+        bytes > 0
+    }
+
+    /// Closes a connection at once; returns how many bytes its buffers take.
+    fn evict(&self, client: &Client) -> usize {
+        let bytes = {
+            let mut buffers = client.buffers.lock();
+            buffers.is_evicted = true;
+            self.release(&mut buffers)
+        };
+        stats::add(&self.evicted, 1);
+        client.close();
+        bytes
+    }
+
+    /// Removes the buffers of a connection from the totals; returns their bytes.
+    fn release(&self, buffers: &mut Buffers) -> usize {
+        stats::follow(&self.account(buffers.is_stranger).bytes, buffers.bytes, 0);
+        stats::follow(&self.protected_bytes, buffers.protected_bytes, 0);
+        std::mem::take(&mut buffers.bytes) + std::mem::take(&mut buffers.protected_bytes)
+    }
+
+    /// The setting `maxclients`.
+    pub(crate) fn max(&self) -> usize {
+        self.max.load(Ordering::Relaxed)
+    }
+
+    /// The largest number of clients for which the process may have open files.
+    pub(crate) fn ceiling(&self) -> usize {
+        self.ceiling
+    }
+
+    /// Changes `maxclients`. Connections that are open stay open.
+    pub(crate) fn set_max(&self, clients_max: usize) {
+        self.max.store(clients_max, Ordering::Relaxed);
+    }
+
+    /// Returns an id for a new connection. Ids are never used again.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.issued.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// The number of open connections.
+    pub(crate) fn count(&self) -> usize {
+        self.open.lock().clients.len()
+    }
+
+    /// The number of open connections that have sent a request since `micros`.
+    pub(crate) fn count_active_since(&self, micros: u64) -> usize {
+        let open = self.open.lock();
+        open.clients.values().filter(|client| client.session().active_at_micros >= micros).count()
+    }
+
+    /// Registers a connection unless there are too many already. The oldest one that has not authenticated is closed
+    /// for it.
+    pub(crate) fn admit(&self, session: &Session) -> Option<Arc<Client>> {
+        let mut open = self.open.lock();
+        if open.clients.len() >= self.max() {
+            let is_stranger = |client: &&Arc<Client>| client.buffers.lock().is_stranger;
+            let oldest = open.clients.iter().find(|(_, client)| is_stranger(client));
+            let id = *oldest?.0;
+            let oldest = open.clients.remove(&id)?;
+            self.evict(&oldest);
+        }
+        let client = Arc::new(Client {
+            session: Mutex::new(session.clone()),
+            closing: AtomicBool::new(open.closing),
+            waker: Mutex::new(None),
+            buffers: Mutex::new(Buffers {
+                is_stranger: !session.authenticated,
+                ..Buffers::default()
+            }),
+            unblock: Mutex::default(),
+        });
+        open.clients.insert(session.id, Arc::clone(&client));
+        Some(client)
+    }
+
+    /// Removes a connection from the registry.
+    pub(crate) fn forget(&self, id: u64) {
+        let client = self.open.lock().clients.remove(&id);
+        if let Some(client) = client {
+            self.release(&mut client.buffers.lock());
+        }
+    }
+
+    /// Closes the connection with this id, if it is open.
+    pub(crate) fn close(&self, id: u64) {
+        if let Some(client) = self.open.lock().clients.get(&id) {
+            client.close();
+        }
+    }
+
+    /// Closes all connections, and those that are opened later.
+    pub(crate) fn close_all(&self) {
+        let mut open = self.open.lock();
+        open.closing = true;
+        open.clients.values().for_each(|client| client.close());
+    }
+
+    /// Wakes the tasks of all connections, so that they see a changed setting.
+    pub(crate) fn wake_all(&self) {
+        self.open.lock().clients.values().for_each(|client| client.wake());
+    }
+
+    /// Returns the address and the name (CLIENT SETNAME) of a client.
+    pub(crate) fn address_and_name(&self, id: u64) -> Option<(String, Vec<u8>)> {
+        let client = self.open.lock().clients.get(&id).cloned()?;
+        let session = client.session();
+        Some((session.remote.to_string(), session.name.clone()))
+    }
+
+    /// All connections, oldest first.
+    pub(crate) fn snapshots(&self, now_micros: u64) -> Vec<ClientSnapshot> {
+        let clients: Vec<Arc<Client>> = self.open.lock().clients.values().cloned().collect();
+        let snapshot = |client: &Arc<Client>| ClientSnapshot {
+            is_blocked: client.is_blocked(),
+            ..client.session().snapshot(now_micros)
+        };
+        clients.iter().map(snapshot).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

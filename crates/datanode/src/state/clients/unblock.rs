@@ -1,0 +1,92 @@
+//! Ends the blocking command of a connection from outside: by CLIENT UNBLOCK, or because the connection closes.
+
+use std::sync::atomic::Ordering;
+
+use annulet_commands::Unblocked;
+
+use super::{Client, Clients};
+use crate::util::notify::{CancelGuard, Cancellation};
+
+/// Whether a client is in a blocking command.
+#[derive(Debug, Default)]
+pub(super) enum BlockState {
+    /// No blocking command is under way.
+    #[default]
+    Idle,
+    /// The command waits until the guard is dropped.
+    Waiting { _guard: CancelGuard },
+    /// The command was cancelled, and the owner of its slot has not confirmed that yet. `None`: the connection closes.
+    Cancelled(Option<Unblocked>),
+}
+
+/// A client's blocking command, which can be cancelled until this is dropped.
+pub(crate) struct BlockingCommand<'a> {
+    clients: &'a Clients,
+    client: &'a Client,
+    pub(crate) cancellation: Cancellation,
+}
+
+impl Client {
+    /// Returns whether the client waits in a blocking command.
+    pub(super) fn is_blocked(&self) -> bool {
+        matches!(*self.unblock.lock(), BlockState::Waiting { .. })
+    }
+
+    /// Cancels the blocking command of the client; with `None` it gets no reply. Returns false if the client does not wait.
+    pub(crate) fn unblock(&self, by: Option<Unblocked>) -> bool {
+        let mut state = self.unblock.lock();
+        let is_waiting = matches!(*state, BlockState::Waiting { .. });
+        if is_waiting {
+            *state = BlockState::Cancelled(by);
+        }
+        is_waiting
+    }
+}
+
+impl BlockingCommand<'_> {
+    /// Returns how CLIENT UNBLOCK has ended the command, if it has.
+    pub(crate) fn unblocked(&self) -> Option<Unblocked> {
+        match *self.client.unblock.lock() {
+            BlockState::Cancelled(by) => by,
+            BlockState::Idle | BlockState::Waiting { .. } => None,
+        }
+    }
+}
+
+impl Drop for BlockingCommand<'_> {
+    fn drop(&mut self) {
+        *self.client.unblock.lock() = BlockState::Idle;
+        self.clients.blocked.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Clients {
+    /// Registers the blocking command of a client.
+    pub(crate) fn begin_to_block<'a>(&'a self, client: &'a Client) -> BlockingCommand<'a> {
+        let (_guard, cancellation) = Cancellation::new();
+        *client.unblock.lock() = BlockState::Waiting { _guard };
+        self.blocked.fetch_add(1, Ordering::Relaxed);
+        BlockingCommand { clients: self, client, cancellation }
+    }
+
+    /// Returns the number of clients in a blocking command.
+    pub(crate) fn count_blocked(&self) -> usize {
+        self.blocked.load(Ordering::Relaxed)
+    }
+
+    /// Ends the blocking command of a connection. Returns false if there is no such connection or it does not wait.
+    pub(crate) fn unblock(&self, id: u64, by: Unblocked) -> bool {
+        let client = self.open.lock().clients.get(&id).cloned();
+        client.is_some_and(|client| client.unblock(Some(by)))
+    }
+
+    /// Waits until no blocking command that is cancelled by now can take an element any more, on any node.
+    pub(crate) async fn cancellations_confirmed(&self) {
+        let clients: Vec<_> = self.open.lock().clients.values().cloned().collect();
+        for client in clients {
+            while matches!(*client.unblock.lock(), BlockState::Cancelled(_)) {
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            }
+        }
+    }
+}

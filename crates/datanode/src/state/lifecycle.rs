@@ -1,0 +1,84 @@
+//! The states of a node between its start and its stop: link to the NameNode, drain, client ports.
+
+use annulet_cluster::message::ToNameNode;
+
+/// The state of the link to the NameNode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ControlLinkState {
+    /// Not registered since the node started.
+    New,
+    /// The link is up.
+    Linked,
+    /// The link is broken.
+    Away,
+    /// The NameNode refuses this node, which has never served a slot: it cannot start.
+    Refused(String),
+}
+
+/// The state of a drain.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum DrainState {
+    /// No drain is under way.
+    #[default]
+    Staying,
+    /// The NameNode has been asked.
+    Asked { stay: bool },
+    /// The slots are moving. About `evicts_bytes` bytes of keys will be evicted, for which the other nodes have no
+    /// room.
+    Leaving { stay: bool, evicts_bytes: u64 },
+    /// The NameNode refused, with its reason.
+    Refused(String),
+    /// The node holds no slot any more.
+    Drained { stay: bool },
+}
+
+impl DrainState {
+    /// Whether the node stays up without slots afterwards.
+    pub(crate) fn stays(&self) -> bool {
+        match *self {
+            Self::Asked { stay } | Self::Leaving { stay, .. } | Self::Drained { stay } => stay,
+            Self::Staying | Self::Refused(_) => false,
+        }
+    }
+
+    /// Whether the drain has ended.
+    pub(crate) fn is_over(&self) -> bool {
+        match self {
+            Self::Refused(_) | Self::Drained { .. } => true,
+            Self::Staying | Self::Asked { .. } | Self::Leaving { .. } => false,
+        }
+    }
+
+    /// Notes that the NameNode has agreed. False: the state is unchanged.
+    pub(crate) fn leaving(&mut self, stay: bool, evicts_bytes: u64) -> bool {
+        let is_known = match *self {
+            Self::Leaving { stay: known, .. } => known == stay,
+            Self::Drained { stay: known } => !known,
+            Self::Staying | Self::Asked { .. } | Self::Refused(_) => false,
+        };
+        if !is_known {
+            *self = Self::Leaving { stay, evicts_bytes };
+        }
+        !is_known
+    }
+
+    /// The request that has to be repeated on a new link, because the NameNode may not have received it on the old one.
+    pub(crate) fn wish(&self) -> Option<ToNameNode> {
+        match *self {
+            Self::Asked { stay } | Self::Leaving { stay, .. } => Some(ToNameNode::Leave { stay }),
+            Self::Staying | Self::Refused(_) | Self::Drained { .. } => None,
+        }
+    }
+}
+
+/// Whether a node serves clients.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum ClientPortState {
+    /// Clients are accepted, or will be once the ports are open.
+    #[default]
+    Open,
+    /// The client ports are closed. Commands under way are answered, and no further one runs.
+    Closing,
+    /// No reply is owed any more.
+    Closed,
+}

@@ -1,0 +1,387 @@
+//! The memory limit of a node: what counts, what is evicted to keep it, and when a write is refused.
+//!
+//! Entries and their tables count. Requests, replies and scripts have limits of their own, and no key is evicted for them.
+//! A background thread keeps some memory free, so that writes do not wait. A write that finds none free evicts keys itself.
+//!
+//! The sharded and the unsharded keyspace share the limit. Each has its own policy, and a reserve that the other cannot
+//! take (decision 0045).
+
+pub(crate) mod capacity;
+mod headroom;
+mod resident;
+mod usage;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
+use std::time::Duration;
+
+use annulet_commands::Mode;
+use annulet_net::{clock, process, random};
+use annulet_resp::{Args, REPLY_BYTES_MAX};
+use annulet_store::{Db, DbKind, EvictionGoal, Evictor, UnixMillis};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use self::headroom::Headroom;
+use self::resident::Resident;
+use self::usage::{RESERVE_SHARE, Usage};
+use super::clients::Clients;
+use super::node::Node;
+use super::stats;
+pub(crate) use crate::config::eviction_policy::Policy;
+use crate::config::size::memory_or_percent;
+use crate::config::{AUTO, Config};
+use crate::util::lazy_free::free_here;
+use crate::util::notify;
+
+/// Percentage of the machine's memory that its DataNodes take together by default.
+const AUTO_PERCENT: u64 = 70;
+/// How often the background thread checks for free memory, if nothing wakes it before.
+const INTERVAL: Duration = Duration::from_millis(10);
+/// How often the background thread checks while the memory of the keys does not change.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Writes may exceed the limit by 1/8 while the keys that would be evicted are in busy or migrating slots.
+const OVERDRAFT_SHARE: u64 = 8;
+/// A request counts as at most 1/8 of the limit: see [`limit_for`].
+const REQUEST_SHARE: u64 = 8;
+/// How long the background thread evicts before its other tasks run, in milliseconds.
+const TURN_MS: u64 = 5;
+/// With how many random entries an evicted one is compared, in effect: `maxmemory-samples` of Redis.
+pub(crate) const SAMPLES: u32 = 16;
+/// A write that has evicted for this long runs even if no memory is free, in milliseconds.
+const EVICTING_WRITE_MS: u64 = 250;
+/// The reply to a read may take this many bytes, however low the limit is.
+const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
+/// The most that one round of eviction frees, in bytes.
+const ROUND_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The memory limit of a node and its counters.
+#[derive(Debug)]
+pub(crate) struct MemoryLimit {
+    /// The limit in bytes; 0: none.
+    max: AtomicU64,
+    /// The eviction of each keyspace, by its [`DbKind`].
+    evictions: [Eviction; 2],
+    samples: AtomicU32,
+    /// Wakes the idle background thread when a write has found no free memory.
+    shortage: Notify,
+    /// Number of evicted keys.
+    pub(crate) evicted: AtomicU64,
+    /// Bytes of the evicted keys.
+    evicted_bytes: AtomicU64,
+    /// Resident memory of the process compared with the bytes in use.
+    pub(crate) resident: Resident,
+}
+
+/// The eviction policy of one keyspace, and the progress of its eviction.
+#[derive(Debug)]
+struct Eviction {
+    policy: AtomicU8,
+    evictor: Mutex<Evictor>,
+    /// No key to evict is looked for until this boot time in milliseconds, since there was none just before.
+    in_vain_until_ms: AtomicU64,
+    /// Whether the latest round has skipped a busy or migrating slot.
+    has_skipped: AtomicBool,
+}
+
+impl Eviction {
+    fn new(kind: DbKind, policy: &str) -> Self {
+        Self {
+            policy: AtomicU8::new(Policy::parse(policy).unwrap_or_default() as u8),
+            evictor: Mutex::new(Evictor::new(kind, random::u64())),
+            in_vain_until_ms: AtomicU64::new(0),
+            has_skipped: AtomicBool::new(false),
+        }
+    }
+}
+
+impl MemoryLimit {
+    /// Creates the limit that the settings name. "auto" means none until [`share`] has worked it out.
+    pub(crate) fn of(config: &Config) -> Self {
+        let max = memory_or_percent(&config.maxmemory, process::memory_limit_bytes());
+        Self {
+            max: AtomicU64::new(max.unwrap_or(0)),
+            evictions: [
+                Eviction::new(DbKind::Sharded, &config.maxmemory_policy),
+                Eviction::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
+            ],
+            shortage: Notify::new(),
+            samples: AtomicU32::new(SAMPLES),
+            evicted: AtomicU64::new(0),
+            evicted_bytes: AtomicU64::new(0),
+            resident: Resident::default(),
+        }
+    }
+
+    /// Returns the limit in bytes; 0: none.
+    pub(crate) fn max(&self) -> u64 {
+        self.max.load(Relaxed)
+    }
+
+    /// Returns the largest reply to a read in bytes: twice the limit.
+    pub(crate) fn read_reply_bytes_max(&self) -> usize {
+        match self.max() as usize {
+            0 => REPLY_BYTES_MAX,
+            max => max.saturating_mul(2).clamp(READ_REPLY_BYTES_MIN, REPLY_BYTES_MAX),
+        }
+    }
+
+    /// Sets the limit, and from it the limit for the buffers of `clients`.
+    pub(crate) fn set_max(&self, bytes: u64, clients: &Clients) {
+        self.max.store(bytes, Relaxed);
+        clients.follow_memory_limit(bytes);
+    }
+
+    /// Returns the eviction policy of a keyspace.
+    pub(crate) fn policy(&self, kind: DbKind) -> Policy {
+        Policy::of(u64::from(self.evictions[kind as usize].policy.load(Relaxed)))
+    }
+
+    /// Returns the eviction policy for the databases of a port.
+    pub(crate) fn policy_of(&self, mode: Mode) -> Policy {
+        self.policy(mode.first_db().kind())
+    }
+
+    /// Returns with how many random entries an evicted one is compared, in effect.
+    pub(crate) fn samples(&self) -> u32 {
+        self.samples.load(Relaxed)
+    }
+
+    pub(crate) fn set_samples(&self, samples: u32) {
+        self.samples.store(samples, Relaxed);
+    }
+}
+
+/// Sets the eviction policy of one keyspace. The node must have joined a cluster.
+pub(crate) fn set_policy(node: &Node, kind: DbKind, policy: Policy) {
+    let eviction = &node.memory.evictions[kind as usize];
+    eviction.policy.store(policy as u8, Relaxed);
+    eviction.in_vain_until_ms.store(0, Relaxed);
+    node.keyspace().track_frequency(kind, policy.is_lfu());
+}
+
+/// Sets the limit of a node whose `maxmemory` is "auto", once it knows the other members. A cluster setting overrides the
+/// node's own. The limit stays when others start later.
+pub(crate) fn share(node: &Node) {
+    let overrides = node.view().settings().overrides();
+    match overrides.get("maxmemory").unwrap_or(&node.config.maxmemory).eq_ignore_ascii_case(AUTO) {
+        true => node.memory.set_max(auto_max(node), &node.clients),
+        false => node.clients.follow_memory_limit(node.memory.max()),
+    }
+}
+
+/// Returns the limit in bytes that "auto" means: the node's share of the memory for all DataNodes that run on this machine
+/// now. 0 if the memory of the machine is unknown.
+pub(crate) fn auto_max(node: &Node) -> u64 {
+    let limit = process::memory_limit_bytes();
+    if limit == u64::MAX {
+        return 0;
+    }
+    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
+    let here = host(&node.resolved.announce.client);
+    let view = node.view();
+    let neighbours = view.members().iter().filter(|member| host(&member.addresses.client) == here);
+    limit / 100 * AUTO_PERCENT / neighbours.count().max(1) as u64
+}
+
+/// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policies evict nothing.
+pub(crate) fn free_bytes(node: &Node) -> Option<u64> {
+    let max = node.memory.max();
+    let evicts =
+        max > 0 && DbKind::ALL.iter().any(|kind| node.memory.policy(*kind).rule().is_some());
+    (evicts && node.cluster_id().is_some())
+        .then(|| max.saturating_sub(node.keyspace().used_bytes()))
+}
+
+/// Returns the bytes of the keys and of the buffers of clients: `used_memory` of INFO.
+pub(crate) fn used_bytes(node: &Node) -> u64 {
+    node.keyspace().used_bytes() + node.clients.buffer_bytes()
+}
+
+/// Returns the bytes that must not exceed the limit: those of the keys, and those that removed keys have left unused in
+/// pages which the system cannot get back yet.
+#[inline]
+fn taken_bytes(node: &Node) -> u64 {
+    node.keyspace().used_bytes() + node.memory.resident.wasted()
+}
+
+/// Returns the limit in bytes up to which a request is admitted, if that of the node is `max`.
+///
+/// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
+/// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
+fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
+    if node.memory.policy(db.kind()) != Policy::NoEviction {
+        return max;
+    }
+    let request_bytes: usize = request.into_iter().flat_map(Args::iter).map(<[u8]>::len).sum();
+    max - (2 * request_bytes as u64).min(max / REQUEST_SHARE)
+}
+
+/// Returns whether a command that needs memory in `db` may run without evicting.
+#[inline]
+pub(crate) fn has_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
+    let max = node.memory.max();
+    max == 0
+        || taken_bytes(node) <= max - max / RESERVE_SHARE - max / REQUEST_SHARE
+        || Usage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
+}
+
+/// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
+/// locked slot.
+#[cold]
+pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
+    let (max, kind) = (limit_for(node, db, request, node.memory.max()), db.kind());
+    if max == 0 {
+        // The limit was removed after the command had checked it.
+        return true;
+    }
+    node.memory.shortage.notify_one();
+    let mut has_retried = false;
+    let started_ms = clock::boot_millis();
+    while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
+        // One measurement for all decisions: writes of other threads in between must not cause a refusal.
+        let usage = Usage::of(node);
+        if usage.excess_bytes(kind, max) == 0 {
+            break;
+        }
+        if !evict(node, usage, max) {
+            let evicts_later = DbKind::ALL.into_iter().any(|kind| {
+                node.memory.policy(kind) != Policy::NoEviction
+                    && usage.excess_bytes(kind, max) > 0
+                    && node.memory.evictions[kind as usize].has_skipped.load(Relaxed)
+            });
+            let max = max.saturating_add(if evicts_later { max / OVERDRAFT_SHARE } else { 0 });
+            // Memory that is resident but unused does not count: no client could free it.
+            let fits = |usage| Usage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
+            if fits(usage) || fits(Usage::of(node)) {
+                return true;
+            }
+            if !evicts_later || std::mem::replace(&mut has_retried, true) {
+                // A command whose own database is busy does not run now: it waits, and is checked again.
+                return evicts_later && db.slot().is_some_and(|slot| node.occupied.has(&[slot]));
+            }
+            // The slots that were skipped may be free by now.
+            node.memory.evictions.iter().for_each(|it| it.in_vain_until_ms.store(0, Relaxed));
+        }
+    }
+    true
+}
+
+/// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
+/// evicted, or none can be.
+fn evict(node: &Node, usage: Usage, target: u64) -> bool {
+    let evict = |kind, target| evict_from(node, kind, usage.excess_bytes(kind, target));
+    if usage.unsharded <= usage.sharded {
+        return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
+    }
+    if evict(DbKind::Unsharded, target) {
+        return true;
+    }
+    // The cache does not pay for a database that is only busy, until the overdraft is used up.
+    let is_busy = usage.evicts_unsharded
+        && node.memory.evictions[DbKind::Unsharded as usize].has_skipped.load(Relaxed);
+    let max = node.memory.max();
+    evict(DbKind::Sharded, if is_busy { max.saturating_add(max / OVERDRAFT_SHARE) } else { target })
+}
+
+/// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.
+fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
+    let Some(rule) = node.memory.policy(kind).rule() else { return false };
+    let eviction = &node.memory.evictions[kind as usize];
+    if bytes == 0 || clock::boot_millis() < eviction.in_vain_until_ms.load(Relaxed) {
+        return false;
+    }
+    let mut evictor = eviction.evictor.lock();
+    // Waits for short commands only, which never take the evictor's lock while they hold a slot.
+    let lock = |slot| node.lock(slot).filter(|guard| guard.companion().may_write());
+    let wanted = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
+    let now = UnixMillis(clock::unix_millis());
+    let round = evictor.round(node.keyspace(), rule, now, lock, wanted);
+    // To find nothing takes long: all slots are examined.
+    let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
+    eviction.in_vain_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
+    eviction.has_skipped.store(round.has_skipped, Relaxed);
+    drop(evictor);
+    stats::add(&node.memory.evicted, round.garbage.len() as u64);
+    stats::add(&node.memory.evicted_bytes, round.bytes);
+    node.key_events.queue_evicted(round.garbage.evicted());
+    free_here(vec![round.garbage]);
+    !round.is_exhausted
+}
+
+/// Keeps memory free for writes, until the node stops.
+pub(crate) async fn keep_free(node: Arc<Node>) {
+    if !node.joined().await {
+        return;
+    }
+    let mut stop = node.stop.subscribe();
+    let mut headroom = Headroom::default();
+    node.memory.resident.note_empty(process::resident_bytes());
+    let (mut key_bytes, mut active_at) = (0, clock::boot_millis());
+    let mut woken_at = active_at;
+    loop {
+        let is_idle = Duration::from_millis(clock::boot_millis() - active_at) >= IDLE_INTERVAL;
+        let pause = if is_idle { IDLE_INTERVAL } else { INTERVAL };
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => return,
+            () = tokio::time::sleep(notify::until(woken_at + pause.as_millis() as u64)) => {}
+            () = node.memory.shortage.notified(), if is_idle => active_at = clock::boot_millis(),
+            () = node.clients.large_request() => {}
+        }
+        woken_at = clock::boot_millis();
+        let max = node.memory.max();
+        if max == 0 {
+            node.memory.resident.measure_waste(0, 0, max, || 0);
+            continue;
+        }
+        if is_idle {
+            // Growth during a long pause says nothing about that between two short ones.
+            headroom = Headroom::default();
+        }
+        follow_resident_memory(&node, max);
+        let before = std::mem::replace(&mut key_bytes, node.keyspace().used_bytes());
+        if key_bytes != before {
+            active_at = woken_at;
+        }
+        let target = max - headroom.bytes(key_bytes + stats::get(&node.memory.evicted_bytes), max);
+        let started_ms = clock::boot_millis();
+        while evict(&node, Usage::of(&node), target) {
+            active_at = woken_at;
+            if clock::boot_millis() >= started_ms + TURN_MS {
+                tokio::task::yield_now().await;
+                break;
+            }
+        }
+    }
+}
+
+/// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
+/// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
+fn follow_resident_memory(node: &Node, max: u64) {
+    let (mut now, used) = (process::resident_bytes(), used_bytes(node));
+    let own = if node.config.shares_process { used } else { now };
+    let resident = &node.memory.resident;
+    if own >= max / 4 * 3 && resident.is_release_due(now, used, max) {
+        process::release_free_memory();
+        now = process::resident_bytes();
+        resident.released(now);
+    }
+    let may_waste = !node.config.shares_process && used >= max / 4;
+    resident.measure_waste(
+        if may_waste { now } else { 0 },
+        used,
+        max,
+        process::fragmentation_bytes,
+    );
+}
+
+/// Returns whether entries should be packed because evictions have left room in many pages. To be called about once a
+/// second.
+pub(crate) fn is_packing_due(node: &Node) -> bool {
+    let max = node.memory.max();
+    let now = process::resident_bytes();
+    let knows = max > 0 && !node.config.shares_process;
+    knows && node.memory.resident.is_packing_due(now, used_bytes(node), max, clock::boot_millis())
+}

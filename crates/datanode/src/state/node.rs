@@ -1,0 +1,389 @@
+//! State that all parts of one DataNode share: identity, keyspace, and the view of the cluster.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+
+use annulet_cluster::message::{
+    Attempt, ClusterId, Config as Topology, ToNameNode, UnevictableMemory,
+};
+use annulet_cluster::mutant::{self, Mutant};
+use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent};
+use annulet_cluster::view::{Unusable, View};
+use annulet_commands::ScriptCache;
+use annulet_net::secret::{self, Secret};
+use annulet_net::{clock, process, random};
+use annulet_resp::Args;
+use annulet_ring::{Incarnation, NodeRef, Slot};
+use annulet_store::{Detached, Keyspace};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc, watch};
+
+use super::busy_slots::BusySlots;
+use super::clients::Clients;
+use super::key_events::KeyEvents;
+use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
+use super::memory::MemoryLimit;
+use super::memory::capacity::Capacity;
+use super::migration::MigrationState;
+use super::pubsub::Channels;
+use super::settings::PendingConfigChanges;
+use super::stats::Stats;
+use super::unreachable_peers::UnreachablePeers;
+use super::workers::Workers;
+use super::{clients, memory, settings, stats};
+use crate::config::{Config, Resolved};
+use crate::exec::{blocking, offload};
+
+/// Capacity of the queue of the control link. Senders wait when it is full.
+pub(crate) const CONTROL_QUEUE_MESSAGES_MAX: usize = 256;
+
+/// Bytes of commands that may wait on this node for a slot or for another node. Above the limit, connections with
+/// waiting commands are not read, and commands that other nodes forward wait at those nodes.
+pub(crate) const WAITING_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// One DataNode.
+pub(crate) struct Node {
+    pub(crate) config: Config,
+    pub(crate) resolved: Resolved,
+    /// The cluster secret, if there is one.
+    pub(crate) secret: Option<Secret>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) clients: Clients,
+    /// Clients that wait in blocking commands such as BLPOP.
+    pub(crate) waiting: blocking::BlockedClients,
+    /// Subscribers of channels, and the messages for them.
+    pub(crate) channels: Arc<Channels>,
+    /// Refuses clients of other machines while no password is set.
+    pub(crate) is_protected: AtomicBool,
+    /// The scripts that this node knows.
+    pub(crate) scripts: ScriptCache,
+    /// The setting `timeout`: seconds after which an idle client is closed; 0: never.
+    pub(crate) idle_timeout_s: AtomicU32,
+    /// The setting `busy-reply-threshold`: milliseconds after which commands on the slots of a script get `-BUSY`; 0: never.
+    pub(crate) busy_reply_threshold_ms: AtomicU64,
+    /// Keyspace notifications.
+    pub(crate) key_events: KeyEvents,
+    /// Changes of the cluster's settings that clients of this node have asked for.
+    pub(crate) asked: PendingConfigChanges,
+    pub(crate) stats: Stats,
+    /// Limits how many commands that take long run at the same time.
+    pub(crate) turns_for_long: Arc<Semaphore>,
+    /// Slots whose writes wait for such a command, or for their migration.
+    pub(crate) held: BusySlots,
+    /// Slots on which every command waits for a long one, such as a script.
+    pub(crate) occupied: BusySlots,
+    /// The memory limit and the eviction policy.
+    pub(crate) memory: MemoryLimit,
+    /// Random, 40 hexadecimal digits: `run_id` of INFO.
+    pub(crate) run_id: String,
+    pub(crate) started_at_millis: u64,
+    /// Messages to the NameNode. While the control link is down they wait for the next one.
+    pub(crate) control: mpsc::Sender<ToNameNode>,
+    /// The state of a drain.
+    pub(crate) drain: watch::Sender<DrainState>,
+    /// Whether the node still serves clients.
+    pub(crate) client_ports: watch::Sender<ClientPortState>,
+    /// Set once, when the node stops: all tasks end.
+    pub(crate) stop: watch::Sender<bool>,
+    /// The state of the link to the NameNode.
+    pub(crate) standing: watch::Sender<ControlLinkState>,
+    /// The number of connections that other nodes have opened to this one.
+    pub(crate) peers_inbound: AtomicUsize,
+    /// Other nodes that this one cannot reach.
+    pub(crate) unreachable: UnreachablePeers,
+    /// Drain connections that wait for their last line.
+    pub(crate) farewells_due: AtomicUsize,
+    pub(crate) migration: MigrationState,
+    /// The last measurement of unevictable keys, for heartbeats.
+    pub(crate) unevictable: Mutex<UnevictableMemory>,
+    /// Whether the process ends after its drain, even if that fails.
+    pub(crate) is_stopping: AtomicBool,
+    identity: ArcSwap<NodeRef>,
+    cluster: OnceLock<(ClusterId, Keyspace<SlotRole>)>,
+    hash_seed: OnceLock<u64>,
+    view: ArcSwap<View>,
+    changes: watch::Sender<u64>,
+    /// Held while a configuration is applied.
+    configuring: Mutex<()>,
+}
+
+/// Sums over all slots of a node.
+#[derive(Debug, Default)]
+pub(crate) struct ServedTotals {
+    pub(crate) keys: u64,
+    /// Bytes of entries and tables.
+    pub(crate) bytes: u64,
+    /// Number of keys that have expired since the start, removed by commands or in the background.
+    pub(crate) expired: u64,
+    pub(crate) unevictable: UnevictableMemory,
+}
+
+impl Node {
+    pub(crate) fn new(
+        (config, secret): (Config, Option<Secret>),
+        resolved: Resolved,
+        workers: Arc<Workers>,
+        control: mpsc::Sender<ToNameNode>,
+    ) -> Self {
+        let inc = if mutant::is(Mutant::M11) { 1 } else { random::u128() };
+        let identity = NodeRef { id: resolved.id.clone(), inc: Incarnation(inc) };
+        let channels = Arc::<Channels>::default();
+        Self {
+            clients: Clients::new(
+                config.maxclients,
+                process::connections_max(),
+                clients::buffers_max(config.client_buffers_max),
+            ),
+            memory: MemoryLimit::of(&config),
+            channels: Arc::clone(&channels),
+            waiting: blocking::BlockedClients::default(),
+            migration: MigrationState::new(config.move_rate_max),
+            unevictable: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+            idle_timeout_s: AtomicU32::new(config.timeout),
+            busy_reply_threshold_ms: AtomicU64::new(5000),
+            is_protected: AtomicBool::new(config.protected_mode),
+            key_events: KeyEvents::new(channels),
+            asked: PendingConfigChanges::default(),
+            scripts: ScriptCache::default(),
+            config,
+            secret,
+            resolved,
+            stats: Stats::new(2 * workers.count()),
+            turns_for_long: Arc::new(Semaphore::new(offload::AT_A_TIME)),
+            held: BusySlots::default(),
+            occupied: BusySlots::default(),
+            workers,
+            run_id: format!("{:032x}{:08x}", random::u128(), random::u64() as u32),
+            started_at_millis: clock::unix_millis(),
+            control,
+            drain: watch::Sender::new(DrainState::default()),
+            client_ports: watch::Sender::default(),
+            stop: watch::Sender::new(false),
+            standing: watch::Sender::new(ControlLinkState::New),
+            peers_inbound: AtomicUsize::new(0),
+            unreachable: UnreachablePeers::default(),
+            farewells_due: AtomicUsize::new(0),
+            identity: ArcSwap::from_pointee(identity),
+            cluster: OnceLock::new(),
+            hash_seed: OnceLock::new(),
+            view: ArcSwap::from_pointee(View::default()),
+            changes: watch::Sender::new(0),
+            configuring: Mutex::new(()),
+        }
+    }
+
+    /// The node's id and incarnation. The incarnation changes when the node was declared dead and starts over.
+    pub(crate) fn me(&self) -> NodeRef {
+        NodeRef::clone(&self.identity.load())
+    }
+
+    /// The identity that this node proves together with the secret.
+    pub(crate) fn proven_identity(&self) -> String {
+        let NodeRef { id, inc } = self.me();
+        secret::node_identity(self.cluster_id().map(String::as_str), id, inc)
+    }
+
+    /// Joins a cluster and creates the keyspace. Joining the same one again changes nothing.
+    pub(crate) fn join(&self, cluster_id: ClusterId, hash_seed: u64) {
+        self.hash_seed.get_or_init(|| hash_seed);
+        // All nodes hash the members of sets with the same seed, so that SSCAN can continue at another node.
+        annulet_store::value::set_member_seed(hash_seed);
+        self.cluster
+            .get_or_init(|| (cluster_id, Keyspace::new(hash_seed, |_| SlotRole::default())));
+        for kind in annulet_store::DbKind::ALL {
+            memory::set_policy(self, kind, self.memory.policy(kind));
+        }
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<&ClusterId> {
+        self.cluster.get().map(|(cluster_id, _)| cluster_id)
+    }
+
+    /// The seed of the key hash in the cluster; `None` before the node has joined one.
+    pub(crate) fn hash_seed(&self) -> Option<u64> {
+        self.hash_seed.get().copied()
+    }
+
+    /// Returns the keyspace.
+    ///
+    /// # Panics
+    /// Before the node has joined a cluster; no port that needs it is open by then.
+    pub(crate) fn keyspace(&self) -> &Keyspace<SlotRole> {
+        match self.cluster.get() {
+            Some((_, keyspace)) => keyspace,
+            None => panic!("the keyspace is used before the node has joined a cluster"),
+        }
+    }
+
+    /// Waits until the node has joined a cluster and has a keyspace. False: the node stops before.
+    pub(crate) async fn joined(&self) -> bool {
+        let (mut changes, mut stop) = (self.changes(), self.stop.subscribe());
+        tokio::select! {
+            _ = changes.wait_for(|_| self.cluster.get().is_some()) => true,
+            _ = stop.wait_for(|stop| *stop) => false,
+        }
+    }
+
+    pub(crate) fn view(&self) -> Arc<View> {
+        self.view.load_full()
+    }
+
+    /// Returns a receiver that changes whenever a slot changes its state or the view is replaced.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Wakes all tasks that wait for a slot or for the view.
+    pub(crate) fn changed(&self) {
+        self.changes.send_modify(|count| *count += 1);
+    }
+
+    /// Applies one event to one slot and carries out its effects. False: the event does not fit the slot's state.
+    pub(crate) fn slot_event(&self, slot: Slot, event: SlotEvent) -> bool {
+        let mut effects = Vec::new();
+        let mut detached = None;
+        let fits = {
+            let mut guard = self.keyspace().lock(slot);
+            guard.companion_mut().step(event, &mut effects);
+            for effect in &effects {
+                match effect {
+                    SlotEffect::StartLog => guard.entries().start_export(),
+                    SlotEffect::StopLog => guard.entries().stop_export(),
+                    SlotEffect::DropData => detached = Some(guard.entries().detach()),
+                    SlotEffect::CopyMissing | SlotEffect::Wake | SlotEffect::Refuse => {}
+                }
+            }
+            !effects.contains(&SlotEffect::Refuse)
+        };
+        if effects.contains(&SlotEffect::Wake) {
+            self.changed();
+        }
+        drop(detached);
+        fits
+    }
+
+    /// Applies a configuration of the NameNode: first the slots, then the view by which requests are routed.
+    ///
+    /// # Errors
+    /// When the configuration does not follow the known one; nothing is changed then.
+    pub(crate) fn configure(&self, topology: &Topology) -> Result<Vec<Detached>, Unusable> {
+        let _one_at_a_time = self.configuring.lock();
+        let before = self.view();
+        let view = before.apply(topology)?;
+        let (me, now_ms) = (self.me(), clock::boot_millis());
+        let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
+        self.channels.set_members(&me, &members);
+        let mut effects = Vec::new();
+        let mut dropped = Vec::new();
+        for change in &topology.slots {
+            for slot in change.slots.iter() {
+                let mut guard = self.keyspace().lock(slot);
+                effects.clear();
+                let is_elsewhere = |role: &SlotRole| role.access(false) == Access::Elsewhere;
+                let was_here = !is_elsewhere(guard.companion());
+                guard.companion_mut().step(SlotEvent::config(change, &me), &mut effects);
+                if was_here && is_elsewhere(guard.companion()) {
+                    self.migration.recently_migrated.note(slot, now_ms);
+                }
+                for effect in &effects {
+                    match effect {
+                        SlotEffect::StopLog => guard.entries().stop_export(),
+                        SlotEffect::DropData => dropped.push(guard.entries().detach()),
+                        SlotEffect::CopyMissing => {
+                            stats::add(&self.stats.copies_missing, 1);
+                            tracing::error!(%slot, attempt = ?change.attempt, "this node owns a slot by an attempt whose copy it does not hold: the slot starts empty, its keys are lost");
+                        }
+                        SlotEffect::StartLog | SlotEffect::Wake | SlotEffect::Refuse => {}
+                    }
+                }
+            }
+        }
+        settings::obey(self, &before.settings().clone().learn(view.settings()));
+        self.view.store(Arc::new(view));
+        self.changed();
+        Ok(dropped)
+    }
+
+    /// Starts over after having been declared dead: with a new incarnation and without keys.
+    pub(crate) fn start_over(&self) -> Vec<Detached> {
+        let _one_at_a_time = self.configuring.lock();
+        let reborn = NodeRef { id: self.resolved.id.clone(), inc: Incarnation(random::u128()) };
+        self.identity.store(Arc::new(reborn));
+        let mut dropped = Vec::new();
+        // The node may have been declared dead before it received the answer to its registration.
+        let Some((_, keyspace)) = self.cluster.get() else { return dropped };
+        for slot in Slot::all() {
+            let mut guard = keyspace.lock(slot);
+            let epoch = guard.companion().epoch();
+            *guard.companion_mut() = SlotRole::new(epoch, annulet_cluster::slot::SlotState::None);
+            dropped.push(guard.entries().detach());
+        }
+        self.changed();
+        dropped
+    }
+
+    /// Adds a command to the slow log, which has just ended after `micros`. `client` is the number of its connection;
+    /// 0: unknown.
+    #[cold]
+    pub(crate) fn log_slow(&self, args: Args<'_>, micros: u64, client: u64) {
+        let now_seconds = clock::unix_millis() / 1000;
+        let client = self.clients.address_and_name(client).unwrap_or_default();
+        self.stats.slow_log.add(args, micros, now_seconds, client);
+    }
+
+    /// Stops the node; clients get the replies that are under way.
+    pub(crate) fn halt(&self) {
+        self.stop.send_replace(true);
+        self.clients.close_all();
+    }
+
+    /// Returns sums over the slots that this node serves, and the number of expired keys of all slots.
+    pub(crate) fn served(&self) -> ServedTotals {
+        let mut served = ServedTotals::default();
+        let (capacity, mut sizes, mut slots) = (Capacity::of(self), Vec::new(), 0);
+        for slot in Slot::all() {
+            let figures = self.slot_figures(slot);
+            served.expired += figures.expired;
+            if figures.serves {
+                served.keys += figures.keys;
+                served.bytes += figures.bytes;
+                slots += 1;
+                let size = capacity.slot_size(slot, &figures);
+                sizes.extend((size.total_bytes() > 0).then_some(size));
+            }
+        }
+        served.unevictable = capacity.summary(&sizes, slots);
+        served
+    }
+
+    /// The number of slots that this node owns or is in doubt about, by its view.
+    pub(crate) fn slots_owned(&self) -> usize {
+        let (view, me) = (self.view(), self.me());
+        Slot::all().filter(|&slot| view.owner(slot) == Some(&me)).count()
+    }
+
+    /// Whether more commands may wait.
+    pub(crate) fn has_room_to_wait(&self) -> bool {
+        stats::get(&self.stats.waiting_bytes) < WAITING_BYTES_MAX
+    }
+
+    /// Returns the attempts that are in doubt, with their slots.
+    pub(crate) fn doubts(&self) -> Vec<(Attempt, Vec<(Slot, annulet_ring::Epoch)>)> {
+        use annulet_cluster::slot::SlotState;
+        let mut doubts: Vec<(Attempt, Vec<_>)> = Vec::new();
+        for slot in Slot::all() {
+            let guard = self.keyspace().lock(slot);
+            let role = guard.companion();
+            if let SlotState::InDoubt { attempt, .. } = role.state() {
+                let known = doubts.iter_mut().find(|(other, _)| other == attempt);
+                match known {
+                    Some((_, slots)) => slots.push((slot, role.epoch())),
+                    None => doubts.push((*attempt, vec![(slot, role.epoch())])),
+                }
+            }
+        }
+        doubts
+    }
+}

@@ -1,0 +1,202 @@
+//! The MESSAGES frame of the node link, and its acknowledgement.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use annulet_commands::{ChannelKind, Message};
+use annulet_resp::{Args, write_request};
+use bytes::BytesMut;
+
+use crate::util::parse::number;
+
+/// Approximate memory of a queued message or change without its names and text, in bytes.
+pub(crate) const RECORD_BYTES: usize = 128;
+/// The kinds of subscriptions, in the order of their codes.
+pub(crate) const KINDS: [ChannelKind; 3] =
+    [ChannelKind::Named, ChannelKind::Pattern, ChannelKind::Sharded];
+/// The audiences, in the order of their codes.
+const AUDIENCES: [Audience; 4] =
+    [Audience::Channel, Audience::ShardChannel, Audience::ShardedEvent, Audience::UnshardedEvent];
+/// Arguments of a frame before its records, and of each record.
+const HEADER_ARGS: usize = 9;
+const RECORD_ARGS: usize = 4;
+
+/// Which subscribers of its channel a message is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// PUBLISH: subscribers by name or pattern.
+    Channel,
+    /// SPUBLISH: subscribers by SSUBSCRIBE.
+    ShardChannel,
+    /// A keyspace event: subscribers on the sharded port, and on the cluster port of the key's owner.
+    ShardedEvent,
+    /// A keyspace event: subscribers on the unsharded port.
+    UnshardedEvent,
+}
+
+impl Audience {
+    pub(crate) fn kind(self) -> ChannelKind {
+        if self == Self::ShardChannel { ChannelKind::Sharded } else { ChannelKind::Named }
+    }
+}
+
+/// A message of a client, or a keyspace event.
+#[derive(Debug)]
+pub(crate) struct Publication {
+    pub(crate) audience: Audience,
+    pub(crate) channel: Vec<u8>,
+    pub(crate) text: Vec<u8>,
+}
+
+impl From<Message> for Publication {
+    fn from(Message { kind, channel, text }: Message) -> Self {
+        let is_sharded = kind == ChannelKind::Sharded;
+        let audience = if is_sharded { Audience::ShardChannel } else { Audience::Channel };
+        Self { audience, channel, text }
+    }
+}
+
+/// A message on its way to one node.
+#[derive(Debug)]
+pub(crate) struct Envelope {
+    pub(crate) message: Arc<Publication>,
+    /// For a speculative message, the version of the receiver's subscriptions in which it has no subscriber.
+    pub(crate) unwanted_at: Option<u64>,
+}
+
+impl Envelope {
+    pub(crate) fn bytes(&self) -> usize {
+        RECORD_BYTES + self.message.channel.len() + self.message.text.len()
+    }
+}
+
+/// A change of the replica of a node's subscription counts.
+#[derive(Debug, Clone)]
+pub(crate) enum CountChange {
+    /// Begins a snapshot: all counts are 0.
+    Reset,
+    /// Sets the number of subscribers of a channel or pattern.
+    Set { kind: ChannelKind, name: Arc<[u8]>, count: u64 },
+    /// Changes no count. It is there to be acknowledged.
+    Barrier,
+}
+
+impl CountChange {
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Set { name, .. } => RECORD_BYTES + name.len(),
+            Self::Reset | Self::Barrier => RECORD_BYTES,
+        }
+    }
+}
+
+/// The messages and changed subscription counts that one node sends to another in one request.
+#[derive(Debug, Default)]
+pub(crate) struct MessageBatch {
+    /// Changes when the sender has lost its replica of the receiver's counts.
+    pub(crate) session: u64,
+    /// Rises with each batch, and stays the same when one is repeated.
+    pub(crate) sequence: u64,
+    /// The version of the sender's subscriptions after the changes; 0 without changes and within a snapshot.
+    pub(crate) version: u64,
+    /// No message up to this number is in a later batch.
+    pub(crate) through: u64,
+    /// Whether more messages for subscribers of the receiver are likely to follow.
+    pub(crate) is_publishing: bool,
+    /// Whether messages for subscribers of the receiver were dropped before this batch.
+    pub(crate) has_lost: bool,
+    /// The lowest [`Envelope::unwanted_at`] of the speculative messages that were dropped.
+    pub(crate) skipped_at: Option<u64>,
+    pub(crate) changes: Vec<CountChange>,
+    pub(crate) messages: Vec<Envelope>,
+}
+
+/// Returns a number as an argument, which is empty for `None`.
+fn word<'a>(value: Option<u64>) -> Cow<'a, [u8]> {
+    value.map(|value| value.to_string().into_bytes()).unwrap_or_default().into()
+}
+
+impl MessageBatch {
+    /// Appends the frame, as request `id` of a link.
+    pub(crate) fn encode<'a>(&'a self, id: u64, out: &mut BytesMut) {
+        let mut words = vec![Cow::from(b"MESSAGES")];
+        let (is_publishing, has_lost) = (self.is_publishing.into(), self.has_lost.into());
+        let header =
+            [id, self.session, self.sequence, self.version, self.through, is_publishing, has_lost];
+        words.extend(header.map(Some).into_iter().chain([self.skipped_at]).map(word));
+        let mut record = |tag: &'a [u8], value, name: &'a [u8], text: &'a [u8]| {
+            words.extend([tag.into(), word(value), name.into(), text.into()]);
+        };
+        for change in &self.changes {
+            match change {
+                CountChange::Reset => record(b"R", None, b"", b""),
+                CountChange::Barrier => record(b"B", None, b"", b""),
+                CountChange::Set { kind, name, count } => {
+                    record([b"S0", b"S1", b"S2"][*kind as usize], Some(*count), name, b"");
+                }
+            }
+        }
+        for Envelope { message, unwanted_at } in &self.messages {
+            let tag = [b"M0", b"M1", b"M2", b"M3"][message.audience as usize];
+            record(tag, *unwanted_at, &message.channel, &message.text);
+        }
+        write_request(out, words.iter().map(|word| &**word));
+    }
+
+    /// Decodes a frame. `None`: it is damaged.
+    pub(crate) fn decode(args: Args<'_>) -> Option<Self> {
+        args.len().checked_sub(HEADER_ARGS).filter(|rest| rest.is_multiple_of(RECORD_ARGS))?;
+        let mut batch = Self {
+            session: number(args.at(2))?,
+            sequence: number(args.at(3))?,
+            version: number(args.at(4))?,
+            through: number(args.at(5))?,
+            is_publishing: args.at(6) == b"1",
+            has_lost: args.at(7) == b"1",
+            skipped_at: number(args.at(8)),
+            ..Self::default()
+        };
+        for at in (HEADER_ARGS..args.len()).step_by(RECORD_ARGS) {
+            let (value, name, text) = (number(args.at(at + 1)), args.at(at + 2), args.at(at + 3));
+            match args.at(at) {
+                b"R" => batch.changes.push(CountChange::Reset),
+                b"B" => batch.changes.push(CountChange::Barrier),
+                [b'S', code @ ..] => {
+                    let kind = *KINDS.get(number::<usize>(code)?)?;
+                    batch.changes.push(CountChange::Set { kind, name: name.into(), count: value? });
+                }
+                [b'M', code @ ..] => {
+                    let audience = *AUDIENCES.get(number::<usize>(code)?)?;
+                    let message =
+                        Publication { audience, channel: name.to_vec(), text: text.to_vec() };
+                    batch
+                        .messages
+                        .push(Envelope { message: Arc::new(message), unwanted_at: value });
+                }
+                _ => return None,
+            }
+        }
+        Some(batch)
+    }
+}
+
+/// The answer to a batch.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Acknowledgement {
+    /// The version of the answering node's subscriptions on which it grants a lease; 0: it grants none.
+    pub(crate) lease_version: u64,
+    /// The number of the answering node's last message for subscribers of the asking one.
+    pub(crate) announced: u64,
+}
+
+impl Acknowledgement {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        [self.lease_version.to_le_bytes(), self.announced.to_le_bytes()].concat()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (version, announced) = bytes.split_first_chunk()?;
+        let announced = u64::from_le_bytes(announced.try_into().ok()?);
+        Some(Self { lease_version: u64::from_le_bytes(*version), announced })
+    }
+}

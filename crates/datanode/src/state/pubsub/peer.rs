@@ -1,0 +1,328 @@
+//! What pub/sub on this node knows of one other node, and what it has queued for it. Times are boot milliseconds.
+//!
+//! A replica of subscription counts is trusted only under a *lease*, which comes with each acknowledgement while the
+//! replica is up to date. Without one, messages that have no known subscriber are sent too, as *speculative* ones. So
+//! SUBSCRIBE need not wait for a paused node longer than a lease lasts, and yet misses nothing when that node goes on.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::batch::{Acknowledgement, CountChange, Envelope, MessageBatch, Publication};
+use super::table::ChannelTable;
+
+/// How long a lease lasts, from when the batch was sent whose acknowledgement grants it.
+pub(crate) const LEASE_MS: u64 = 400;
+/// Bytes of queued messages for known subscribers, above which publishers wait.
+pub(crate) const QUEUE_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Bytes of queued speculative messages, above which further ones are dropped. They never slow a publisher.
+const SPECULATIVE_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes by which queued changes may exceed two snapshots before they are replaced by one.
+const CHANGES_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes of changes, and of messages, after which a batch ends.
+const BATCH_BYTES_MAX: usize = 256 * 1024;
+/// After this long without an acknowledgement no client waits for the arrival of its messages any more.
+const STALLED_MS: u64 = 1000;
+/// After this long without an acknowledgement a full queue is dropped.
+pub(crate) const GIVE_UP_MS: u64 = 3000;
+/// This long after its last message the peer is told that no more are on their way.
+pub(crate) const IDLE_MS: u64 = 50;
+
+#[derive(Debug)]
+struct QueuedMessage {
+    number: u64,
+    envelope: Envelope,
+}
+
+#[derive(Debug)]
+struct QueuedChange {
+    change: CountChange,
+    /// The version of the subscriptions after the change; 0 within a snapshot.
+    version: u64,
+    queued_ms: u64,
+}
+
+/// The pub/sub state for one other node.
+#[derive(Debug, Default)]
+pub(crate) struct Peer {
+    /// Identifies this state, which a node that starts over replaces.
+    pub(crate) session: u64,
+    /// Wakes the task that sends to the peer.
+    pub(crate) wake: Arc<Notify>,
+    /// How long the batch under way has been without an acknowledgement.
+    pub(crate) silent_ms: u64,
+
+    messages: VecDeque<QueuedMessage>,
+    /// Bytes of the queued messages for known subscribers, and of the speculative ones.
+    wanted_bytes: usize,
+    speculative_bytes: usize,
+    /// The number and the time of the last message for known subscribers.
+    last_wanted: u64,
+    last_wanted_ms: u64,
+    /// Messages for known subscribers in the batch under way.
+    wanted_in_flight: u64,
+    /// The number up to which messages are acknowledged.
+    acknowledged: u64,
+    /// Whether the last acknowledged batch has said that more messages follow.
+    expects_more: bool,
+    /// See the fields of [`MessageBatch`]: the next one reports these.
+    has_lost: bool,
+    skipped_at: Option<u64>,
+
+    changes: VecDeque<QueuedChange>,
+    changes_bytes: usize,
+    /// When the oldest unacknowledged change was queued. No lease has been granted since.
+    stale_since_ms: Option<u64>,
+    /// The version of this node's subscriptions that the peer has acknowledged.
+    replicated_version: u64,
+    /// The highest version that clients have relied on before the peer had acknowledged it.
+    promised_version: u64,
+
+    /// The replica of the peer's subscription counts.
+    pub(crate) counts: ChannelTable<u64>,
+    /// The replica's version: `None` before a snapshot has begun, 0 until it is complete.
+    counts_version: Option<u64>,
+    lease_until_ms: u64,
+    /// The session and the sequence number of the peer's last batch.
+    received_session: u64,
+    received_sequence: u64,
+    /// Whether the peer's last batch has said that more messages follow. They are lost if it dies.
+    pub(crate) is_publishing: bool,
+    /// The numbers up to which the peer has announced messages for this node, and up to which they have come.
+    pub(crate) announced: u64,
+    pub(crate) delivered: u64,
+}
+
+impl Peer {
+    /// Returns the state for a new member. `has_lost`: messages for it were dropped with an earlier state.
+    pub(crate) fn new(session: u64, has_lost: bool) -> Self {
+        Self { session, has_lost, ..Self::default() }
+    }
+
+    /// Queues a message if the peer may have subscribers for it. Returns the number of those that are known.
+    pub(crate) fn queue_message(
+        &mut self,
+        message: &Arc<Publication>,
+        number: u64,
+        now_ms: u64,
+    ) -> u64 {
+        let receivers = self.counts.receivers(message.audience.kind(), &message.channel);
+        if receivers == 0 && now_ms < self.lease_until_ms {
+            return 0;
+        }
+        let unwanted_at = (receivers == 0).then(|| self.counts_version.unwrap_or_default());
+        let envelope = Envelope { message: Arc::clone(message), unwanted_at };
+        self.wake.notify_one();
+        match unwanted_at {
+            None => {
+                self.wanted_bytes += envelope.bytes();
+                (self.last_wanted, self.last_wanted_ms) = (number, now_ms);
+            }
+            Some(version) if self.speculative_bytes + envelope.bytes() > SPECULATIVE_BYTES_MAX => {
+                self.skipped_at = Some(self.skipped_at.map_or(version, |it| it.min(version)));
+                return 0;
+            }
+            Some(_) => self.speculative_bytes += envelope.bytes(),
+        }
+        self.messages.push_back(QueuedMessage { number, envelope });
+        receivers
+    }
+
+    /// Queues a change, which has given this node's subscriptions `version`.
+    pub(crate) fn queue_change(&mut self, change: CountChange, version: u64, now_ms: u64) {
+        self.changes_bytes += change.bytes();
+        self.changes.push_back(QueuedChange { change, version, queued_ms: now_ms });
+        self.stale_since_ms.get_or_insert(now_ms);
+        self.wake.notify_one();
+    }
+
+    /// Replaces the queued changes by a snapshot of this node's subscriptions.
+    pub(crate) fn queue_snapshot(
+        &mut self,
+        counts: impl Iterator<Item = CountChange>,
+        version: u64,
+        now_ms: u64,
+    ) {
+        (self.changes, self.changes_bytes) = (VecDeque::new(), 0);
+        self.queue_change(CountChange::Reset, 0, now_ms);
+        for count in counts {
+            // The peer does not know of this subscriber until the snapshot is complete.
+            self.promised_version = version;
+            self.queue_change(count, 0, now_ms);
+        }
+        self.queue_change(CountChange::Barrier, version, now_ms);
+    }
+
+    /// Returns whether the queued changes take much more memory than a snapshot would.
+    pub(crate) fn is_far_behind(&self, snapshot_bytes: usize) -> bool {
+        self.changes_bytes > 2 * snapshot_bytes + CHANGES_BYTES_MAX
+    }
+
+    /// Returns until when the peer may ignore the subscriptions of `version`. `None`: clients may rely on them from now on.
+    pub(crate) fn confirm(&mut self, version: u64, now_ms: u64) -> Option<u64> {
+        let stale_since_ms = self.stale_since_ms.filter(|_| self.replicated_version < version)?;
+        // Both clocks round to milliseconds, and may differ a little in speed.
+        let expiry_ms = stale_since_ms + LEASE_MS + 2;
+        if now_ms < expiry_ms {
+            return Some(expiry_ms);
+        }
+        self.promised_version = self.promised_version.max(version);
+        None
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.wanted_bytes > QUEUE_BYTES_MAX
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.silent_ms >= STALLED_MS
+    }
+
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.silent_ms >= GIVE_UP_MS
+    }
+
+    /// Returns whether the replica of the peer's counts is complete.
+    pub(crate) fn has_snapshot(&self) -> bool {
+        self.counts_version > Some(0)
+    }
+
+    /// Returns whether the peer has acknowledged the messages for its subscribers up to this number.
+    pub(crate) fn has_received(&self, number: u64) -> bool {
+        self.acknowledged >= number.min(self.last_wanted)
+    }
+
+    /// Returns whether the peer has yet to acknowledge a message for its subscribers, or the loss of one.
+    pub(crate) fn has_unacknowledged(&self) -> bool {
+        self.has_lost || self.acknowledged < self.last_wanted
+    }
+
+    /// Returns whether this node could leave without the peer closing its subscribers.
+    pub(crate) fn is_flushed(&self) -> bool {
+        !self.has_unacknowledged() && !self.expects_more
+    }
+
+    /// Returns the number of unacknowledged messages for known subscribers.
+    pub(crate) fn owed_messages(&self) -> u64 {
+        let wanted = self.messages.iter().filter(|it| it.envelope.unwanted_at.is_none());
+        wanted.count() as u64 + self.wanted_in_flight
+    }
+
+    /// Drops the queued messages, which the next batch reports. Returns the number of those for known subscribers.
+    pub(crate) fn drop_messages(&mut self) -> u64 {
+        let dropped = self.owed_messages() - self.wanted_in_flight;
+        (self.messages, self.wanted_bytes, self.speculative_bytes) = (VecDeque::new(), 0, 0);
+        self.has_lost = true;
+        dropped
+    }
+
+    /// Takes the next batch out of the queues, if there is anything to send. The one before must be acknowledged, and
+    /// `sequence` above the numbers of all messages so far.
+    pub(crate) fn next_batch(&mut self, sequence: u64, now_ms: u64) -> Option<MessageBatch> {
+        let is_recent = self.expects_more && now_ms < self.last_wanted_ms + IDLE_MS;
+        let mut batch = MessageBatch {
+            session: self.session,
+            sequence,
+            is_publishing: self.wanted_bytes > 0 || is_recent,
+            has_lost: std::mem::take(&mut self.has_lost),
+            skipped_at: self.skipped_at.take(),
+            ..MessageBatch::default()
+        };
+        let has_news = batch.has_lost
+            || batch.skipped_at.is_some()
+            || batch.is_publishing != self.expects_more;
+        if !has_news && self.changes.is_empty() && self.messages.is_empty() {
+            // A burst may have left large buffers.
+            (self.changes, self.messages) = Default::default();
+            return None;
+        }
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES_MAX
+            && let Some(queued) = self.changes.pop_front()
+        {
+            bytes += queued.change.bytes();
+            batch.version = queued.version;
+            batch.changes.push(queued.change);
+        }
+        self.changes_bytes -= std::mem::take(&mut bytes);
+        while bytes < BATCH_BYTES_MAX
+            && let Some(QueuedMessage { envelope, .. }) = self.messages.pop_front()
+        {
+            bytes += envelope.bytes();
+            if envelope.unwanted_at.is_some() {
+                self.speculative_bytes -= envelope.bytes();
+            } else {
+                self.wanted_bytes -= envelope.bytes();
+                self.wanted_in_flight += 1;
+            }
+            batch.messages.push(envelope);
+        }
+        batch.through = self.messages.front().map_or(sequence, |next| next.number - 1);
+        Some(batch)
+    }
+
+    /// Notes the acknowledgement of the batch that was first sent at `sent_ms`.
+    pub(crate) fn acknowledge(
+        &mut self,
+        batch: &MessageBatch,
+        answer: Acknowledgement,
+        sent_ms: u64,
+    ) {
+        (self.silent_ms, self.wanted_in_flight) = (0, 0);
+        (self.acknowledged, self.expects_more) = (batch.through, batch.is_publishing);
+        self.replicated_version = self.replicated_version.max(batch.version);
+        self.stale_since_ms = self.changes.front().map(|queued| queued.queued_ms);
+        self.announced = answer.announced;
+        if self.has_snapshot() && self.counts_version == Some(answer.lease_version) {
+            self.lease_until_ms = sent_ms + LEASE_MS;
+        }
+    }
+
+    /// Returns whether a batch of the peer has been applied before.
+    pub(crate) fn is_repeated(&self, batch: &MessageBatch) -> bool {
+        batch.sequence <= self.received_sequence
+    }
+
+    /// Returns whether the peer has lost its state for this node since its last batch, and needs a snapshot.
+    pub(crate) fn has_new_session(&self, batch: &MessageBatch) -> bool {
+        self.received_session != 0 && self.received_session != batch.session
+    }
+
+    /// Applies a batch of the peer, except for its messages.
+    pub(crate) fn apply(&mut self, batch: &MessageBatch) {
+        (self.received_session, self.received_sequence) = (batch.session, batch.sequence);
+        (self.delivered, self.is_publishing) = (batch.through, batch.is_publishing);
+        for change in &batch.changes {
+            match change {
+                CountChange::Reset => {
+                    self.counts = ChannelTable::default();
+                    (self.counts_version, self.lease_until_ms) = (Some(0), 0);
+                }
+                CountChange::Set { kind, name, count: 0 } => drop(self.counts.remove(*kind, name)),
+                CountChange::Set { kind, name, count } => {
+                    self.counts.insert(*kind, Arc::clone(name), *count)
+                }
+                CountChange::Barrier => {}
+            }
+        }
+        self.counts_version = self.counts_version.map(|version| version.max(batch.version));
+    }
+
+    /// Returns whether a subscriber of this node may be waiting for a message of the peer. Other speculative messages are
+    /// not delivered: a client that has subscribed since they were published must not get them.
+    pub(crate) fn is_needed(&self, envelope: &Envelope) -> bool {
+        envelope.unwanted_at.is_none_or(|version| version < self.promised_version)
+    }
+
+    /// Returns whether the peer has dropped messages before this batch that subscribers of this node may need.
+    pub(crate) fn has_lost_before(&self, batch: &MessageBatch) -> bool {
+        batch.has_lost || batch.skipped_at.is_some_and(|version| version < self.promised_version)
+    }
+
+    /// Returns the answer to a batch of the peer.
+    pub(crate) fn acknowledgement(&self) -> Acknowledgement {
+        let lease_version = if self.stale_since_ms.is_none() { self.replicated_version } else { 0 };
+        Acknowledgement { lease_version, announced: self.last_wanted }
+    }
+}

@@ -1,0 +1,126 @@
+//! Subscriptions by channel and pattern: the mailboxes of this node, or the counts of another one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use annulet_commands::{ChannelKind, Glob, Mode};
+
+use super::batch::{Audience, CountChange, KINDS, Publication, RECORD_BYTES};
+use super::mailbox::{Mailbox, Push};
+
+/// A value for each channel and pattern that has subscribers.
+#[derive(Debug, Default)]
+pub(crate) struct ChannelTable<T> {
+    kinds: [BTreeMap<Arc<[u8]>, T>; 3],
+    bytes: usize,
+}
+
+/// An entry of a table that applies to a channel.
+pub(crate) struct ChannelMatch<'a, T> {
+    /// `None` for the entry of the channel itself.
+    pattern: Option<&'a [u8]>,
+    pub(crate) value: &'a T,
+}
+
+/// Where a message was published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Local,
+    Remote,
+}
+
+impl<T> ChannelTable<T> {
+    pub(crate) fn of(&self, kind: ChannelKind) -> &BTreeMap<Arc<[u8]>, T> {
+        &self.kinds[kind as usize]
+    }
+
+    /// Returns the approximate size of a snapshot of the table, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn insert(&mut self, kind: ChannelKind, name: Arc<[u8]>, value: T) {
+        let bytes = RECORD_BYTES + name.len();
+        if self.kinds[kind as usize].insert(name, value).is_none() {
+            self.bytes += bytes;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, kind: ChannelKind, name: &[u8]) -> Option<T> {
+        let value = self.kinds[kind as usize].remove(name)?;
+        self.bytes -= RECORD_BYTES + name.len();
+        Some(value)
+    }
+
+    /// Returns the entry of a channel, and then those of the patterns that match it.
+    pub(crate) fn matching<'a>(
+        &'a self,
+        kind: ChannelKind,
+        channel: &'a [u8],
+    ) -> impl Iterator<Item = ChannelMatch<'a, T>> {
+        let exact = self.of(kind).get(channel).map(|value| ChannelMatch { pattern: None, value });
+        let patterns = self.of(ChannelKind::Pattern).iter();
+        let patterns = patterns
+            .take_while(move |_| kind == ChannelKind::Named)
+            .filter(move |(pattern, _)| Glob::new(pattern).is_ok_and(|glob| glob.matches(channel)))
+            .map(|(pattern, value)| ChannelMatch { pattern: Some(pattern), value });
+        exact.into_iter().chain(patterns)
+    }
+}
+
+impl ChannelTable<u64> {
+    /// Returns the number of subscriptions that get a message on this channel.
+    pub(crate) fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> u64 {
+        if self.bytes == 0 { 0 } else { self.matching(kind, channel).map(|it| it.value).sum() }
+    }
+}
+
+impl ChannelTable<Vec<Arc<Mailbox>>> {
+    /// Returns the changes that turn an empty replica into one of this table.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = CountChange> {
+        KINDS.into_iter().flat_map(move |kind| {
+            self.of(kind).iter().map(move |(name, mailboxes)| CountChange::Set {
+                kind,
+                name: Arc::clone(name),
+                count: mailboxes.len() as u64,
+            })
+        })
+    }
+
+    /// Gives a message to its subscribers. Returns their number.
+    pub(crate) fn deliver(&self, message: &Publication, origin: Origin) -> u64 {
+        let Publication { audience, channel, text } = message;
+        let hears = |mode: Mode| match (audience, mode) {
+            (Audience::Channel | Audience::ShardChannel, _) => true,
+            // A cluster client subscribes to the events of every node.
+            (Audience::ShardedEvent, Mode::Cluster) => origin == Origin::Local,
+            (Audience::ShardedEvent, _) => mode == Mode::Standalone,
+            (Audience::UnshardedEvent, _) => mode == Mode::Unsharded,
+        };
+        let mut count = 0;
+        for ChannelMatch { pattern, value } in self.matching(audience.kind(), channel) {
+            let push = match (pattern, audience) {
+                (Some(pattern), _) => Push::new(&[b"pmessage", pattern, channel, text]),
+                (None, Audience::ShardChannel) => Push::new(&[b"smessage", channel, text]),
+                (None, _) => Push::new(&[b"message", channel, text]),
+            };
+            for mailbox in value.iter().filter(|mailbox| mailbox.is_open() && hears(mailbox.mode)) {
+                mailbox.put(&push);
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Closes the connections of all subscribers. Returns their number.
+    pub(crate) fn close_all(&self) -> u64 {
+        let mut closed = 0;
+        for mailbox in self.kinds.iter().flat_map(BTreeMap::values).flatten() {
+            if mailbox.is_open() {
+                mailbox.disconnect();
+                closed += 1;
+            }
+        }
+        closed
+    }
+}

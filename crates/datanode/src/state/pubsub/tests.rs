@@ -1,0 +1,182 @@
+//! Two nodes whose batches the test carries by hand.
+
+use annulet_commands::Session;
+use annulet_resp::{Reply, RequestParser, Version};
+use annulet_ring::{Incarnation, NodeId};
+use bytes::BytesMut;
+
+use super::peer::{GIVE_UP_MS, QUEUE_BYTES_MAX};
+use super::*;
+use crate::peer::wire::LIMITS;
+use crate::state::clients::Clients;
+
+/// A time at which every lease has expired.
+const MUCH_LATER_MS: u64 = u64::MAX / 2;
+
+struct TestNode {
+    me: NodeRef,
+    channels: Channels,
+}
+
+/// Returns a publisher and a receiver that have not exchanged a batch yet.
+fn strangers() -> [TestNode; 2] {
+    let names =
+        ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).expect("an id"), inc: Incarnation(1) });
+    names.clone().map(|me| {
+        let channels = Channels::default();
+        channels.set_members(&me, &names.each_ref());
+        TestNode { me, channels }
+    })
+}
+
+impl TestNode {
+    fn subscribe(&self) -> Arc<Mailbox> {
+        let session = Session::new(1, String::new(), String::new(), 0);
+        let client = Clients::new(1, 1, 1 << 20).admit(&session).expect("room");
+        let mailbox = Arc::new(Mailbox::new(client, Mode::Standalone));
+        self.channels.subscribe(ChannelKind::Named, b"news", &mailbox);
+        mailbox
+    }
+
+    fn confirm(&self, now_ms: u64) -> bool {
+        let version = self.channels.state.lock().version;
+        self.channels.confirm(version, now_ms).is_none()
+    }
+
+    fn publish(&self, bytes: usize) -> u64 {
+        let (channel, text) = (b"news".to_vec(), vec![b'x'; bytes]);
+        self.channels.publish(Publication { audience: Audience::Channel, channel, text }).remote
+    }
+
+    fn peer<T>(&self, change: impl FnOnce(&mut Peer, u64) -> T) -> T {
+        let state = &mut *self.channels.state.lock();
+        state.sequence += 1;
+        let peer = state.peers.values_mut().next().expect("a peer");
+        let result = change(peer, state.sequence);
+        self.channels.shed(peer);
+        self.channels.update_backpressure(state);
+        result
+    }
+
+    /// Carries the next batch, twice as after a broken connection. Its lease counts from `sent_ms`.
+    fn send(&self, to: &Self, sent_ms: u64) -> Option<()> {
+        let batch = self.peer(|peer, sequence| peer.next_batch(sequence, MUCH_LATER_MS))?;
+        let (mut frame, mut parser) = (BytesMut::new(), RequestParser::new(LIMITS));
+        batch.encode(1, &mut frame);
+        parser.parse(&frame).expect("a frame");
+        let decoded = MessageBatch::decode(parser.args(&frame)).expect("a batch");
+        to.channels.receive(&self.me, &decoded);
+        let answer = to.channels.receive(&self.me, &decoded).expect("a member");
+        self.peer(|peer, _| peer.acknowledge(&batch, answer, sent_ms));
+        Some(())
+    }
+
+    /// Carries all batches. Their leases have expired.
+    fn flush(&self, to: &Self) {
+        while self.send(to, 0).is_some() {}
+    }
+}
+
+fn received(mailbox: &Mailbox) -> usize {
+    let mut out = BytesMut::new();
+    mailbox.take_all(&mut Reply::new(&mut out, Version::Resp3));
+    out.iter().filter(|byte| **byte == b'>').count()
+}
+
+#[test]
+fn a_full_queue_holds_publishers_back_and_every_message_arrives_once() {
+    let [a, b] = strangers();
+    let mailbox = b.subscribe();
+    b.flush(&a);
+    (0..20).for_each(|_| assert_eq!(a.publish(QUEUE_BYTES_MAX / 16), 1));
+    assert!(a.channels.is_full());
+    a.flush(&b);
+    assert!(!a.channels.is_full() && mailbox.is_open());
+    assert_eq!(received(&mailbox), 20);
+}
+
+#[test]
+fn a_node_without_subscribers_holds_nobody_back_and_gets_nothing_under_a_lease() {
+    let [a, b] = strangers();
+    b.flush(&a);
+    (0..20).for_each(|_| assert_eq!(a.publish(QUEUE_BYTES_MAX / 16), 0));
+    assert!(!a.channels.is_full());
+    while a.send(&b, MUCH_LATER_MS).is_some() {}
+    a.publish(1);
+    assert_eq!(a.send(&b, 0), None);
+}
+
+#[test]
+fn a_subscription_that_a_paused_node_has_not_acknowledged_gets_its_messages() {
+    let [a, b] = strangers();
+    b.flush(&a);
+    let mailbox = b.subscribe();
+    assert!(!b.confirm(0) && b.confirm(MUCH_LATER_MS), "only when the lease is over");
+    for _ in 0..2 {
+        a.publish(1);
+        a.send(&b, MUCH_LATER_MS);
+        assert_eq!(received(&mailbox), 1);
+    }
+    a.publish(QUEUE_BYTES_MAX);
+    a.flush(&b);
+    assert!(!mailbox.is_open(), "too large to be sent speculatively");
+}
+
+#[test]
+fn a_subscriber_is_not_affected_by_messages_from_before_its_subscription() {
+    let [a, b] = strangers();
+    a.publish(1);
+    a.publish(QUEUE_BYTES_MAX);
+    let mailbox = b.subscribe();
+    b.flush(&a);
+    assert!(b.confirm(0));
+    a.flush(&b);
+    assert_eq!((received(&mailbox), mailbox.is_open()), (0, true));
+}
+
+#[test]
+fn messages_for_a_silent_node_are_counted_as_lost_and_its_subscribers_closed_at_the_gap() {
+    let [a, b] = strangers();
+    let mailbox = b.subscribe();
+    b.flush(&a);
+    a.publish(QUEUE_BYTES_MAX);
+    a.peer(|peer, _| peer.silent_ms = GIVE_UP_MS);
+    assert_eq!((a.channels.is_full(), stats::get(&a.channels.lost_messages)), (false, 1));
+    a.publish(1);
+    a.flush(&b);
+    assert_eq!((received(&mailbox), mailbox.is_open()), (0, false));
+}
+
+#[test]
+fn subscribers_are_closed_when_a_node_dies_while_it_publishes_or_their_own_starts_over() {
+    for (is_idle, inc, stays_open) in [(true, 1, true), (false, 1, false), (true, 2, false)] {
+        let [a, b] = strangers();
+        let mailbox = b.subscribe();
+        b.flush(&a);
+        a.publish(1);
+        a.send(&b, 0);
+        if is_idle {
+            a.flush(&b);
+        }
+        b.channels.set_members(&NodeRef { inc: Incarnation(inc), ..b.me.clone() }, &[]);
+        assert_eq!(mailbox.is_open(), stays_open);
+    }
+}
+
+#[test]
+fn a_snapshot_replaces_changes_that_pile_up_and_a_replica_that_was_lost() {
+    let [a, b] = strangers();
+    let (mailbox, name) = (b.subscribe(), vec![b'n'; 100_000]);
+    for _ in 0..100 {
+        b.channels.subscribe(ChannelKind::Named, &name, &mailbox);
+        b.channels.unsubscribe(ChannelKind::Named, &name, &mailbox);
+    }
+    assert!(std::iter::from_fn(|| b.send(&a, 0)).count() < 10);
+    assert_eq!(a.channels.names(ChannelKind::Named, None, Mode::Standalone).len(), 1);
+    a.flush(&b);
+    a.channels.set_members(&a.me, &[]);
+    a.channels.set_members(&a.me, &[&b.me]);
+    a.flush(&b);
+    b.flush(&a);
+    assert_eq!(a.publish(1), 1);
+}

@@ -1,0 +1,56 @@
+//! The slots that this node has given away lately.
+//!
+//! A cluster client scans the nodes one after another. It would miss a slot that moves meanwhile from a node that it
+//! has yet to scan to one that it has scanned. So the cluster port of a node also scans slots that the node has given
+//! away within the last hour (decision 0018).
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use annulet_ring::{SLOT_COUNT, Slot};
+
+/// How long a slot can still be scanned at the node that has given it away, in milliseconds.
+pub(crate) const GIVEN_AWAY_SHOWN_MS: u64 = 60 * 60 * 1000;
+
+/// The time at which each slot was given away.
+pub(crate) struct RecentlyMigrated {
+    /// Seconds since the boot, plus one; 0: never.
+    at: Box<[AtomicU32]>,
+}
+
+impl Default for RecentlyMigrated {
+    fn default() -> Self {
+        Self { at: (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect() }
+    }
+}
+
+impl RecentlyMigrated {
+    /// Notes that another node owns the slot from now on. Call it under the slot's lock, so that the time is there once
+    /// another command sees the change.
+    pub(crate) fn note(&self, slot: Slot, now_ms: u64) {
+        let seconds = u32::try_from(now_ms / 1000 + 1).unwrap_or(u32::MAX);
+        self.at[slot.index()].store(seconds, Ordering::Relaxed);
+    }
+
+    /// Whether the slot, if another node owns it, belonged to this one within the last hour.
+    pub(crate) fn lately(&self, slot: Slot, now_ms: u64) -> bool {
+        let at = u64::from(self.at[slot.index()].load(Ordering::Relaxed));
+        at > 0 && now_ms < at * 1000 + GIVEN_AWAY_SHOWN_MS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_is_remembered_for_an_hour_after_it_was_given_away() {
+        let (given, slot) = (RecentlyMigrated::default(), Slot::FIRST);
+        assert!(!given.lately(slot, 0) && !given.lately(slot, 5_000));
+        given.note(slot, 5_000);
+        assert!(given.lately(slot, 5_000) && given.lately(slot, 5_000 + GIVEN_AWAY_SHOWN_MS - 1));
+        assert!(!given.lately(slot, 6_000 + GIVEN_AWAY_SHOWN_MS));
+        assert!(!given.lately(Slot::LAST, 5_000));
+        given.note(slot, 9_000_000);
+        assert!(given.lately(slot, 9_000_000), "it may come back and be given away again");
+    }
+}

@@ -1,0 +1,72 @@
+//! Counts of one slot, also while a long command occupies it.
+
+use annulet_cluster::slot::Slot as SlotRole;
+use annulet_ring::Slot;
+use annulet_store::{DATABASES, Db, SlotGuard};
+
+use super::node::Node;
+
+/// Counts of a slot at one moment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SlotStats {
+    /// Whether this node serves the slot.
+    pub(crate) serves: bool,
+    pub(crate) keys: u64,
+    /// Bytes of entries and tables.
+    pub(crate) bytes: u64,
+    /// Number of keys that have expired since the start, removed by commands or in the background.
+    pub(crate) expired: u64,
+    /// The contents of all databases of both kinds, by their codes.
+    databases: [Database; 2 * DATABASES as usize],
+}
+
+/// The contents of one database.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Database {
+    pub(crate) keys: u64,
+    /// Keys that have a deadline.
+    pub(crate) expires: u64,
+}
+
+impl SlotStats {
+    /// Reads the counts of a locked slot.
+    pub(crate) fn of(guard: &mut SlotGuard<'_, SlotRole>) -> Self {
+        let serves = guard.companion().serves();
+        let entries = guard.entries();
+        let mut databases = [Database::default(); 2 * DATABASES as usize];
+        if !entries.is_empty() {
+            for (code, database) in databases.iter_mut().enumerate() {
+                if let Some(db) = Db::of_code(code as u8) {
+                    database.keys = entries.len(db) as u64;
+                    database.expires = entries.expires(db) as u64;
+                }
+            }
+        }
+        Self {
+            serves,
+            keys: entries.total_len() as u64,
+            bytes: entries.used_bytes(),
+            expired: entries.expired_total(),
+            databases,
+        }
+    }
+
+    /// Returns the contents of a database in the slot.
+    pub(crate) fn database(&self, db: Db) -> Database {
+        self.databases[usize::from(db.code())]
+    }
+}
+
+impl Node {
+    /// Returns the counts of a slot. While a long command occupies it, they are those from before.
+    pub(crate) fn slot_figures(&self, slot: Slot) -> SlotStats {
+        loop {
+            if let Some(mut guard) = self.lock(slot) {
+                return SlotStats::of(&mut guard);
+            }
+            if let Some(figures) = self.occupied.figures(slot) {
+                return figures;
+            }
+        }
+    }
+}

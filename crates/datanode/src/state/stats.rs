@@ -1,0 +1,308 @@
+//! Counters of one node, and statistics of its commands. Each connection counts for itself and adds its counts to the
+//! line of its worker once per wake-up, so that no two threads write the same cache line for every request. Reading
+//! sums the lines up.
+
+mod calls;
+mod errors;
+mod latency_spikes;
+mod slow_log;
+
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use annulet_cluster::message::DatabaseLoad;
+use annulet_commands::InnerCalls;
+use annulet_net::clock;
+
+pub(crate) use self::calls::{Calls, CommandFigures, set_worker};
+pub(crate) use self::errors::ErrorCounts;
+pub(crate) use self::latency_spikes::LatencySpikes;
+pub(crate) use self::slow_log::SlowLog;
+use crate::exec::run::CallStats;
+use crate::util::histogram::Histogram;
+
+/// A command that is always short exceeds this only when its thread had to wait for a processor.
+const SHORT_COMMAND_MICROS_MAX: u64 = 1000;
+
+/// The values of the counters at the last CONFIG RESETSTAT, by the names of their lines.
+pub(crate) type CounterBaseline = HashMap<&'static str, u64>;
+
+/// Everything that a node has counted since its start.
+#[derive(Debug, Default)]
+pub(crate) struct Stats {
+    workers: Box<[CacheLine]>,
+    pub(crate) calls: Calls,
+    /// Error replies.
+    pub(crate) errors: ErrorCounts,
+    pub(crate) slow_log: SlowLog,
+    pub(crate) spikes: LatencySpikes,
+    /// The values of the counters at the last CONFIG RESETSTAT. The counters themselves only rise.
+    forgotten: Mutex<CounterBaseline>,
+    pub(crate) connections_received: AtomicU64,
+    pub(crate) rejected_connections: AtomicU64,
+    hits: AtomicU64,
+    misses: AtomicU64,
+    pub(crate) forwarded: AtomicU64,
+    pub(crate) served_for_others: AtomicU64,
+    /// Number of commands that wait for a slot or for another node.
+    pub(crate) waiting: AtomicU64,
+    /// Bytes of those commands.
+    pub(crate) waiting_bytes: AtomicU64,
+    /// Number of clients that watch keys.
+    pub(crate) watching_clients: AtomicU64,
+    /// Number of keys that clients watch. A key counts once for each client.
+    pub(crate) watched_keys: AtomicU64,
+    pub(crate) slots_sent: AtomicU64,
+    pub(crate) slots_received: AtomicU64,
+    pub(crate) keys_sent: AtomicU64,
+    pub(crate) keys_received: AtomicU64,
+    pub(crate) moves_given_up: AtomicU64,
+    /// Slots that this node came to own without the copy it should have had; always 0 unless a rule is broken.
+    pub(crate) copies_missing: AtomicU64,
+    pub(crate) bytes_sent: AtomicU64,
+    pub(crate) bytes_received: AtomicU64,
+    /// How long slots were closed while they were handed over, in microseconds.
+    pub(crate) freezes: Histogram,
+    /// The longest CPU time for which a slot was locked, in microseconds: see `lock_time`.
+    pub(crate) lock_micros_max: AtomicU64,
+    pub(crate) sent_keys_per_second: AtomicU64,
+    pub(crate) sent_bytes_per_second: AtomicU64,
+    pub(crate) received_keys_per_second: AtomicU64,
+    pub(crate) received_bytes_per_second: AtomicU64,
+    pub(crate) commands_per_second: AtomicU64,
+    /// Bytes received from clients and sent to them, per second.
+    pub(crate) input_bytes_per_second: AtomicU64,
+    pub(crate) output_bytes_per_second: AtomicU64,
+    /// Commands per second, including those that other nodes forward.
+    pub(crate) pace: AtomicU64,
+    pub(crate) used_bytes: AtomicU64,
+    pub(crate) used_bytes_peak: AtomicU64,
+    pub(crate) keys: AtomicU64,
+    /// The unsharded databases of this node at the last measurement. Heartbeats read this, since they wait for no slot.
+    pub(crate) databases: parking_lot::Mutex<Vec<DatabaseLoad>>,
+}
+
+/// The counters that one worker writes and other threads read. Two cache lines, since processors fetch lines in pairs.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct CacheLine {
+    commands: AtomicU64,
+    input_bytes: AtomicU64,
+    output_bytes: AtomicU64,
+    reads: AtomicU64,
+    writes: AtomicU64,
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
+
+/// Counts of connections: of one since it last added them up, or of all.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LocalCounters {
+    pub(crate) commands: u64,
+    pub(crate) input_bytes: u64,
+    pub(crate) output_bytes: u64,
+    pub(crate) reads: u64,
+    pub(crate) writes: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+}
+
+impl Stats {
+    /// Creates counters for a node with this many workers.
+    pub(crate) fn new(workers: usize) -> Self {
+        Self {
+            workers: (0..workers).map(|_| CacheLine::default()).collect(),
+            calls: Calls::new(workers),
+            ..Self::default()
+        }
+    }
+
+    /// Adds the counts of a connection and resets them. Must be called on the worker's own thread: only that thread
+    /// writes the line, so that no addition has to be atomic.
+    pub(crate) fn add(&self, worker: usize, tally: &mut LocalCounters) {
+        let Some(line) = self.workers.get(worker) else { return };
+        let counted = std::mem::take(tally);
+        for (counter, count) in line.counters().into_iter().zip(counted.counts()) {
+            counter.store(counter.load(Relaxed) + count, Relaxed);
+        }
+    }
+
+    /// Adds the lookups of commands that ran for another node, or after waiting: once per frame.
+    pub(crate) fn look(&self, lookups: CallStats) {
+        for (counter, count) in [(&self.hits, lookups.hits), (&self.misses, lookups.misses)] {
+            if count > 0 {
+                add(counter, u64::from(count));
+            }
+        }
+    }
+
+    /// Returns the sums over all connections since the start.
+    pub(crate) fn tally(&self) -> LocalCounters {
+        let mut sums = [0; 7];
+        for line in &self.workers {
+            for (sum, counter) in sums.iter_mut().zip(line.counters()) {
+                *sum += counter.load(Relaxed);
+            }
+        }
+        let [commands, input_bytes, output_bytes, reads, writes, hits, misses] = sums;
+        let hits = hits + self.hits.load(Relaxed);
+        let misses = misses + self.misses.load(Relaxed);
+        LocalCounters { commands, input_bytes, output_bytes, reads, writes, hits, misses }
+    }
+
+    /// Returns the values of the counters at the last CONFIG RESETSTAT.
+    pub(crate) fn forgotten(&self) -> MutexGuard<'_, CounterBaseline> {
+        self.forgotten.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Resets the figures: counters to `counted`, the longest lock to zero.
+    pub(crate) fn forget(&self, counted: CounterBaseline) {
+        *self.forgotten() = counted;
+        self.calls.reset();
+        self.errors.reset();
+        self.lock_micros_max.store(0, Relaxed);
+    }
+}
+
+impl CacheLine {
+    const fn counters(&self) -> [&AtomicU64; 7] {
+        let Self { commands, input_bytes, output_bytes, reads, writes, hits, misses } = self;
+        [commands, input_bytes, output_bytes, reads, writes, hits, misses]
+    }
+}
+
+impl LocalCounters {
+    const fn counts(self) -> [u64; 7] {
+        let Self { commands, input_bytes, output_bytes, reads, writes, hits, misses } = self;
+        [commands, input_bytes, output_bytes, reads, writes, hits, misses]
+    }
+}
+
+impl Stats {
+    /// The number of commands from clients and from other nodes.
+    pub(crate) fn commands(&self) -> u64 {
+        self.tally().commands + get(&self.served_for_others)
+    }
+
+    /// Computes the rates of commands and slots from the counts `before`, which are `elapsed_ms` old.
+    pub(crate) fn measure(&self, before: &mut Counted, elapsed_ms: u64) {
+        let tally = self.tally();
+        let counts = [
+            (tally.commands, &self.commands_per_second),
+            (tally.input_bytes, &self.input_bytes_per_second),
+            (tally.output_bytes, &self.output_bytes_per_second),
+            (get(&self.keys_sent), &self.sent_keys_per_second),
+            (get(&self.bytes_sent), &self.sent_bytes_per_second),
+            (get(&self.keys_received), &self.received_keys_per_second),
+            (get(&self.bytes_received), &self.received_bytes_per_second),
+        ];
+        for ((count, rate), before) in counts.into_iter().zip(&mut before.0) {
+            rate.store((count - *before).saturating_mul(1000) / elapsed_ms.max(1), Relaxed);
+            *before = count;
+        }
+    }
+}
+
+impl Stats {
+    /// Notes the duration of a measured command. Returns it in microseconds, at least 1, if it belongs in the slow log;
+    /// else 0.
+    #[cold]
+    pub(crate) fn took(&self, number: usize, may_be_long: bool, began_nanos: u64) -> u64 {
+        let micros = self.calls.end(number, may_be_long, began_nanos);
+        if self.spikes.is_spike(micros) {
+            let event = if may_be_long { "command" } else { "fast-command" };
+            self.spikes.add(event, micros, clock::unix_millis() / 1000);
+        }
+        if self.slow_log.wants(micros) { micros.max(1) } else { 0 }
+    }
+
+    /// Counts the commands that a transaction or a script has called.
+    #[cold]
+    pub(crate) fn count_inner(&self, inner: InnerCalls) {
+        self.calls.count(inner.number, inner.count);
+        for (code, count) in inner.errors {
+            self.calls.fail(inner.number, count);
+            self.errors.add_code(code, count);
+        }
+    }
+
+    /// Sets `slowlog-log-slower-than`. Short commands are measured only if one could be logged.
+    pub(crate) fn set_slow_log_micros(&self, micros_min: u64) {
+        self.slow_log.micros_min.store(micros_min, Relaxed);
+        self.calls.measure_all(micros_min < SHORT_COMMAND_MICROS_MAX);
+    }
+}
+
+/// The counts at the last call of [`Stats::measure`].
+#[derive(Debug, Default)]
+pub(crate) struct Counted([u64; 7]);
+
+/// Adds to a counter.
+pub(crate) fn add(counter: &AtomicU64, count: u64) {
+    counter.fetch_add(count, Relaxed);
+}
+
+/// Changes a sum when one of its parts has changed from `before` to `now`.
+pub(crate) fn follow(sum: &AtomicU64, before: usize, now: usize) {
+    match now.cmp(&before) {
+        Ordering::Greater => drop(sum.fetch_add((now - before) as u64, Relaxed)),
+        Ordering::Less => drop(sum.fetch_sub((before - now) as u64, Relaxed)),
+        Ordering::Equal => {}
+    }
+}
+
+/// Reads a counter.
+pub(crate) fn get(counter: &AtomicU64) -> u64 {
+    counter.load(Relaxed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_workers_count_is_added_up_when_it_is_read() {
+        let stats = Stats::new(2);
+        for worker in [0, 1, 1] {
+            let mut tally = LocalCounters { commands: 2, misses: 1, ..LocalCounters::default() };
+            stats.add(worker, &mut tally);
+            assert_eq!(tally, LocalCounters::default());
+        }
+        let expected = LocalCounters { commands: 6, misses: 3, ..LocalCounters::default() };
+        assert_eq!(stats.tally(), expected);
+    }
+
+    #[test]
+    fn what_comes_and_what_goes_have_rates_of_their_own() {
+        let stats = Stats::new(1);
+        let mut before = Counted::default();
+        add(&stats.keys_sent, 10);
+        stats.measure(&mut before, 1000);
+        add(&stats.keys_sent, 50);
+        add(&stats.bytes_sent, 3000);
+        add(&stats.keys_received, 7);
+        let mut traffic = LocalCounters {
+            commands: 3,
+            input_bytes: 512,
+            output_bytes: 40,
+            ..LocalCounters::default()
+        };
+        stats.add(0, &mut traffic);
+        stats.measure(&mut before, 500);
+        let rates = [
+            &stats.sent_keys_per_second,
+            &stats.sent_bytes_per_second,
+            &stats.received_keys_per_second,
+            &stats.received_bytes_per_second,
+            &stats.commands_per_second,
+            &stats.input_bytes_per_second,
+            &stats.output_bytes_per_second,
+        ];
+        assert_eq!(rates.map(get), [100, 6000, 14, 0, 6, 1024, 80]);
+        stats.measure(&mut before, 500);
+        assert_eq!(rates.map(get), [0; 7], "nothing has come since");
+    }
+}

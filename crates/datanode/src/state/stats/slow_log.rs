@@ -1,0 +1,132 @@
+//! The latest slow commands, for SLOWLOG.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use annulet_commands::SlowCommand;
+use annulet_resp::Args;
+use parking_lot::Mutex;
+
+/// Number of words of a request that are kept, and bytes of each.
+const WORDS_MAX: usize = 32;
+const WORD_BYTES_MAX: usize = 128;
+
+/// The slow log of a node.
+#[derive(Debug)]
+pub(crate) struct SlowLog {
+    /// Minimal duration of a logged command in microseconds; `u64::MAX`: none is logged.
+    pub(crate) micros_min: AtomicU64,
+    /// The largest number of entries.
+    pub(crate) len_max: AtomicUsize,
+    entries: Mutex<Entries>,
+}
+
+#[derive(Debug, Default)]
+struct Entries {
+    /// The number of entries added so far, which is the id of the next one.
+    issued: u64,
+    /// Entries, latest first.
+    latest: VecDeque<SlowCommand>,
+}
+
+impl Default for SlowLog {
+    fn default() -> Self {
+        Self {
+            micros_min: AtomicU64::new(10_000),
+            len_max: AtomicUsize::new(128),
+            entries: Mutex::default(),
+        }
+    }
+}
+
+impl SlowLog {
+    /// Returns whether a command of this duration is logged.
+    pub(crate) fn wants(&self, micros: u64) -> bool {
+        micros >= self.micros_min.load(Relaxed)
+    }
+
+    /// Adds a command that has just ended. `client` is the address and the name of its connection.
+    pub(crate) fn add(
+        &self,
+        args: Args<'_>,
+        micros: u64,
+        now_seconds: u64,
+        (client, mut client_name): (String, Vec<u8>),
+    ) {
+        client_name.truncate(WORD_BYTES_MAX);
+        let args = shortened(args);
+        let mut entries = self.entries.lock();
+        let id = entries.issued;
+        entries.issued += 1;
+        let entry = SlowCommand { id, at_seconds: now_seconds, micros, args, client, client_name };
+        entries.latest.push_front(entry);
+        entries.latest.truncate(self.len_max.load(Relaxed));
+    }
+
+    /// Returns the latest entries, latest first.
+    pub(crate) fn latest(&self, count_max: usize) -> Vec<SlowCommand> {
+        self.entries.lock().latest.iter().take(count_max).cloned().collect()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.lock().latest.len()
+    }
+
+    pub(crate) fn clear(&self) {
+        self.entries.lock().latest.clear();
+    }
+}
+
+/// Copies the beginning of a request, and notes what is left out, as Redis does.
+fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
+    let kept = if args.len() > WORDS_MAX { WORDS_MAX - 1 } else { args.len() };
+    let word = |word: &[u8]| match word.len() {
+        ..=WORD_BYTES_MAX => word.to_vec(),
+        len => {
+            let more = format!("... ({} more bytes)", len - WORD_BYTES_MAX);
+            [&word[..WORD_BYTES_MAX], more.as_bytes()].concat()
+        }
+    };
+    let mut words: Vec<Vec<u8>> = args.iter().take(kept).map(word).collect();
+    if kept < args.len() {
+        words.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use annulet_resp::OwnedArgs;
+
+    use super::*;
+
+    fn enter(log: &SlowLog, words: &[&str]) {
+        let args = OwnedArgs::from_iter(words);
+        log.add(args.as_args(), 12_000, 5, ("10.0.0.1:5".to_owned(), Vec::new()));
+    }
+
+    #[test]
+    fn the_latest_commands_are_kept_and_numbers_go_on() {
+        let log = SlowLog::default();
+        log.len_max.store(2, Relaxed);
+        ["a", "b", "c"].iter().for_each(|key| enter(&log, &["GET", key]));
+        let ids: Vec<u64> = log.latest(10).iter().map(|entry| entry.id).collect();
+        assert_eq!((ids, log.len()), (vec![2, 1], 2));
+        log.clear();
+        enter(&log, &["GET", "d"]);
+        assert_eq!(log.latest(1)[0].id, 3);
+    }
+
+    #[test]
+    fn long_requests_are_cut_and_say_so() {
+        let log = SlowLog::default();
+        let (word, mut words) = ("x".repeat(130), vec!["DEL"; 40]);
+        words[1] = &word;
+        enter(&log, &words);
+        let args = &log.latest(1)[0].args;
+        assert_eq!(args.len(), 32);
+        assert_eq!(args[1], format!("{}... (2 more bytes)", "x".repeat(128)).into_bytes());
+        assert_eq!(args[31], b"... (9 more arguments)");
+    }
+}

@@ -1,0 +1,435 @@
+//! The control link: this node's connection to the NameNode, which is opened again whenever it breaks.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use annulet_cluster::message::{
+    Config, Load, PROTOCOL_VERSION, Refusal, Registration, SlotsAtEpoch, ToNameNode, ToNode,
+};
+use annulet_cluster::view::Unusable;
+use annulet_net::secret::Caller;
+use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
+use annulet_net::{Backoff, FrameError, FrameReader, FrameWriter, clock, process, tcp};
+use annulet_resp::{Args, Limits};
+use annulet_ring::SlotSet;
+use annulet_store::Detached;
+use tokio::io::AsyncWrite;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::drain::shutdown;
+use super::migration;
+use crate::state::lifecycle::{ControlLinkState, DrainState};
+use crate::state::node::Node;
+use crate::state::{memory, stats, unsharded_counts};
+use crate::util::job_thread::JobThread;
+use crate::util::lazy_free::free;
+use crate::util::rate_meter::RateMeter;
+
+/// First and longest pause between attempts to reach the NameNode.
+const RETRY_FIRST_MS: u64 = 100;
+const RETRY_MAX_MS: u64 = 2_000;
+/// How long a connection to the NameNode may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// How long the NameNode may take to answer a registration: it may have to probe an earlier holder of the id.
+const REGISTER_TIMEOUT: Duration = Duration::from_millis(5_000);
+/// A link that has received nothing for this long, not even a grant, is closed.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(3_000);
+/// A link that takes no message for this long is closed.
+const WRITE_TIMEOUT: Duration = SILENCE_TIMEOUT;
+
+/// The shortest time over which the rate of commands is measured.
+const PACE_WINDOW_MS: u64 = 20;
+
+/// Why the link ended.
+#[derive(Debug)]
+enum Ended {
+    /// Try again after a pause.
+    Broken(String),
+    /// Register again at once, under a new incarnation.
+    StartOver,
+    /// The NameNode refused this node, and would refuse it again.
+    Refused(String),
+    /// The node has left the cluster.
+    Left,
+}
+
+/// Keeps the link up until the node leaves or stops.
+pub(crate) async fn run(
+    node: Arc<Node>,
+    mut queue: mpsc::Receiver<ToNameNode>,
+    slot_work: JobThread,
+) {
+    let standing = &node.standing;
+    let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
+    let mut pace = RateMeter::new(PACE_WINDOW_MS, 0, clock::boot_millis());
+    let mut stop = node.stop.subscribe();
+    let mut told = String::new();
+    loop {
+        let (queue, backoff, pace) = (&mut queue, &mut backoff, &mut pace);
+        let link = Link { node: &node, slot_work: &slot_work, queue, standing, backoff, pace };
+        let ended = tokio::select! {
+            ended = link.run() => ended,
+            _ = stop.wait_for(|stop| *stop) => return,
+        };
+        node.asked.link_lost();
+        let joined = *standing.borrow() != ControlLinkState::New;
+        let reason = match ended {
+            Ended::Left => return,
+            Ended::StartOver => {
+                tracing::warn!(
+                    "this node was declared dead: it starts over, empty, under a new incarnation"
+                );
+                let reborn = Arc::clone(&node);
+                free(slot_work.run(move || reborn.start_over()).await.unwrap_or_default());
+                continue;
+            }
+            Ended::Refused(reason) if !joined => {
+                standing.send_replace(ControlLinkState::Refused(reason));
+                return;
+            }
+            Ended::Refused(reason) | Ended::Broken(reason) => reason,
+        };
+        if joined {
+            standing.send_replace(ControlLinkState::Away);
+            // Commands stop waiting without a deadline for slots in doubt.
+            node.changed();
+        }
+        if reason != told {
+            tracing::warn!(namenode = %node.config.namenode, %reason, "no link to the NameNode; trying again");
+            told = reason;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(backoff.next_wait()) => {}
+            _ = stop.wait_for(|stop| *stop) => return,
+        }
+    }
+}
+
+struct Link<'a> {
+    node: &'a Arc<Node>,
+    slot_work: &'a JobThread,
+    queue: &'a mut mpsc::Receiver<ToNameNode>,
+    standing: &'a watch::Sender<ControlLinkState>,
+    backoff: &'a mut Backoff,
+    pace: &'a mut RateMeter,
+}
+
+/// The result of a configuration that is being applied.
+type Applying = oneshot::Receiver<Result<Vec<Detached>, Unusable>>;
+type Reader = FrameReader<OwnedReadHalf>;
+type Writer = FrameWriter<OwnedWriteHalf>;
+
+impl Link<'_> {
+    async fn run(mut self) -> Ended {
+        match self.open().await {
+            Ok((reader, writer, heartbeat)) => {
+                tracing::info!(namenode = %self.node.config.namenode, node = %self.node.me(), "registered with the NameNode");
+                self.backoff.reset();
+                self.standing.send_replace(ControlLinkState::Linked);
+                self.keep(reader, writer, heartbeat).await
+            }
+            Err(ended) => ended,
+        }
+    }
+
+    /// Connects, registers, and applies the whole configuration.
+    async fn open(&mut self) -> Result<(Reader, Writer, Duration), Ended> {
+        let broken = |error: &dyn std::fmt::Display| Ended::Broken(error.to_string());
+        let stream: TcpStream = tcp::connect(&self.node.config.namenode, CONNECT_TIMEOUT)
+            .await
+            .map_err(|error| broken(&error))?;
+        if let Some(reason) = self.announces_in_vain(&stream) {
+            return Err(Ended::Refused(reason));
+        }
+        let (read, write) = stream.into_split();
+        let (mut reader, mut writer) =
+            (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
+        if let Some(secret) = &self.node.secret {
+            let caller = Caller::new(secret.clone(), self.node.proven_identity());
+            let proved =
+                tokio::time::timeout(REGISTER_TIMEOUT, prove(caller, &mut reader, &mut writer));
+            let proved = proved.await.map_err(|_| broken(&"it does not answer the challenge"))?;
+            proved.map_err(|ended| match ended {
+                Ended::Refused(reason) => Ended::Refused(self.node.config.advise(reason)),
+                ended => ended,
+            })?;
+        }
+        send(&mut writer, &ToNameNode::Register(self.registration()))
+            .await
+            .map_err(|error| broken(&error))?;
+        let welcome = tokio::time::timeout(REGISTER_TIMEOUT, receive(&mut reader)).await;
+        match welcome.map_err(|_| broken(&"it does not answer the registration"))?? {
+            ToNode::Welcome { cluster_id, hash_seed, heartbeat_ms, config, .. } => {
+                if self.node.cluster_id().is_some_and(|ours| *ours != cluster_id) {
+                    return Err(Ended::Refused(format!(
+                        "it is the NameNode of another cluster, {cluster_id}"
+                    )));
+                }
+                self.node.join(cluster_id, hash_seed);
+                // The NameNode sends no configuration when it has lost its own: it asks the nodes for theirs.
+                if let Some(config) = config {
+                    let applied = self.configure(config).await.unwrap_or_else(|_| Ok(Vec::new()));
+                    free(applied.map_err(|error| broken(&error))?);
+                }
+                Ok((reader, writer, Duration::from_millis(heartbeat_ms.max(1))))
+            }
+            ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => Err(Ended::StartOver),
+            ToNode::Refused { reason, .. } => Err(Ended::Refused(reason)),
+            other => {
+                Err(broken(&format!("it answered the registration with {}", other.encode().0)))
+            }
+        }
+    }
+
+    /// Returns why other machines could not reach this node: it announces a loopback address, and the NameNode is on
+    /// another machine.
+    fn announces_in_vain(&self, stream: &TcpStream) -> Option<String> {
+        let (ours, theirs) = (stream.local_addr().ok()?.ip(), stream.peer_addr().ok()?.ip());
+        let announce = &self.node.resolved.announce;
+        let local = [&announce.client, &announce.cluster, &announce.peer]
+            .into_iter()
+            .find(|address| tcp::names_loopback(address))?;
+        // Both ends of a connection within one machine have the same address, or loopback addresses.
+        let is_same_machine = ours == theirs || theirs.to_canonical().is_loopback();
+        (!is_same_machine).then(|| {
+            format!(
+                "this node announces {local}, which other machines cannot reach, and the NameNode is another machine; use --listen {ours}:PORT, or --announce with an address that they can reach"
+            )
+        })
+    }
+
+    fn registration(&self) -> Registration {
+        let (node, view) = (self.node, self.node.view());
+        Registration {
+            protocol: PROTOCOL_VERSION,
+            cluster_id: node.cluster_id().cloned(),
+            node: node.me(),
+            addresses: node.resolved.announce.clone(),
+            weight: node.config.weight,
+            pid: process::id(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            hash_seed: node.hash_seed(),
+            epoch_max: view.epoch_max(),
+            generation_max: view.generation(),
+            instance: view.instance(),
+            version: view.version(),
+            known: view.decisions(),
+            members: view.members().to_vec(),
+            settings: view.settings().clone(),
+        }
+    }
+
+    /// Sends heartbeats and queued messages, and carries out what the NameNode sends.
+    async fn keep(&mut self, mut reader: Reader, mut writer: Writer, heartbeat: Duration) -> Ended {
+        let mut ticks = tokio::time::interval(heartbeat);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut sequence = 0;
+        let mut heard_at = clock::boot_millis();
+        let ended = |error: &dyn std::fmt::Display| Ended::Broken(error.to_string());
+        let wish = self.node.drain.borrow().wish();
+        if let Some(wish) = wish
+            && let Err(error) = send(&mut writer, &wish).await
+        {
+            return ended(&error);
+        }
+        // Commits that were in doubt when an earlier link broke are sent first.
+        let node = Arc::clone(self.node);
+        let doubts = self.slot_work.run(move || node.doubts()).await.unwrap_or_default();
+        for (attempt, slots) in doubts {
+            let slots = slots
+                .into_iter()
+                .map(|(slot, epoch)| SlotsAtEpoch { slots: SlotSet::from_iter([slot]), epoch });
+            let query = ToNameNode::Query { attempt, slots: slots.collect() };
+            if let Err(error) = send(&mut writer, &query).await {
+                return ended(&error);
+            }
+        }
+        // Configurations are applied one at a time and in order. Heartbeats go on meanwhile.
+        let mut applying: Option<Applying> = None;
+        loop {
+            let mut beat = false;
+            tokio::select! {
+                message = receive(&mut reader), if applying.is_none() => {
+                    heard_at = clock::boot_millis();
+                    match message {
+                        Ok(ToNode::Config(config)) => applying = Some(self.configure(config)),
+                        Ok(message) => if let Err(ended) = self.obey(message) { return ended },
+                        Err(ended) => return ended,
+                    }
+                }
+                applied = async { applying.as_mut()?.await.ok() }, if applying.is_some() => {
+                    applying = None;
+                    heard_at = clock::boot_millis();
+                    match applied {
+                        Some(Ok(dropped)) => self.configured(dropped),
+                        Some(Err(error)) => return ended(&error),
+                        None => return ended(&"the thread that applies configurations has ended"),
+                    }
+                    // The NameNode waits for the version in the next heartbeat.
+                    beat = true;
+                }
+                Some(message) = self.queue.recv() => {
+                    if self.node.asked.may_leave(&message)
+                        && let Err(error) = send(&mut writer, &message).await
+                    {
+                        return ended(&error);
+                    }
+                }
+                _ = ticks.tick() => beat = true,
+            }
+            if beat {
+                sequence += 1;
+                let heartbeat = self.heartbeat(sequence);
+                if let Err(error) = send(&mut writer, &heartbeat).await {
+                    return ended(&error);
+                }
+            }
+            let silent_ms = clock::boot_millis().saturating_sub(heard_at);
+            if applying.is_none() && silent_ms > SILENCE_TIMEOUT.as_millis() as u64 {
+                return ended(&"it is silent");
+            }
+        }
+    }
+
+    fn heartbeat(&mut self, sequence: u64) -> ToNameNode {
+        let node = self.node;
+        let pace = self.pace.follow(node.stats.commands(), clock::boot_millis());
+        node.stats.pace.store(pace, Relaxed);
+        let databases = node.stats.databases.lock().clone();
+        let load = Load {
+            keys: stats::get(&node.stats.keys),
+            used_bytes: stats::get(&node.stats.used_bytes),
+            memory_bytes: memory::used_bytes(node),
+            memory_bytes_max: node.memory.max(),
+            evicted_keys: stats::get(&node.memory.evicted),
+            connections: node.clients.count() as u64,
+            serves_clients: shutdown::serves_clients(node),
+            commands_per_second: pace,
+            slots_leaving: stats::get(&node.migration.slots_leaving) as u32,
+            slots_arriving: stats::get(&node.migration.slots_arriving) as u32,
+            sent_keys_per_second: stats::get(&node.stats.sent_keys_per_second),
+            sent_bytes_per_second: stats::get(&node.stats.sent_bytes_per_second),
+            free_bytes: memory::free_bytes(node),
+            unevictable: node.unevictable.lock().clone(),
+            is_stopping: node.is_stopping.load(Relaxed),
+            unreachable: node.unreachable.ids(),
+            is_full: unsharded_counts::is_full(node, &databases),
+            databases,
+            crossslot_errors: node.stats.errors.recent("CROSSSLOT", clock::boot_millis()),
+            oom_errors: node.stats.errors.recent("OOM", clock::boot_millis()),
+        };
+        ToNameNode::Heartbeat { sequence, version: node.view().version(), load }
+    }
+
+    /// Applies a configuration on the thread for work that locks slots.
+    fn configure(&self, config: Config) -> Applying {
+        let node = Arc::clone(self.node);
+        self.slot_work.run(move || node.configure(&config))
+    }
+
+    /// Frees the entries of slots that this node has lost, and closes connections to nodes that have left.
+    fn configured(&self, dropped: Vec<Detached>) {
+        let entries: usize = dropped.iter().map(Detached::len).sum();
+        stats::add(&self.node.migration.entries_dropped, entries as u64);
+        free(dropped);
+        let view = self.node.view();
+        self.node.migration.sockets.retain(|target| view.knows(target));
+        self.node.migration.scripts_sent.lock().retain(|target, _| view.knows(target));
+    }
+
+    /// Carries out a message other than a configuration.
+    fn obey(&self, message: ToNode) -> Result<(), Ended> {
+        match message {
+            ToNode::Move { attempt, target, slots, overcommit_bytes } => {
+                migration::source::start(self.node, attempt, target, slots, overcommit_bytes);
+            }
+            ToNode::Leaving { refused: Some(reason), .. } => {
+                self.node.drain.send_replace(DrainState::Refused(reason));
+            }
+            ToNode::Leaving { refused: None, stay, evicts_bytes } => {
+                self.node.drain.send_if_modified(|state| state.leaving(stay, evicts_bytes));
+            }
+            ToNode::Drained => {
+                let stay = self.node.drain.borrow().stays();
+                self.node.drain.send_replace(DrainState::Drained { stay });
+                if !stay {
+                    return Err(Ended::Left);
+                }
+            }
+            ToNode::Changed { number, refused } => self.node.asked.answer(number, refused),
+            ToNode::Config(_) | ToNode::Grant { .. } | ToNode::Welcome { .. } => {}
+            ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => return Err(Ended::StartOver),
+            ToNode::Refused { reason, .. } => return Err(Ended::Refused(reason)),
+        }
+        Ok(())
+    }
+}
+
+/// Sends a message to the NameNode.
+///
+/// # Errors
+/// When the link is broken, or the message is not taken within [`WRITE_TIMEOUT`]; silence is not noticed while a
+/// message is sent.
+async fn send<W>(writer: &mut FrameWriter<W>, message: &ToNameNode) -> io::Result<()>
+where
+    W: AsyncWrite + Unpin,
+{
+    let (verb, body) = message.encode();
+    let sent = writer.send([verb.as_bytes(), body.as_bytes()]);
+    tokio::time::timeout(WRITE_TIMEOUT, sent)
+        .await
+        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "it accepts no data")))
+}
+
+/// Proves the cluster secret to the NameNode, and checks that the NameNode knows it.
+async fn prove(mut caller: Caller, reader: &mut Reader, writer: &mut Writer) -> Result<(), Ended> {
+    let broken = |error: std::io::Error| Ended::Broken(error.to_string());
+    writer.send(caller.challenge().map(str::as_bytes)).await.map_err(broken)?;
+    let answer = next(reader).await?;
+    let proof = caller.prove(&answer.iter().collect::<Vec<_>>()).map_err(Ended::Refused)?;
+    writer.send(proof.each_ref().map(String::as_bytes)).await.map_err(broken)?;
+    let answer = next(reader).await?;
+    caller.check(&answer.iter().collect::<Vec<_>>()).map_err(Ended::Refused)
+}
+
+async fn next(reader: &mut Reader) -> Result<Args<'_>, Ended> {
+    match reader.next().await {
+        Ok(Some(frame)) => Ok(frame),
+        Ok(None) => Err(Ended::Broken("it closed the link".to_owned())),
+        Err(FrameError::Io(error)) => Err(Ended::Broken(error.to_string())),
+        Err(FrameError::Protocol(error)) => Err(strange(&error)),
+    }
+}
+
+/// The error for an answer that no NameNode of this release sends.
+fn strange(error: &dyn std::fmt::Display) -> Ended {
+    Ended::Broken(format!(
+        "the answer is not from a NameNode of this release; name one with --namenode HOST:PORT ({error})"
+    ))
+}
+
+async fn receive(reader: &mut Reader) -> Result<ToNode, Ended> {
+    let frame = next(reader).await?;
+    ToNode::decode(frame.name(), frame.get(1).unwrap_or_default()).map_err(|error| strange(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use annulet_cluster::message::Attempt;
+    use annulet_ring::Generation;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_link_that_takes_nothing_breaks() {
+        let (ours, _nobody_reads) = tokio::io::duplex(1);
+        let attempt = Attempt { generation: Generation(1), number: 1 };
+        let query = ToNameNode::Query { attempt, slots: Vec::new() };
+
+        let sent = send(&mut FrameWriter::new(ours), &query).await;
+
+        assert_eq!(sent.map_err(|error| error.kind()), Err(io::ErrorKind::TimedOut));
+    }
+}

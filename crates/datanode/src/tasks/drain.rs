@@ -1,0 +1,298 @@
+//! Leaving the cluster: the state of a drain, and the telnet port that starts one.
+
+pub(crate) mod shutdown;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use annulet_cluster::message::ToNameNode;
+use annulet_net::tcp::{TcpListener, TcpStream};
+use annulet_net::{LogLimit, process};
+use annulet_resp::Foreign;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Semaphore;
+
+use crate::state::lifecycle::{ControlLinkState, DrainState};
+use crate::state::node::Node;
+use crate::state::stats;
+
+/// Drain connections at a time.
+const SESSIONS_MAX: usize = 8;
+/// Longest line that is read.
+const LINE_BYTES_MAX: usize = 1024;
+/// Longer words are not taken for a typing error.
+const WORD_BYTES_MAX: usize = 8;
+/// A drain connection without input for this long is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often progress is shown.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Asks the NameNode for a drain unless one is under way.
+pub(crate) async fn ask(node: &Node, stay: bool) {
+    let asked = node.drain.send_if_modified(|state| match state {
+        DrainState::Staying | DrainState::Refused(_) | DrainState::Drained { stay: true } => {
+            *state = DrainState::Asked { stay };
+            true
+        }
+        DrainState::Asked { .. }
+        | DrainState::Leaving { .. }
+        | DrainState::Drained { stay: false } => false,
+    });
+    if asked {
+        // The node holds the receiver.
+        let _ = node.control.send(ToNameNode::Leave { stay }).await;
+    }
+}
+
+/// Accepts drain connections until the node stops.
+pub(crate) async fn listen(node: Arc<Node>, listener: TcpListener) {
+    let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
+    let mut stop = node.stop.subscribe();
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            _ = stop.wait_for(|stop| *stop) => return,
+        };
+        let Ok((stream, peer)) = accepted else {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            continue;
+        };
+        let Ok(permit) = Arc::clone(&sessions).try_acquire_owned() else { continue };
+        let node = Arc::clone(&node);
+        tokio::spawn(async move {
+            static LOG: LogLimit = LogLimit::new();
+            if let Some(left_out) = LOG.line() {
+                tracing::info!(%peer, left_out, "drain port: connected");
+            }
+            if let Err(error) = serve(&node, stream).await {
+                tracing::debug!(%peer, %error, "drain port: connection ended");
+            }
+            drop(permit);
+        });
+    }
+}
+
+async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
+    let me = node.me();
+    say(
+        &mut stream,
+        &format!("annulet DataNode {}: k = drain and leave, s = status, q = close", me.id),
+    )
+    .await?;
+    let mut lines = Lines::default();
+    loop {
+        let line = match tokio::time::timeout(IDLE_TIMEOUT, lines.next(&mut stream)).await {
+            Ok(line) => line?,
+            Err(_) => return say(&mut stream, "closed: nothing was typed for 60 s").await,
+        };
+        match line {
+            Line::Closed => return Ok(()),
+            Line::TooLong => {
+                return say(
+                    &mut stream,
+                    "closed: the line is too long; the commands are k, s and q",
+                )
+                .await;
+            }
+            Line::Typed(line) => match line.trim() {
+                "k" => {
+                    if drain(node, &mut stream).await? {
+                        return Ok(());
+                    }
+                }
+                "s" => say(&mut stream, &status(node)).await?,
+                "q" => return Ok(()),
+                "" => {}
+                line if !is_typed(line) => {
+                    let what = match Foreign::of_line(line.as_bytes()) {
+                        Some(Foreign::Http) => "this is not an HTTP port",
+                        Some(_) | None => "the commands are k, s and q",
+                    };
+                    return say(&mut stream, &format!("closed: {what}")).await;
+                }
+                _ => {
+                    say(&mut stream, "unknown; k = drain and leave, s = status, q = close").await?
+                }
+            },
+        }
+    }
+}
+
+/// Drains the node and shows progress. True: it is done, and the connection is to be closed.
+async fn drain(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
+    tracing::info!("drain asked for by the drain port");
+    node.farewells_due.fetch_add(1, Ordering::Relaxed);
+    let outcome = follow(node, stream).await;
+    node.farewells_due.fetch_sub(1, Ordering::Relaxed);
+    outcome
+}
+
+/// Asks for the drain and shows its progress, to the last line.
+async fn follow(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
+    let mut state = node.drain.subscribe();
+    if *node.standing.borrow() != ControlLinkState::Linked {
+        let namenode = &node.config.namenode;
+        let reason = "and only it can place this node's slots; try again when it is back";
+        say(stream, &format!("refused: the NameNode at {namenode} is down, {reason}")).await?;
+        return Ok(false);
+    }
+    ask(node, false).await;
+    let mut told = String::new();
+    loop {
+        let now = state.borrow_and_update().clone();
+        match &now {
+            DrainState::Refused(reason) => {
+                say(stream, &format!("refused: {reason}")).await?;
+                return Ok(false);
+            }
+            DrainState::Drained { .. } => {
+                say(stream, &farewell(node)).await?;
+                stream.shutdown().await?;
+                return Ok(true);
+            }
+            DrainState::Staying | DrainState::Asked { .. } | DrainState::Leaving { .. } => {}
+        }
+        let progress = describe(node, &now);
+        if progress != told {
+            say(stream, &progress).await?;
+            told = progress;
+        }
+        // Ends early when the state changes. When the node has left, the process and the connection end.
+        let _ = tokio::time::timeout(PROGRESS_INTERVAL, state.changed()).await;
+    }
+}
+
+/// The last line of a drain.
+pub(crate) fn farewell(node: &Node) -> String {
+    let (id, pid) = (node.me().id, process::id());
+    let stays = *node.drain.borrow() == DrainState::Drained { stay: true };
+    match node.config.shares_process {
+        _ if stays => {
+            format!("drained; {id} holds nothing any more and stays a member (process {pid})")
+        }
+        false => format!("drained; exiting ({id}, process {pid})"),
+        true => format!(
+            "drained: {id} holds nothing any more and has left; process {pid} keeps running, other nodes live in it"
+        ),
+    }
+}
+
+/// One line on how far the node is.
+pub(crate) fn status(node: &Node) -> String {
+    let state = node.drain.borrow().clone();
+    describe(node, &state)
+}
+
+fn describe(node: &Node, state: &DrainState) -> String {
+    // The last measurement: counting the keys now would wait for the lock of every slot.
+    let (slots, keys) = (node.slots_owned(), stats::get(&node.stats.keys));
+    let keys = if slots == 0 { 0 } else { keys };
+    let moving = stats::get(&node.migration.slots_leaving);
+    match state {
+        DrainState::Staying => format!("serving: {slots} slots, {keys} keys"),
+        DrainState::Asked { .. } => "waiting for the NameNode's permission".to_owned(),
+        DrainState::Leaving { evicts_bytes, .. } => {
+            let left = format!("draining: {slots} slots ({moving} under way) and {keys} keys left");
+            match evicts_bytes.div_ceil(1_000_000) {
+                0 => left,
+                mb => format!(
+                    "{left}; about {mb} MB of keys will be evicted: the other nodes are full"
+                ),
+            }
+        }
+        DrainState::Refused(reason) => {
+            format!("serving: {slots} slots, {keys} keys; the last drain was refused: {reason}")
+        }
+        DrainState::Drained { .. } => farewell(node),
+    }
+}
+
+async fn say(stream: &mut TcpStream, line: &str) -> std::io::Result<()> {
+    stream.write_all(format!("{line}\r\n").as_bytes()).await
+}
+
+/// Whether a line may have been typed by a person: one short word. HTTP requests and other protocols begin with
+/// something else, and a `k` behind that must not drain the node.
+fn is_typed(line: &str) -> bool {
+    line.len() <= WORD_BYTES_MAX
+        && line.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'?')
+}
+
+enum Line {
+    Typed(String),
+    TooLong,
+    Closed,
+}
+
+/// Telnet input, line by line.
+#[derive(Default)]
+struct Lines {
+    buffer: Vec<u8>,
+}
+
+impl Lines {
+    async fn next(&mut self, stream: &mut TcpStream) -> std::io::Result<Line> {
+        loop {
+            if let Some(end) = self.buffer.iter().position(|&byte| byte == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=end).collect();
+                return Ok(Line::Typed(
+                    String::from_utf8_lossy(&without_telnet_commands(&line)).into_owned(),
+                ));
+            }
+            if self.buffer.len() > LINE_BYTES_MAX {
+                return Ok(Line::TooLong);
+            }
+            let mut chunk = [0; 512];
+            match stream.read(&mut chunk).await? {
+                0 => return Ok(Line::Closed),
+                length => self.buffer.extend_from_slice(&chunk[..length]),
+            }
+        }
+    }
+}
+
+/// Drops the option negotiation that telnet clients mix into what is typed (RFC 854).
+fn without_telnet_commands(bytes: &[u8]) -> Vec<u8> {
+    const INTERPRET_AS_COMMAND: u8 = 255;
+    const WILL: u8 = 251;
+    const DONT: u8 = 254;
+    let mut typed = Vec::with_capacity(bytes.len());
+    let mut rest = bytes.iter().copied();
+    while let Some(byte) = rest.next() {
+        if byte != INTERPRET_AS_COMMAND {
+            // In telnet a carriage return that ends no line is followed by NUL.
+            typed.extend((byte != 0).then_some(byte));
+            continue;
+        }
+        // Negotiations have one more byte, the option.
+        if rest.next().is_some_and(|command| (WILL..=DONT).contains(&command)) {
+            rest.next();
+        }
+    }
+    typed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn telnet_negotiation_is_not_part_of_what_was_typed() {
+        assert_eq!(without_telnet_commands(b"\xff\xfb\x01\xff\xfd\x03k\r\n"), b"k\r\n");
+        assert_eq!(without_telnet_commands(b"k\xff\xf1\r\n"), b"k\r\n");
+        assert_eq!(without_telnet_commands(b"k\xff"), b"k");
+        assert_eq!(without_telnet_commands(b"k\r\0\n"), b"k\r\n");
+    }
+
+    #[test]
+    fn only_a_short_word_is_taken_for_a_slip() {
+        for line in ["GET / HTTP/1.1", "Host: localhost:7301", "\x16\x03\x01", "set a 0 0 1", "*1"]
+        {
+            assert!(!is_typed(line), "{line}");
+        }
+        for line in ["kk", "S", "help", "quit", "?"] {
+            assert!(is_typed(line), "{line}");
+        }
+    }
+}

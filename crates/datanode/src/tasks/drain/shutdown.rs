@@ -1,0 +1,104 @@
+//! The end of a drain: the node closes its clients, leaves the cluster, and stops.
+//!
+//! The NameNode keeps a node without slots as a member until its clients are closed. So the node knows the topology, and
+//! has its links, for as long as it owes a reply.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use annulet_net::clock;
+use tokio::sync::watch;
+
+use crate::state::lifecycle::{ClientPortState, DrainState};
+use crate::state::node::Node;
+
+/// How long a node without slots waits for active clients, and later for other nodes, to close their connections.
+const GRACE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long clients may take to read their last replies, if `drain_timeout_s` is shorter.
+const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+/// How often the conditions of a shutdown are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A client that has sent a request within this time may be about to send the next one, in microseconds.
+const ACTIVE_WITHIN_MICROS: u64 = 300_000;
+
+/// Returns whether the NameNode has to keep the node as a member even without slots.
+pub(crate) fn serves_clients(node: &Node) -> bool {
+    // A node that believes its drain refused would never close its clients.
+    let is_refused = matches!(*node.drain.borrow(), DrainState::Refused(_));
+    !is_refused && *node.client_ports.borrow() != ClientPortState::Closed
+}
+
+/// Stops the node after a drain, and then sets `ended`.
+pub(crate) async fn run(node: Arc<Node>, ended: watch::Sender<bool>) {
+    let mut stop = node.stop.subscribe();
+    tokio::select! {
+        biased;
+        _ = stop.wait_for(|stop| *stop) => {}
+        () = leave(&node) => {}
+    }
+    node.migration.sockets.retain(|_| false);
+    node.halt();
+    until_none(GRACE_TIMEOUT, || node.clients.count()).await;
+    ended.send_replace(true);
+}
+
+/// Waits for a drain, closes the clients, and waits until the other nodes need this one no more.
+async fn leave(node: &Node) {
+    until_empty(node).await;
+    // Clients that follow the topology go elsewhere by themselves. One whose connection is closed just after it has sent
+    // a command cannot know that the command did not run.
+    let since = || clock::unix_micros().saturating_sub(ACTIVE_WITHIN_MICROS);
+    until_none(GRACE_TIMEOUT, || node.clients.count_active_since(since())).await;
+    close_clients(node, Duration::from_secs(node.config.drain_timeout_s).max(CLOSE_TIMEOUT_MIN))
+        .await;
+    let mut state = node.drain.subscribe();
+    let is_drained = |state: &DrainState| matches!(state, DrainState::Drained { .. });
+    while state.wait_for(is_drained).await.is_ok_and(|state| state.stays()) {
+        // The request to stay has come too late: the client ports are closed.
+        super::ask(node, false).await;
+    }
+    node.migration.sockets.retain(|_| false);
+    let others =
+        || node.peers_inbound.load(Ordering::Relaxed) + node.farewells_due.load(Ordering::Relaxed);
+    until_none(GRACE_TIMEOUT, others).await;
+    if node.config.shares_process {
+        tracing::info!("{}", super::farewell(node));
+    }
+}
+
+/// Waits until the node is leaving the cluster and owns no slot.
+async fn until_empty(node: &Node) {
+    let mut state = node.drain.subscribe();
+    let is_leaving = |state: &DrainState| {
+        matches!(state, DrainState::Leaving { .. } | DrainState::Drained { .. }) && !state.stays()
+    };
+    let mut counted_version = None;
+    while state.wait_for(is_leaving).await.is_ok_and(|state| !state.is_over()) {
+        let version = node.view().version();
+        if counted_version.replace(version) != Some(version) && node.slots_owned() == 0 {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Closes the client ports, and each connection after the replies to its commands under way. Blocking commands are
+/// cancelled without a reply. Then delivers the queued messages. Each of the two takes `timeout` at most.
+pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
+    node.client_ports.send_replace(ClientPortState::Closing);
+    node.clients.close_all();
+    until_none(timeout, || node.clients.count()).await;
+    let _ = tokio::time::timeout(timeout, node.channels.flushed()).await;
+    node.client_ports.send_replace(ClientPortState::Closed);
+}
+
+/// Waits until the count is zero, for `timeout` at most.
+async fn until_none(timeout: Duration, count: impl Fn() -> usize) {
+    let gone = async {
+        while count() > 0 {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(timeout, gone).await;
+}

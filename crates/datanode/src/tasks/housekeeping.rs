@@ -1,0 +1,265 @@
+//! Periodic work of a node: removing expired keys, packing memory after a hand-over, measuring the load.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use annulet_net::{clock, process, task};
+use annulet_ring::Slot;
+use annulet_store::{Detached, UnixMillis};
+
+use crate::state::lifecycle::DrainState;
+use crate::state::lock_time::measured;
+use crate::state::node::Node;
+use crate::state::stats::Counted;
+use crate::state::{memory, stats, unsharded_counts};
+use crate::util::lazy_free::free_here;
+
+/// How often expired keys are removed.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Buckets of a slot's table that are examined under one lock.
+const PLACES_PER_LOCK_MAX: usize = 256;
+/// How long the search for expired keys may take in one interval, in milliseconds.
+const EXPIRY_MS_MAX: u64 = 25;
+/// Slots that are examined between two pauses for other work.
+const SLOTS_PER_TURN_MAX: usize = 256;
+/// Old allocations that are freed together while entries are packed; see `Entries::pack`.
+const PACKED_ENTRIES_MAX: usize = 8192;
+/// Entries are packed when at least one was handed over for every ten that are left.
+const PACK_RATIO: u64 = 10;
+/// Packing has helped if it has freed this part of the resident memory.
+const PACKING_HELPS_SHARE: u64 = 100;
+/// Upper bound for the duration of packing, in milliseconds.
+const PACKING_MS_MAX: u64 = 3_600_000;
+/// Rounds of expiry between two counts of the keys on an idle node. Each count locks all slots.
+const IDLE_ROUNDS_PER_MEASUREMENT: u32 = 50;
+/// Rounds of expiry between two measurements.
+const ROUNDS_PER_MEASUREMENT: u32 = 10;
+/// How long the watchers (WATCH) of a node stay after it has left, in milliseconds: a drained node still finishes the
+/// transactions of its clients.
+const ORPHANED_WATCHERS_MS: u64 = 60_000;
+
+/// Runs from when the node has joined a cluster until it stops. On a thread of its own, since it waits for slot locks.
+pub(crate) async fn run(node: Arc<Node>) {
+    if !node.joined().await {
+        return;
+    }
+    let mut stop = node.stop.subscribe();
+    let mut ticks = tokio::time::interval(INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut round, mut counted, mut measured_at) = (0, Counted::default(), clock::boot_millis());
+    let mut last_activity = None;
+    let mut expire_next = Slot::FIRST;
+    let mut version = node.view().version();
+    let mut last_seen_ms = BTreeMap::new();
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            _ = stop.wait_for(|stop| *stop) => return,
+        }
+        if node.keyspace().due(UnixMillis(clock::unix_millis()), Slot::FIRST).is_some() {
+            expire_next = expire(&node, expire_next).await;
+            last_activity = None;
+        }
+        round += 1;
+        // While slots move, the numbers of keys change fast, and `annulet status` and the drain port show them.
+        let is_leaving = !matches!(*node.drain.borrow(), DrainState::Staying);
+        let latest = node.view().version();
+        if is_leaving || latest != version {
+            version = latest;
+            measure(&node);
+        }
+        if round % ROUNDS_PER_MEASUREMENT == 0 {
+            let now = clock::boot_millis();
+            node.stats.measure(&mut counted, now.saturating_sub(measured_at));
+            measured_at = now;
+            let activity = activity(&node);
+            if last_activity.replace(activity) != Some(activity)
+                || round % IDLE_ROUNDS_PER_MEASUREMENT == 0
+            {
+                measure(&node);
+            }
+            node.clients.keep_to_limit();
+            pack_if_worth_it(&node);
+            remove_orphaned_watchers(&node, &mut last_seen_ms, now);
+        }
+    }
+}
+
+/// Returns counters that stay the same while the node is idle.
+fn activity(node: &Node) -> [u64; 4] {
+    let forwarded = stats::get(&node.stats.served_for_others);
+    [node.stats.commands(), forwarded, *node.changes().borrow(), node.keyspace().used_bytes()]
+}
+
+/// Removes expired entries from the slots that this node owns, beginning at `first`, until there are none or the time
+/// limit is reached. Returns the slot to begin with next time.
+async fn expire(node: &Node, first: Slot) -> Slot {
+    let (now, started) = (UnixMillis(clock::unix_millis()), clock::boot_millis());
+    let mut rounds = Rounds { from: Some(first), found: true };
+    let mut looked_at = 0;
+    while let Some(slot) = rounds.next(|from| node.keyspace().due(now, from)) {
+        rounds.found |= expire_slot(node, slot, now);
+        looked_at += 1;
+        if looked_at % SLOTS_PER_TURN_MAX == 0 {
+            if clock::boot_millis() - started >= EXPIRY_MS_MAX {
+                return rounds.from.unwrap_or(Slot::FIRST);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+    Slot::FIRST
+}
+
+/// Iterates over the slots with expired entries, in rounds, until one round has found none that may be changed.
+struct Rounds {
+    /// The slot to continue from; `None` after the last one.
+    from: Option<Slot>,
+    /// Whether this round has found a slot.
+    found: bool,
+}
+
+impl Rounds {
+    fn next(&mut self, due: impl Fn(Slot) -> Option<Slot>) -> Option<Slot> {
+        let mut next = self.from.and_then(&due);
+        if next.is_none() && std::mem::take(&mut self.found) {
+            next = due(Slot::FIRST);
+        }
+        self.from = Slot::new(next?.get() + 1);
+        next
+    }
+}
+
+/// Removes the expired entries of a few buckets of one slot. False: this node may not change the slot now.
+fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
+    if node.key_events.is_on() && node.channels.is_full() {
+        return false;
+    }
+    measured(&node.stats, || {
+        let Some(mut guard) = node.lock(slot) else { return false };
+        // Only owners expire (R12).
+        let may_write = guard.companion().may_write();
+        if may_write {
+            node.key_events.expire(&mut guard.entries(), |entries| {
+                entries.expire_due(now, PLACES_PER_LOCK_MAX);
+            });
+        }
+        may_write
+    })
+}
+
+/// Removes the watchers of nodes that have left the cluster. `last_seen_ms` has the boot time at which each node was
+/// last a member.
+fn remove_orphaned_watchers(node: &Node, last_seen_ms: &mut BTreeMap<u64, u64>, now_ms: u64) {
+    last_seen_ms.extend(node.view().members().iter().map(|it| (it.node.inc.0 as u64, now_ms)));
+    for (gone, _) in
+        last_seen_ms.extract_if(.., |_, seen_ms| now_ms > *seen_ms + ORPHANED_WATCHERS_MS)
+    {
+        Slot::all().for_each(|slot| node.keyspace().lock(slot).entries().unwatch_node(gone));
+    }
+}
+
+fn measure(node: &Node) {
+    let served = node.served();
+    node.stats.keys.store(served.keys, Relaxed);
+    node.stats.used_bytes.store(served.bytes, Relaxed);
+    let databases = unsharded_counts::database_loads(node);
+    *node.stats.databases.lock() = databases;
+    *node.unevictable.lock() = served.unevictable;
+    node.stats.used_bytes_peak.fetch_max(memory::used_bytes(node), Relaxed);
+}
+
+/// Gives memory back to the system after hand-overs, when no more slots are moving, and after evictions that have left
+/// room in many pages.
+fn pack_if_worth_it(node: &Arc<Node>) {
+    let (dropped, left) =
+        (stats::get(&node.migration.entries_dropped), stats::get(&node.stats.keys));
+    let is_sparse = dropped > 0 && dropped * PACK_RATIO >= left;
+    if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !memory::is_packing_due(node)
+    {
+        return;
+    }
+    node.migration.entries_dropped.store(0, Relaxed);
+    // Prevents a second run while this one is under way.
+    node.memory.resident.packed(clock::boot_millis(), PACKING_MS_MAX, true);
+    let node = Arc::clone(node);
+    // On a thread that serves no clients: it takes long.
+    task::blocking(move || {
+        let (before, started_ms) = (process::resident_bytes(), clock::boot_millis());
+        let entries = pack(&node);
+        process::release_free_memory();
+        let (after, now_ms) = (process::resident_bytes(), clock::boot_millis());
+        let freed = before.saturating_sub(after);
+        let has_helped = freed >= before / PACKING_HELPS_SHARE;
+        node.memory.resident.packed(now_ms, now_ms - started_ms, has_helped);
+        if has_helped {
+            let freed_mb = freed / 1_000_000;
+            tracing::info!(
+                "packed {entries} keys, which freed {freed_mb} MB: others had moved away or were evicted"
+            );
+        }
+    });
+}
+
+fn pack(node: &Arc<Node>) -> usize {
+    let mut total = 0;
+    let mut from = Some((Slot::FIRST, 0));
+    while let Some(next) = from {
+        // A new thread for each batch: the allocator keeps what a thread has freed for that thread, and would use it
+        // for the next entries, wherever in memory it is. It is given back when the thread ends.
+        let packing = Arc::clone(node);
+        let packed = task::on_new_thread("annulet-pack", move || pack_batch(&packing, next));
+        let Some((entries, next)) = packed else { break };
+        total += entries;
+        from = next;
+    }
+    total
+}
+
+/// Packs entries until enough old allocations wait to be freed. Returns their number, and the slot and bucket to
+/// continue from.
+fn pack_batch(node: &Node, (first, place): (Slot, usize)) -> (usize, Option<(Slot, usize)>) {
+    let mut old: Vec<Detached> = Vec::new();
+    let (mut entries, mut place) = (0, place);
+    for slot in Slot::all().skip(first.index()) {
+        loop {
+            if entries >= PACKED_ENTRIES_MAX {
+                free_here(old);
+                return (entries, Some((slot, place)));
+            }
+            let (detached, next) = measured(&node.stats, || {
+                node.keyspace().lock(slot).entries().defrag(place, PLACES_PER_LOCK_MAX)
+            });
+            entries += detached.len();
+            old.push(detached);
+            task::give_way();
+            place = next.unwrap_or(0);
+            if next.is_none() {
+                break;
+            }
+        }
+    }
+    free_here(old);
+    (entries, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The slots that are examined when these stay due, as in a slot that another node owns.
+    fn looks(due: &[u16], first: u16) -> Vec<u16> {
+        let mut rounds = Rounds { from: Slot::new(first), found: true };
+        let due = |from: Slot| due.iter().copied().filter_map(Slot::new).find(|&slot| slot >= from);
+        std::iter::from_fn(|| rounds.next(due)).map(Slot::get).take(10).collect()
+    }
+
+    #[test]
+    fn one_round_is_enough_where_nothing_may_be_removed_and_the_last_slot_is_no_exception() {
+        let last = Slot::all().last().unwrap().get();
+        assert!(looks(&[], 0).is_empty());
+        assert_eq!(looks(&[3, 7], 0), [3, 7, 3, 7]);
+        assert_eq!(looks(&[3, last], 5), [last, 3, last]);
+    }
+}

@@ -1,0 +1,27 @@
+//! Moves slots from one node to another: a copy of each slot and all changes to it meanwhile, as one stream.
+//!
+//! A connection carries one batch at a time and is reused for the next.
+//!
+//! | frame | from | meaning |
+//! |---|---|---|
+//! | `SCRIPT text` | source | a script that clients may name by its SHA1 |
+//! | `LEARN attempt now-ms overcommit (epoch:slots sizes)...` | source | a copy of these slots begins |
+//! | `LEARNING` or `REFUSED cause reason` | target | the target is ready for the copy, or refuses it |
+//! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |
+//! | `MARK number` | source | asks the target to confirm everything up to here |
+//! | `MARKED number` | target | everything before that mark is applied |
+//! | `FIN slot keys sequence digest` | source | the slot is complete and frozen |
+//! | `READY attempt id inc digest` or `REFUSED cause reason` | target | every slot of the batch agrees with its FIN, or one does not |
+//! | `CANCEL` | source | forget the batch |
+
+mod backpressure;
+mod export;
+mod frames;
+mod freeze_queue;
+mod reservation;
+mod sender_clock;
+pub(crate) mod source;
+pub(crate) mod target;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,88 @@
+//! Backpressure on clients that write to slots faster than the slots migrate.
+//!
+//! Writes may add half as many bytes to a batch as it has sent. Beyond that, writes to its busiest slots wait. So a batch
+//! ends after about twice its size, whatever clients do. Reads never wait.
+
+use annulet_ring::{Slot, SlotSet};
+
+use crate::state::busy_slots::BusyGuard;
+use crate::state::lifecycle::DrainState;
+use crate::state::node::Node;
+
+/// Bytes that writes may add to a batch before it has sent anything.
+const BURST_BYTES: u64 = 4 * 1024 * 1024;
+/// Bytes in the logs of a batch above which writes wait. The store drops a log of twice this size.
+const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Pauses and resumes writes to the slots of one batch. Dropping it resumes all.
+pub(super) struct Backpressure<'a> {
+    node: &'a Node,
+    slots: Vec<SlotWrites<'a>>,
+}
+
+/// The writes to one slot during its migration.
+struct SlotWrites<'a> {
+    slot: Slot,
+    /// Bytes that writes have added to the batch.
+    added_bytes: u64,
+    /// Whether writes wait for the whole migration, because they have made an earlier attempt fail.
+    stays_paused: bool,
+    pause: Option<BusyGuard<'a>>,
+}
+
+impl<'a> Backpressure<'a> {
+    /// Creates the backpressure for a batch. No write waits before the first [`Self::adjust`].
+    pub(super) fn new(node: &'a Node, slots: &SlotSet) -> Self {
+        // Only a drain is worth so long a pause: other migrations can be tried again later.
+        let is_draining = matches!(*node.drain.borrow(), DrainState::Leaving { .. });
+        let mut overrun = node.migration.overrun_slots.lock();
+        let writes = |slot| {
+            let stays_paused = is_draining && overrun.contains(slot);
+            SlotWrites { slot, added_bytes: 0, stays_paused, pause: None }
+        };
+        let writes = slots.iter().map(writes).collect();
+        overrun.difference_with(slots);
+        Self { node, slots: writes }
+    }
+
+    /// Pauses or resumes writes, now that the batch has sent `sent_bytes` in all.
+    pub(super) fn adjust(&mut self, sent_bytes: u64) {
+        let node = self.node;
+        let (mut added_bytes, mut log_bytes) = (0, 0);
+        for writes in &mut self.slots {
+            let mut guard = node.keyspace().lock(writes.slot);
+            let mut entries = guard.entries();
+            writes.added_bytes += entries.take_added_bytes();
+            added_bytes += writes.added_bytes;
+            log_bytes += entries.log_bytes() as u64;
+        }
+        let is_behind = added_bytes > BURST_BYTES + sent_bytes / 2 || log_bytes > LOG_BYTES_MAX;
+        let mean_bytes = added_bytes / self.slots.len().max(1) as u64;
+        for writes in &mut self.slots {
+            if writes.stays_paused || is_behind && writes.added_bytes >= mean_bytes {
+                writes
+                    .pause
+                    .get_or_insert_with(|| BusyGuard::new(node, &node.held, &[writes.slot]));
+            } else if !is_behind {
+                writes.pause = None;
+            }
+        }
+    }
+
+    /// Returns whether writes to some slot wait.
+    pub(super) fn is_applied(&self) -> bool {
+        self.slots.iter().any(|writes| writes.pause.is_some())
+    }
+
+    /// Resumes all writes, since the batch is given up.
+    pub(super) fn release(&mut self) {
+        self.slots.clear();
+    }
+}
+
+/// Notes that writes have made the migration of a slot fail before they could be paused, which a single large one can.
+/// Returns the reason for giving the batch up.
+pub(super) fn note_overrun(node: &Node, slot: Slot) -> String {
+    node.migration.overrun_slots.lock().insert(slot);
+    format!("slot {slot} changes faster than it can be copied")
+}

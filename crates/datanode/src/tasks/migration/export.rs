@@ -1,0 +1,249 @@
+//! Sends the slots of a batch: a copy of each slot, its changes, and the end.
+
+use annulet_cluster::message::{Attempt, SlotsAtEpoch};
+use annulet_cluster::slot::{SlotEvent, SlotState};
+use annulet_net::{clock, task};
+use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
+use annulet_store::{Digest, ExportProgress, UnixMillis};
+use bytes::BytesMut;
+
+use super::backpressure::note_overrun;
+use super::frames::{Data, Fin, Learn, Offer, encode_mark, encode_watched};
+use crate::state::lock_time::measured;
+use crate::state::node::Node;
+
+/// Size of a DATA frame, and of the part of a slot that is copied under one lock, in bytes.
+const DATA_BYTES_MAX: usize = 64 * 1024;
+/// The most that a slot may still have to send when it is frozen, in bytes. Only a large value that was set at the last
+/// moment can exceed it.
+const FREEZE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// The slots of a batch that are being sent.
+pub(super) struct BatchExport<'a> {
+    node: &'a Node,
+    attempt: Attempt,
+    slots: Vec<ExportedSlot>,
+    /// Index of the next slot of this round.
+    next: usize,
+    /// Bytes of effects sent in this round.
+    round_bytes: u64,
+    data: Data,
+}
+
+/// One slot that is being sent.
+struct ExportedSlot {
+    slot: Slot,
+    epoch: Epoch,
+    digest: Digest,
+    keys: u64,
+    /// Wall time in microseconds at which the slot was frozen; 0 before.
+    frozen_at: u64,
+    /// Bytes sent.
+    bytes: u64,
+}
+
+impl<'a> BatchExport<'a> {
+    pub(super) fn new(node: &'a Node, attempt: Attempt, slots: &SlotSet) -> Self {
+        let leaving = |slot| ExportedSlot {
+            slot,
+            epoch: node.keyspace().lock(slot).companion().epoch(),
+            digest: Digest::default(),
+            keys: 0,
+            frozen_at: 0,
+            bytes: 0,
+        };
+        let mut slots: Vec<ExportedSlot> = slots.iter().map(leaving).collect();
+        slots.sort_by_key(|leaving| (leaving.epoch, leaving.slot));
+        Self { node, attempt, slots, next: 0, round_bytes: 0, data: Data::default() }
+    }
+
+    /// Returns the frame that offers the slots to the target.
+    pub(super) fn learn(&self, overcommit_bytes: u64) -> Learn {
+        let offers = self.slots.iter().map(|leaving| {
+            let mut guard = self.node.keyspace().lock(leaving.slot);
+            let entries = guard.entries();
+            let (keys, bytes) = (entries.total_len() as u64, entries.used_bytes());
+            Offer { slot: leaving.slot, epoch: leaving.epoch, keys, bytes }
+        });
+        Learn { attempt: self.attempt, now: now(), overcommit_bytes, offers: offers.collect() }
+    }
+
+    /// Begins the copy of every slot.
+    pub(super) fn start(&self, target: &NodeRef) -> Result<(), String> {
+        for leaving in &self.slots {
+            let (slot, epoch) = (leaving.slot, leaving.epoch);
+            let event = SlotEvent::Move { attempt: self.attempt, target: target.clone(), epoch };
+            if !self.node.slot_event(slot, event) {
+                return Err(format!("this node does not own slot {slot} any more"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins a round, in which each slot sends its copy or its changes once.
+    pub(super) fn begin_round(&mut self) {
+        (self.next, self.round_bytes) = (0, 0);
+    }
+
+    /// Writes the next DATA frame of the round. True: it was the last one.
+    pub(super) fn write_data(&mut self, out: &mut BytesMut) -> Result<bool, String> {
+        while let Some(leaving) = self.slots.get_mut(self.next) {
+            let room = DATA_BYTES_MAX.saturating_sub(self.data.len());
+            if room == 0 {
+                break;
+            }
+            let before = self.data.len();
+            let (attempt, slot, data) = (self.attempt, leaving.slot, &mut self.data);
+            let progress = measured(&self.node.stats, || {
+                let mut guard = self.node.keyspace().lock(slot);
+                check(guard.companion().state(), attempt, slot)?;
+                data.part(slot, &mut leaving.digest, |out| guard.entries().export_chunk(room, out))
+                    .map_err(|_| note_overrun(self.node, slot))
+            })?;
+            task::give_way();
+            let bytes = (self.data.len() - before) as u64;
+            leaving.bytes += bytes;
+            self.round_bytes += bytes;
+            match progress {
+                ExportProgress::UpToDate => self.next += 1,
+                ExportProgress::More => break,
+            }
+        }
+        self.data.send(now(), out);
+        Ok(self.next == self.slots.len())
+    }
+
+    /// Asks the target to confirm everything that was written before.
+    pub(super) fn write_mark(&self, mark: u64, out: &mut BytesMut) {
+        encode_mark("MARK", mark, out);
+    }
+
+    /// The number of bytes of effects sent in this round.
+    pub(super) fn round_bytes(&self) -> u64 {
+        self.round_bytes
+    }
+
+    /// Approximately how many bytes of changes have not been sent.
+    pub(super) fn unsent_bytes(&self) -> u64 {
+        let unsent = |slot| self.node.keyspace().lock(slot).entries().unsent_bytes();
+        self.slots.iter().map(|leaving| unsent(leaving.slot)).sum()
+    }
+
+    /// Freezes every slot, and writes its last changes and its FIN. Returns the digest of the batch.
+    pub(super) fn freeze(&mut self, out: &mut BytesMut) -> Result<u64, String> {
+        let mut batch = Digest::default();
+        for leaving in &mut self.slots {
+            let slot = leaving.slot;
+            let mut guard = self.node.keyspace().lock(slot);
+            check(guard.companion().state(), self.attempt, slot)?;
+            if guard.entries().unsent_bytes() > FREEZE_BYTES_MAX {
+                return Err(note_overrun(self.node, slot));
+            }
+            guard
+                .companion_mut()
+                .step(SlotEvent::Freeze { attempt: self.attempt }, &mut Vec::new());
+            leaving.frozen_at = clock::unix_micros();
+            let mut entries = guard.entries();
+            self.data
+                .part(slot, &mut leaving.digest, |out| {
+                    loop {
+                        let progress = entries.export_chunk(usize::MAX, out);
+                        if progress != Ok(ExportProgress::More) {
+                            return progress;
+                        }
+                    }
+                })
+                .map_err(|_| note_overrun(self.node, slot))?;
+            entries.complete_export();
+            leaving.keys = entries.total_len() as u64;
+            let sequence = entries.sequence();
+            let mut watched = Vec::new();
+            entries.export_watchers(&mut watched);
+            drop(guard);
+            self.data.send(now(), out);
+            if !watched.is_empty() {
+                leaving.digest.update(&watched);
+                encode_watched(slot, &watched, out);
+            }
+            let fin = Fin { slot, keys: leaving.keys, sequence, digest: leaving.digest };
+            fin.encode(out);
+            fin.add_to(&mut batch);
+        }
+        Ok(batch.0)
+    }
+
+    /// Puts every slot in doubt. False: the NameNode has decided about one of them meanwhile.
+    pub(super) fn ask(&self) -> bool {
+        self.each(|slot| self.node.slot_event(slot, SlotEvent::Ask { attempt: self.attempt }))
+    }
+
+    /// Ends the attempt: the slots that it still has are served again.
+    pub(super) fn cancel(&self) {
+        self.each(|slot| self.node.slot_event(slot, SlotEvent::Cancel { attempt: self.attempt }));
+    }
+
+    /// Calls `act` for each slot. Returns whether all calls returned true.
+    fn each(&self, mut act: impl FnMut(Slot) -> bool) -> bool {
+        self.slots.iter().fold(true, |all, leaving| act(leaving.slot) & all)
+    }
+
+    /// Returns the slots that are in doubt, with their epochs.
+    pub(super) fn doubts(&self) -> Vec<SlotsAtEpoch> {
+        let doubts = self.slots.iter().filter_map(|leaving| {
+            let guard = self.node.keyspace().lock(leaving.slot);
+            let role = guard.companion();
+            match role.state() {
+                SlotState::InDoubt { attempt, .. } if *attempt == self.attempt => {
+                    Some((leaving.slot, role.epoch()))
+                }
+                _ => None,
+            }
+        });
+        grouped(&doubts.collect::<Vec<_>>())
+    }
+
+    /// Whether this node serves none of the slots any more.
+    pub(super) fn is_gone(&self) -> bool {
+        self.each(|slot| !self.node.keyspace().lock(slot).companion().serves())
+    }
+
+    /// Returns all slots with their epochs at the beginning of the batch.
+    pub(super) fn groups(&self) -> Vec<SlotsAtEpoch> {
+        let slots = self.slots.iter().map(|leaving| (leaving.slot, leaving.epoch));
+        grouped(&slots.collect::<Vec<_>>())
+    }
+
+    /// Returns the number of keys and bytes that were sent.
+    pub(super) fn sent(&self) -> (u64, u64) {
+        let sum = |of: fn(&ExportedSlot) -> u64| self.slots.iter().map(of).sum();
+        (sum(|leaving| leaving.keys), sum(|leaving| leaving.bytes))
+    }
+
+    /// Returns for each slot how long it has been frozen, in microseconds.
+    pub(super) fn frozen_micros(&self) -> impl Iterator<Item = u64> {
+        let now = clock::unix_micros();
+        self.slots.iter().map(move |leaving| now.saturating_sub(leaving.frozen_at))
+    }
+}
+
+/// Groups slots by epoch.
+fn grouped(slots: &[(Slot, Epoch)]) -> Vec<SlotsAtEpoch> {
+    let groups = slots.chunk_by(|one, next| one.1 == next.1);
+    groups
+        .map(|group| SlotsAtEpoch {
+            slots: group.iter().map(|(slot, _)| *slot).collect(),
+            epoch: group.first().map_or(Epoch(0), |(_, epoch)| *epoch),
+        })
+        .collect()
+}
+
+fn now() -> UnixMillis {
+    UnixMillis(clock::unix_millis())
+}
+
+fn check(state: &SlotState, expected: Attempt, slot: Slot) -> Result<(), String> {
+    match state {
+        SlotState::Copying { attempt, .. } if *attempt == expected => Ok(()),
+        _ => Err(format!("slot {slot} has changed its state meanwhile")),
+    }
+}

@@ -1,0 +1,84 @@
+//! The turn to close slots for writes, which one batch of a node has at a time.
+
+use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_cluster::naming::BUSY_COMMANDS_PER_SECOND;
+use annulet_net::clock;
+use tokio::sync::MutexGuard;
+
+use crate::state::node::Node;
+use crate::state::stats;
+
+/// The longest time for which first copies pause for closed slots, in milliseconds.
+pub(super) const STAND_BACK_MS_MAX: u64 = 100;
+
+/// Permission to freeze the slots of a batch and commit them, until it is dropped.
+pub(super) struct Turn<'a> {
+    node: &'a Node,
+    _alone: MutexGuard<'a, ()>,
+}
+
+impl<'a> Turn<'a> {
+    async fn wait(node: &'a Node, slots: usize) -> Self {
+        let alone = node.migration.freeze_lock.lock().await;
+        node.migration.slots_in_doubt.store(slots as u64, Relaxed);
+        Self { node, _alone: alone }
+    }
+
+    /// Pauses first copies from now on, so that the processors are free for the closed slots. Does nothing on an idle
+    /// node, where no client waits for them.
+    fn hold_copies(&self) {
+        if stats::get(&self.node.stats.pace) > BUSY_COMMANDS_PER_SECOND {
+            let until_ms = clock::boot_millis() + STAND_BACK_MS_MAX;
+            self.node.migration.exports_paused_until_ms.store(until_ms, Relaxed);
+        }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.node.migration.slots_in_doubt.store(0, Relaxed);
+        self.node.migration.exports_paused_until_ms.store(0, Relaxed);
+    }
+}
+
+/// A batch's place in the line for its turn.
+#[derive(Default)]
+pub(super) enum Admission<'a> {
+    #[default]
+    NotAsked,
+    Waiting(Pin<Box<dyn Future<Output = Turn<'a>> + Send + 'a>>),
+    Granted(Turn<'a>),
+}
+
+impl<'a> Admission<'a> {
+    /// Joins the line with a batch of `slots` slots.
+    pub(super) fn ask(&mut self, node: &'a Node, slots: usize) {
+        *self = Self::Waiting(Box::pin(Turn::wait(node, slots)));
+    }
+
+    /// Leaves the line, or gives the turn to the next batch.
+    pub(super) fn withdraw(&mut self) {
+        *self = Self::NotAsked;
+    }
+
+    /// Pauses first copies, since the slots of the batch are about to be closed.
+    pub(super) fn hold_copies(&self) {
+        if let Self::Granted(turn) = self {
+            turn.hold_copies();
+        }
+    }
+
+    pub(super) fn is_granted(&self) -> bool {
+        matches!(self, Self::Granted(_))
+    }
+
+    /// Waits for the batch's turn. Never ends if the batch has not joined the line. Cancel safe.
+    pub(super) async fn granted(&mut self) {
+        match self {
+            Self::Waiting(turn) => *self = Self::Granted(turn.await),
+            Self::NotAsked | Self::Granted(_) => std::future::pending().await,
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Reserves memory for slots that arrive, so that a node accepts no more than it has room for (R13).
+//!
+//! Only keys that the node cannot evict need a reservation. Bytes count as reserved until they arrive, and as used from
+//! then on.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use annulet_cluster::message::Cause;
+
+use super::frames::Refusal;
+use crate::state::memory::capacity::Capacity;
+use crate::state::node::Node;
+
+/// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
+const GROWTH_SHARE: u64 = 256;
+
+/// The memory that one batch has reserved. Dropping it releases what is left.
+pub(super) struct Reservation<'a> {
+    node: &'a Node,
+    /// Bytes by which the node may exceed its limit for this batch.
+    overcommit_bytes: u64,
+    /// Bytes that were granted in all.
+    granted_bytes: u64,
+    /// The memory that the batch takes now.
+    memory_bytes: u64,
+}
+
+impl<'a> Reservation<'a> {
+    /// Reserves `bytes`.
+    ///
+    /// # Errors
+    /// When they do not fit beside the unevictable keys and the other reservations.
+    pub(super) fn new(node: &'a Node, bytes: u64, overcommit_bytes: u64) -> Result<Self, Refusal> {
+        let mut reservation = Self { node, overcommit_bytes, granted_bytes: 0, memory_bytes: 0 };
+        if bytes > 0 {
+            reservation.reserve(bytes, 0)?;
+        }
+        Ok(reservation)
+    }
+
+    /// Notes that the memory of a slot has changed from `before` to `after` bytes.
+    pub(super) fn note_arrival(&mut self, before: u64, after: u64) {
+        let unused_bytes = self.unused_bytes();
+        self.memory_bytes = (self.memory_bytes + after).saturating_sub(before);
+        // The difference may be negative: the addition wraps.
+        self.node
+            .migration
+            .reserved_bytes
+            .fetch_add(self.unused_bytes().wrapping_sub(unused_bytes), SeqCst);
+    }
+
+    /// Extends the reservation if more has arrived than was reserved.
+    ///
+    /// # Errors
+    /// When the node has no room for what has arrived.
+    pub(super) fn cover_arrivals(&mut self) -> Result<(), Refusal> {
+        if Capacity::is_system_exhausted(self.node) {
+            let reason = "it has no memory for more: its machine or container is full".to_owned();
+            return Err(Refusal { cause: Cause::TargetFull, reason });
+        }
+        if self.memory_bytes <= self.granted_bytes {
+            return Ok(());
+        }
+        self.granted_bytes = self.memory_bytes;
+        self.reserve(0, Capacity::of(self.node).limit_bytes(0) / GROWTH_SHARE)
+    }
+
+    /// Releases what has not been used.
+    pub(super) fn release(&mut self) {
+        self.node.migration.reserved_bytes.fetch_sub(self.unused_bytes(), SeqCst);
+        self.granted_bytes = 0;
+    }
+
+    fn unused_bytes(&self) -> u64 {
+        self.granted_bytes.saturating_sub(self.memory_bytes)
+    }
+
+    /// Reserves `needed` bytes, and as many of `spare` further ones as fit.
+    fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), Refusal> {
+        let capacity = Capacity::of(self.node);
+        let (limit, used) = (capacity.limit_bytes(self.overcommit_bytes), capacity.used_bytes());
+        let mut granted = 0;
+        // The source may have sent any number, so the arithmetic is checked.
+        let outcome = self.node.migration.reserved_bytes.fetch_update(SeqCst, SeqCst, |reserved| {
+            let left = limit.checked_sub(used)?.checked_sub(reserved)?.checked_sub(needed)?;
+            granted = needed + spare.min(left);
+            Some(reserved + granted)
+        });
+        outcome.map_err(|reserved| Refusal {
+            cause: Cause::TargetFull,
+            reason: format!(
+                "it has no memory for {} bytes: keys that cannot be evicted take {used} of {limit}, and {reserved} are reserved for other migrations",
+                needed.saturating_add(self.memory_bytes)
+            ),
+        })?;
+        self.granted_bytes += granted;
+        Ok(())
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.release();
+    }
+}

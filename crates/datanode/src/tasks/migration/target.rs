@@ -1,0 +1,343 @@
+//! The receiving side of a hand-off: applies what arrives, compares it with the source, and becomes the owner when the
+//! NameNode says so.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use annulet_cluster::handoff::{Promise, STALL_MS_MAX};
+use annulet_cluster::message::Attempt;
+use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
+use annulet_commands::Mode;
+use annulet_net::{clock, task};
+use annulet_resp::{Args, Progress, RequestParser, write_request};
+use annulet_ring::Slot;
+use annulet_store::{ClockShift, Digest, UnixMillis};
+use bytes::{Buf, BytesMut};
+use tokio::sync::oneshot;
+
+use super::frames::{Data, Fin, Learn, Refusal, decode_watched, encode_mark, encode_ready};
+use super::reservation::Reservation;
+use super::sender_clock::SenderClock;
+use crate::peer::wire;
+use crate::peer::wire::LIMITS;
+use crate::state::lock_time::measured;
+use crate::state::memory::capacity::Capacity;
+use crate::state::node::Node;
+use crate::state::{memory, stats};
+use crate::util::parse::number;
+use crate::util::socket::{Socket, Turn};
+
+/// Bytes that are read before other connections of the thread get their turn.
+const TURN_BYTES_MAX: usize = 64 * 1024;
+/// How long a source may be silent in the middle of a batch. It is longer than the source waits for the target, so that
+/// by then the source has given up, whether the connection shows it or not.
+const SILENCE_MAX: Duration = Duration::from_millis(STALL_MS_MAX + 5_000);
+/// The least memory that an entry takes, with its bucket in the table.
+const ENTRY_BYTES_MIN: u64 = 16;
+/// The largest number of keys for which a table is allocated in advance: the number in LEARN is not verified.
+const EXPECTED_KEYS_MAX: u64 = 1 << 20;
+
+/// Serves a connection that brings copies of slots, on a thread for hand-offs, until it ends.
+pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), String> {
+    let socket = socket.park().map_err(|error| error.to_string())?;
+    let (ended, end) = oneshot::channel();
+    let learner = Arc::clone(node);
+    let work = async move || {
+        let served = match socket.wake() {
+            Ok(socket) => serve(&learner, socket).await,
+            Err(error) => Err(error.to_string()),
+        };
+        // Fails only if the caller has stopped waiting.
+        let _ = ended.send(served);
+    };
+    node.workers.spawn_moving(work).await;
+    end.await.unwrap_or(Ok(()))
+}
+
+async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), String> {
+    let mut learner = Learner { node, batch: None, clock: SenderClock::default() };
+    let ended = learner.serve(&mut socket).await;
+    learner.forget_unpromised();
+    ended
+}
+
+struct Learner<'a> {
+    node: &'a Node,
+    batch: Option<Batch<'a>>,
+    clock: SenderClock,
+}
+
+/// The slots that are being received.
+struct Batch<'a> {
+    attempt: Attempt,
+    /// Slots without FIN, with the digest of their DATA so far.
+    open: BTreeMap<Slot, Digest>,
+    sealed: Vec<Slot>,
+    keys: u64,
+    /// Bytes of effects that have arrived.
+    bytes: u64,
+    reservation: Reservation<'a>,
+    /// Digest of all FINs.
+    digest: Digest,
+}
+
+impl Learner<'_> {
+    async fn serve(&mut self, socket: &mut Socket) -> Result<(), String> {
+        let mut parser = RequestParser::new(LIMITS);
+        let mut stop = self.node.stop.subscribe();
+        let mut taken_bytes = 0;
+        loop {
+            let missing = match parser.parse(&socket.input).map_err(|error| error.to_string())? {
+                Progress::Request { length, .. } => {
+                    let taken = self.take(parser.args(&socket.input), &mut socket.output);
+                    socket.input.advance(length);
+                    if let Err(refusal) = taken {
+                        refusal.encode(&mut socket.output);
+                        self.forget_all();
+                    }
+                    taken_bytes += length;
+                    if taken_bytes >= TURN_BYTES_MAX {
+                        taken_bytes = 0;
+                        socket.write_ready().map_err(|error| error.to_string())?;
+                        tokio::task::yield_now().await;
+                    }
+                    continue;
+                }
+                Progress::Incomplete { missing_bytes_min } => missing_bytes_min,
+            };
+            socket.write_ready().map_err(|error| error.to_string())?;
+            tokio::select! {
+                turn = socket.turn(true, missing) => {
+                    if turn.map_err(|error| error.to_string())? == Turn::Closed {
+                        return Ok(());
+                    }
+                }
+                () = tokio::time::sleep(SILENCE_MAX), if self.is_learning() => {
+                    return Err("the source has gone silent in the middle of a batch".to_owned());
+                }
+                _ = stop.wait_for(|stop| *stop) => return Ok(()),
+            }
+        }
+    }
+
+    fn is_learning(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| !batch.open.is_empty())
+    }
+
+    fn take(&mut self, args: Args<'_>, out: &mut BytesMut) -> Result<(), Refusal> {
+        let garbled =
+            || format!("the frame {:?} is not understood", String::from_utf8_lossy(args.name()));
+        match args.name() {
+            // Frames that were under way when the batch was refused.
+            b"DATA" | b"MARK" | b"WATCHED" | b"FIN" if self.batch.is_none() => {}
+            b"SCRIPT" if args.len() == 2 => {
+                drop(crate::peer::scripts::store(self.node, args.at(1)))
+            }
+            b"LEARN" => {
+                self.learn(&Learn::decode(args).ok_or_else(garbled)?)?;
+                write_request(out, [b"LEARNING".as_slice()]);
+            }
+            b"DATA" => {
+                let (sender_now, parts) = Data::decode(args).ok_or_else(garbled)?;
+                let shift = self.clock.heard(sender_now, now());
+                for (slot, effects) in parts {
+                    self.data(slot, effects, shift)?;
+                    task::give_way();
+                }
+                self.evict_to_fit()?;
+            }
+            b"MARK" if args.len() == 2 => {
+                // Everything before it on this connection is applied.
+                encode_mark("MARKED", number(args.at(1)).ok_or_else(garbled)?, out);
+            }
+            b"WATCHED" => {
+                let (slot, changes) = decode_watched(args).ok_or_else(garbled)?;
+                self.watched(slot, changes)?;
+            }
+            b"FIN" => {
+                if let Some(promise) = self.fin(Fin::decode(args).ok_or_else(garbled)?)? {
+                    encode_ready(&promise, out);
+                }
+            }
+            b"CANCEL" => self.forget_all(),
+            _ => return Err(garbled().into()),
+        }
+        Ok(())
+    }
+
+    fn learn(&mut self, learn: &Learn) -> Result<(), Refusal> {
+        self.forget_unpromised();
+        self.clock = SenderClock::default();
+        self.clock.heard(learn.now, now());
+        let attempt = learn.attempt;
+        let capacity = Capacity::of(self.node);
+        let kept = learn.offers.iter().filter(|offer| capacity.may_keep(offer.slot));
+        let bytes = kept.map(|offer| offer.bytes).fold(0, u64::saturating_add);
+        let reservation = Reservation::new(self.node, bytes, learn.overcommit_bytes)?;
+        let batch = self.batch.insert(Batch {
+            attempt,
+            open: BTreeMap::new(),
+            sealed: Vec::new(),
+            keys: 0,
+            bytes: 0,
+            reservation,
+            digest: Digest::default(),
+        });
+        let mut refused = None;
+        for offer in &learn.offers {
+            let event = SlotEvent::Learn { attempt, epoch: offer.epoch };
+            match self.node.slot_event(offer.slot, event) {
+                true => drop(batch.open.insert(offer.slot, Digest::default())),
+                false => refused = Some(offer.slot),
+            }
+        }
+        self.node.migration.slots_arriving.fetch_add(batch.open.len() as u64, Relaxed);
+        if let Some(slot) = refused {
+            return Err(format!("slot {slot} is not to be learned here now").into());
+        }
+        for offer in &learn.offers {
+            // Limited by the reserved memory, since the source's number is not verified.
+            let keys = offer.keys.min(offer.bytes / ENTRY_BYTES_MIN).min(EXPECTED_KEYS_MAX);
+            let mut guard = self.node.keyspace().lock(offer.slot);
+            let mut entries = guard.entries();
+            let before = entries.used_bytes();
+            entries.reserve_keys(keys as usize);
+            let after = entries.used_bytes();
+            drop(guard);
+            batch.grow(self.node, offer.slot, before, after);
+            batch.reservation.cover_arrivals()?;
+            task::give_way();
+        }
+        Ok(())
+    }
+
+    fn data(&mut self, slot: Slot, effects: &[u8], shift: ClockShift) -> Result<(), Refusal> {
+        let batch = self.batch.as_mut().ok_or_else(|| "DATA without LEARN".to_owned())?;
+        batch.bytes += effects.len() as u64;
+        let Some(digest) = batch.open.get_mut(&slot) else {
+            return Err("DATA for a slot that is not being learned".to_owned().into());
+        };
+        digest.update(effects);
+        let (before, after) = measured(&self.node.stats, || -> Result<_, String> {
+            let mut guard = self.node.keyspace().lock(slot);
+            check_learner(guard.companion().state(), batch.attempt, slot)?;
+            let mut entries = guard.entries();
+            let before = entries.used_bytes();
+            entries.apply(effects, shift).map_err(|error| format!("slot {slot}: {error}"))?;
+            Ok((before, entries.used_bytes()))
+        })?;
+        batch.grow(self.node, slot, before, after);
+        Ok(())
+    }
+
+    /// Evicts keys for what has arrived, as a write would: the background eviction may be slower than the source.
+    fn evict_to_fit(&mut self) -> Result<(), Refusal> {
+        for db in [Mode::Standalone, Mode::Unsharded].map(Mode::first_db) {
+            // If nothing can be evicted, the reservation decides.
+            if !memory::has_room(self.node, db, None) {
+                memory::evict_to_fit(self.node, db, None);
+            }
+        }
+        self.batch.as_mut().map_or(Ok(()), |batch| batch.reservation.cover_arrivals())
+    }
+
+    /// Takes over the watched keys of a slot.
+    fn watched(&mut self, slot: Slot, changes: &[u8]) -> Result<(), String> {
+        let batch = self.batch.as_mut().ok_or("WATCHED without LEARN")?;
+        let digest = batch.open.get_mut(&slot);
+        digest.ok_or("WATCHED for a slot that is not being learned")?.update(changes);
+        let mut guard = self.node.keyspace().lock(slot);
+        check_learner(guard.companion().state(), batch.attempt, slot)?;
+        guard
+            .entries()
+            .import_watchers(changes)
+            .ok_or_else(|| format!("slot {slot}: its WATCHED is damaged"))
+    }
+
+    /// Compares a slot with its FIN. Returns the promise for READY when it was the last slot of the batch.
+    fn fin(&mut self, fin: Fin) -> Result<Option<Promise>, String> {
+        let (batch, slot) = (self.batch.as_mut().ok_or("FIN without LEARN")?, fin.slot);
+        let learned = *batch.open.get(&slot).ok_or("FIN for a slot that is not being learned")?;
+        if learned != fin.digest {
+            return Err(format!("slot {slot}: what arrived is not what was sent"));
+        }
+        {
+            let mut guard = self.node.keyspace().lock(slot);
+            let found = guard.entries().total_len() as u64;
+            if found != fin.keys {
+                return Err(format!(
+                    "slot {slot} has {found} keys here and {} at its source",
+                    fin.keys
+                ));
+            }
+            let mut effects = Vec::new();
+            guard.companion_mut().step(SlotEvent::Seal { attempt: batch.attempt }, &mut effects);
+            if effects.contains(&SlotEffect::Refuse) {
+                return Err(format!("slot {slot} has changed its state meanwhile"));
+            }
+            guard.entries().set_sequence(fin.sequence);
+        }
+        batch.open.remove(&slot);
+        batch.sealed.push(slot);
+        batch.keys += fin.keys;
+        fin.add_to(&mut batch.digest);
+        if !batch.open.is_empty() {
+            return Ok(None);
+        }
+        stats::add(&self.node.stats.slots_received, batch.sealed.len() as u64);
+        stats::add(&self.node.stats.keys_received, batch.keys);
+        stats::add(&self.node.stats.bytes_received, batch.bytes);
+        self.node.migration.slots_arriving.fetch_sub(batch.sealed.len() as u64, Relaxed);
+        batch.reservation.release();
+        let (attempt, digest) = (batch.attempt, batch.digest.0);
+        let promise = Promise { attempt, target: self.node.me(), digest };
+        #[cfg(annulet_sim)]
+        crate::state::audit::ready(&promise, &batch.sealed);
+        Ok(Some(promise))
+    }
+
+    /// Drops the batch after the source is gone or begins another one, unless READY was sent: then the slots wait for
+    /// the NameNode.
+    fn forget_unpromised(&mut self) {
+        self.batch.take_if(|batch| batch.open.is_empty());
+        self.forget_all();
+    }
+
+    /// Drops the batch, which the source has given up.
+    fn forget_all(&mut self) {
+        let Some(batch) = self.batch.take() else { return };
+        if !batch.open.is_empty() {
+            self.node
+                .migration
+                .slots_arriving
+                .fetch_sub((batch.open.len() + batch.sealed.len()) as u64, Relaxed);
+        }
+        for slot in batch.open.into_keys().chain(batch.sealed) {
+            self.node.slot_event(slot, SlotEvent::Forget { attempt: batch.attempt });
+            task::give_way();
+        }
+    }
+}
+
+impl Batch<'_> {
+    /// Notes that the memory of a slot has changed from `before` to `after` bytes.
+    fn grow(&mut self, node: &Node, slot: Slot, before: u64, after: u64) {
+        if Capacity::of(node).may_keep(slot) {
+            self.reservation.note_arrival(before, after);
+        }
+    }
+}
+
+/// Returns an error unless the slot is being received by this attempt.
+fn check_learner(state: &SlotState, expected: Attempt, slot: Slot) -> Result<(), String> {
+    match state {
+        SlotState::Learner { attempt, sealed: false } if *attempt == expected => Ok(()),
+        _ => Err(format!("slot {slot} has changed its state meanwhile")),
+    }
+}
+
+fn now() -> UnixMillis {
+    UnixMillis(clock::unix_millis())
+}

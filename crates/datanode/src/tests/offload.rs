@@ -1,0 +1,526 @@
+//! Tests of commands that take long: they run on a thread that serves no client.
+
+use std::cell::Cell;
+
+use super::*;
+use crate::exec::offload;
+use crate::state::busy_slots::BusyGuard;
+
+/// More than are looked up at once.
+const MEMBERS: usize = 60_000;
+const UNION: [&str; 4] = ["SUNIONSTORE", "{b}all", "{b}one", "{b}other"];
+
+/// Returns a node with two sets that have no member in common.
+async fn with_sets() -> Member {
+    with_sets_and(Config::default()).await
+}
+
+async fn with_sets_and(config: Config) -> Member {
+    let member = Member::with(config);
+    member.thaw();
+    add_sets(&member, ["{b}one", "{b}other"]).await;
+    member
+}
+
+async fn add_sets(member: &Member, names: [&str; 2]) {
+    let mut client = Wire::to(&member.client).await;
+    for name in names {
+        let members: Vec<String> = (0..MEMBERS).map(|number| format!("{name}:{number}")).collect();
+        for members in members.chunks(3000) {
+            let words = ["SADD", name].into_iter().chain(members.iter().map(String::as_str));
+            client.send(&request(&words.collect::<Vec<_>>())).await;
+            client.receives(format!(":{}\r\n", members.len()).as_bytes()).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn others_are_served_while_large_sets_are_combined_and_the_clients_own_commands_wait() {
+    let member = with_sets().await;
+    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    member.node.stats.forget(Default::default());
+    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let count = request(&["SCARD", "{b}all"]);
+    slow.send(&[request(&UNION), count.clone(), request(&["GET", "a"])].concat()).await;
+    member.waits(2).await;
+    other.send(&[request(&["SADD", "{b}other", "new"]), count].concat()).await;
+    other.receives(b":1\r\n:0\r\n").await;
+    drop(turns);
+    let size = 2 * MEMBERS + 1;
+    slow.receives(format!(":{size}\r\n:{size}\r\n$-1\r\n").as_bytes()).await;
+    member.waits(0).await;
+    let locked_micros = stats::get(&member.node.stats.lock_micros_max);
+    assert!(locked_micros < 2000, "{locked_micros} microseconds of processor time");
+}
+
+#[tokio::test]
+async fn a_long_command_of_another_node_is_answered_when_it_has_ended_and_those_behind_it_later() {
+    let member = with_sets().await;
+    let mut link = Wire::link(&member).await;
+    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let (union, count) = (request(&UNION), request(&["SCARD", "{b}all"]));
+    let elsewhere = request(&["GET", "a"]);
+    link.send(&forward(1, &[&union, &count, &elsewhere])).await;
+    link.receives(&answer(1, &[0, 0, 5], b"$-1\r\n")).await;
+    drop(turns);
+    let size = format!(":{}\r\n", 2 * MEMBERS);
+    let length = size.len() as i32;
+    link.receives(&answer(1, &[length, 0, 0], size.as_bytes())).await;
+    link.receives(&answer(1, &[0, length, 0], size.as_bytes())).await;
+}
+
+#[tokio::test]
+async fn each_of_several_long_commands_in_a_frame_is_answered() {
+    let member = with_sets().await;
+    let mut link = Wire::link(&member).await;
+    let count = request(&["SINTERCARD", "2", "{b}one", "{b}other"]);
+    link.send(&forward(1, &[&count, &count])).await;
+    link.receives(&answer(1, &[0, 0], b"")).await;
+    link.receives(&answer(1, &[4, 0], b":0\r\n")).await;
+    link.receives(&answer(1, &[0, 4], b":0\r\n")).await;
+}
+
+#[tokio::test]
+async fn a_node_waits_on_for_a_long_command_and_what_it_has_given_up_does_not_run_later() {
+    let member = with_sets().await;
+    let (mut link, mut client) = (Wire::link(&member).await, Wire::to(&member.client).await);
+    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let (union, remove) = (request(&UNION), request(&["DEL", "{b}one"]));
+    link.send(&forward_within("300", 1, &[&union, &remove])).await;
+    // The first answer, and one for each half of the time limit.
+    for _ in 0..4 {
+        link.receives(&answer(1, &[0, 0], b"")).await;
+    }
+    drop(link);
+    member.waits(0).await;
+    drop(turns);
+    client.send(&request(&["EXISTS", "{b}all", "{b}one"])).await;
+    client.receives(b":1\r\n").await;
+}
+
+#[tokio::test]
+async fn a_long_command_does_not_wait_for_its_turn_when_another_node_owns_its_slot() {
+    let member = with_sets().await;
+    let mut link = Wire::link(&member).await;
+    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    link.send(&forward(1, &[&request(&UNION)])).await;
+    link.receives(&answer(1, &[0], b"")).await;
+    let addresses = member.node.resolved.announce.clone();
+    member.configure(addresses, another(), (2, Epoch(EPOCH.0 + 1)));
+    // An empty answer, and one by which the other node sends the command to the new owner.
+    link.receives(&answer(1, &[0], b"")).await;
+    link.receives(&answer(1, &[-1], b"")).await;
+    drop(turns);
+}
+
+#[tokio::test]
+async fn the_time_of_a_long_command_counts_neither_for_it_nor_for_those_behind_it() {
+    let timeout_ms = 300;
+    let member =
+        with_sets_and(Config { forward_timeout_ms: timeout_ms, ..Config::default() }).await;
+    let mut client = Wire::to(&member.client).await;
+    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    client.send(&[request(&UNION), request(&["APPEND", "{b}text", "x"])].concat()).await;
+    member.waits(2).await;
+    tokio::time::sleep(Duration::from_millis(timeout_ms + 1)).await;
+    let slot = Slot::of_key(b"b");
+    for event in [
+        SlotEvent::Move { attempt: ATTEMPT, target: another(), epoch: EPOCH },
+        SlotEvent::Freeze { attempt: ATTEMPT },
+    ] {
+        assert!(member.node.slot_event(slot, event));
+    }
+    drop(turns);
+    let reply = tokio::time::timeout(Duration::from_millis(timeout_ms / 3), client.0.readable());
+    assert!(reply.await.is_err(), "both wait for the slot");
+    assert!(member.node.slot_event(slot, SlotEvent::Cancel { attempt: ATTEMPT }));
+    client.receives(format!(":{}\r\n:1\r\n", 2 * MEMBERS).as_bytes()).await;
+}
+
+#[tokio::test]
+async fn a_client_has_one_turn_at_a_time_and_none_when_it_has_left() {
+    let member = with_sets().await;
+    add_sets(&member, ["{c}one", "{c}other"]).await;
+    let (mut greedy, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let count = |tag: &str| {
+        let sets = ["one", "other"].map(|name| format!("{{{tag}}}{name}"));
+        request(&["SINTERCARD", "2", &sets[0], &sets[1]])
+    };
+    let turns = &member.node.turns_for_long;
+    let [one, rest] = [turns.acquire().await, turns.acquire().await];
+    greedy.send(&[count("b"), count("c")].concat()).await;
+    member.waits(2).await;
+    other.send(&count("b")).await;
+    member.waits(3).await;
+    drop(one);
+    // It comes after all that wait for a turn now.
+    let last = turns.acquire().await;
+    greedy.receives(b":0\r\n").await;
+    other.receives(b":0\r\n").await;
+    member.waits(1).await;
+    // Else the node waits for some seconds: the client may have closed only its sending side.
+    greedy.0.set_zero_linger().expect("an open connection");
+    drop(greedy);
+    member.waits(0).await;
+    drop((last, rest));
+}
+
+#[tokio::test]
+async fn a_stored_union_shows_its_sets_at_one_moment_however_often_they_change() {
+    let member = with_sets().await;
+    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    slow.send(&request(&UNION)).await;
+    let mut added = 0;
+    // Both sets get each new member, the second one first.
+    let add = async {
+        loop {
+            let new = added.to_string();
+            let [second, first] = ["{b}other", "{b}one"].map(|set| request(&["SADD", set, &new]));
+            other.send(&[second, first].concat()).await;
+            other.receives(b":1\r\n:1\r\n").await;
+            added += 1;
+        }
+    };
+    let mut reply = [0; 9];
+    tokio::select! {
+        biased;
+        read = slow.0.read_exact(&mut reply) => drop(read.expect("a reply")),
+        () = add => {}
+    }
+    let size: usize = text(&reply[1..7]).parse().expect("a number");
+    let seen = size - 2 * MEMBERS;
+    assert!(seen <= added + 1, "{seen} of {added}");
+    for (number, is_member) in [(seen.saturating_sub(1), seen > 0), (seen, false)] {
+        slow.send(&request(&["SISMEMBER", "{b}all", &number.to_string()])).await;
+        slow.receives(format!(":{}\r\n", u8::from(is_member)).as_bytes()).await;
+    }
+}
+
+#[tokio::test]
+async fn very_many_members_are_changed_while_no_thread_waits_for_their_slot() {
+    let member = with_sets().await;
+    let mut client = Wire::to(&member.client).await;
+    let names: Vec<String> = (0..MEMBERS).map(|number| number.to_string()).collect();
+    let with_names = |words: &[&str], before_each: &[&str]| {
+        let names = names.iter().flat_map(|name| before_each.iter().copied().chain([&**name]));
+        request(&words.iter().copied().chain(names).collect::<Vec<_>>())
+    };
+    let (all, half) = (format!(":{MEMBERS}\r\n"), format!(":{}\r\n", MEMBERS / 2));
+    let middle = (MEMBERS / 2).to_string();
+    member.node.stats.forget(Default::default());
+    for (command, reply) in [
+        (with_names(&["SADD", "{b}set"], &[]), &*all),
+        (with_names(&["SREM", "{b}set", "x"], &[]), &all),
+        (request(&["EXISTS", "{b}set"]), ":0\r\n"),
+        (with_names(&["HSET", "{b}hash"], &[]), &half),
+        (with_names(&["HDEL", "{b}hash"], &[]), &half),
+        (with_names(&["ZADD", "{b}scores"], &["7"]), &all),
+        (with_names(&["ZADD", "{b}scores", "CH"], &["8"]), &all),
+        (request(&["ZREMRANGEBYRANK", "{b}scores", &middle, "-1"]), &half),
+        (request(&["ZCOUNT", "{b}scores", "8", "8"]), &half),
+        (with_names(&["ZREM", "{b}scores"], &[]), &half),
+        (with_names(&["PFADD", "{b}estimate"], &[]), ":1\r\n"),
+    ] {
+        client.send(&command).await;
+        client.receives(reply.as_bytes()).await;
+    }
+    let locked_micros = stats::get(&member.node.stats.lock_micros_max);
+    assert!(locked_micros < 2000, "{locked_micros} microseconds of processor time");
+}
+
+#[tokio::test]
+async fn a_long_list_is_sorted_into_the_key_that_was_named() {
+    let member = Member::new();
+    member.thaw();
+    let mut client = Wire::to(&member.client).await;
+    let numbers: Vec<String> = (0..20_000).map(|number| number.to_string()).collect();
+    let push = ["RPUSH", "{b}list"].into_iter().chain(numbers.iter().map(String::as_str));
+    client.send(&request(&push.collect::<Vec<_>>())).await;
+    client.receives(b":20000\r\n").await;
+    for (command, reply) in [
+        ("SET {b}sorted old", "+OK\r\n"),
+        ("SORT {b}list DESC STORE {b}sorted", ":20000\r\n"),
+        ("LRANGE {b}sorted 0 0", "*1\r\n$5\r\n19999\r\n"),
+        ("LRANGE {b}list 0 0", "*1\r\n$1\r\n0\r\n"),
+        ("SORT {b}list DESC LIMIT 0 1", "*1\r\n$5\r\n19999\r\n"),
+    ] {
+        client.send(&request(&command.split(' ').collect::<Vec<_>>())).await;
+        client.receives(reply.as_bytes()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_large_string_grows_and_is_taken_while_no_thread_waits_for_its_slot() {
+    let member = Member::new();
+    member.thaw();
+    let mut client = Wire::to(&member.client).await;
+    for (command, reply) in [
+        ("SETRANGE text 50000000 w", ":50000001\r\n"),
+        ("APPEND text x", ":50000002\r\n"),
+        ("APPEND text y", ":50000003\r\n"),
+        ("SETBIT text 400000031 1", ":0\r\n"),
+        ("GETRANGE text -4 -1", "$4\r\nwxy\u{1}\r\n"),
+        ("EXPIRE text 100", ":1\r\n"),
+        ("SETRANGE text 60000000 z", ":60000001\r\n"),
+        ("TTL text", ":100\r\n"),
+        ("GETDEL text", "$60000001\r\n"),
+    ] {
+        client.send(&request(&command.split(' ').collect::<Vec<_>>())).await;
+        client.receives(reply.as_bytes()).await;
+    }
+    let locked_micros = stats::get(&member.node.stats.lock_micros_max);
+    assert!(locked_micros < 2000, "{locked_micros} microseconds of processor time");
+}
+
+#[tokio::test]
+async fn no_change_of_another_client_is_lost_while_very_many_members_are_added() {
+    let member = with_sets().await;
+    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let new: Vec<String> = (0..MEMBERS).map(|number| format!("new:{number}")).collect();
+    let words = ["SADD", "{b}one"].into_iter().chain(new.iter().map(String::as_str));
+    slow.send(&request(&words.collect::<Vec<_>>())).await;
+    let (is_done, mut added) = (Cell::new(false), 0);
+    let wait = async {
+        slow.receives(format!(":{MEMBERS}\r\n").as_bytes()).await;
+        is_done.set(true);
+    };
+    let add = async {
+        while !is_done.get() {
+            other.send(&request(&["SADD", "{b}one", &added.to_string()])).await;
+            other.receives(b":1\r\n").await;
+            added += 1;
+        }
+    };
+    tokio::join!(wait, add);
+    other.send(&request(&["SCARD", "{b}one"])).await;
+    other.receives(format!(":{}\r\n", 2 * MEMBERS + added).as_bytes()).await;
+}
+
+#[tokio::test]
+async fn writes_to_a_slot_wait_while_a_long_command_holds_it_and_reads_go_on() {
+    let member = with_sets().await;
+    let (mut writer, mut reader) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut worker = Wire::to(&member.client).await;
+    reader.send(&request(&["RPUSH", "{b}jobs", "job"])).await;
+    reader.receives(b":1\r\n").await;
+    let hold = BusyGuard::new(&member.node, &member.node.held, &[Slot::of_key(b"b")]);
+    writer.send(&request(&["SADD", "{b}one", "new"])).await;
+    worker.send(&request(&["BLMOVE", "{b}jobs", "{b}taken", "LEFT", "LEFT", "0"])).await;
+    member.waits(2).await;
+    reader.send(&request(&["EXISTS", "{b}taken"])).await;
+    reader.receives(b":0\r\n").await;
+    reader.send(&request(&["SISMEMBER", "{b}one", "new"])).await;
+    reader.receives(b":0\r\n").await;
+    drop(hold);
+    writer.receives(b":1\r\n").await;
+    worker.receives(b"$3\r\njob\r\n").await;
+}
+
+#[tokio::test]
+async fn places_and_bits_are_searched_elsewhere_too_and_stored_under_the_right_key() {
+    let member = Member::new();
+    member.thaw();
+    let mut client = Wire::to(&member.client).await;
+    for first in (0..MEMBERS).step_by(3000) {
+        let places = (first..first + 3000).map(|number| number.to_string());
+        let places = places.flat_map(|place| ["1".to_owned(), "2".to_owned(), place]);
+        let places: Vec<String> = places.collect();
+        let words = ["GEOADD", "{b}places"].into_iter().chain(places.iter().map(String::as_str));
+        client.send(&request(&words.collect::<Vec<_>>())).await;
+        client.receives(b":3000\r\n").await;
+    }
+    let size = format!(":{MEMBERS}\r\n");
+    for (command, reply) in [
+        ("GEORADIUS {b}places 1 2 9 km STORE {b}near", &*size),
+        ("ZCARD {b}near", &*size),
+        ("GEORADIUS {b}places 1 2 9 km COUNT 1 ANY", "*1\r\n$1\r\n0\r\n"),
+        ("GEOSEARCHSTORE {b}near {b}places FROMLONLAT 9 9 BYRADIUS 9999 km", &*size),
+        ("ZCARD {b}places", &*size),
+        ("SETBIT {b}bits 400000000 1", ":0\r\n"),
+        ("BITOP NOT {b}not {b}bits", ":50000001\r\n"),
+        ("BITCOUNT {b}not", ":400000007\r\n"),
+        ("BITPOS {b}bits 1", ":400000000\r\n"),
+    ] {
+        client.send(&request(&command.split(' ').collect::<Vec<_>>())).await;
+        client.receives(reply.as_bytes()).await;
+    }
+    let locked_micros = stats::get(&member.node.stats.lock_micros_max);
+    assert!(locked_micros < 50_000, "{locked_micros} microseconds of processor time");
+}
+
+#[tokio::test]
+async fn a_large_payload_is_restored_while_its_slot_is_unlocked() {
+    let member = with_sets().await;
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["DUMP", "{b}one"])).await;
+    let mut length = Vec::new();
+    while !length.ends_with(b"\r\n") {
+        length.push(client.0.read_u8().await.expect("a reply"));
+    }
+    let length: usize = text(&length[1..length.len() - 2]).parse().expect("a length");
+    let mut payload = vec![0; length + 2];
+    client.0.read_exact(&mut payload).await.expect("a payload");
+    payload.truncate(length);
+    member.node.stats.forget(Default::default());
+    let restore = |option: &[&[u8]]| {
+        let words = [&[b"RESTORE", &b"{b}new"[..], b"0", &payload][..], option].concat();
+        let words = words
+            .iter()
+            .map(|word| [format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        [format!("*{}\r\n", words.len()).into_bytes(), words.collect::<Vec<_>>().concat()].concat()
+    };
+    for (options, reply) in [
+        (&[][..], "+OK\r\n"),
+        (&[], "-BUSYKEY Target key name already exists.\r\n"),
+        (&[&b"REPLACE"[..]], "+OK\r\n"),
+    ] {
+        client.send(&restore(options)).await;
+        client.receives(reply.as_bytes()).await;
+        client.send(&request(&["SCARD", "{b}new"])).await;
+        client.receives(format!(":{MEMBERS}\r\n").as_bytes()).await;
+    }
+    let locked_micros = stats::get(&member.node.stats.lock_micros_max);
+    assert!(locked_micros < 2000, "{locked_micros} microseconds of processor time");
+}
+
+#[tokio::test]
+async fn a_few_bits_of_a_large_string_are_counted_without_a_turn() {
+    let member = Member::new();
+    member.thaw();
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["SETBIT", "bits", "400000000", "1"])).await;
+    client.receives(b":0\r\n").await;
+    let _turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    client.send(&request(&["BITCOUNT", "bits", "-1", "-1"])).await;
+    client.receives(b":1\r\n").await;
+    client.send(&request(&["BITPOS", "bits", "1", "-1"])).await;
+    client.receives(b":400000000\r\n").await;
+}
+
+/// Computes for some tenths of a second, then reads key `b`.
+const LONG_SCRIPT: &str = "for i = 1, 2e7 do end return redis.call('GET', 'b')";
+
+/// Waits until a script or a transaction occupies the slot of key `b`.
+async fn occupied(member: &Member) {
+    let slots = [Slot::of_key(b"b")];
+    while !member.node.occupied.has(&slots) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[tokio::test]
+async fn while_a_long_script_runs_only_commands_on_its_slots_wait() {
+    let member = Member::new();
+    member.thaw();
+    let script = request(&["EVAL", LONG_SCRIPT, "1", "b"]);
+    let (mut client, mut link) = (Wire::to(&member.client).await, Wire::link(&member).await);
+    let (mut reader, mut writer) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    client.send(&script).await;
+    occupied(&member).await;
+    writer.send(&request(&["SET", "b", "x"])).await;
+    link.send(&forward(1, &[&request(&["GET", "b"])])).await;
+    link.send(&forward(2, &[&request(&["GET", "other"])])).await;
+    link.receives(&answer(1, &[0], b"")).await;
+    link.receives(&answer(2, &[5], b"$-1\r\n")).await;
+    reader.send(&request(&["GET", "other"])).await;
+    reader.receives(b"$-1\r\n").await;
+    assert!(member.node.occupied.has(&[Slot::of_key(b"b")]), "the script runs all the while");
+    client.receives(b"$-1\r\n").await;
+    writer.receives(b"+OK\r\n").await;
+}
+
+#[tokio::test]
+async fn a_command_does_not_fail_however_long_a_script_keeps_its_slot() {
+    let member = Member::with(Config { forward_timeout_ms: 20, ..Config::default() });
+    member.thaw();
+    let (mut client, mut link) = (Wire::to(&member.client).await, Wire::link(&member).await);
+    let mut writer = Wire::to(&member.client).await;
+    let script = "for i = 1, 1e8 do end return redis.call('GET', 'b')";
+    client.send(&request(&["EVAL", script, "1", "b"])).await;
+    occupied(&member).await;
+    link.send(&forward_within("100", 1, &[&request(&["APPEND", "b", "x"])])).await;
+    link.receives(&answer(1, &[0], b"")).await;
+    // Its time is over again and again.
+    link.receives(&answer(1, &[0], b"")).await;
+    writer.send(&request(&["SET", "b", "y"])).await;
+    client.receives(b"$-1\r\n").await;
+    writer.receives(b"+OK\r\n").await;
+}
+
+#[tokio::test]
+async fn script_kill_ends_a_script_unless_it_has_written() {
+    let member = Member::new();
+    member.thaw();
+    let (mut client, mut killer) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let kill = request(&["SCRIPT", "KILL"]);
+    killer.send(&kill).await;
+    killer.receives(b"-NOTBUSY No scripts in execution right now.\r\n").await;
+    for (script, killed, reply) in [
+        ("while true do end", "+OK\r\n", "-ERR Script killed by user with SCRIPT KILL."),
+        (
+            "redis.call('SET', KEYS[1], 1) while true do end",
+            "-UNKILLABLE ",
+            "-ERR the script was stopped",
+        ),
+    ] {
+        client.send(&request(&["EVAL", script, "1", "b"])).await;
+        occupied(&member).await;
+        loop {
+            killer.send(&kill).await;
+            let answer = killer.line().await;
+            if answer.starts_with(killed) {
+                break;
+            }
+            assert!(answer.starts_with("-NOTBUSY"), "{answer}");
+        }
+        let answer = client.line().await;
+        assert!(answer.starts_with(reply), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_with_a_new_script_changes_nothing_before_it_is_on_a_thread_of_its_own() {
+    let member = Member::new();
+    member.thaw();
+    let mut client = Wire::to(&member.client).await;
+    let script = request(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "b"]);
+    let words: [&[&str]; 3] = [&["MULTI"], &["INCR", "b"], &["EXEC"]];
+    let [multi, increment, exec] = words.map(request);
+    client.send(&[multi, increment, script, exec].concat()).await;
+    client.receives(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:2\r\n").await;
+}
+
+#[tokio::test]
+async fn a_client_that_waits_for_an_element_gets_one_that_comes_while_a_script_occupies_the_slot() {
+    let member = Member::new();
+    member.thaw();
+    let (mut waiting, mut client) =
+        (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    waiting.send(&request(&["BLPOP", "b", "0"])).await;
+    while !member.node.waiting.has(Slot::of_key(b"b")) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let script = "redis.call('RPUSH', 'b', 'x') for i = 1, 1e7 do end return 1";
+    let script = request(&["EVAL", script, "1", "b"]);
+    client.send(&[&script[..], &script].concat()).await;
+    waiting.receives(b"*2\r\n$1\r\nb\r\n$1\r\nx\r\n").await;
+    client.receives(b":1\r\n:1\r\n").await;
+}
+
+#[tokio::test]
+async fn between_the_long_scripts_of_several_clients_others_are_served() {
+    let member = Member::new();
+    member.thaw();
+    let script = request(&["EVAL", LONG_SCRIPT, "1", "b"]);
+    let mut clients = Vec::new();
+    for _ in 0..4 {
+        let mut client = Wire::to(&member.client).await;
+        client.send(&script).await;
+        clients.push(client);
+    }
+    let mut other = Wire::to(&member.client).await;
+    clients[0].receives(b"$-1\r\n").await;
+    other.send(&request(&["SET", "b", "x"])).await;
+    other.receives(b"+OK\r\n").await;
+    clients[3].receives(b"$1\r\nx\r\n").await;
+}

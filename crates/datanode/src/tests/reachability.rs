@@ -1,0 +1,54 @@
+//! Tests of a node that cannot reach another one.
+
+use super::*;
+
+impl Member {
+    /// Makes `owner` the owner of every slot in this node's view, with its peer port at `peer`.
+    fn give_everything(&self, owner: &Member, peer: &str) {
+        let addresses = Addresses { peer: peer.to_owned(), ..owner.node.resolved.announce.clone() };
+        let (node, state) = (owner.node.me(), MemberState::Active);
+        let slots = SlotsConfig {
+            slots: Slot::all().collect(),
+            epoch: Epoch(2),
+            owner: Some(node.clone()),
+            attempt: None,
+            began: Epoch::default(),
+        };
+        let topology = Topology {
+            generation: Generation(1),
+            instance: 1,
+            from_version: None,
+            version: 2,
+            settings: Default::default(),
+            slots: vec![slots],
+            members: vec![MemberInfo { node, addresses, state, weight: 100, pid: 1 }],
+        };
+        drop(self.node.configure(&topology).expect("a configuration"));
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_reach_an_owner_names_it_until_it_can() {
+    let (member, owner) = (Member::new(), Member::new());
+    let reserved = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let peer = reserved.local_addr().expect("an address").to_string();
+    drop(reserved);
+    member.give_everything(&owner, &peer);
+    tokio::spawn(peer::retry_unreachable(Arc::clone(&member.node)));
+
+    let mut client = Wire::to(&member.client).await;
+    client.send(&OPEN.repeat(3)).await;
+    let lost = async {
+        while member.node.unreachable.ids() != [owner.node.me().id] {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, lost).await.expect("it finds out");
+    let reason = member.node.unreachable.reason(&owner.node.me()).expect("a reason");
+    assert!(reason.contains("no connection from") && reason.contains("refused"), "{reason}");
+
+    crate::server::handshake::listen(&owner.node, tcp::listen(&peer).expect("the same port"));
+    client.receives(&b"$-1\r\n".repeat(3)).await;
+    assert!(member.node.unreachable.ids().is_empty());
+    assert!(stats::get(&owner.node.stats.served_for_others) >= 3);
+}

@@ -1,0 +1,12 @@
+//! The layer `util`.
+
+pub(crate) mod histogram;
+pub(crate) mod job_thread;
+pub(crate) mod lazy_free;
+pub(crate) mod notify;
+pub(crate) mod parse;
+pub(crate) mod rate_limiter;
+pub(crate) mod rate_meter;
+pub(crate) mod socket;
+pub(crate) mod socket_pool;
+pub(crate) mod time_slice;

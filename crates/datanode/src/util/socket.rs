@@ -1,0 +1,356 @@
+//! A connection with input and output buffers, which is read and written independently.
+//!
+//! A client may send a long pipeline before it reads the first reply, so reading continues while replies wait to be
+//! written; only too much output stops it. An idle connection keeps buffers for unfinished data only: while it works it
+//! borrows those of its worker, which stay in the processor's cache.
+
+mod backlog;
+
+use std::future::Future;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use annulet_net::tcp::{self, Parked, TcpStream};
+use annulet_resp::{Attached, LargeArg, Reply, Version};
+use bytes::{Buf, BufMut, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use self::backlog::Backlog;
+
+/// Bytes of the first read: little of a large argument, the rest of which is read into a buffer of its own.
+const READ_BYTES: usize = 16 * 1024;
+/// Bytes of a read after one that filled its buffer.
+const READ_MORE_BYTES: usize = 64 * 1024;
+/// The input buffer never grows by more than this ahead of what has arrived.
+const READ_AHEAD_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A larger buffer is freed instead of being lent again.
+const LENT_BUFFER_BYTES_MAX: usize = 256 * 1024;
+/// Unfinished data up to this size is copied when a buffer is returned; a connection with more keeps the buffer.
+const COPIED_REST_BYTES_MAX: usize = 8 * 1024;
+/// How long a connection that this side closes may take to accept its last replies.
+const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a lingering close waits for the kernel to send the last replies.
+const LINGER_SEND_TIMEOUT: Duration = Duration::from_secs(8);
+/// A lingering close ends when the peer has sent nothing for this long.
+const LINGER_QUIET: Duration = Duration::from_millis(100);
+
+/// A non-blocking connection and its buffers.
+pub(crate) struct Socket {
+    stream: TcpStream,
+    /// Received bytes that are not parsed yet.
+    pub(crate) input: BytesMut,
+    /// The last read filled its buffer.
+    reads_more: bool,
+    /// Bytes to be sent after the backlog.
+    pub(crate) output: BytesMut,
+    /// Shared values to be sent at given places of the output.
+    attached: Attached,
+    /// Bytes to be sent before the output: what the kernel has not taken yet.
+    backlog: Backlog,
+    pub(crate) traffic: Traffic,
+}
+
+/// What a socket has received and sent since its owner last took these counts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Traffic {
+    pub(crate) reads: u64,
+    pub(crate) input_bytes: u64,
+    pub(crate) writes: u64,
+    pub(crate) output_bytes: u64,
+}
+
+/// The buffers of a worker, which its connections borrow one after another.
+#[derive(Debug, Default)]
+pub(crate) struct BufferPool {
+    input: BytesMut,
+    output: BytesMut,
+}
+
+/// A connection that is moved to another thread.
+pub(crate) struct ParkedSocket {
+    stream: Parked,
+    input: BytesMut,
+    output: BytesMut,
+}
+
+/// What to read from a socket.
+pub(crate) enum Read<'a> {
+    Nothing,
+    /// Any bytes, into the input.
+    Input {
+        /// Missing bytes of the request that is being received.
+        missing_bytes: usize,
+    },
+    /// The rest of a large argument.
+    Large(&'a mut LargeArg),
+}
+
+/// The outcome of waiting for a socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Turn {
+    /// Bytes may have been read or written.
+    Moved,
+    /// The peer has closed its sending side.
+    Closed,
+}
+
+impl Socket {
+    pub(crate) fn new(stream: TcpStream) -> Self {
+        Self {
+            stream,
+            input: BytesMut::new(),
+            reads_more: false,
+            output: BytesMut::new(),
+            attached: Attached::default(),
+            backlog: Backlog::default(),
+            traffic: Traffic::default(),
+        }
+    }
+
+    /// Takes the connection out of the runtime of this thread, with its buffers.
+    ///
+    /// # Errors
+    /// When it is broken.
+    pub(crate) fn park(mut self) -> io::Result<ParkedSocket> {
+        debug_assert!(
+            self.attached.is_empty() && self.backlog.is_empty(),
+            "only the output is taken along"
+        );
+        let (input, output) = (std::mem::take(&mut self.input), std::mem::take(&mut self.output));
+        Ok(ParkedSocket { stream: Parked::new(self.stream)?, input, output })
+    }
+
+    /// The number of bytes that wait to be sent.
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.backlog.bytes() + self.output.len() + self.attached.bytes()
+    }
+
+    /// Bytes of memory that the buffers take. A value that several connections are sending counts in equal parts.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.input.capacity() + self.held_output_bytes()
+    }
+
+    /// Returns the part of [`memory_bytes`](Self::memory_bytes) that replies take.
+    pub(crate) fn held_output_bytes(&self) -> usize {
+        self.output.capacity() + self.backlog.memory_bytes()
+    }
+
+    /// Whether [`memory_bytes`](Self::memory_bytes) may grow without a read or a write.
+    pub(crate) fn is_sharing(&self) -> bool {
+        self.backlog.is_shared()
+    }
+
+    /// Returns a reply that is appended to the output.
+    pub(crate) fn reply(&mut self, version: Version) -> Reply<'_> {
+        Reply::attaching(&mut self.output, &mut self.attached, version)
+    }
+
+    /// Truncates the output to `length` bytes.
+    pub(crate) fn truncate_output(&mut self, length: usize) {
+        self.output.truncate(length);
+        self.attached.truncate(length);
+    }
+
+    /// Takes the worker's buffers where this connection has none of its own.
+    pub(crate) fn borrow_from(&mut self, lender: &mut BufferPool) {
+        if self.input.capacity() == 0 {
+            self.input = std::mem::take(&mut lender.input);
+        }
+        if self.output.capacity() == 0 {
+            self.output = std::mem::take(&mut lender.output);
+        }
+    }
+
+    /// Returns the buffers to the worker; unfinished data moves to buffers of the connection.
+    pub(crate) fn return_to(&mut self, lender: &mut BufferPool) {
+        if self.input.is_empty() {
+            give_back(&mut self.input, &mut lender.input);
+        } else if self.input.len() <= COPIED_REST_BYTES_MAX {
+            let rest = rest_of(&mut self.input);
+            give_back(&mut self.input, &mut lender.input);
+            self.input = rest;
+        }
+        self.put_by();
+        give_back(&mut self.output, &mut lender.output);
+    }
+
+    /// Moves unsent output to the backlog.
+    fn put_by(&mut self) {
+        self.put_by_attached();
+        self.backlog.take(&mut self.output);
+    }
+
+    /// Moves the output to the backlog if shared values are attached to it, since it has to be sent in several pieces.
+    fn put_by_attached(&mut self) {
+        if !self.attached.is_empty() {
+            self.backlog.take_attached(&mut self.output, &mut self.attached);
+        }
+    }
+
+    /// Frees a buffer that is empty and has become large. For connections that do not borrow buffers.
+    pub(crate) fn trim(&mut self) {
+        for buffer in [&mut self.input, &mut self.output] {
+            if buffer.is_empty() && buffer.capacity() > LENT_BUFFER_BYTES_MAX {
+                *buffer = BytesMut::new();
+            }
+        }
+    }
+
+    /// Writes as much as the kernel takes at once.
+    ///
+    /// # Errors
+    /// When the connection is broken.
+    pub(crate) fn write_ready(&mut self) -> io::Result<usize> {
+        let mut total = 0;
+        self.put_by_attached();
+        loop {
+            let written = match self.backlog.is_empty() {
+                true if self.output.is_empty() => break,
+                true => self.stream.try_write(&self.output),
+                false => self.stream.try_write_vectored(&self.backlog.slices(&self.output)),
+            };
+            match written {
+                Ok(count) => {
+                    self.sent(count);
+                    total += count;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(total)
+    }
+
+    fn sent(&mut self, count: usize) {
+        self.traffic.writes += 1;
+        self.traffic.output_bytes += count as u64;
+        let count = self.backlog.sent(count);
+        // `clear` keeps the beginning of the buffer, which `advance` would move.
+        match count == self.output.len() {
+            true => self.output.clear(),
+            false => self.output.advance(count),
+        }
+    }
+
+    /// Waits until the socket can be read (if `read`) or written (if there is output), and does so once.
+    /// `missing_bytes` is what the request under way still lacks. Cancel safe.
+    ///
+    /// # Errors
+    /// When the connection is broken.
+    pub(crate) async fn turn(&mut self, read: bool, missing_bytes: usize) -> io::Result<Turn> {
+        std::future::poll_fn(|cx| {
+            let into = if read { Read::Input { missing_bytes } } else { Read::Nothing };
+            self.poll_turn(cx, into)
+        })
+        .await
+    }
+
+    /// Polls [`turn`](Self::turn).
+    pub(crate) fn poll_turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: Read<'_>,
+    ) -> Poll<io::Result<Turn>> {
+        let written = self.poll_write(cx)?;
+        if let Poll::Ready(turn) = self.poll_read(cx, read)? {
+            return Poll::Ready(Ok(turn));
+        }
+        written.map(|()| Ok(Turn::Moved))
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.put_by_attached();
+        let stream = Pin::new(&mut self.stream);
+        let written = match self.backlog.is_empty() {
+            true if self.output.is_empty() => return Poll::Pending,
+            true => stream.poll_write(cx, &self.output),
+            false => stream.poll_write_vectored(cx, &self.backlog.slices(&self.output)),
+        };
+        let count = ready!(written)?;
+        self.sent(count);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>, read: Read<'_>) -> Poll<io::Result<Turn>> {
+        let count = match read {
+            Read::Nothing => return Poll::Pending,
+            Read::Input { missing_bytes } => {
+                let least = if self.reads_more { READ_MORE_BYTES } else { READ_BYTES };
+                let most = missing_bytes.clamp(least, READ_AHEAD_BYTES_MAX);
+                self.input.reserve(most);
+                let mut room = (&mut self.input).limit(most);
+                let count = ready!(pin!(self.stream.read_buf(&mut room)).poll(cx))?;
+                self.reads_more = count >= READ_BYTES;
+                count
+            }
+            Read::Large(large) => {
+                let mut rest = large.spare();
+                ready!(pin!(self.stream.read_buf(&mut rest)).poll(cx))?
+            }
+        };
+        self.traffic.reads += 1;
+        self.traffic.input_bytes += count as u64;
+        Poll::Ready(Ok(if count == 0 { Turn::Closed } else { Turn::Moved }))
+    }
+
+    /// Sends the rest of the output and closes the sending side, within [`LAST_WORDS_TIMEOUT`].
+    pub(crate) async fn finish(&mut self) {
+        let last_words = async {
+            while self.unsent_bytes() > 0 && self.turn(false, 0).await.is_ok() {}
+            let _ = self.stream.shutdown().await;
+        };
+        let _ = tokio::time::timeout(LAST_WORDS_TIMEOUT, last_words).await;
+    }
+
+    /// Closes a connection whose output is written and whose peer may still send, and discards what arrives meanwhile.
+    /// Input for a closed socket would reset the connection, which destroys the replies that the kernel has not sent.
+    pub(crate) async fn linger(&mut self) {
+        let sent = tokio::time::timeout(LINGER_SEND_TIMEOUT, tcp::all_sent(&self.stream));
+        tokio::select! {
+            biased;
+            _ = sent => {}
+            () = self.discard(LINGER_SEND_TIMEOUT) => {}
+        }
+        let _ = self.stream.shutdown().await;
+        let _ = tokio::time::timeout(LAST_WORDS_TIMEOUT, self.discard(LINGER_QUIET)).await;
+    }
+
+    /// Reads and drops input until the peer closes its sending side or sends nothing for `quiet`.
+    async fn discard(&mut self, quiet: Duration) {
+        while let Ok(Ok(Turn::Moved)) = tokio::time::timeout(quiet, self.turn(true, 0)).await {
+            self.input.clear();
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+impl ParkedSocket {
+    /// Brings the connection into the runtime of this thread.
+    ///
+    /// # Errors
+    /// When it is broken.
+    pub(crate) fn wake(self) -> io::Result<Socket> {
+        let Self { stream, input, output } = self;
+        Ok(Socket { input, output, ..Socket::new(stream.wake()?) })
+    }
+}
+
+/// Takes the content out of a buffer: by a copy when it is small, so that the buffer can be lent again.
+fn rest_of(buffer: &mut BytesMut) -> BytesMut {
+    if buffer.len() > COPIED_REST_BYTES_MAX {
+        return std::mem::take(buffer);
+    }
+    let rest = BytesMut::from(&buffer[..]);
+    buffer.clear();
+    rest
+}
+
+fn give_back(buffer: &mut BytesMut, lent: &mut BytesMut) {
+    if lent.capacity() == 0 && buffer.capacity() <= LENT_BUFFER_BYTES_MAX {
+        *lent = std::mem::take(buffer);
+    } else {
+        *buffer = BytesMut::new();
+    }
+}

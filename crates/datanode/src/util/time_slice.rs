@@ -1,0 +1,39 @@
+//! Fairness between the connections of one worker.
+
+use annulet_net::clock;
+
+/// How long a task works before other tasks of its thread run, in microseconds.
+const STRETCH_MICROS: u64 = 250;
+/// Steps after which other tasks run in any case: in the simulator work takes no time.
+const STEPS_MAX: u32 = 128;
+
+/// Long work that is done in steps, with pauses for other tasks of its thread.
+pub(crate) struct TimeSlice {
+    began_micros: u64,
+    steps: u32,
+}
+
+impl TimeSlice {
+    /// Starts the first stretch.
+    pub(crate) fn new() -> Self {
+        Self { began_micros: clock::unix_micros(), steps: 0 }
+    }
+
+    /// Lets other tasks run if it is their turn. Call it after each step, with no slot locked. True: others have run.
+    pub(crate) async fn step(&mut self) -> bool {
+        self.steps += 1;
+        let worked_micros = clock::unix_micros().abs_diff(self.began_micros);
+        let is_over = worked_micros >= STRETCH_MICROS || self.steps >= STEPS_MAX;
+        if is_over {
+            tokio::task::yield_now().await;
+            *self = Self::new();
+        }
+        is_over
+    }
+}
+
+/// Ends a connection's turn when it has had more than its share. tokio's own budget does not count reads from a socket
+/// that is always ready, so that one busy connection would keep its worker for itself.
+pub(crate) async fn turn() {
+    tokio::task::coop::consume_budget().await;
+}
