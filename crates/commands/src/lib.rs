@@ -51,34 +51,34 @@ mod table;
 
 pub use annulet_catalogue::{Flags, Keys, Merge, Positions};
 pub use annulet_scripting::Sha1;
-pub use awaited::Awaited;
-pub use call::{call, check_in_transaction};
-pub use context::{Allowance, Cloned, Context, InnerCalls, Message, ReceiverCounter, SlotContext};
-pub use database::{check_flush_within_reach, only_alone};
-pub use events::{EventClass, EventClasses, Events, KeyEvent};
-pub use expiry::Expiry;
-pub use gather::{Gather, Mark};
-pub use glob::{Glob, Matching};
-pub use group::Group;
-pub use key::scan::{Scan, ScanCursor, Scanned};
-pub use key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, Transfer, VALUE};
-pub use scripting::{
+pub use api::blocking::Awaited;
+pub use dispatch::call::{call, check_in_transaction};
+pub use api::context::{Allowance, Cloned, Context, InnerCalls, Message, ReceiverCounter, SlotContext};
+pub use api::database::{check_flush_within_reach, only_alone};
+pub use api::events::{EventClass, EventClasses, Events, KeyEvent};
+pub use api::expiry::Expiry;
+pub use api::partial_result::{Gather, Mark};
+pub use util::glob::{Glob, Matching};
+pub use api::group::Group;
+pub use families::key::scan::{Scan, ScanCursor, Scanned};
+pub use families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, Transfer, VALUE};
+pub use families::scripting::{
     CachedScript, Killed, RunningScripts, ScriptCache, ScriptSource, is_script_flush, lua_bytes,
     no_script,
 };
-pub use server::info::is_info_section_wanted;
-pub use server::{
+pub use families::server::info::is_info_section_wanted;
+pub use families::server::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Server,
     SlowCommand, Unblocked,
 };
-pub use session::{Session, SessionContext};
-pub use spec::{
+pub use api::session::{Session, SessionContext};
+pub use api::spec::{
     Arity, Blocking, ChannelKind, KeysRun, Outcome, PubSub, Run, SessionRun, SlotRun, SlotsCheck,
     Spec, Transaction,
 };
-pub use string::lcs::{Comparison, Lcs};
-pub use table::{TABLE, find, number, resolve, unsupported_reason};
-pub use transactions::{
+pub use families::string::lcs::{Comparison, Lcs};
+pub use dispatch::table::{TABLE, find, number, resolve, unsupported_reason};
+pub use families::transactions::{
     EXEC_PARTS, Part, UNWATCH_KEYS, WATCH_KEYS, exec_abort, find_internal, scripts_named_by,
 };
 

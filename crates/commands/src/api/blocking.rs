@@ -1,0 +1,50 @@
+//! What blocking commands wait for.
+
+use annulet_resp::Args;
+use annulet_store::value::Type;
+
+use crate::api::context::Context;
+use crate::api::spec::{Blocking, Run, Spec};
+
+/// What a blocking command waits for. It does not run again before: until then a value of another type is no error.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Awaited {
+    /// A value of this type in one of the keys.
+    Value(Type),
+    /// A value of this type in the first key. The second one is the destination.
+    Source(Type),
+    /// Any change of a key: the client is told when its consumer group is gone.
+    Change,
+}
+
+impl Spec {
+    /// Returns the positions of the keys for which a request waits; none if the command does not block.
+    pub fn awaited_keys(&self, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
+        let count = match self.run {
+            Run::Blocking(Blocking { awaits: Awaited::Source(_), .. }) => 1,
+            Run::Blocking(_) => usize::MAX,
+            _ => 0,
+        };
+        self.keys.positions(args).take(count)
+    }
+
+    /// Returns whether the command takes what it waits for, so that no other client gets it.
+    pub fn takes_awaited(&self) -> bool {
+        let Run::Blocking(Blocking { awaits, .. }) = self.run else { return false };
+        self.is_write() && awaits != Awaited::Change
+    }
+
+    /// Returns whether a request that waits has to run again, with the present values of its keys.
+    pub fn ends_wait(&self, cx: &mut Context<'_>, args: Args<'_>) -> bool {
+        let Run::Blocking(Blocking { awaits, .. }) = self.run else { return false };
+        match awaits {
+            Awaited::Value(awaited) | Awaited::Source(awaited) => {
+                let mut types = self
+                    .awaited_keys(args)
+                    .filter_map(|at| cx.value(args.at(at)).map(|value| value.type_of()));
+                types.any(|found| found == awaited)
+            }
+            Awaited::Change => true,
+        }
+    }
+}

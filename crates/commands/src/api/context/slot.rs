@@ -1,0 +1,38 @@
+//! What a command that runs on every slot of the cluster sees of one slot.
+
+use annulet_store::{Db, Entries, EntryRef, UnixMillis};
+
+/// One slot, for a command that runs on every slot of the cluster.
+pub struct SlotContext<'a> {
+    /// The moment at which the command runs.
+    pub now: UnixMillis,
+    /// The client's database.
+    pub db: Db,
+    /// Random bits, the same for some or all slots.
+    pub random: u64,
+    /// 0 at first, then what the last call on this slot returned: see [`SlotRun`](crate::api::spec::SlotRun).
+    pub position: u64,
+    /// The slot, locked by the caller.
+    pub entries: Entries<'a>,
+}
+
+/// Entries that one call on a slot looks at, at most.
+const ENTRIES_PER_CALL: usize = 512;
+/// Bytes of keys after which a call on a slot ends.
+const KEY_BYTES_PER_CALL: usize = 64 * 1024;
+
+impl SlotContext<'_> {
+    /// Passes entries of the database to `visit`, from `position` on, as many as one call may look at. Returns where to go on.
+    pub(crate) fn walk(&self, mut visit: impl FnMut(&[u8], EntryRef<'_>)) -> Option<u64> {
+        let (mut position, mut looked_at, mut key_bytes) = (self.position, 0, 0);
+        while looked_at < ENTRIES_PER_CALL && key_bytes < KEY_BYTES_PER_CALL {
+            let step = self.entries.scan(self.now, self.db, position, |key, entry| {
+                key_bytes += key.len();
+                visit(key, entry);
+            });
+            looked_at += step.examined.max(1);
+            position = step.next?;
+        }
+        Some(position)
+    }
+}

@@ -1,0 +1,169 @@
+//! The names of events, by command. Most events are called like their command, and belong to its type.
+
+use annulet_resp::Args;
+
+use super::{Changed, EventClass, Events};
+use crate::api::group::Group;
+use crate::families::key::transfer::COPY_TO;
+use crate::api::spec::Spec;
+
+/// The class and the name of an event.
+type Name = (EventClass, &'static str);
+
+/// Adds the events of a command that has made these changes.
+pub(super) fn add(events: &mut Events, spec: &Spec, args: Args<'_>, changed: &[Changed<'_>]) {
+    match (spec.name, changed) {
+        // A flush has no events. Readers of a group report new consumers themselves.
+        ("flushall" | "flushdb" | "xack" | "xautoclaim" | "xclaim" | "xreadgroup", _) => {}
+        ("rename" | "renamenx", [from, to]) => {
+            events.add(EventClass::New, to.db, "new", to.key);
+            events.add(EventClass::Generic, from.db, "rename_from", from.key);
+            events.add(EventClass::Generic, to.db, "rename_to", to.key);
+        }
+        // Each database may be in a slot of its own, or on another node.
+        ("move", _) => {
+            let (from, to): (Vec<_>, Vec<_>) = changed.iter().partition(|it| it.is_removed);
+            to.iter().for_each(|it| events.add(EventClass::New, it.db, "new", it.key));
+            from.iter().for_each(|it| events.add(EventClass::Generic, it.db, "move_from", it.key));
+            to.iter().for_each(|it| events.add(EventClass::Generic, it.db, "move_to", it.key));
+        }
+        ("copy", [to]) => {
+            events.add(EventClass::New, to.db, "new", to.key);
+            events.add(EventClass::Generic, to.db, "copy_to", to.key);
+        }
+        ("lmove" | "blmove" | "rpoplpush" | "brpoplpush", [source, ..]) => {
+            let (pop, push) = ends_of_move(args);
+            let destination = changed.last().unwrap_or(source);
+            add_change(events, destination, &[(EventClass::List, push)]);
+            add_change(events, source, &[(EventClass::List, pop)]);
+        }
+        ("smove", [source, rest @ ..]) => {
+            add_change(events, source, &[(EventClass::Set, "srem")]);
+            rest.iter().for_each(|it| add_change(events, it, &[(EventClass::Set, "sadd")]));
+        }
+        _ => {
+            let (name, deadline) = (name(spec, args), deadline(spec, args));
+            let names = [Some(name), deadline].into_iter().flatten().collect::<Vec<_>>();
+            changed.iter().for_each(|change| add_change(events, change, &names));
+        }
+    }
+}
+
+/// Adds the events of one key: `new` before the given ones if it did not exist, `del` after them if it is gone.
+fn add_change(events: &mut Events, change: &Changed<'_>, names: &[Name]) {
+    let &Changed { db, key, is_new, is_removed, exists } = change;
+    if is_new {
+        events.add(EventClass::New, db, "new", key);
+    }
+    if exists || !is_removed {
+        names.iter().for_each(|&(class, name)| events.add(class, db, name, key));
+    }
+    if !exists {
+        events.add(EventClass::Generic, db, "del", key);
+    }
+}
+
+/// Returns the event of a command that has changed the value of a key.
+fn name(spec: &Spec, args: Args<'_>) -> Name {
+    let name = match spec.name {
+        "setnx" | "setex" | "psetex" | "getset" | "mset" | "msetnx" | "bitop" => "set",
+        "incr" | "decr" | "decrby" => "incrby",
+        "bitfield" => "setbit",
+        "pfmerge" => "pfadd",
+        "getex" if is_word(args, 2, "persist") => return (EventClass::Generic, "persist"),
+        "getex" => return (EventClass::Generic, "expire"),
+        "expireat" | "pexpire" | "pexpireat" => "expire",
+        "sort" => return (EventClass::List, "sortstore"),
+        "hmset" | "hsetnx" | "hsetex" => "hset",
+        "hgetdel" => "hdel",
+        "hgetex" if is_word(args, 2, "persist") => "hpersist",
+        "hgetex" | "hexpireat" | "hpexpire" | "hpexpireat" => "hexpire",
+        "lpushx" => "lpush",
+        "rpushx" => "rpush",
+        "blpop" => "lpop",
+        "brpop" => "rpop",
+        "lmpop" | "blmpop" if is_word(args, after_keys(spec, args), "left") => "lpop",
+        "lmpop" | "blmpop" => "rpop",
+        "zmpop" | "bzmpop" if is_word(args, after_keys(spec, args), "min") => "zpopmin",
+        "zmpop" | "bzmpop" | "bzpopmax" => "zpopmax",
+        "bzpopmin" => "zpopmin",
+        "zincrby" => "zincr",
+        "zadd" if is_increment(args) => "zincr",
+        "geoadd" => "zadd",
+        "georadius" | "georadiusbymember" => "georadiusstore",
+        "xgroup|create" => "xgroup-create",
+        "xgroup|createconsumer" => "xgroup-createconsumer",
+        "xgroup|delconsumer" => "xgroup-delconsumer",
+        "xgroup|destroy" => "xgroup-destroy",
+        "xgroup|setid" => "xgroup-setid",
+        name => name,
+    };
+    let class = match spec.group {
+        Group::String | Group::Bitmap | Group::HyperLogLog => EventClass::String,
+        Group::List => EventClass::List,
+        Group::Set => EventClass::Set,
+        Group::Hash => EventClass::Hash,
+        Group::SortedSet | Group::Geo => EventClass::SortedSet,
+        Group::Stream => EventClass::Stream,
+        _ => EventClass::Generic,
+    };
+    (class, name)
+}
+
+/// Returns the second event of a command that has set a value together with a deadline.
+fn deadline(spec: &Spec, args: Args<'_>) -> Option<Name> {
+    let has_deadline =
+        |from| ["ex", "px", "exat", "pxat"].iter().any(|it| has_option(args, from, it));
+    match spec.name {
+        "setex" | "psetex" => Some((EventClass::Generic, "expire")),
+        "set" if has_deadline(3) => Some((EventClass::Generic, "expire")),
+        "hsetex" if has_deadline(2) => Some((EventClass::Hash, "hexpire")),
+        _ => None,
+    }
+}
+
+/// Returns the names of the two events of a command that moves an element between lists.
+fn ends_of_move(args: Args<'_>) -> (&'static str, &'static str) {
+    // RPOPLPUSH and BRPOPLPUSH have no words for the ends.
+    (
+        if is_word(args, 3, "left") { "lpop" } else { "rpop" },
+        if is_word(args, 4, "right") { "rpush" } else { "lpush" },
+    )
+}
+
+/// Returns whether the argument at a position is this word.
+fn is_word(args: Args<'_>, at: usize, word: &str) -> bool {
+    args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Returns whether one of the options from `from` on is this word.
+fn has_option(args: Args<'_>, from: usize, word: &str) -> bool {
+    let mut options = (from..args.len()).take_while(|at| !is_word(args, *at, "fields"));
+    options.any(|at| is_word(args, at, word))
+}
+
+/// Returns whether INCR is among the options of ZADD, which come before the first score.
+fn is_increment(args: Args<'_>) -> bool {
+    let is_option = |at| ["nx", "xx", "gt", "lt", "ch"].iter().any(|it| is_word(args, at, it));
+    (2..args.len()).find(|at| !is_option(*at)).is_some_and(|at| is_word(args, at, "incr"))
+}
+
+/// Returns the position after the keys of a command such as LMPOP.
+fn after_keys(spec: &Spec, args: Args<'_>) -> usize {
+    spec.keys.positions(args).last().map_or(args.len(), |last| last + 1)
+}
+
+/// Returns whether the command reports a key that it has looked for and that does not exist. Commands that only write to it do
+/// not.
+pub(super) fn reports_miss(spec: &Spec, args: Args<'_>, key: &[u8]) -> bool {
+    match spec.name {
+        "getset" | "getdel" | "getex" | "bitop" | "pfmerge" | "sort" => true,
+        "set" => has_option(args, 3, "get"),
+        "bitfield" => !has_option(args, 2, "set") && !has_option(args, 2, "incrby"),
+        "copy" => args.get(1) == Some(key) && args.name() != COPY_TO.name.as_bytes(),
+        "georadius" | "georadiusbymember" => true,
+        "memory|usage" => false,
+        name if name.starts_with("object|") => false,
+        name => !spec.is_write() || name.ends_with("store"),
+    }
+}

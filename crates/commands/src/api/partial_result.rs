@@ -1,0 +1,225 @@
+//! The partial result of a command that runs on every slot of the cluster, and its encoding between nodes.
+//!
+//! Encoded: the count as 8 bytes, then each item as 4 bytes of length and the item. Integers are little endian.
+
+use annulet_store::Detached;
+
+use crate::util::glob::{Glob, Matching};
+
+const COUNT_BYTES: usize = 8;
+const LENGTH_BYTES: usize = 4;
+/// Capacity of the candidates' buffer that is kept while it is empty, in bytes.
+const CANDIDATES_KEPT_BYTES_MAX: usize = 64 * 1024;
+
+/// A count, a list of byte strings, and what is to be freed once no slot is locked any more.
+#[derive(Default)]
+pub struct Gather {
+    /// The sum of the counts of all slots.
+    pub count: i64,
+    /// Entries taken out of the store. The caller drops them outside every lock; they do not travel.
+    pub garbage: Vec<Detached>,
+    items: Vec<u8>,
+    items_len: usize,
+    /// Keys that are still to be compared with a pattern, in the form of items.
+    candidates: Vec<u8>,
+    /// Where the next candidate begins.
+    compared_bytes: usize,
+    /// Progress of the comparison of the next candidate.
+    matching: Matching,
+}
+
+/// A position to go back to: see [`Gather::truncate`].
+#[derive(Clone, Copy)]
+pub struct Mark {
+    count: i64,
+    items_bytes: usize,
+    items_len: usize,
+}
+
+impl Gather {
+    /// Creates an empty result.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds one item.
+    ///
+    /// # Panics
+    /// When the item is 4 GiB or longer, which no key or value can be.
+    pub fn push(&mut self, item: &[u8]) {
+        write_item(&mut self.items, item);
+        self.items_len += 1;
+    }
+
+    /// Adds a key that becomes an item if it matches a pattern. Comparing may take long, so [`compare`](Self::compare) does it
+    /// when no slot is locked.
+    pub fn push_candidate(&mut self, key: &[u8]) {
+        write_item(&mut self.candidates, key);
+    }
+
+    /// Compares candidates with the pattern, for about as long as it takes to read `bytes` bytes, and adds those that match as
+    /// items. Returns false when there are more to compare.
+    pub fn compare(&mut self, pattern: &Glob<'_>, mut bytes: usize) -> bool {
+        while let Some((key, _)) = split_item(&self.candidates[self.compared_bytes..]) {
+            let cost = LENGTH_BYTES + key.len();
+            let Some(matches) = pattern.go_on(&mut self.matching, key, bytes) else { return false };
+            if matches {
+                write_item(&mut self.items, key);
+                self.items_len += 1;
+            }
+            self.matching = Matching::default();
+            self.compared_bytes += cost;
+            if bytes <= cost {
+                return self.compared_bytes == self.candidates.len();
+            }
+            bytes -= cost;
+        }
+        self.candidates.clear();
+        self.candidates.shrink_to(CANDIDATES_KEPT_BYTES_MAX);
+        self.compared_bytes = 0;
+        true
+    }
+
+    /// Returns the current position, for [`truncate`](Self::truncate).
+    pub fn mark(&self) -> Mark {
+        Mark { count: self.count, items_bytes: self.items.len(), items_len: self.items_len }
+    }
+
+    /// Removes what was added since `mark`, except the garbage.
+    pub fn truncate(&mut self, mark: Mark) {
+        (self.count, self.items_len) = (mark.count, mark.items_len);
+        self.items.truncate(mark.items_bytes);
+        self.candidates.clear();
+        (self.compared_bytes, self.matching) = (0, Matching::default());
+    }
+
+    /// Returns the number of items.
+    pub fn items_len(&self) -> usize {
+        self.items_len
+    }
+
+    /// Returns how many bytes the items take in encoded form.
+    pub fn items_bytes(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Returns the items in the order in which they were added.
+    pub fn items(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = self.items.as_slice();
+        std::iter::from_fn(move || {
+            let (item, tail) = split_item(rest)?;
+            rest = tail;
+            Some(item)
+        })
+    }
+
+    /// Adds the result of another part of the cluster.
+    pub fn merge(&mut self, other: &Self) {
+        self.count = self.count.saturating_add(other.count);
+        self.items.extend_from_slice(&other.items);
+        self.items_len += other.items_len;
+    }
+
+    /// Adds the result of another part of the cluster, without a copy if this one is empty.
+    pub fn absorb(&mut self, other: Self) {
+        match self.items.is_empty() {
+            true => {
+                (self.items, self.items_len) = (other.items, other.items_len);
+                self.count = self.count.saturating_add(other.count);
+            }
+            false => self.merge(&other),
+        }
+    }
+
+    /// Appends the encoded form, without the garbage.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve(COUNT_BYTES + self.items.len());
+        out.extend_from_slice(&self.count.to_le_bytes());
+        out.extend_from_slice(&self.items);
+    }
+
+    /// Reads the encoded form; `None` when the bytes are not one.
+    pub fn decode(encoded: &[u8]) -> Option<Self> {
+        let (count, items) = encoded.split_first_chunk::<COUNT_BYTES>()?;
+        let mut rest = items;
+        let mut items_len = 0;
+        while !rest.is_empty() {
+            (_, rest) = split_item(rest)?;
+            items_len += 1;
+        }
+        let count = i64::from_le_bytes(*count);
+        Some(Self { count, items: items.to_vec(), items_len, ..Self::default() })
+    }
+}
+
+fn write_item(out: &mut Vec<u8>, item: &[u8]) {
+    let length = u32::try_from(item.len()).expect("an item is shorter than 4 GiB");
+    out.extend_from_slice(&length.to_le_bytes());
+    out.extend_from_slice(item);
+}
+
+/// Returns the first item and what follows it; `None` at the end, or when the bytes stop early.
+fn split_item(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = encoded.split_first_chunk::<LENGTH_BYTES>()?;
+    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample() -> Gather {
+        let mut gather = Gather::new();
+        gather.count = -7;
+        for item in [&b"one"[..], b"", b"\x00\xff\r\n"] {
+            gather.push(item);
+        }
+        gather
+    }
+
+    #[test]
+    fn what_is_encoded_is_decoded() {
+        let mut bytes = Vec::new();
+        sample().encode(&mut bytes);
+        let decoded = Gather::decode(&bytes).unwrap();
+        assert_eq!((decoded.count, decoded.items_len()), (-7, 3));
+        assert_eq!(decoded.items().collect::<Vec<_>>(), [&b"one"[..], b"", b"\x00\xff\r\n"]);
+    }
+
+    #[test]
+    fn an_encoded_form_cut_inside_an_item_is_refused() {
+        let mut bytes = Vec::new();
+        sample().encode(&mut bytes);
+        let ends_of_items = [8, 15, 19, 27];
+        for end in 0..bytes.len() {
+            assert_eq!(
+                Gather::decode(&bytes[..end]).is_some(),
+                ends_of_items.contains(&end),
+                "cut at {end}"
+            );
+        }
+    }
+
+    #[test]
+    fn candidates_become_items_when_they_match_however_often_the_comparison_stops() {
+        let pattern = Glob::new(b"*aab*").unwrap();
+        for bytes in [1, 7, 100] {
+            let mut gather = Gather::new();
+            let mark = gather.mark();
+            for key in [&b"aaaaaaaaaaab"[..], b"", b"aaaaaaaaaaa", b"aab"] {
+                gather.push_candidate(key);
+            }
+            while !gather.compare(&pattern, bytes) {}
+            assert_eq!(gather.items().collect::<Vec<_>>(), [&b"aaaaaaaaaaab"[..], b"aab"]);
+            gather.truncate(mark);
+            assert!(gather.compare(&pattern, bytes) && gather.items().next().is_none());
+        }
+    }
+
+    #[test]
+    fn merging_adds_counts_and_joins_items() {
+        let mut gather = sample();
+        gather.merge(&sample());
+        assert_eq!((gather.count, gather.items_len(), gather.items().count()), (-14, 6, 6));
+    }
+}

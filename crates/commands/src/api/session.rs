@@ -1,0 +1,169 @@
+//! The state of one client connection, as far as commands read and change it.
+
+use annulet_resp::Version;
+use annulet_store::Db;
+
+use crate::api::server::{ClientSnapshot, Server};
+
+/// One client connection. Plain data: the DataNode owns it and does what the fields ask for.
+#[derive(Clone, Debug)]
+pub struct Session {
+    /// Unique among the connections of this process since its start, and never used again.
+    pub id: u64,
+    /// The database that the connection has selected.
+    pub db: Db,
+    /// The protocol version in which replies are written.
+    pub version: Version,
+    /// The name that `CLIENT SETNAME` has given the connection, or empty.
+    pub name: Vec<u8>,
+    /// The name of the client library, as set by `CLIENT SETINFO LIB-NAME`.
+    pub lib_name: Vec<u8>,
+    /// The version of the client library, as set by `CLIENT SETINFO LIB-VER`.
+    pub lib_version: Vec<u8>,
+    /// Which requests are answered, as set by `CLIENT REPLY`.
+    pub(crate) replies: Replies,
+    /// Whether the connection is kept when others are closed to free memory, as set by `CLIENT NO-EVICT`.
+    pub no_evict: bool,
+    /// Whether keys that the connection reads are not marked as used, as set by `CLIENT NO-TOUCH`.
+    pub no_touch: bool,
+    /// Whether the client may send any command: it is authenticated, or no password is configured. Initially set by the
+    /// DataNode.
+    pub authenticated: bool,
+    /// Wrong passwords that the connection has sent before the right one.
+    pub(crate) wrong_passwords: u32,
+    /// Whether the next request has to wait a second. Set by a wrong password, and reset by the DataNode when the time is over.
+    pub slowed_down: bool,
+    /// The numbers of channels, patterns and sharded channels to which the connection has subscribed, 65535 at most. The
+    /// DataNode keeps them up to date.
+    pub subscriptions: [u16; 3],
+    /// Whether the connection is to be closed after the replies so far.
+    pub closing: bool,
+    /// The client's address, `host:port`.
+    pub remote: Box<str>,
+    /// The address the client connected to, `host:port`.
+    pub local: Box<str>,
+    /// The file descriptor of the socket, for `CLIENT LIST`.
+    pub fd: i32,
+    /// When the connection was accepted, in microseconds since the epoch.
+    pub connected_at_micros: u64,
+    /// When the last request came in, in microseconds since the epoch.
+    pub active_at_micros: u64,
+    /// The row of the last command, for `CLIENT LIST`; the DataNode keeps it up to date.
+    pub command: &'static str,
+}
+
+impl Session {
+    /// Creates a new connection in database 0 that speaks RESP2.
+    pub fn new(id: u64, remote: String, local: String, now_micros: u64) -> Self {
+        Self {
+            id,
+            db: Db::default(),
+            version: Version::default(),
+            name: Vec::new(),
+            lib_name: Vec::new(),
+            lib_version: Vec::new(),
+            replies: Replies::All,
+            no_evict: false,
+            no_touch: false,
+            authenticated: true,
+            wrong_passwords: 0,
+            slowed_down: false,
+            subscriptions: [0; 3],
+            closing: false,
+            remote: remote.into(),
+            local: local.into(),
+            fd: -1,
+            connected_at_micros: now_micros,
+            active_at_micros: now_micros,
+            command: "NULL",
+        }
+    }
+
+    /// Resets the connection to its initial state, except the name of the client library.
+    pub(crate) fn reset(&mut self) {
+        self.db = self.db.sibling(0).unwrap_or_default();
+        self.version = Version::default();
+        self.name = Vec::new();
+        self.replies = Replies::All;
+        self.no_evict = false;
+        self.no_touch = false;
+    }
+
+    /// Returns whether the connection has subscriptions.
+    pub fn is_subscribed(&self) -> bool {
+        self.subscriptions != [0; 3]
+    }
+
+    /// Returns the memory of the names that the client has given, in bytes.
+    pub fn names_bytes(&self) -> usize {
+        self.name.capacity() + self.lib_name.capacity() + self.lib_version.capacity()
+    }
+
+    /// Returns whether the client wants all replies.
+    pub fn wants_every_reply(&self) -> bool {
+        self.replies == Replies::All
+    }
+
+    /// Returns whether the client wants the reply to the current request. Call it exactly once for every request, even if it
+    /// failed.
+    pub fn wants_reply(&mut self) -> bool {
+        match self.replies {
+            Replies::All => true,
+            Replies::None => false,
+            Replies::SkipNext => {
+                self.replies = Replies::SkipThis;
+                false
+            }
+            Replies::SkipThis => {
+                self.replies = Replies::All;
+                false
+            }
+        }
+    }
+
+    /// Returns what `CLIENT LIST` shows of this connection at `now_micros`.
+    pub fn snapshot(&self, now_micros: u64) -> ClientSnapshot {
+        let seconds_since = |micros: u64| now_micros.saturating_sub(micros) / 1_000_000;
+        ClientSnapshot {
+            id: self.id,
+            remote: self.remote.to_string(),
+            local: self.local.to_string(),
+            fd: self.fd,
+            name: self.name.clone(),
+            age_seconds: seconds_since(self.connected_at_micros),
+            idle_seconds: seconds_since(self.active_at_micros),
+            db: self.db,
+            version: self.version,
+            no_evict: self.no_evict,
+            no_touch: self.no_touch,
+            is_blocked: false,
+            subscriptions: self.subscriptions,
+            command: self.command,
+            lib_name: self.lib_name.clone(),
+            lib_version: self.lib_version.clone(),
+        }
+    }
+}
+
+/// Which requests of a connection are answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Replies {
+    /// Every request is answered.
+    All,
+    /// No request is answered.
+    None,
+    /// Every request but the next is answered. The request that sets this has no reply itself.
+    SkipNext,
+    /// Every one but the current one.
+    SkipThis,
+}
+
+/// The context of a command without keys: its connection, the server, and the time.
+pub struct SessionContext<'a> {
+    /// Microseconds since the epoch.
+    pub now_micros: u64,
+    /// The connection.
+    pub session: &'a mut Session,
+    /// The server.
+    pub server: &'a dyn Server,
+}

@@ -1,0 +1,263 @@
+//! A row of the command table: how a command is called, which keys it touches, and what runs it.
+
+use annulet_catalogue::{Flags, Keys, Merge};
+use annulet_resp::{Args, Error, OwnedArgs, Reply};
+
+use crate::api::blocking::Awaited;
+use crate::api::context::{Context, SlotContext};
+use crate::api::partial_result::Gather;
+use crate::util::glob::Glob;
+use crate::api::group::Group;
+use crate::api::session::SessionContext;
+
+/// The row of one command. Routing, arity checks, `COMMAND` and the documentation read it.
+#[derive(Clone, Copy)]
+pub struct Spec {
+    /// Lower case; a subcommand is called `container|subcommand`.
+    pub name: &'static str,
+    /// One sentence for `COMMAND DOCS` and `HELP`.
+    pub summary: &'static str,
+    /// The Redis version that introduced the command.
+    pub since: &'static str,
+    /// The group of the command in Redis's documentation.
+    pub group: Group,
+    /// How many arguments the command takes, its name included.
+    pub arity: Arity,
+    /// Where the command's keys are.
+    pub keys: Keys,
+    /// What the command does and when it may run.
+    pub flags: Flags,
+    /// The function that runs the command, by what it needs.
+    pub run: Run,
+}
+
+/// The result of a command. After an error the caller drops the written reply and answers the error.
+pub type Outcome = Result<(), Error>;
+
+/// Runs a command without keys, on the node to which the client is connected.
+pub type SessionRun = fn(&mut SessionContext<'_>, Args<'_>, &mut Reply<'_>) -> Outcome;
+
+/// Runs a command while the slots of its keys are locked.
+pub type KeysRun = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Outcome;
+
+/// Runs a command on a part of one slot, no longer than other commands, and adds to the result. Returns where the next call on
+/// the slot goes on, which is not 0, or `None` at the end of the slot. The slot is unlocked between calls.
+pub type SlotRun = fn(&mut SlotContext<'_>, Args<'_>, &mut Gather) -> Option<u64>;
+
+/// Checks the arguments of a command before it runs; returns its pattern, if it has one, with which the DataNode compares
+/// candidates (see [`Gather::compare`]).
+pub type SlotsCheck = for<'a> fn(Args<'a>) -> Result<Option<Glob<'a>>, Error>;
+
+/// How to run a command, by what it needs.
+#[derive(Clone, Copy)]
+pub enum Run {
+    /// No keys; runs on the node to which the client is connected.
+    Session(SessionRun),
+    /// All keys are in one slot; the caller answers CROSSSLOT when they are not.
+    Keys(KeysRun),
+    /// Keys in any slots. The caller may split the command by owner (each key with the arguments up to the next one), run each
+    /// part, and merge the replies. On one slot it runs like `Keys`.
+    Split {
+        /// Runs one part.
+        run: KeysRun,
+        /// How to merge the replies of the parts.
+        merge: Merge,
+    },
+    /// Runs once per slot of the whole cluster.
+    Slots {
+        /// Checks the arguments before anything runs.
+        check: SlotsCheck,
+        /// Runs the command on one slot, part by part.
+        slot: SlotRun,
+        /// Writes the reply from the results of all slots. `None`: the reply is an array of all items, which the DataNode may
+        /// send part by part.
+        finish: Option<fn(&Gather, Args<'_>, &mut Reply<'_>)>,
+    },
+    /// Both keys are in one slot. The DataNode reads their values and compares them after unlocking the slot:
+    /// [`Lcs`](crate::Lcs).
+    Lcs,
+    /// Runs like `Keys`. After a null reply the client waits, if it has given a timeout.
+    Blocking(Blocking),
+    /// Run by the DataNode, which keeps the queue of a transaction.
+    Transaction(Transaction),
+    /// Run by the DataNode, which knows the subscribers.
+    PubSub(PubSub),
+    /// Visits the slots in ascending order, some with each call: see [`Scan`](crate::Scan).
+    Scan,
+}
+
+/// A command that may wait for an element in one of its keys.
+#[derive(Clone, Copy)]
+pub struct Blocking {
+    /// Runs the command without waiting.
+    pub run: KeysRun,
+    /// The timeout in milliseconds: 0 for none, `None` if the command does not wait.
+    pub timeout: fn(Args<'_>) -> Result<Option<u64>, Error>,
+    /// Replaces arguments that depend on the time of the request, such as the `$` of XREAD, before the command waits.
+    pub pin: Option<fn(&mut Context<'_>, Args<'_>) -> OwnedArgs>,
+    /// What the command waits for.
+    pub awaits: Awaited,
+}
+
+/// What a command does with channels.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PubSub {
+    /// Subscribes to channels.
+    Subscribe(ChannelKind),
+    /// Unsubscribes from channels.
+    Unsubscribe(ChannelKind),
+    /// Publishes a message.
+    Publish(ChannelKind),
+    /// Lists channels that have subscribers.
+    Channels(ChannelKind),
+    /// Counts the subscribers of channels.
+    Count(ChannelKind),
+    /// Counts the subscribed patterns.
+    Patterns,
+}
+
+/// The kind of a subscription.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum ChannelKind {
+    /// A channel by its name.
+    Named,
+    /// All channels whose names match a pattern.
+    Pattern,
+    /// A sharded channel by its name. Sharded channels are separate from the others.
+    Sharded,
+}
+
+/// The commands that control a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Transaction {
+    /// MULTI: starts to queue commands.
+    Multi,
+    /// EXEC: runs the queued commands.
+    Exec,
+    /// DISCARD: drops the queued commands.
+    Discard,
+    /// WATCH: the next EXEC runs only if the given keys have not changed.
+    Watch,
+    /// UNWATCH: stops watching all keys.
+    Unwatch,
+}
+
+/// How many arguments a command takes, its name included.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Arity {
+    /// Exactly this number of arguments.
+    Exactly(u8),
+    /// At least this number of arguments.
+    AtLeast(u8),
+    /// At least this number of arguments, with pairs after the name.
+    Pairs(u8),
+}
+
+impl Arity {
+    /// Returns whether a request may have `args_len` arguments, its name included.
+    pub const fn accepts(self, args_len: usize) -> bool {
+        match self {
+            Self::Exactly(count) => args_len == count as usize,
+            Self::AtLeast(min) => args_len >= min as usize,
+            Self::Pairs(min) => args_len >= min as usize && args_len % 2 == 1,
+        }
+    }
+
+    /// Returns the arity as Redis shows it: negative when there may be more arguments.
+    pub const fn as_redis(self) -> i64 {
+        match self {
+            Self::Exactly(count) => count as i64,
+            Self::AtLeast(min) | Self::Pairs(min) => -(min as i64),
+        }
+    }
+}
+
+impl Spec {
+    /// Returns whether the command may change keys.
+    pub const fn is_write(&self) -> bool {
+        let is_script = matches!(self.group, Group::Scripting) && !matches!(self.keys, Keys::None);
+        self.flags.contains(Flags::WRITE) || is_script && !self.flags.contains(Flags::READ)
+    }
+
+    /// Returns whether the command's time depends only on the length of its arguments: it is fast, or sets one key. RESTORE is
+    /// not short, since what it decodes may be compressed.
+    pub const fn is_short(&self) -> bool {
+        let sets = self.flags.contains(Flags::OVERWRITE) || self.flags.contains(Flags::VARIABLE);
+        let sets = sets && !self.flags.contains(Flags::DANGEROUS);
+        self.flags.contains(Flags::FAST) || (sets && self.keys.is_single())
+    }
+
+    /// Returns how many arguments the command can handle in a few milliseconds, if it has one key. More than 1000.
+    pub const fn words_at_once_max(&self) -> usize {
+        match self.group {
+            Group::SortedSet | Group::Geo => 5_000,
+            // Elements are added in whole pages.
+            Group::List => usize::MAX,
+            _ => 10_000,
+        }
+    }
+
+    /// Returns whether the command only reads the values of its keys, and takes longer for larger ones.
+    pub const fn reads_whole_values(&self) -> bool {
+        let has_more =
+            self.flags.contains(Flags::MAY_REPLICATE) || self.flags.contains(Flags::SORTS);
+        self.flags.contains(Flags::READ.and(Flags::ACCESS))
+            && !self.is_short()
+            && !has_more
+            && !matches!(self.group, Group::Scripting)
+    }
+
+    /// Returns whether a batch of parsed requests must end after this one.
+    pub const fn ends_batch(&self) -> bool {
+        self.flags.contains(Flags::ENDS_BATCH)
+    }
+
+    /// Refuses a request with the wrong number of arguments; `args_len` counts the name.
+    pub fn check_arity(&self, args_len: usize) -> Outcome {
+        match self.arity.accepts(args_len) {
+            true => Ok(()),
+            false => Err(self.wrong_arity()),
+        }
+    }
+
+    /// Returns the error for a request with the wrong number of arguments.
+    pub const fn wrong_arity(&self) -> Error {
+        Error::WrongArity { command: self.name }
+    }
+
+    /// Returns the access categories of the command in Redis's order, without the `@`.
+    pub fn categories(&self) -> impl Iterator<Item = &'static str> + Clone {
+        self.memberships().into_iter().filter(|(belongs, _)| *belongs).map(|(_, name)| name)
+    }
+
+    /// Returns all access categories, each with whether the command belongs to it.
+    pub(crate) fn memberships(&self) -> [(bool, &'static str); 21] {
+        let has = |flag| self.flags.contains(flag);
+        // A container is in no category of a group; its subcommands are.
+        let group = if has(Flags::CONTAINER) { None } else { self.group.category() };
+        let sorts = has(Flags::SORTS);
+        [
+            (has(Flags::KEYSPACE), "keyspace"),
+            (has(Flags::READ) && self.group != Group::Scripting, "read"),
+            (has(Flags::WRITE), "write"),
+            (sorts || group == Some("set"), "set"),
+            (sorts || group == Some("sortedset"), "sortedset"),
+            (sorts || group == Some("list"), "list"),
+            (group == Some("hash"), "hash"),
+            (group == Some("string"), "string"),
+            (group == Some("bitmap"), "bitmap"),
+            (group == Some("hyperloglog"), "hyperloglog"),
+            (group == Some("geo"), "geo"),
+            (group == Some("stream"), "stream"),
+            (has(Flags::PUBSUB), "pubsub"),
+            (has(Flags::ADMIN) || has(Flags::CALLED_ADMIN), "admin"),
+            (has(Flags::FAST), "fast"),
+            (!has(Flags::FAST), "slow"),
+            (has(Flags::BLOCKING), "blocking"),
+            (has(Flags::DANGEROUS) || has(Flags::ADMIN), "dangerous"),
+            (has(Flags::CONNECTION), "connection"),
+            (group == Some("transaction"), "transaction"),
+            (group == Some("scripting"), "scripting"),
+        ]
+    }
+}

@@ -1,0 +1,39 @@
+//! GEOPOS key [member ...]
+//!
+//! Longitude and latitude of places; null for those that are missing.
+//!
+//! > GEOADD sicily 13.361389 38.115556 Palermo
+//! (integer) 1
+//! > GEOPOS sicily Palermo Rome
+//! 1) 1) "13.36138933897018433"
+//!    2) "38.11555639549629859"
+//! 2) (nil)
+
+use annulet_store::value::SortedSet;
+
+use super::place::Place;
+use super::write_place;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "geopos",
+    summary: "Longitude and latitude of places.",
+    since: "3.2.0",
+    group: Group::Geo,
+    arity: Arity::AtLeast(2),
+    keys: Keys::At(1),
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let places = cx.view::<SortedSet>(args.at(1))?;
+    reply.array(args.len() - 2);
+    for at in 2..args.len() {
+        match places.and_then(|places| places.score(args.at(at))) {
+            Some(score) => write_place(Place::of_score(score), reply),
+            None => reply.null_array(),
+        }
+    }
+    Ok(())
+}

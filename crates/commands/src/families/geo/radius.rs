@@ -1,0 +1,116 @@
+//! GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]
+//! [STORE destination | STOREDIST destination], GEORADIUSBYMEMBER key member radius unit ..., GEORADIUS_RO,
+//! GEORADIUSBYMEMBER_RO without STORE
+//!
+//! The places in a circle, as GEOSEARCH finds them; STORE writes them to a key. These are older names.
+//!
+//! > GEOADD {sicily} 13.361389 38.115556 Palermo 15.087269 37.502669 Catania
+//! (integer) 2
+//! > GEORADIUS {sicily} 15 37 100 km
+//! 1) "Catania"
+//! > GEORADIUSBYMEMBER {sicily} Palermo 200 km STOREDIST {sicily}near
+//! (integer) 2
+//! > ZSCORE {sicily}near Palermo
+//! "0"
+
+use annulet_store::value::{Collection, SortedSet};
+
+use super::place::Place;
+use super::query::{Query, parse_radius, place_of};
+use crate::api::prelude::*;
+
+pub(crate) const GEORADIUS: Spec = Spec {
+    name: "georadius",
+    summary: "The places in a circle; the old name of GEOSEARCH.",
+    since: "3.2.0",
+    group: Group::Geo,
+    arity: Arity::AtLeast(6),
+    keys: Keys::Radius(6),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
+    run: Run::Keys(|cx, args, reply| around_place(cx, args, true, reply)),
+};
+
+pub(crate) const GEORADIUS_RO: Spec = Spec {
+    name: "georadius_ro",
+    since: "3.2.10",
+    keys: Keys::At(1),
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(|cx, args, reply| around_place(cx, args, false, reply)),
+    ..GEORADIUS
+};
+
+pub(crate) const GEORADIUSBYMEMBER: Spec = Spec {
+    name: "georadiusbymember",
+    summary: "The places in a circle around another one; the old name of GEOSEARCH.",
+    arity: Arity::AtLeast(5),
+    keys: Keys::Radius(5),
+    run: Run::Keys(|cx, args, reply| around_member(cx, args, true, reply)),
+    ..GEORADIUS
+};
+
+pub(crate) const GEORADIUSBYMEMBER_RO: Spec = Spec {
+    name: "georadiusbymember_ro",
+    since: "3.2.10",
+    keys: Keys::At(1),
+    flags: GEORADIUS_RO.flags,
+    run: Run::Keys(|cx, args, reply| around_member(cx, args, false, reply)),
+    ..GEORADIUSBYMEMBER
+};
+
+fn around_place(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    may_store: bool,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let places = cx.owned(args.at(1))?;
+    let centre = Place::parse(args.at(2), args.at(3))?;
+    run(cx, args, &places, (Some(centre), 4, may_store), reply)
+}
+
+fn around_member(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    may_store: bool,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let places: SortedSet = cx.owned(args.at(1))?;
+    let centre = match places.view().len() {
+        0 => None,
+        _ => Some(place_of(places.view(), args.at(2))?),
+    };
+    run(cx, args, &places, (centre, 3, may_store), reply)
+}
+
+/// Reads the arguments from the radius on, and searches. Without a centre, because there is no key, the radius may be anything,
+/// as in Redis.
+fn run<'a>(
+    cx: &mut Context<'_>,
+    args: Args<'a>,
+    places: &SortedSet,
+    (centre, radius, may_store): (Option<Place>, usize, bool),
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let mut query = Query { centre, ..Query::default() };
+    if centre.is_some() {
+        let (shape, unit) = parse_radius(args.at(radius), args.at(radius + 1))?;
+        (query.shape, query.unit) = (Some(shape), unit);
+    }
+    let mut at = radius + 2;
+    while at < args.len() {
+        at += match query.read_option(args, at)? {
+            0 if may_store && at + 1 < args.len() => {
+                query.stores_distances = match &*args.at(at).to_ascii_lowercase() {
+                    b"store" => false,
+                    b"storedist" => true,
+                    _ => return Err(Error::Syntax),
+                };
+                query.destination = Some(args.at(at + 1));
+                2
+            }
+            0 => return Err(Error::Syntax),
+            words => words,
+        };
+    }
+    query.run(cx, (places.view(), "STORE option in GEORADIUS"), reply)
+}

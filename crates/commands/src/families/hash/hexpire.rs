@@ -1,0 +1,124 @@
+//! HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field [field ...], HPEXPIRE, HEXPIREAT, HPEXPIREAT
+//!
+//! Sets the deadlines of fields of a hash: in seconds from now or, with a P, milliseconds; with AT, since the epoch. A deadline
+//! that has passed removes the field. Returns for each field: 1, its deadline is set; 2, it is removed; 0, the condition does
+//! not hold; -2, there is no such field. The conditions are those of EXPIRE.
+//!
+//! > HSET user name Ada token x
+//! (integer) 2
+//! > HEXPIRE user 100 FIELDS 2 token nothing
+//! 1) (integer) 1
+//! 2) (integer) -2
+//! > HEXPIRE user 200 LT FIELDS 1 token
+//! 1) (integer) 0
+//! > HTTL user FIELDS 2 token name
+//! 1) (integer) 100
+//! 2) (integer) -1
+//! > HPEXPIREAT user 1 FIELDS 1 token
+//! 1) (integer) 2
+//! > HKEYS user
+//! 1) "name"
+
+use annulet_store::value::{Hash, HashEdit};
+
+use super::fields::{self, NO_FIELD};
+use crate::api::expiry::Deadline;
+use crate::api::prelude::*;
+
+pub(crate) const HEXPIRE: Spec = Spec {
+    name: "hexpire",
+    summary: "Sets how long fields of a hash will live, in seconds.",
+    since: "7.4.0",
+    group: Group::Hash,
+    arity: Arity::AtLeast(6),
+    keys: Keys::At(1),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::UPDATE),
+    run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::InSeconds, "hexpire", reply)),
+};
+
+pub(crate) const HPEXPIRE: Spec = Spec {
+    name: "hpexpire",
+    summary: "Sets how long fields of a hash will live, in milliseconds.",
+    run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::InMillis, "hpexpire", reply)),
+    ..HEXPIRE
+};
+
+pub(crate) const HEXPIREAT: Spec = Spec {
+    name: "hexpireat",
+    summary: "Sets the expiry times of fields of a hash, in seconds since the epoch.",
+    run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::AtSeconds, "hexpireat", reply)),
+    ..HEXPIRE
+};
+
+pub(crate) const HPEXPIREAT: Spec = Spec {
+    name: "hpexpireat",
+    summary: "Sets the expiry times of fields of a hash, in milliseconds since the epoch.",
+    run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::AtMillis, "hpexpireat", reply)),
+    ..HEXPIRE
+};
+
+fn expire(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    kind: Deadline,
+    command: &'static str,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let now = cx.now();
+    // A key of another type is refused before anything else is.
+    let mut hash = cx.edit::<Hash>(args.at(1))?;
+    let deadline = fields::deadline(kind, args.at(2), now, command)?;
+    let condition = Condition::from_option(args.at(3));
+    let fields_at = if condition == Condition::None { 3 } else { 4 };
+    let fields = fields::fields(args, fields_at, "Parameter `numFields` should be greater than 0")?;
+    reply.array(fields.len());
+    for field in fields {
+        let outcome = match hash.view().field(now, field) {
+            None => NO_FIELD,
+            Some(old) if !condition.holds(old.deadline, deadline) => 0,
+            Some(_) if deadline <= now => {
+                hash.apply(HashEdit::Remove { field });
+                2
+            }
+            Some(_) => {
+                hash.apply(HashEdit::SetDeadline { field, deadline: Some(deadline) });
+                1
+            }
+        };
+        reply.integer(outcome);
+    }
+    Ok(())
+}
+
+/// When a new deadline replaces the old one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    None,
+    Nx,
+    Xx,
+    Gt,
+    Lt,
+}
+
+impl Condition {
+    fn from_option(option: &[u8]) -> Self {
+        match option.to_ascii_lowercase().as_slice() {
+            b"nx" => Self::Nx,
+            b"xx" => Self::Xx,
+            b"gt" => Self::Gt,
+            b"lt" => Self::Lt,
+            _ => Self::None,
+        }
+    }
+
+    /// Returns whether the condition holds. A field without a deadline counts as having the latest one.
+    fn holds(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
+        match self {
+            Self::None => true,
+            Self::Nx => old.is_none(),
+            Self::Xx => old.is_some(),
+            Self::Gt => old.is_some_and(|old| new > old),
+            Self::Lt => old.is_none_or(|old| new < old),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! HGETEX key [EX seconds | PX milliseconds | EXAT seconds | PXAT milliseconds | PERSIST] FIELDS count field [field ...],
+//! HGETDEL key FIELDS count field [field ...]
+//!
+//! Returns the values of fields of a hash, null where there is none. HGETEX also sets how long the fields will live, or removes
+//! their deadlines with PERSIST; HGETDEL removes them.
+//!
+//! > HSET user name Ada token x
+//! (integer) 2
+//! > HGETEX user EX 100 FIELDS 2 token nothing
+//! 1) "x"
+//! 2) (nil)
+//! > HTTL user FIELDS 1 token
+//! 1) (integer) 100
+//! > HGETDEL user FIELDS 1 token
+//! 1) "x"
+//! > HGETEX user FIELDS 2 token name
+//! 1) (nil)
+//! 2) "Ada"
+
+use annulet_store::value::{Hash, HashEdit};
+
+use super::fields;
+use crate::api::expiry::Deadline;
+use crate::api::prelude::*;
+
+pub(crate) const HGETEX: Spec = Spec {
+    name: "hgetex",
+    summary: "Returns the values of fields of a hash and changes their expiry times.",
+    since: "8.0.0",
+    group: Group::Hash,
+    arity: Arity::AtLeast(5),
+    keys: Keys::At(1),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::UPDATE),
+    run: Run::Keys(|cx, args, reply| get_and(cx, args, reply, parse)),
+};
+
+pub(crate) const HGETDEL: Spec = Spec {
+    name: "hgetdel",
+    summary: "Returns the values of fields of a hash and removes the fields.",
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
+    run: Run::Keys(|cx, args, reply| get_and(cx, args, reply, |_, _| Ok((Then::Remove, 2)))),
+    ..HGETEX
+};
+
+/// The change of a field whose value has been returned.
+#[derive(Clone, Copy)]
+enum Then {
+    Nothing,
+    Remove,
+    SetDeadline(Option<UnixMillis>),
+}
+
+/// Returns what the options of HGETEX ask for, and where the word FIELDS has to stand.
+fn parse(args: Args<'_>, now: UnixMillis) -> Result<(Then, usize), Error> {
+    let option = args.at(2);
+    if option.eq_ignore_ascii_case(b"persist") {
+        return Ok((Then::SetDeadline(None), 3));
+    }
+    let Some(kind) = Deadline::from_option(option) else { return Ok((Then::Nothing, 2)) };
+    let deadline = fields::deadline(kind, args.at(3), now, HGETEX.name)?;
+    let then = if deadline <= now { Then::Remove } else { Then::SetDeadline(Some(deadline)) };
+    Ok((then, 4))
+}
+
+fn get_and(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    parse: impl FnOnce(Args<'_>, UnixMillis) -> Result<(Then, usize), Error>,
+) -> Outcome {
+    let now = cx.now();
+    // A key of another type is refused before anything else is.
+    let mut hash = cx.edit::<Hash>(args.at(1))?;
+    let (then, fields_at) = parse(args, now)?;
+    let fields = fields::fields(args, fields_at, "Number of fields must be a positive integer")?;
+    let found = args.iter().skip(fields_at + 2).filter_map(|field| hash.view().field(now, field));
+    reply.check_room(found.map(|field| Reply::bulk_bytes(field.value)).sum())?;
+    reply.array(fields.len());
+    for field in fields {
+        let Some(found) = hash.view().field(now, field) else {
+            reply.null();
+            continue;
+        };
+        reply.bulk(found.value);
+        match then {
+            Then::Remove => _ = hash.apply(HashEdit::Remove { field }),
+            Then::SetDeadline(deadline) if deadline != found.deadline => {
+                hash.apply(HashEdit::SetDeadline { field, deadline });
+            }
+            Then::SetDeadline(_) | Then::Nothing => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,36 @@
+//! PFCOUNT key [key ...]
+//!
+//! Estimates how many different elements were added to one or several HyperLogLogs together, with an error of about 0.8 %.
+//!
+//! > PFADD {day}1 ann bob
+//! (integer) 1
+//! > PFADD {day}2 bob eve
+//! (integer) 1
+//! > PFCOUNT {day}1 {day}2
+//! (integer) 3
+
+use super::estimate::estimate;
+use super::sketch::Registers;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "pfcount",
+    summary: "Estimates how many different elements were added to HyperLogLogs.",
+    since: "2.8.9",
+    group: Group::HyperLogLog,
+    arity: Arity::AtLeast(2),
+    keys: Keys::Every { first: 1, step: 1 },
+    flags: Flags::READ.and(Flags::ACCESS).and(Flags::MAY_REPLICATE),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut registers = Registers::default();
+    for at in 1..args.len() {
+        if let Some(value) = cx.string(args.at(at))? {
+            registers.merge(value)?;
+        }
+    }
+    reply.integer(estimate(&registers.0) as i64);
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! COPY source destination [DB database] [REPLACE]
+//!
+//! Copies the value and the deadline of a key to another key or another database. Returns 1, or 0 when there is nothing to copy
+//! or the destination exists and `REPLACE` is not given.
+//!
+//! > SET {t}one 1 EX 100
+//! OK
+//! > COPY {t}one {t}two
+//! (integer) 1
+//! > TTL {t}two
+//! (integer) 100
+//! > COPY {t}one {t}two
+//! (integer) 0
+//! > COPY {t}one {t}two REPLACE
+//! (integer) 1
+//! > COPY {t}one {t}one
+//! (error) ERR source and destination objects are the same
+
+use annulet_store::Db;
+
+use crate::api::database;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "copy",
+    summary: "Copies a key.",
+    since: "6.2.0",
+    group: Group::Generic,
+    arity: Arity::AtLeast(3),
+    keys: Keys::Two(Flags::READ.and(Flags::ACCESS), Flags::OVERWRITE.and(Flags::UPDATE)),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::KEYSPACE),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let Copy { db, replace } = Copy::parse(args, cx.db())?;
+    let (source, destination) = (args.at(1), args.at(2));
+    if source == destination && db.is_none_or(|db| db == cx.db()) {
+        return Err(Error::SameObject);
+    }
+    if let Some(other) = db {
+        database::check_within_reach(cx, other, destination)?;
+    }
+    let copied = match cx.cloned(source) {
+        Some((value, expiry)) => cx.in_db(db.unwrap_or(cx.db()), |cx| {
+            let free = replace || !cx.exists(destination);
+            if free {
+                cx.put_cloned(destination, value, expiry);
+            }
+            free
+        }),
+        None => false,
+    };
+    reply.integer(i64::from(copied));
+    Ok(())
+}
+
+/// The options after the keys.
+pub(super) struct Copy {
+    pub(super) db: Option<Db>,
+    pub(super) replace: bool,
+}
+
+impl Copy {
+    pub(super) fn parse(args: Args<'_>, selected: Db) -> Result<Self, Error> {
+        let mut copy = Self { db: None, replace: false };
+        let mut options = args.iter().skip(3);
+        while let Some(option) = options.next() {
+            if option.eq_ignore_ascii_case(b"replace") {
+                copy.replace = true;
+            } else if option.eq_ignore_ascii_case(b"db") {
+                copy.db = Some(database::parse(options.next().ok_or(Error::Syntax)?, selected)?);
+            } else {
+                return Err(Error::Syntax);
+            }
+        }
+        Ok(copy)
+    }
+}

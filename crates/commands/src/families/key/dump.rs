@@ -1,0 +1,35 @@
+//! DUMP key
+//!
+//! The value of a key as bytes that RESTORE takes, here or on a Redis or Valkey; null if there is no such key. The deadline of
+//! the key is not part of it.
+//!
+//! > SET greeting hello
+//! OK
+//! > DUMP greeting
+//! "\x00\x05hello\t\x00\xb3\x80\x8e\xba1\xb2C\xbb"
+//! > DUMP nobody
+//! (nil)
+
+use crate::api::prelude::*;
+use crate::util::rdb;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "dump",
+    summary: "The value of a key as bytes, for RESTORE.",
+    since: "2.6.0",
+    group: Group::Generic,
+    arity: Arity::Exactly(2),
+    keys: Keys::At(1),
+    flags: Flags::READ.and(Flags::ACCESS).and(Flags::KEYSPACE),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (now, key) = (cx.now(), args.at(1));
+    cx.check_values([key])?;
+    match cx.value(key) {
+        Some(value) => reply.bulk(&rdb::write(value, now)),
+        None => reply.null(),
+    }
+    Ok(())
+}

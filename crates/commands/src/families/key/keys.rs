@@ -1,0 +1,28 @@
+//! KEYS pattern
+//!
+//! Every key of the selected database in the whole cluster that matches a pattern, in no particular order.
+//!
+//! > MSET user:1 anna user:2 boris color blue
+//! OK
+//! > KEYS c*
+//! 1) "color"
+//! > KEYS user:[3-9]
+//! (empty array)
+
+use crate::util::glob::Glob;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "keys",
+    summary: "All keys that match a pattern.",
+    since: "1.0.0",
+    group: Group::Generic,
+    arity: Arity::Exactly(2),
+    keys: Keys::None,
+    flags: Flags::READ.and(Flags::KEYSPACE).and(Flags::DANGEROUS),
+    run: Run::Slots { check: |args| Glob::new(args.at(1)).map(Some), slot, finish: None },
+};
+
+fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
+    cx.walk(|key, _| gather.push_candidate(key))
+}

@@ -1,0 +1,103 @@
+//! MEMORY STATS
+//!
+//! How the memory of this node is used, field by field, under Redis's names. What annulet does not have, such as a replication
+//! backlog, takes 0 bytes.
+//!
+//! > MEMORY STATS now
+//! (error) ERR wrong number of arguments for 'memory|stats' command
+
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "memory|stats",
+    summary: "How the memory of this node is used.",
+    since: "4.0.0",
+    group: Group::Server,
+    arity: Arity::Exactly(2),
+    keys: Keys::None,
+    flags: Flags::NONE,
+    run: Run::Session(run),
+};
+
+/// The value of one field.
+enum Value {
+    Bytes(i64),
+    Ratio(f64),
+    /// The tables of one database. They are counted with the entries that they hold, in `dataset.bytes`.
+    Tables,
+}
+
+fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let info = cx.server.info(&|heading, _| heading == "Memory" || heading == "Keyspace");
+    let fields = fields(&info);
+    reply.map(fields.len());
+    for (name, value) in fields {
+        reply.bulk(name.as_bytes());
+        match value {
+            Value::Bytes(bytes) => reply.integer(bytes),
+            Value::Ratio(ratio) => reply.double(ratio),
+            Value::Tables => {
+                reply.map(2);
+                for part in ["overhead.hashtable.main", "overhead.hashtable.expires"] {
+                    reply.bulk(part.as_bytes());
+                    reply.integer(0);
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the fields in Redis's order, worked out from the sections `Memory` and `Keyspace` of INFO.
+fn fields(info: &str) -> Vec<(String, Value)> {
+    let lines = || info.lines().filter_map(|line| line.split_once(':'));
+    let number = |wanted: &str| -> i64 {
+        let value = lines().find(|(name, _)| *name == wanted).map(|(_, value)| value.trim());
+        value.and_then(|value| value.parse().ok()).unwrap_or(0)
+    };
+    let databases = || lines().filter(|(name, _)| name.starts_with("db"));
+    let keys_of = |(_, counts): (&str, &str)| {
+        let keys = counts.split(',').find_map(|count| count.strip_prefix("keys="));
+        keys.and_then(|keys| keys.parse::<i64>().ok()).unwrap_or(0)
+    };
+    let (used, dataset) = (number("used_memory"), number("used_memory_dataset"));
+    let (active, held) = (number("allocator_active"), number("allocator_resident"));
+    let (resident, peak) = (number("used_memory_rss"), number("used_memory_peak").max(used));
+    let keys = databases().map(keys_of).sum::<i64>();
+    let ratio = |part: i64, whole: i64| Value::Ratio(part as f64 / whole.max(1) as f64);
+    let percent = |part: i64, whole: i64| Value::Ratio(100.0 * part as f64 / whole.max(1) as f64);
+    let first = [
+        ("peak.allocated", Value::Bytes(peak)),
+        ("total.allocated", Value::Bytes(used)),
+        ("startup.allocated", Value::Bytes(0)),
+        ("replication.backlog", Value::Bytes(0)),
+        ("clients.slaves", Value::Bytes(0)),
+        ("clients.normal", Value::Bytes(number("mem_clients_normal"))),
+        ("cluster.links", Value::Bytes(0)),
+        ("aof.buffer", Value::Bytes(0)),
+        ("lua.caches", Value::Bytes(0)),
+        ("functions.caches", Value::Bytes(0)),
+    ];
+    let tables = databases().map(|(name, _)| (name.replacen("db", "db.", 1), Value::Tables));
+    let rest = [
+        ("overhead.total", Value::Bytes(used - dataset)),
+        ("keys.count", Value::Bytes(keys)),
+        ("keys.bytes-per-key", Value::Bytes(dataset / keys.max(1))),
+        ("dataset.bytes", Value::Bytes(dataset)),
+        ("dataset.percentage", percent(dataset, used)),
+        ("peak.percentage", percent(used, peak)),
+        ("allocator.allocated", Value::Bytes(used)),
+        ("allocator.active", Value::Bytes(active)),
+        ("allocator.resident", Value::Bytes(held)),
+        ("allocator-fragmentation.ratio", ratio(active, used)),
+        ("allocator-fragmentation.bytes", Value::Bytes(active - used)),
+        ("allocator-rss.ratio", ratio(held, active)),
+        ("allocator-rss.bytes", Value::Bytes(held - active)),
+        ("rss-overhead.ratio", ratio(resident, held)),
+        ("rss-overhead.bytes", Value::Bytes(resident - held)),
+        ("fragmentation", ratio(resident, used)),
+        ("fragmentation.bytes", Value::Bytes(resident - used)),
+    ];
+    let named = |(name, value): (&str, Value)| (name.to_owned(), value);
+    first.into_iter().map(named).chain(tables).chain(rest.into_iter().map(named)).collect()
+}

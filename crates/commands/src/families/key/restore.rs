@@ -1,0 +1,96 @@
+//! RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+//!
+//! Creates a key from the bytes that DUMP has returned, here or on a Redis or Valkey. `ttl` is in milliseconds, 0 for none; with
+//! ABSTTL it is the deadline since 1970. An existing key is an error unless REPLACE is given.
+//!
+//! > RESTORE greeting 0 "\x00\x05hello\x09\x00\xb3\x80\x8e\xba1\xb2C\xbb"
+//! OK
+//! > GET greeting
+//! "hello"
+//! > RESTORE greeting 0 "\x00\x05hello\x09\x00\xb3\x80\x8e\xba1\xb2C\xbb"
+//! (error) BUSYKEY Target key name already exists.
+//! > RESTORE other 0 hello
+//! (error) ERR DUMP payload version or checksum are wrong
+
+use crate::api::prelude::*;
+use crate::util::rdb::{self, Restored};
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "restore",
+    summary: "Creates a key from the bytes of DUMP.",
+    since: "2.6.0",
+    group: Group::Generic,
+    arity: Arity::AtLeast(4),
+    keys: Keys::At(1),
+    flags: Flags::WRITE
+        .and(Flags::DENY_OOM)
+        .and(Flags::KEYSPACE)
+        .and(Flags::DANGEROUS)
+        .and(Flags::OVERWRITE)
+        .and(Flags::UPDATE),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = args.at(1);
+    let Options { replaces, is_absolute } = Options::parse(args)?;
+    if !replaces && cx.exists(key) {
+        return Err(Error::Other("BUSYKEY Target key name already exists.".to_owned()));
+    }
+    let millis = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
+    let millis = u64::try_from(millis)
+        .map_err(|_| Error::Other("ERR Invalid TTL value, must be >= 0".to_owned()))?;
+    let expiry = match millis {
+        0 => Expiry::Never,
+        _ if is_absolute => Expiry::At(UnixMillis(millis)),
+        _ => Expiry::At(UnixMillis(cx.now().0.saturating_add(millis).min(i64::MAX as u64))),
+    };
+    cx.check_payload(args.at(3))?;
+    match rdb::read(args.at(3), cx.maxmemory())? {
+        Restored::String(value) => cx.put_shared(key, value, expiry),
+        Restored::Collection(value) => cx.put_collection(key, value, expiry),
+    }
+    reply.ok();
+    Ok(())
+}
+
+#[derive(Default)]
+struct Options {
+    replaces: bool,
+    is_absolute: bool,
+}
+
+impl Options {
+    /// Reads the options. How often and when the key was used is checked and then left out: it counts as used now.
+    fn parse(args: Args<'_>) -> Result<Self, Error> {
+        let (mut options, mut at) = (Self::default(), 4);
+        // IDLETIME and FREQ exclude each other.
+        let (mut has_idle_time, mut has_frequency) = (false, false);
+        let number = |at: usize| parse_integer(args.at(at)).ok_or(Error::NotAnInteger);
+        let wrong = |text: &str| Err(Error::Other(format!("ERR Invalid {text}")));
+        while let Some(word) = args.get(at) {
+            let is_last = at + 1 == args.len();
+            match &*word.to_ascii_lowercase() {
+                b"replace" => options.replaces = true,
+                b"absttl" => options.is_absolute = true,
+                b"idletime" if !is_last && !has_frequency => {
+                    has_idle_time = true;
+                    at += 1;
+                    if number(at)? < 0 {
+                        return wrong("IDLETIME value, must be >= 0");
+                    }
+                }
+                b"freq" if !is_last && !has_idle_time => {
+                    has_frequency = true;
+                    at += 1;
+                    if !(0..=255).contains(&number(at)?) {
+                        return wrong("FREQ value, must be >= 0 and <= 255");
+                    }
+                }
+                _ => return Err(Error::Syntax),
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+}

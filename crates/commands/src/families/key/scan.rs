@@ -1,0 +1,158 @@
+//! SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+//!
+//! Some keys of the selected database, and the cursor for the next call, 0 at the end. A key that exists from the first call to
+//! the last is shown exactly once, whatever else changes or moves meanwhile.
+//!
+//! A scan visits the slots in ascending order. A key never changes its slot, so it stays ahead of the cursor until it is shown,
+//! even if the slot moves to another node. The caller locks slots and asks other nodes. A call ends when `COUNT` entries were
+//! looked at, and may end earlier.
+//!
+//! > MSET one 1 two 2
+//! OK
+//! > SCAN 0 MATCH t* COUNT 100
+//! 1) "0"
+//! 2) 1) "two"
+//! > SCAN 0 TYPE hash
+//! 1) "0"
+//! 2) (empty array)
+//! > SCAN none
+//! (error) ERR invalid cursor
+
+mod cursor;
+mod scanned;
+
+pub use self::cursor::ScanCursor;
+pub(crate) use self::cursor::number;
+pub use self::scanned::Scanned;
+use crate::util::glob::Glob;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "scan",
+    summary: "The keys of the database, some with each call.",
+    since: "2.8.0",
+    group: Group::Generic,
+    arity: Arity::AtLeast(2),
+    keys: Keys::None,
+    flags: Flags::READ.and(Flags::KEYSPACE),
+    run: Run::Scan,
+};
+
+/// Entries that a call looks at without COUNT.
+const COUNT_DEFAULT: usize = 10;
+/// Entries that a call looks at, at most, whatever COUNT is.
+const COUNT_MAX: usize = 1_000_000;
+/// A slot may have millions of keys of other databases. To pass so many counts as looking at one entry.
+const PASSED_PER_ENTRY: usize = 256;
+/// Bytes of keys after which a call ends.
+const KEYS_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The arguments of a call.
+pub struct Scan<'a> {
+    /// Where to begin; `None` for a number that is no cursor, with which the scan ends at once.
+    pub cursor: Option<ScanCursor>,
+    /// How many entries to look at, at least 1; a limit for the work, not for the reply.
+    count: usize,
+    pattern: Option<Glob<'a>>,
+    type_name: Option<&'a [u8]>,
+}
+
+impl<'a> Scan<'a> {
+    /// Reads the arguments of SCAN.
+    ///
+    /// # Errors
+    /// A cursor that is no number, unknown options, options without values, a count that is no positive number.
+    pub fn parse(args: Args<'a>) -> Result<Self, Error> {
+        let cursor = ScanCursor::decode(number(args.at(1)).ok_or(Error::InvalidCursor)?);
+        let mut scan = Self { cursor, count: COUNT_DEFAULT, pattern: None, type_name: None };
+        let mut words = args.iter().skip(2);
+        while let Some(option) = words.next() {
+            let value = words.next().ok_or(Error::Syntax)?;
+            match option.to_ascii_lowercase().as_slice() {
+                b"count" => {
+                    let count = parse_integer(value).ok_or(Error::NotAnInteger)?;
+                    let count = usize::try_from(count).ok().filter(|count| *count > 0);
+                    scan.count = count.ok_or(Error::Syntax)?.min(COUNT_MAX);
+                }
+                b"match" => scan.pattern = Some(Glob::new(value)?),
+                b"type" => scan.type_name = Some(value),
+                _ => return Err(Error::Syntax),
+            }
+        }
+        Ok(scan)
+    }
+
+    /// Looks at a bounded number of entries of the current slot and moves the cursor. [`compare`](Self::compare) adds those
+    /// that match to the reply.
+    pub fn step(&self, cx: &SlotContext<'_>, scanned: &mut Scanned) {
+        let Some(cursor) = scanned.next else { return };
+        debug_assert_eq!(cursor.slot(), cx.entries.slot());
+        let mut seen = 0;
+        let step = cx.entries.scan(cx.now, cx.db, cursor.position, |key, entry| {
+            seen += 1;
+            let is_wanted = self.type_name.is_none_or(|name| {
+                entry.value().type_of().name().as_bytes().eq_ignore_ascii_case(name)
+            });
+            match &self.pattern {
+                _ if !is_wanted => {}
+                Some(_) => scanned.gather.push_candidate(key),
+                None => scanned.gather.push(key),
+            }
+        });
+        scanned.passed += step.examined - seen;
+        seen += scanned.passed / PASSED_PER_ENTRY;
+        scanned.passed %= PASSED_PER_ENTRY;
+        scanned.gather.count = scanned.gather.count.saturating_add(seen as i64);
+        scanned.next = match step.next {
+            Some(position) => Some(cursor.with_position(position)),
+            None => cursor.next_slot(),
+        };
+    }
+
+    /// Compares the keys that were found with the pattern, for about as long as it takes to read `bytes` bytes, when no slot is
+    /// locked. Returns false when there are more to compare.
+    pub fn compare(&self, scanned: &mut Scanned, bytes: usize) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| scanned.gather.compare(pattern, bytes))
+    }
+
+    /// Returns whether the call is complete: no slot is left, or it has looked at enough entries.
+    pub fn is_done(&self, scanned: &Scanned) -> bool {
+        scanned.next.is_none()
+            || usize::try_from(scanned.gather.count).is_ok_and(|seen| seen >= self.count)
+            || scanned.gather.items_bytes() >= KEYS_BYTES_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulet_resp::OwnedArgs;
+
+    use super::*;
+
+    fn parsed(line: &str) -> Result<(Option<u64>, usize), String> {
+        let args = OwnedArgs::from_iter(line.split(' '));
+        Scan::parse(args.as_args())
+            .map(|scan| (scan.cursor.map(ScanCursor::encode), scan.count))
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn options_are_read_in_order_and_the_cursor_first() {
+        assert_eq!(parsed("SCAN 0"), Ok((Some(0), 10)));
+        assert_eq!(parsed("SCAN +01 match a COUNT 5 type x COUNT 7"), Ok((Some(1), 7)));
+        assert_eq!(parsed("SCAN 18446744073709551615"), Ok((None, 10)));
+        let refused = [
+            ("SCAN x FOO", "ERR invalid cursor"),
+            ("SCAN 18446744073709551616", "ERR invalid cursor"),
+            ("SCAN -1", "ERR invalid cursor"),
+            ("SCAN 0 COUNT x FOO", "ERR value is not an integer or out of range"),
+            ("SCAN 0 COUNT 0", "ERR syntax error"),
+            ("SCAN 0 COUNT -1", "ERR syntax error"),
+            ("SCAN 0 MATCH", "ERR syntax error"),
+            ("SCAN 0 FOO bar", "ERR syntax error"),
+        ];
+        for (line, error) in refused {
+            assert_eq!(parsed(line), Err(error.to_owned()), "{line}");
+        }
+    }
+}

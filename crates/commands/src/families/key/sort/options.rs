@@ -1,0 +1,89 @@
+//! The options of SORT.
+
+use std::ops::Range;
+
+use super::pattern;
+use crate::api::prelude::*;
+
+/// What a request asks for.
+pub(super) struct Sort<'a> {
+    /// The pattern of the keys whose values decide the order.
+    pub(super) by: Option<&'a [u8]>,
+    /// Whether the members are sorted at all.
+    pub(super) orders: bool,
+    pub(super) is_alphabetic: bool,
+    pub(super) is_descending: bool,
+    /// The patterns of the values that are returned in place of each member.
+    pub(super) gets: Vec<&'a [u8]>,
+    /// Where the result is stored.
+    pub(super) destination: Option<&'a [u8]>,
+    offset: i64,
+    count: i64,
+}
+
+impl<'a> Sort<'a> {
+    /// Reads the arguments.
+    ///
+    /// # Errors
+    /// Unknown options, and patterns whose keys may lie in other slots than the key that is sorted.
+    pub(super) fn parse(cx: &Context<'_>, args: Args<'a>) -> Result<Self, Error> {
+        let mut sort = Self {
+            by: None,
+            orders: true,
+            is_alphabetic: false,
+            is_descending: false,
+            gets: Vec::new(),
+            destination: None,
+            offset: 0,
+            count: -1,
+        };
+        let stores = args.name().eq_ignore_ascii_case(b"sort");
+        let mut at = 2;
+        while let Some(option) = args.get(at) {
+            let (first, second) = (args.get(at + 1), args.get(at + 2));
+            at += match (option.to_ascii_lowercase().as_slice(), first, second) {
+                (b"asc", ..) => {
+                    sort.is_descending = false;
+                    1
+                }
+                (b"desc", ..) => {
+                    sort.is_descending = true;
+                    1
+                }
+                (b"alpha", ..) => {
+                    sort.is_alphabetic = true;
+                    1
+                }
+                (b"limit", Some(offset), Some(count)) => {
+                    sort.offset = parse_integer(offset).ok_or(Error::NotAnInteger)?;
+                    sort.count = parse_integer(count).ok_or(Error::NotAnInteger)?;
+                    3
+                }
+                (b"store", Some(destination), _) if stores => {
+                    sort.destination = Some(destination);
+                    2
+                }
+                (b"by", Some(pattern), _) => {
+                    sort.by = Some(pattern);
+                    pattern::check_slot(cx, "BY", pattern)?;
+                    sort.orders &= pattern.contains(&b'*');
+                    2
+                }
+                (b"get", Some(pattern), _) => {
+                    pattern::check_slot(cx, "GET", pattern)?;
+                    sort.gets.push(pattern);
+                    2
+                }
+                _ => return Err(Error::Syntax),
+            };
+        }
+        Ok(sort)
+    }
+
+    /// Returns the range of `len` sorted members that is asked for.
+    pub(super) fn range(&self, len: usize) -> Range<usize> {
+        let start = usize::try_from(self.offset.max(0)).unwrap_or(usize::MAX).min(len);
+        let count = usize::try_from(self.count).unwrap_or(usize::MAX);
+        start..start.saturating_add(count).min(len)
+    }
+}

@@ -1,0 +1,60 @@
+//! The two ends of a list, and popping elements from them.
+
+use annulet_store::value::{List, ListEdit};
+
+use crate::api::prelude::*;
+
+/// Most elements that are popped while clients wait for the slot.
+const POPPED_AT_ONCE_MAX: usize = 50_000;
+
+/// One end of a list.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum End {
+    /// The head.
+    Left,
+    /// The tail.
+    Right,
+}
+
+impl End {
+    /// Reads LEFT or RIGHT.
+    pub(super) fn parse(word: &[u8]) -> Result<Self, Error> {
+        if word.eq_ignore_ascii_case(b"left") {
+            Ok(Self::Left)
+        } else if word.eq_ignore_ascii_case(b"right") {
+            Ok(Self::Right)
+        } else {
+            Err(Error::Syntax)
+        }
+    }
+}
+
+/// Pops up to `count` elements from one end of the list. `write` gets their number first, then each in order. Returns false,
+/// and writes nothing, when there is no such key. Nothing is popped if `write` fails.
+pub(super) fn pop(
+    cx: &mut Context<'_>,
+    key: &[u8],
+    (end, count): (End, usize),
+    write: impl FnOnce(usize, &mut dyn Iterator<Item = &[u8]>) -> Outcome,
+) -> Result<bool, Error> {
+    cx.check_removal(key, count, POPPED_AT_ONCE_MAX)?;
+    let mut list = cx.edit::<List>(key)?;
+    let len = list.view().len();
+    if len == 0 {
+        return Ok(false);
+    }
+    let count = count.min(len);
+    let position = match end {
+        End::Left => 0,
+        End::Right => len - count,
+    };
+    let mut members = list.view().range(position..position + count);
+    match end {
+        End::Left => write(count, &mut members)?,
+        End::Right => write(count, &mut members.rev())?,
+    }
+    if count > 0 {
+        list.remove(count, ListEdit::Remove { position, count });
+    }
+    Ok(true)
+}

@@ -1,0 +1,27 @@
+//! Commands on Lua scripts.
+
+mod cache;
+pub(crate) mod eval;
+mod running;
+pub(crate) mod script;
+
+use crate::api::spec::Spec;
+
+pub use cache::{CachedScript, ScriptCache};
+pub use eval::{ScriptSource, engines_bytes as lua_bytes, no_script};
+pub use running::{Killed, RunningScripts};
+pub use script::is_flush as is_script_flush;
+
+/// The rows of these commands, in any order.
+pub(crate) const ROWS: &[&Spec] = &[
+    &eval::EVAL,
+    &eval::EVALSHA,
+    &eval::EVALSHA_RO,
+    &eval::EVAL_RO,
+    &script::SCRIPT,
+    &script::EXISTS,
+    &script::FLUSH,
+    &script::HELP,
+    &script::KILL,
+    &script::LOAD,
+];

@@ -1,0 +1,302 @@
+//! EVAL script numkeys [key ...] [arg ...], EVALSHA sha1 numkeys ..., EVAL_RO, EVALSHA_RO
+//!
+//! Runs a Lua script, given as text or by its SHA1. No other command runs on its keys meanwhile. The variants with RO refuse to
+//! write. The caller limits how long a script computes; what it has written until then stays.
+//!
+//! > EVAL "return redis.call('SET', KEYS[1], ARGV[1])" 1 key value
+//! OK
+//! > EVAL "return {KEYS[1], #ARGV, redis.call('GET', KEYS[1])}" 1 key a b
+//! 1) "key"
+//! 2) (integer) 2
+//! 3) "value"
+//! > EVAL "return {redis.call('PING'), redis.call('ECHO', ARGV[1]), redis.call('TIME')[1]}" 0 hello
+//! 1) PONG
+//! 2) "hello"
+//! 3) "1700000000"
+//! > EVALSHA 0000000000000000000000000000000000000000 0
+//! (error) NOSCRIPT No matching script. Please use EVAL.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use annulet_scripting::{Engine, EngineOptions, Host, Script, Sha1};
+
+use super::cache::ScriptCache;
+use super::running::{Running, RunningScripts};
+use crate::dispatch::call::call;
+use crate::api::prelude::*;
+use crate::api::spec::PubSub;
+use crate::dispatch::table;
+
+const INSIDE: Flags = Flags::NO_SCRIPT
+    .and(Flags::STALE)
+    .and(Flags::SKIP_MONITOR)
+    .and(Flags::NO_MANDATORY_KEYS)
+    .and(Flags::ACCESS);
+
+pub(crate) const EVAL: Spec = Spec {
+    name: "eval",
+    summary: "Runs a Lua script.",
+    since: "2.6.0",
+    group: Group::Scripting,
+    arity: Arity::AtLeast(3),
+    keys: Keys::Counted(2),
+    flags: INSIDE.and(Flags::UPDATE),
+    run: Run::Keys(|cx, args, reply| run(cx, args, reply, (text, false))),
+};
+
+pub(crate) const EVALSHA: Spec = Spec {
+    name: "evalsha",
+    summary: "Runs a Lua script by its SHA1.",
+    run: Run::Keys(|cx, args, reply| run_sha1(cx, args, reply, false)),
+    ..EVAL
+};
+
+pub(crate) const EVAL_RO: Spec = Spec {
+    name: "eval_ro",
+    summary: "Runs a Lua script without writes.",
+    since: "7.0.0",
+    flags: INSIDE.and(Flags::READ),
+    run: Run::Keys(|cx, args, reply| run(cx, args, reply, (text, true))),
+    ..EVAL
+};
+
+pub(crate) const EVALSHA_RO: Spec = Spec {
+    name: "evalsha_ro",
+    summary: "Runs a Lua script by its SHA1, without writes.",
+    run: Run::Keys(|cx, args, reply| run_sha1(cx, args, reply, true)),
+    ..EVAL_RO
+};
+
+/// Hexadecimal digits of a SHA1.
+const SHA1_DIGITS: usize = 40;
+
+/// A script that has computed for this long and has changed nothing may have to begin again on another thread, in microseconds.
+const PUT_OFF_MICROS: u64 = 5_000;
+
+const KILLED: &str = "Script killed by user with SCRIPT KILL.";
+
+/// A thread reports the memory of its engine again when it has changed by this many bytes.
+const REPORTED_BYTES_STEP: usize = 64 * 1024;
+
+thread_local! {
+    static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
+    /// The memory of this thread's engine in bytes, as it was last added to [`ENGINES_BYTES`].
+    static REPORTED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The memory that the engines of all threads hold between scripts, in bytes.
+static ENGINES_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Returns the memory that Lua holds between scripts in the whole process, in bytes.
+pub fn engines_bytes() -> usize {
+    ENGINES_BYTES.load(Ordering::Relaxed)
+}
+
+/// How a request names the script that it runs.
+#[derive(Clone, Copy, Debug)]
+pub enum ScriptSource<'a> {
+    /// The text, as in EVAL.
+    Text(&'a [u8]),
+    /// The SHA1, as in EVALSHA.
+    Sha1(Sha1),
+}
+
+impl<'a> ScriptSource<'a> {
+    /// Returns the script of a request; `None` if its command runs none, or the SHA1 is malformed.
+    pub fn of(spec: &Spec, args: Args<'a>) -> Option<Self> {
+        match spec.name {
+            "eval" | "eval_ro" => Some(Self::Text(args.at(1))),
+            "evalsha" | "evalsha_ro" => Sha1::from_hex(args.at(1)).map(Self::Sha1),
+            _ => None,
+        }
+    }
+}
+
+/// Finds the script that a request names.
+type Find = fn(&ScriptCache, &[u8]) -> Result<Option<Arc<Script>>, Error>;
+
+fn text(scripts: &ScriptCache, word: &[u8]) -> Result<Option<Arc<Script>>, Error> {
+    scripts.insert(word, false).map(Some)
+}
+
+fn sha1(scripts: &ScriptCache, word: &[u8]) -> Result<Option<Arc<Script>>, Error> {
+    Ok(scripts.find(Sha1::from_hex(word).ok_or_else(no_script)?).map(|cached| cached.script))
+}
+
+/// Returns the error for a SHA1 that no node knows.
+pub fn no_script() -> Error {
+    Error::Other("NOSCRIPT No matching script. Please use EVAL.".to_owned())
+}
+
+/// Compiles a script, for SCRIPT LOAD.
+///
+/// # Errors
+/// When it is not Lua.
+pub(super) fn check(text: &[u8]) -> Outcome {
+    let script = Script::new(text)?;
+    with_engine(|engine| engine.check(&script))
+}
+
+fn with_engine(act: impl FnOnce(&mut Engine) -> Outcome) -> Outcome {
+    ENGINE.with_borrow_mut(|engine| {
+        let engine = match engine {
+            Some(engine) => engine,
+            None => engine.insert(Engine::new(EngineOptions::default())?),
+        };
+        let outcome = act(engine);
+        let (before, now) = (REPORTED_BYTES.get(), engine.used_bytes());
+        if now.abs_diff(before) >= REPORTED_BYTES_STEP {
+            REPORTED_BYTES.set(now);
+            // Wraps around when the memory has shrunk, as the sum then does.
+            ENGINES_BYTES.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        }
+        outcome
+    })
+}
+
+fn run_sha1(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    is_read_only: bool,
+) -> Outcome {
+    // As in Redis, a word of another length is refused before the number of keys is looked at.
+    match args.at(1).len() {
+        SHA1_DIGITS => run(cx, args, reply, (sha1, is_read_only)),
+        _ => Err(no_script()),
+    }
+}
+
+fn run(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    (find, is_read_only): (Find, bool),
+) -> Outcome {
+    let other = |text: &str| Error::Other(text.to_owned());
+    let keys = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
+    let keys = usize::try_from(keys).map_err(|_| other("ERR Number of keys can't be negative"))?;
+    if keys > args.len() - 3 {
+        return Err(other("ERR Number of keys can't be greater than number of args"));
+    }
+    let scripts = cx.scripts()?;
+    let Some(script) = find(scripts, args.at(1))? else {
+        // Before a command runs as a long one, its node fetches missing scripts from the other nodes.
+        cx.check_long()?;
+        return Err(no_script());
+    };
+    let flags = script.flags();
+    if needs_memory(&script) && cx.is_out_of_memory() {
+        return Err(Error::OutOfMemory);
+    }
+    if is_read_only && flags.are_declared && !flags.no_writes {
+        return Err(other("ERR Can not execute a script with write flag using *_ro command."));
+    }
+    if script.may_take_long() {
+        cx.check_long()?;
+    }
+    let before_micros = cx.computed_micros();
+    with_engine(|engine| {
+        let is_read_only = is_read_only || flags.no_writes;
+        let mut inside = Inside {
+            cx,
+            is_read_only,
+            allows_oom: flags.allow_oom,
+            all_running: &scripts.running,
+            has_written: false,
+            running: None,
+        };
+        engine.run(&script, args, keys, &mut inside, reply);
+        Ok(())
+    })?;
+    script.note_run(cx.computed_micros() - before_micros);
+    cx.check_put_off()
+}
+
+/// Returns whether a full node refuses the script before it begins. A script without a line of flags begins, and is refused
+/// only if its first write needs memory.
+pub(crate) fn needs_memory(script: &Script) -> bool {
+    let flags = script.flags();
+    flags.are_declared && !flags.no_writes && !flags.allow_oom
+}
+
+/// The host of a script: commands run on the slots that its request has locked.
+struct Inside<'c, 'a> {
+    cx: &'c mut Context<'a>,
+    is_read_only: bool,
+    /// Whether the script has the flag `allow-oom`.
+    allows_oom: bool,
+    all_running: &'a RunningScripts,
+    has_written: bool,
+    /// Set when the script has run for long.
+    running: Option<Running<'a>>,
+}
+
+impl Host for Inside<'_, '_> {
+    fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) {
+        match command(args, self.is_read_only) {
+            Ok(spec) => {
+                let grows = spec.flags.contains(Flags::DENY_OOM);
+                if grows && !self.allows_oom && self.cx.is_out_of_memory() {
+                    self.cx.note_call(spec, &Err(Error::OutOfMemory));
+                    return reply.error(&Error::OutOfMemory);
+                }
+                if spec.is_write() && !self.has_written {
+                    self.has_written = self.running.as_ref().is_none_or(Running::begin_to_write);
+                    if !self.has_written {
+                        return reply.error(&Error::Other(format!("ERR {KILLED}")));
+                    }
+                }
+                call(self.cx, spec, args, reply);
+            }
+            Err(error) => reply.error(&error),
+        }
+    }
+
+    fn random_seed(&mut self) -> u64 {
+        self.cx.random_seed()
+    }
+
+    fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
+        table::find(args.name()).map(|_| true)
+    }
+
+    fn must_stop(&mut self) -> Option<&'static str> {
+        if self.cx.computed_micros() > PUT_OFF_MICROS {
+            if self.cx.check_long().is_err() {
+                return Some("the script was put off");
+            }
+            let has_written = self.has_written;
+            if self
+                .running
+                .get_or_insert_with(|| Running::new(self.all_running, has_written))
+                .is_killed()
+            {
+                return Some(KILLED);
+            }
+        }
+        self.cx.is_time_over().then_some("the script was stopped: it has computed for too long")
+    }
+}
+
+/// Returns the command that a script calls, or an error if it may not.
+fn command(args: Args<'_>, is_read_only: bool) -> Result<&'static Spec, Error> {
+    let other = |text: &str| Error::Other(text.to_owned());
+    let spec = table::resolve(args).map_err(|error| match error {
+        Error::WrongArity { .. } => {
+            other("ERR Wrong number of args calling Redis command from script")
+        }
+        _ => other("ERR Unknown Redis command called from script"),
+    })?;
+    if spec.flags.contains(Flags::NO_SCRIPT) {
+        return Err(other("ERR This Redis command is not allowed from script"));
+    }
+    let publishes = matches!(spec.run, Run::PubSub(PubSub::Publish(_)));
+    let has_effects = spec.is_write() || publishes || spec.flags.contains(Flags::MAY_REPLICATE);
+    if is_read_only && has_effects {
+        return Err(other("ERR Write commands are not allowed from read-only scripts."));
+    }
+    Ok(spec)
+}

@@ -1,0 +1,30 @@
+//! ACL subcommand [argument ...]
+//!
+//! The users of the server. There is one, `default`, who may do everything; its password is `requirepass`.
+//!
+//! > ACL nosuch
+//! (error) ERR unknown subcommand 'nosuch'. Try ACL HELP.
+
+pub(crate) mod cat;
+pub(crate) mod help;
+pub(crate) mod users;
+pub(crate) mod whoami;
+
+use crate::api::container;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "acl",
+    summary: "The users of the server.",
+    since: "6.0.0",
+    group: Group::Server,
+    arity: Arity::AtLeast(2),
+    keys: Keys::None,
+    flags: Flags::CONTAINER,
+    run: Run::Session(container::run),
+};
+
+/// The only user.
+const USER: &[u8] = b"default";
+/// The flags that subcommands share which do not ask for other users.
+const ACL_FLAGS: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);

@@ -1,0 +1,25 @@
+//! ACL WHOAMI
+//!
+//! The name of the user of this connection.
+//!
+//! > ACL WHOAMI
+//! "default"
+
+use super::{ACL_FLAGS, USER};
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "acl|whoami",
+    summary: "The user of this connection.",
+    since: "6.0.0",
+    group: Group::Server,
+    arity: Arity::Exactly(2),
+    keys: Keys::None,
+    flags: ACL_FLAGS,
+    run: Run::Session(run),
+};
+
+fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.bulk(USER);
+    Ok(())
+}

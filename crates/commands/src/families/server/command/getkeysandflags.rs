@@ -1,0 +1,49 @@
+//! COMMAND GETKEYSANDFLAGS command [argument ...]
+//!
+//! The keys among the arguments of a command, each with its flags.
+
+use super::COMMAND_FLAGS;
+use super::getkeys::Call;
+use super::info::write_names;
+use crate::api::key_spec::KeySearch;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "command|getkeysandflags",
+    summary: "The keys among the arguments of a command, with their flags.",
+    since: "7.0.0",
+    group: Group::Server,
+    arity: Arity::AtLeast(3),
+    keys: Keys::None,
+    flags: COMMAND_FLAGS,
+    run: Run::Session(run),
+};
+
+fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let call = Call::parse(args)?;
+    let keys = call.keys();
+    reply.array(keys.len());
+    for (index, key) in keys.enumerate() {
+        reply.array(2);
+        reply.bulk(key);
+        write_names(flags(&call, index).key_names(), "", reply);
+    }
+    Ok(())
+}
+
+/// Returns the flags of the key with this index.
+fn flags(call: &Call, index: usize) -> Flags {
+    let flags = call.spec.flags;
+    if !flags.contains(Flags::VARIABLE) {
+        return KeySearch::access(call.spec.keys, flags, index);
+    }
+    // SET and BITFIELD: their options decide, which follow the value and the key.
+    let is_set = call.spec.name == "set";
+    if is_set && !call.says(3, b"get") {
+        Flags::OVERWRITE.and(Flags::UPDATE)
+    } else if is_set || call.says(2, b"set") || call.says(2, b"incrby") {
+        Flags::ACCESS.and(Flags::UPDATE)
+    } else {
+        Flags::READ.and(Flags::ACCESS)
+    }
+}

@@ -1,0 +1,91 @@
+//! CONFIG GET pattern [pattern ...]
+//!
+//! Names and values of the settings that match a pattern; case does not matter.
+//!
+//! > CONFIG GET databases
+//! 1) "databases"
+//! 2) "16"
+//! > CONFIG GET nosuch
+//! (empty array)
+
+use super::CONFIG_FLAGS;
+use crate::util::glob::Glob;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "config|get",
+    summary: "The settings that match a pattern.",
+    since: "2.0.0",
+    group: Group::Server,
+    arity: Arity::AtLeast(3),
+    keys: Keys::None,
+    flags: CONFIG_FLAGS,
+    run: Run::Session(run),
+};
+
+/// Most patterns of a request: each is compared with every setting.
+const PATTERNS_MAX: usize = 1024;
+
+fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let own = cx.server.config();
+    if args.len() - 2 > PATTERNS_MAX {
+        return Err(Error::Other(format!("ERR more than {PATTERNS_MAX} patterns at once")));
+    }
+    let patterns: Vec<_> =
+        args.iter().skip(2).map(Glob::ignoring_case).collect::<Result<_, _>>()?;
+    let wanted = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
+    let found: Vec<_> = settings(&own).filter(|(name, _)| wanted(name)).collect();
+    reply.map(found.len());
+    for (name, value) in found {
+        reply.bulk(name.as_bytes());
+        reply.bulk(value.as_bytes());
+    }
+    Ok(())
+}
+
+/// Returns every setting and its value: those of annulet, then those that only Redis has.
+pub(super) fn settings<'a>(
+    own: &'a [(&'static str, String)],
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let fixed = FIXED.iter().filter(|(name, _)| own.iter().all(|(known, _)| known != name));
+    own.iter().map(|(name, value)| (*name, value.as_str())).chain(fixed.copied())
+}
+
+/// Values of settings that only Redis has, for clients and tools that ask for them.
+const FIXED: &[(&str, &str)] = &[
+    ("appendonly", "no"),
+    ("busy-reply-threshold", "5000"),
+    ("client-output-buffer-limit", "normal 0 0 0 slave 0 0 0 pubsub 0 0 0"),
+    ("client-query-buffer-limit", "1073741824"),
+    ("cluster-require-full-coverage", "yes"),
+    ("databases", "16"),
+    ("dbfilename", ""),
+    ("hash-max-listpack-entries", "512"),
+    ("hash-max-listpack-value", "64"),
+    ("latency-monitor-threshold", "0"),
+    ("latency-tracking", "no"),
+    ("latency-tracking-info-percentiles", "50 99 99.9"),
+    ("lfu-decay-time", "1"),
+    ("lfu-log-factor", "10"),
+    ("list-max-listpack-size", "-2"),
+    ("lua-time-limit", "5000"),
+    ("maxmemory", "0"),
+    ("maxmemory-policy", "noeviction"),
+    ("maxmemory-samples", "5"),
+    ("notify-keyspace-events", ""),
+    ("proto-max-bulk-len", "536870912"),
+    ("replica-read-only", "yes"),
+    ("requirepass", ""),
+    ("save", ""),
+    ("set-max-intset-entries", "512"),
+    ("set-max-listpack-entries", "128"),
+    ("set-max-listpack-value", "64"),
+    ("slave-read-only", "yes"),
+    ("slowlog-log-slower-than", "-1"),
+    ("slowlog-max-len", "0"),
+    ("tcp-keepalive", "300"),
+    ("timeout", "0"),
+    ("tls-port", "0"),
+    ("zset-max-listpack-entries", "128"),
+    ("zset-max-listpack-value", "64"),
+];

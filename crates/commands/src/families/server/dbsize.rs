@@ -1,0 +1,32 @@
+//! DBSIZE
+//!
+//! How many keys the selected database has, in the whole cluster. Expired keys count until they are removed.
+//!
+//! > DBSIZE
+//! (integer) 0
+//! > MSET one 1 two 2
+//! OK
+//! > DBSIZE
+//! (integer) 2
+
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "dbsize",
+    summary: "The number of keys in the selected database.",
+    since: "1.0.0",
+    group: Group::Server,
+    arity: Arity::Exactly(1),
+    keys: Keys::None,
+    flags: Flags::READ.and(Flags::FAST).and(Flags::KEYSPACE),
+    run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
+};
+
+fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
+    gather.count += cx.entries.len(cx.db) as i64;
+    None
+}
+
+fn finish(gather: &Gather, _args: Args<'_>, reply: &mut Reply<'_>) {
+    reply.integer(gather.count);
+}

@@ -1,0 +1,40 @@
+//! FLUSHALL [ASYNC | SYNC]
+//!
+//! Removes every key of every database, in the whole cluster. See FLUSHDB for the options.
+//!
+//! > SET one 1
+//! OK
+//! > FLUSHALL ASYNC
+//! OK
+//! > EXISTS one
+//! (integer) 0
+
+use super::flushdb::check;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "flushall",
+    summary: "Removes every key of every database.",
+    since: "1.0.0",
+    group: Group::Server,
+    arity: Arity::AtLeast(1),
+    keys: Keys::None,
+    flags: Flags::WRITE.and(Flags::KEYSPACE).and(Flags::DANGEROUS),
+    run: Run::Slots { check, slot, finish: Some(finish) },
+};
+
+fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
+    let (others, all) = (cx.db.siblings(), cx.entries.total_len());
+    let keys: usize = others.clone().map(|db| cx.entries.len(db)).sum();
+    if keys == all && all > 0 {
+        gather.garbage.push(cx.entries.flush(None));
+    } else if keys > 0 {
+        // The slot has keys of the other kind of databases, too.
+        others.for_each(|db| gather.garbage.push(cx.entries.flush(Some(db))));
+    }
+    None
+}
+
+fn finish(_gather: &Gather, _args: Args<'_>, reply: &mut Reply<'_>) {
+    reply.ok();
+}

@@ -1,0 +1,23 @@
+//! MODULE subcommand [argument ...]
+//!
+//! Extensions of Redis. There are none here; tools ask nevertheless.
+//!
+//! > MODULE nosuch
+//! (error) ERR unknown subcommand 'nosuch'. Try MODULE HELP.
+
+pub(crate) mod help;
+pub(crate) mod list;
+
+use crate::api::container;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "module",
+    summary: "Extensions of the server.",
+    since: "4.0.0",
+    group: Group::Server,
+    arity: Arity::AtLeast(2),
+    keys: Keys::None,
+    flags: Flags::CONTAINER,
+    run: Run::Session(container::run),
+};

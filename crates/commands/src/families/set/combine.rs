@@ -1,0 +1,243 @@
+//! SINTER key [key ...], SUNION, SDIFF, SINTERSTORE destination key [key ...], SUNIONSTORE, SDIFFSTORE,
+//! SINTERCARD numkeys key [key ...] [LIMIT limit]
+//!
+//! The intersection, the union or the difference of sets. The variants with STORE write it to a key and return its size;
+//! SINTERCARD returns the size alone.
+//!
+//! > SADD {s}a 1 2 3
+//! (integer) 3
+//! > SADD {s}b 2 3 4
+//! (integer) 3
+//! > SINTER {s}a {s}b
+//! 1) "2"
+//! 2) "3"
+//! > SDIFF {s}a {s}b
+//! 1) "1"
+//! > SUNIONSTORE {s}c {s}a {s}b
+//! (integer) 4
+//! > SINTERCARD 2 {s}a {s}b LIMIT 1
+//! (integer) 1
+
+use std::collections::HashSet;
+
+use annulet_store::value::{Collection, Set, SetEdit, SetView};
+
+use crate::api::prelude::*;
+
+pub(crate) const SINTER: Spec = Spec {
+    name: "sinter",
+    summary: "The members that all of several sets have.",
+    since: "1.0.0",
+    group: Group::Set,
+    arity: Arity::AtLeast(2),
+    keys: Keys::Every { first: 1, step: 1 },
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, intersection)),
+};
+
+pub(crate) const SUNION: Spec = Spec {
+    name: "sunion",
+    summary: "The members that any of several sets has.",
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, union)),
+    ..SINTER
+};
+
+pub(crate) const SDIFF: Spec = Spec {
+    name: "sdiff",
+    summary: "The members of a set that other sets do not have.",
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, difference)),
+    ..SINTER
+};
+
+pub(crate) const SINTERSTORE: Spec = Spec {
+    name: "sinterstore",
+    summary: "Stores the members that all of several sets have.",
+    arity: Arity::AtLeast(3),
+    keys: Keys::Into(1),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE),
+    run: Run::Keys(|cx, args, reply| store(cx, args, reply, intersection)),
+    ..SINTER
+};
+
+pub(crate) const SUNIONSTORE: Spec = Spec {
+    name: "sunionstore",
+    summary: "Stores the members that any of several sets has.",
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
+    run: Run::Keys(|cx, args, reply| store(cx, args, reply, union)),
+    ..SINTERSTORE
+};
+
+pub(crate) const SDIFFSTORE: Spec = Spec {
+    name: "sdiffstore",
+    summary: "Stores the members of a set that other sets do not have.",
+    flags: SUNIONSTORE.flags,
+    run: Run::Keys(|cx, args, reply| store(cx, args, reply, difference)),
+    ..SINTERSTORE
+};
+
+pub(crate) const SINTERCARD: Spec = Spec {
+    name: "sintercard",
+    summary: "The number of members that all of several sets have.",
+    since: "7.0.0",
+    arity: Arity::AtLeast(3),
+    keys: Keys::Counted(1),
+    run: Run::Keys(count),
+    ..SINTER
+};
+
+/// Combines sets, empty ones for missing keys, and passes each member to `show` once, until that returns false. Fails before it
+/// begins if that takes too long.
+type Combine = fn(&mut Context<'_>, &[Set], &mut dyn FnMut(&[u8]) -> bool) -> Outcome;
+
+fn intersection(
+    cx: &mut Context<'_>,
+    sets: &[Set],
+    show: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome {
+    let mut views: Vec<SetView<'_>> = sets.iter().map(Set::view).collect();
+    views.sort_by_key(|set| set.len());
+    let Some((smallest, others)) = views.split_first() else { return Ok(()) };
+    cx.check_lookups(smallest.len().saturating_mul(views.len()))?;
+    let _ = smallest
+        .iter()
+        .all(|member| !others.iter().all(|set| set.contains(member)) || show(member));
+    Ok(())
+}
+
+fn union(cx: &mut Context<'_>, sets: &[Set], show: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+    cx.check_lookups(sets.iter().map(|set| set.view().len()).sum())?;
+    let mut seen = HashSet::new();
+    let mut members = sets.iter().flat_map(|set| set.view().iter());
+    let _ = members.all(|member| !seen.insert(member) || show(member));
+    Ok(())
+}
+
+fn difference(cx: &mut Context<'_>, sets: &[Set], show: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+    let Some((first, others)) = sets.split_first() else { return Ok(()) };
+    cx.check_lookups(first.view().len().saturating_mul(sets.len()))?;
+    let _ = first
+        .view()
+        .iter()
+        .all(|member| others.iter().any(|set| set.view().contains(member)) || show(member));
+    Ok(())
+}
+
+/// Returns the sets of some keys. This is cheap: large ones are shared.
+fn sets<'a>(cx: &mut Context<'_>, keys: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Set>, Error> {
+    keys.map(|key| cx.owned::<Set>(key)).collect()
+}
+
+fn list(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, combine: Combine) -> Outcome {
+    let sets = sets(cx, args.iter().skip(1))?;
+    let mut members = Vec::new();
+    combine(cx, &sets, &mut |member| {
+        members.push(member.to_vec());
+        true
+    })?;
+    reply.set(members.len());
+    members.iter().for_each(|member| reply.bulk(member));
+    Ok(())
+}
+
+fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, combine: Combine) -> Outcome {
+    let sets = sets(cx, args.iter().skip(2))?;
+    let mut result = Set::default();
+    combine(cx, &sets, &mut |member| {
+        result.apply(SetEdit::Add(member));
+        true
+    })?;
+    reply.integer(result.view().len() as i64);
+    cx.put_collection(args.at(1), result, Expiry::Never);
+    Ok(())
+}
+
+fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let other = |text: &str| Error::Other(text.to_owned());
+    let keys = parse_integer(args.at(1)).and_then(|keys| usize::try_from(keys).ok());
+    let keys = keys
+        .filter(|keys| *keys > 0)
+        .ok_or_else(|| other("ERR numkeys should be greater than 0"))?;
+    if keys > args.len() - 2 {
+        return Err(other("ERR Number of keys can't be greater than number of args"));
+    }
+    let limit = match (args.get(2 + keys), args.get(3 + keys)) {
+        (None, _) => 0,
+        (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {
+            let limit = parse_integer(limit).and_then(|limit| usize::try_from(limit).ok());
+            let limit = limit.ok_or_else(|| other("ERR LIMIT can't be negative"))?;
+            if args.len() > keys + 4 {
+                return Err(Error::Syntax);
+            }
+            limit
+        }
+        _ => return Err(Error::Syntax),
+    };
+    let sets = sets(cx, args.iter().skip(2).take(keys))?;
+    let mut count = 0_usize;
+    intersection(cx, &sets, &mut |_| {
+        count += 1;
+        count != limit
+    })?;
+    reply.integer(count as i64);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use annulet_store::{Db, UnixMillis};
+
+    use super::*;
+
+    fn set(members: &[&str]) -> Set {
+        let mut set = Set::default();
+        for member in members {
+            set.apply(SetEdit::Add(member.as_bytes()));
+        }
+        set
+    }
+
+    fn nowhere() -> Context<'static> {
+        Context::new(UnixMillis(0), Db::default(), [])
+    }
+
+    fn combined(combine: Combine, sets: &[Set]) -> BTreeSet<String> {
+        let mut members = BTreeSet::new();
+        combine(&mut nowhere(), sets, &mut |member| {
+            assert!(members.insert(String::from_utf8_lossy(member).into_owned()), "once");
+            true
+        })
+        .expect("small sets");
+        members
+    }
+
+    #[test]
+    fn sets_are_combined_and_no_member_is_shown_twice() {
+        let sets = [set(&["a", "b", "c"]), set(&["b", "c", "d"]), set(&["c", "x"])];
+        let is = |members: &[&str]| members.iter().map(|it| (*it).to_owned()).collect();
+        assert_eq!(combined(intersection, &sets), is(&["c"]));
+        assert_eq!(combined(union, &sets), is(&["a", "b", "c", "d", "x"]));
+        assert_eq!(combined(difference, &sets), is(&["a"]));
+    }
+
+    #[test]
+    fn combinations_that_would_take_long_are_refused_before_they_begin() {
+        let mut large = Set::default();
+        for number in 0..5_000_u32 {
+            large.apply(SetEdit::Add(&number.to_le_bytes()));
+        }
+        let many = vec![large; 4_000];
+        for combine in [intersection, union, difference] {
+            let refuses = |cx: &mut Context<'_>, sets: &[Set]| {
+                combine(cx, sets, &mut |_| panic!("it has begun")).expect_err("it takes long");
+            };
+            let mut cx = nowhere();
+            refuses(&mut cx, &many);
+            assert!(!cx.is_put_off(), "20 million lookups are never allowed");
+            cx.put_off_long();
+            refuses(&mut cx, &many[..4]);
+            assert!(cx.is_put_off(), "20,000 lookups are for another thread");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! SPOP key [count], SRANDMEMBER key [count]
+//!
+//! Random members of a set; SPOP removes them. With a positive count up to that many different ones; with a negative one
+//! SRANDMEMBER may repeat members.
+//!
+//! > SADD one apple
+//! (integer) 1
+//! > SRANDMEMBER one
+//! "apple"
+//! > SRANDMEMBER one -2
+//! 1) "apple"
+//! 2) "apple"
+//! > SPOP one 5
+//! 1) "apple"
+//! > SPOP one
+//! (nil)
+
+use annulet_store::value::{Set, SetEdit};
+
+use crate::api::prelude::*;
+use crate::util::random::choose;
+
+pub(crate) const SPOP: Spec = Spec {
+    name: "spop",
+    summary: "Removes random members of a set and returns them.",
+    since: "1.0.0",
+    group: Group::Set,
+    arity: Arity::AtLeast(2),
+    keys: Keys::At(1),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
+    run: Run::Keys(pop),
+};
+
+pub(crate) const SRANDMEMBER: Spec = Spec {
+    name: "srandmember",
+    summary: "Random members of a set.",
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(show),
+    ..SPOP
+};
+
+/// Most members that are popped while clients wait for the slot.
+const POPPED_AT_ONCE_MAX: usize = 2_500;
+/// Most members of a reply in which members may repeat.
+const REPEATED_MAX: usize = 64 * 1024 * 1024;
+
+fn pop(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if args.len() > 3 {
+        return Err(Error::Syntax);
+    }
+    let count = args.get(2).map(|count| {
+        let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
+        count.ok_or(Error::NotPositive)
+    });
+    let count = count.transpose()?;
+    cx.check_removal(args.at(1), count.unwrap_or(1), POPPED_AT_ONCE_MAX)?;
+    let mut random = cx.random(args.at(1));
+    let mut set = cx.edit::<Set>(args.at(1))?;
+    let len = set.view().len();
+    let numbers = choose(count.unwrap_or(1).min(len), len, &mut random);
+    let chosen: Vec<Vec<u8>> =
+        numbers.into_iter().filter_map(|number| Some(set.view().nth(number)?.to_vec())).collect();
+    if count.is_some() {
+        reply.set(chosen.len());
+    } else if chosen.is_empty() {
+        reply.null();
+    }
+    chosen.iter().for_each(|member| reply.bulk(member));
+    reply.check_room(0)?;
+    for member in &chosen {
+        set.apply(SetEdit::Remove(member));
+    }
+    Ok(())
+}
+
+fn show(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if args.len() > 3 {
+        return Err(Error::Syntax);
+    }
+    let count = args.get(2).map(|count| parse_integer(count).ok_or(Error::NotAnInteger));
+    let count = count.transpose()?;
+    if count == Some(i64::MIN) {
+        return Err(super::out_of_range());
+    }
+    let mut random = cx.random(args.at(1));
+    let set = cx.view::<Set>(args.at(1))?;
+    let Some(count) = count else {
+        match set.and_then(|set| set.random(random.next())) {
+            Some(member) => reply.bulk(member),
+            None => reply.null(),
+        }
+        return Ok(());
+    };
+    let Some(set) = set else {
+        reply.array(0);
+        return Ok(());
+    };
+    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    if count >= 0 {
+        let numbers = choose(wanted.min(set.len()), set.len(), &mut random);
+        reply.array(numbers.len());
+        numbers.into_iter().filter_map(|number| set.nth(number)).for_each(|it| reply.bulk(it));
+        return Ok(());
+    }
+    if wanted > REPEATED_MAX {
+        return Err(Error::Other("ERR the reply would be longer than 512 MiB".to_owned()));
+    }
+    reply.array(wanted);
+    for _ in 0..wanted {
+        if reply.is_too_long() {
+            break;
+        }
+        set.random(random.next()).into_iter().for_each(|member| reply.bulk(member));
+    }
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! Commands on sorted sets.
+
+pub(crate) mod add;
+mod bounds;
+mod combine;
+mod count;
+mod members;
+mod pop;
+mod random;
+mod range;
+mod zscan;
+
+use annulet_resp::{Error, Reply, Version};
+
+use crate::util::double;
+use crate::api::spec::Spec;
+
+/// The rows of these commands, in any order.
+pub(crate) const ROWS: &[&Spec] = &[
+    &add::ZADD,
+    &add::ZINCRBY,
+    &combine::ZDIFF,
+    &combine::ZDIFFSTORE,
+    &combine::ZINTER,
+    &combine::ZINTERCARD,
+    &combine::ZINTERSTORE,
+    &combine::ZUNION,
+    &combine::ZUNIONSTORE,
+    &count::ZCOUNT,
+    &count::ZLEXCOUNT,
+    &count::ZREMRANGEBYLEX,
+    &count::ZREMRANGEBYRANK,
+    &count::ZREMRANGEBYSCORE,
+    &members::ZCARD,
+    &members::ZMSCORE,
+    &members::ZRANK,
+    &members::ZREM,
+    &members::ZREVRANK,
+    &members::ZSCORE,
+    &pop::BZMPOP,
+    &pop::BZPOPMAX,
+    &pop::BZPOPMIN,
+    &pop::ZMPOP,
+    &pop::ZPOPMAX,
+    &pop::ZPOPMIN,
+    &random::SPEC,
+    &range::ZRANGE,
+    &range::ZRANGEBYLEX,
+    &range::ZRANGEBYSCORE,
+    &range::ZRANGESTORE,
+    &range::ZREVRANGE,
+    &range::ZREVRANGEBYLEX,
+    &range::ZREVRANGEBYSCORE,
+    &zscan::SPEC,
+];
+
+/// Reads a score, which may be infinite, but not because it has too many digits.
+fn score(word: &[u8]) -> Result<f64, Error> {
+    double::parse(word).ok_or(Error::NotAFloat)
+}
+
+/// Writes members, with their scores if they are wanted: behind each, or in RESP3 as pairs.
+fn write_members<'a>(
+    len: usize,
+    members: impl Iterator<Item = (&'a [u8], f64)>,
+    with_scores: bool,
+    reply: &mut Reply<'_>,
+) {
+    let in_pairs = with_scores && reply.version() == Version::Resp3;
+    reply.array(if with_scores && !in_pairs { 2 * len } else { len });
+    for (member, score) in members {
+        if in_pairs {
+            reply.array(2);
+        }
+        reply.bulk(member);
+        if with_scores {
+            reply.double(score);
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES], ZINTER ..., ZDIFF numkeys key [key ...]
+//! [WITHSCORES], ZUNIONSTORE destination numkeys ..., ZINTERSTORE, ZDIFFSTORE, ZINTERCARD numkeys key [key ...] [LIMIT limit]
+//!
+//! The union, the intersection or the difference of sorted sets. Scores are multiplied by the weight of their set and
+//! aggregated. Plain sets count as sorted ones whose scores are 1.
+//!
+//! > ZADD {z}a 1 x 2 y
+//! (integer) 2
+//! > ZADD {z}b 10 y 20 z
+//! (integer) 2
+//! > ZUNION 2 {z}a {z}b WEIGHTS 1 0.5 WITHSCORES
+//! 1) "x"
+//! 2) "1"
+//! 3) "y"
+//! 4) "7"
+//! 5) "z"
+//! 6) "10"
+//! > ZINTERSTORE {z}c 2 {z}a {z}b AGGREGATE MAX
+//! (integer) 1
+//! > ZDIFF 2 {z}a {z}b
+//! 1) "x"
+//! > ZINTERCARD 2 {z}a {z}b
+//! (integer) 1
+
+use std::collections::HashMap;
+
+use annulet_store::Value;
+use annulet_store::value::{Collection, ScoredMembers, Set, SortedSet, SortedSetEdit, Type};
+
+use super::{score, write_members};
+use crate::api::prelude::*;
+
+pub(crate) const ZUNION: Spec = Spec {
+    name: "zunion",
+    summary: "The members that any of several sorted sets has.",
+    since: "6.2.0",
+    group: Group::SortedSet,
+    arity: Arity::AtLeast(3),
+    keys: Keys::Counted(1),
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, ("zunion", Way::Union))),
+};
+
+pub(crate) const ZINTER: Spec = Spec {
+    name: "zinter",
+    summary: "The members that all of several sorted sets have.",
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, ("zinter", Way::Intersection))),
+    ..ZUNION
+};
+
+pub(crate) const ZDIFF: Spec = Spec {
+    name: "zdiff",
+    summary: "The members of a sorted set that other sorted sets do not have.",
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, ("zdiff", Way::Difference))),
+    ..ZUNION
+};
+
+pub(crate) const ZUNIONSTORE: Spec = Spec {
+    name: "zunionstore",
+    summary: "Stores the members that any of several sorted sets has.",
+    since: "2.0.0",
+    arity: Arity::AtLeast(4),
+    keys: Keys::IntoCounted,
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
+    run: Run::Keys(|cx, args, reply| store(cx, args, reply, ("zunionstore", Way::Union))),
+    ..ZUNION
+};
+
+pub(crate) const ZINTERSTORE: Spec = Spec {
+    name: "zinterstore",
+    summary: "Stores the members that all of several sorted sets have.",
+    run: Run::Keys(|cx, args, reply| store(cx, args, reply, ("zinterstore", Way::Intersection))),
+    ..ZUNIONSTORE
+};
+
+pub(crate) const ZDIFFSTORE: Spec = Spec {
+    name: "zdiffstore",
+    summary: "Stores the members of a sorted set that other sorted sets do not have.",
+    since: "6.2.0",
+    run: Run::Keys(|cx, args, reply| store(cx, args, reply, ("zdiffstore", Way::Difference))),
+    ..ZUNIONSTORE
+};
+
+pub(crate) const ZINTERCARD: Spec = Spec {
+    name: "zintercard",
+    summary: "The number of members that all of several sorted sets have.",
+    since: "7.0.0",
+    run: Run::Keys(count),
+    ..ZUNION
+};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Union,
+    Intersection,
+    Difference,
+}
+
+#[derive(Clone, Copy)]
+enum Aggregate {
+    Sum,
+    Min,
+    Max,
+}
+
+impl Aggregate {
+    /// The score of a member that has `a` so far and `b` in the next set. `b` may be NaN: a sum is 0 then, a minimum or maximum `a`.
+    fn of(self, a: f64, b: f64) -> f64 {
+        match self {
+            // Infinities of both signs cancel out, as in Redis.
+            Self::Sum if (a + b).is_nan() => 0.0,
+            Self::Sum => a + b,
+            Self::Min => {
+                if b < a {
+                    b
+                } else {
+                    a
+                }
+            }
+            Self::Max => {
+                if b > a {
+                    b
+                } else {
+                    a
+                }
+            }
+        }
+    }
+}
+
+/// One of the combined sets. It does not borrow the slot: large ones share their pages.
+enum Source {
+    Sorted(SortedSet),
+    Plain(Set),
+}
+
+impl Source {
+    fn of(cx: &mut Context<'_>, key: &[u8]) -> Result<Self, Error> {
+        match cx.value(key).map(Value::type_of) {
+            Some(Type::Set) => cx.owned(key).map(Self::Plain),
+            _ => cx.owned(key).map(Self::Sorted),
+        }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::Sorted(set) => set.view().len(),
+            Self::Plain(set) => set.view().len(),
+        }
+    }
+
+    fn score(&self, member: &[u8]) -> Option<f64> {
+        match self {
+            Self::Sorted(set) => set.view().score(member),
+            Self::Plain(set) => set.view().contains(member).then_some(1.0),
+        }
+    }
+
+    fn for_each<'s>(&'s self, mut visit: impl FnMut(&'s [u8], f64) -> bool) {
+        match self {
+            Self::Sorted(set) => {
+                let _ = set.view().iter().all(|(member, score)| visit(member, score));
+            }
+            Self::Plain(set) => {
+                let _ = set.view().iter().all(|member| visit(member, 1.0));
+            }
+        }
+    }
+}
+
+struct Query {
+    /// The sets to combine, each with its weight.
+    sources: Vec<(Source, f64)>,
+    aggregate: Aggregate,
+    with_scores: bool,
+}
+
+impl Query {
+    /// Reads the arguments; `at` is the position of the number of keys.
+    fn parse(
+        cx: &mut Context<'_>,
+        args: Args<'_>,
+        at: usize,
+        (name, way): (&str, Way),
+    ) -> Result<Self, Error> {
+        let keys = parse_integer(args.at(at)).ok_or(Error::NotAnInteger)?;
+        let keys = usize::try_from(keys).ok().filter(|keys| *keys > 0).ok_or_else(|| {
+            Error::Other(format!("ERR at least 1 input key is needed for '{name}' command"))
+        })?;
+        if keys > args.len() - at - 1 {
+            return Err(Error::Syntax);
+        }
+        let sources = args.iter().skip(at + 1).take(keys).map(|key| Source::of(cx, key));
+        let sources =
+            sources.map(|source| Ok((source?, 1.0))).collect::<Result<Vec<_>, Error>>()?;
+        let mut query = Self { sources, aggregate: Aggregate::Sum, with_scores: false };
+        let mut words = args.iter().skip(at + 1 + keys);
+        while let Some(word) = words.next() {
+            match word.to_ascii_lowercase().as_slice() {
+                b"weights" if way != Way::Difference => {
+                    for (_, weight) in &mut query.sources {
+                        let word = words.next().ok_or(Error::Syntax)?;
+                        *weight = score(word).map_err(|_| {
+                            Error::Other("ERR weight value is not a float".to_owned())
+                        })?;
+                    }
+                }
+                b"aggregate" if way != Way::Difference => {
+                    query.aggregate = match words.next().map(<[u8]>::to_ascii_lowercase).as_deref()
+                    {
+                        Some(b"sum") => Aggregate::Sum,
+                        Some(b"min") => Aggregate::Min,
+                        Some(b"max") => Aggregate::Max,
+                        _ => return Err(Error::Syntax),
+                    };
+                }
+                b"withscores" if at == 1 => query.with_scores = true,
+                _ => return Err(Error::Syntax),
+            }
+        }
+        if way != Way::Difference {
+            // Redis puts scores together in this order, which decides how sums are rounded and where infinities cancel out.
+            query.sources.sort_by_key(|(source, _)| source.len());
+        }
+        Ok(query)
+    }
+
+    fn combine(&self, cx: &mut Context<'_>, way: Way) -> Result<SortedSet, Error> {
+        let mut lens = self.sources.iter().map(|(source, _)| source.len());
+        cx.check_lookups(match way {
+            Way::Union => lens.sum(),
+            Way::Intersection | Way::Difference => {
+                lens.next().unwrap_or(0).saturating_mul(self.sources.len())
+            }
+        })?;
+        let mut result = SortedSet::default();
+        let mut add = |score: f64, member: &[u8]| {
+            result.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
+        };
+        let weighted = |score: f64, weight: f64| match score * weight {
+            score if score.is_nan() => 0.0,
+            score => score,
+        };
+        match way {
+            Way::Union => {
+                let mut scores = HashMap::<&[u8], f64>::new();
+                for (source, weight) in &self.sources {
+                    source.for_each(|member, score| {
+                        let score = weighted(score, *weight);
+                        let joined = scores.entry(member);
+                        joined
+                            .and_modify(|it| *it = self.aggregate.of(*it, score))
+                            .or_insert(score);
+                        true
+                    });
+                }
+                let scores = scores.into_iter().map(|(member, score)| (score, member));
+                let mut scores: Vec<(f64, &[u8])> = scores.collect();
+                // In order they are added fastest.
+                scores.sort_unstable_by(|(a, _), (b, _)| a.total_cmp(b));
+                result.apply(SortedSetEdit::Add(ScoredMembers::Given(&scores)));
+            }
+            Way::Intersection => {
+                let Some(((smallest, weight), others)) = self.sources.split_first() else {
+                    return Ok(result);
+                };
+                smallest.for_each(|member, score| {
+                    let first = weighted(score, *weight);
+                    // That an infinite score times 0 is no number counts here, as in Redis.
+                    let joined = others.iter().try_fold(first, |joined, (source, weight)| {
+                        Some(self.aggregate.of(joined, source.score(member)? * weight))
+                    });
+                    joined.into_iter().for_each(|score| add(score, member));
+                    true
+                });
+            }
+            Way::Difference => {
+                let Some(((first, _), others)) = self.sources.split_first() else {
+                    return Ok(result);
+                };
+                first.for_each(|member, score| {
+                    if !others.iter().any(|(source, _)| source.score(member).is_some()) {
+                        add(score, member);
+                    }
+                    true
+                });
+            }
+        }
+        Ok(result)
+    }
+}
+
+fn list(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    (name, way): (&str, Way),
+) -> Outcome {
+    let query = Query::parse(cx, args, 1, (name, way))?;
+    let result = query.combine(cx, way)?;
+    let members = result.view().iter();
+    write_members(members.len(), members, query.with_scores, reply);
+    Ok(())
+}
+
+fn store(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    (name, way): (&str, Way),
+) -> Outcome {
+    let result = Query::parse(cx, args, 2, (name, way))?.combine(cx, way)?;
+    reply.integer(result.view().len() as i64);
+    cx.put_collection(args.at(1), result, Expiry::Never);
+    Ok(())
+}
+
+fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let other = |text: &str| Error::Other(text.to_owned());
+    let keys = parse_integer(args.at(1)).ok_or(Error::NotAnInteger)?;
+    let keys = usize::try_from(keys).ok().filter(|keys| *keys > 0);
+    let keys =
+        keys.ok_or_else(|| other("ERR at least 1 input key is needed for 'zintercard' command"))?;
+    if keys > args.len() - 2 {
+        return Err(Error::Syntax);
+    }
+    let sources = args.iter().skip(2).take(keys).map(|key| Source::of(cx, key));
+    let sources = sources.collect::<Result<Vec<_>, _>>()?;
+    let limit = match (args.get(2 + keys), args.get(3 + keys)) {
+        (None, _) => 0,
+        (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {
+            let limit = parse_integer(limit).and_then(|limit| usize::try_from(limit).ok());
+            let limit = limit.ok_or_else(|| other("ERR LIMIT can't be negative"))?;
+            if args.len() > keys + 4 {
+                return Err(Error::Syntax);
+            }
+            limit
+        }
+        _ => return Err(Error::Syntax),
+    };
+    let mut count = 0_usize;
+    if let Some(smallest) = sources.iter().min_by_key(|source| source.len()) {
+        cx.check_lookups(smallest.len().saturating_mul(sources.len()))?;
+        smallest.for_each(|member, _| {
+            count += usize::from(sources.iter().all(|source| source.score(member).is_some()));
+            count == 0 || count != limit
+        });
+    }
+    reply.integer(count as i64);
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! ZRANDMEMBER key [count [WITHSCORES]]
+//!
+//! A random member of a sorted set. With a positive count up to that many different ones; with a negative one members may
+//! repeat.
+//!
+//! > ZADD one 1 a
+//! (integer) 1
+//! > ZRANDMEMBER one
+//! "a"
+//! > ZRANDMEMBER one 5 WITHSCORES
+//! 1) "a"
+//! 2) "1"
+
+use annulet_store::value::SortedSet;
+
+use super::write_members;
+use crate::api::prelude::*;
+use crate::util::random::choose;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "zrandmember",
+    summary: "Random members of a sorted set.",
+    since: "6.2.0",
+    group: Group::SortedSet,
+    arity: Arity::AtLeast(2),
+    keys: Keys::At(1),
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(run),
+};
+
+/// Most members of a reply in which members may repeat.
+const REPEATED_MAX: usize = 32 * 1024 * 1024;
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let count = args.get(2).map(|count| parse_integer(count).ok_or(Error::NotAnInteger));
+    let count = count.transpose()?;
+    if count == Some(i64::MIN) {
+        return Err(crate::families::set::out_of_range());
+    }
+    let with_scores = match args.get(3) {
+        None => false,
+        Some(word) if args.len() == 4 && word.eq_ignore_ascii_case(b"withscores") => true,
+        Some(_) => return Err(Error::Syntax),
+    };
+    if with_scores && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
+        return Err(Error::Other("ERR value is out of range".to_owned()));
+    }
+    let mut random = cx.random(args.at(1));
+    let set = cx.view::<SortedSet>(args.at(1))?;
+    let Some(count) = count else {
+        match set.and_then(|set| set.get(random.below(set.len()))) {
+            Some((member, _)) => reply.bulk(member),
+            None => reply.null(),
+        }
+        return Ok(());
+    };
+    let Some(set) = set else {
+        reply.array(0);
+        return Ok(());
+    };
+    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let numbers = match count < 0 {
+        false => choose(wanted.min(set.len()), set.len(), &mut random),
+        true if wanted > REPEATED_MAX => {
+            return Err(Error::Other("ERR the reply would be longer than 512 MiB".to_owned()));
+        }
+        true => (0..wanted).map(|_| random.below(set.len())).collect(),
+    };
+    let members = numbers.iter().filter_map(|number| set.get(*number));
+    write_members(numbers.len(), members, with_scores, reply);
+    Ok(())
+}

@@ -1,0 +1,191 @@
+//! ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES] and its older forms ZREVRANGE, ZRANGEBYSCORE,
+//! ZREVRANGEBYSCORE, ZRANGEBYLEX, ZREVRANGEBYLEX; ZRANGESTORE destination key start stop ...
+//!
+//! The members of a range in ascending or descending order of their scores. ZRANGESTORE writes them to a key.
+//!
+//! > ZADD scores 1 ada 2 bob 3 eve
+//! (integer) 3
+//! > ZRANGE scores 0 1
+//! 1) "ada"
+//! 2) "bob"
+//! > ZRANGE scores +inf (1 BYSCORE REV LIMIT 0 1 WITHSCORES
+//! 1) "eve"
+//! 2) "3"
+//! > ZRANGEBYSCORE scores -inf 2
+//! 1) "ada"
+//! 2) "bob"
+//! > ZRANGESTORE {scores}top scores -1 -1
+//! (integer) 1
+
+use std::ops::Range;
+
+use annulet_store::value::{Collection, ScoredMembers, SortedSet, SortedSetEdit, SortedSetView};
+
+use super::bounds::{Bounds, By};
+use super::write_members;
+use crate::api::prelude::*;
+
+pub(crate) const ZRANGE: Spec = Spec {
+    name: "zrange",
+    summary: "The members in a range of positions, scores or bytes.",
+    since: "1.2.0",
+    group: Group::SortedSet,
+    arity: Arity::AtLeast(4),
+    keys: Keys::At(1),
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, Form { by: None, reversed: None })),
+};
+
+const fn older(name: &'static str, summary: &'static str, since: &'static str) -> Spec {
+    Spec { name, summary, since, ..ZRANGE }
+}
+
+pub(crate) const ZREVRANGE: Spec = Spec {
+    run: Run::Keys(|cx, args, reply| {
+        list(cx, args, reply, Form { by: Some(By::Rank), reversed: Some(true) })
+    }),
+    ..older("zrevrange", "The members in a range of positions, the highest score first.", "1.2.0")
+};
+
+pub(crate) const ZRANGEBYSCORE: Spec = Spec {
+    run: Run::Keys(|cx, args, reply| {
+        list(cx, args, reply, Form { by: Some(By::Score), reversed: Some(false) })
+    }),
+    ..older("zrangebyscore", "The members between two scores.", "1.0.5")
+};
+
+pub(crate) const ZREVRANGEBYSCORE: Spec = Spec {
+    run: Run::Keys(|cx, args, reply| {
+        list(cx, args, reply, Form { by: Some(By::Score), reversed: Some(true) })
+    }),
+    ..older("zrevrangebyscore", "The members between two scores, the highest first.", "2.2.0")
+};
+
+pub(crate) const ZRANGEBYLEX: Spec = Spec {
+    run: Run::Keys(|cx, args, reply| {
+        list(cx, args, reply, Form { by: Some(By::Lex), reversed: Some(false) })
+    }),
+    ..older("zrangebylex", "The members between two others in the order of bytes.", "2.8.9")
+};
+
+pub(crate) const ZREVRANGEBYLEX: Spec = Spec {
+    run: Run::Keys(|cx, args, reply| {
+        list(cx, args, reply, Form { by: Some(By::Lex), reversed: Some(true) })
+    }),
+    ..older(
+        "zrevrangebylex",
+        "The members between two others in the order of bytes, the last first.",
+        "2.8.9",
+    )
+};
+
+pub(crate) const ZRANGESTORE: Spec = Spec {
+    name: "zrangestore",
+    summary: "Stores the members in a range.",
+    since: "6.2.0",
+    arity: Arity::AtLeast(5),
+    keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),
+    flags: Flags::WRITE.and(Flags::DENY_OOM),
+    run: Run::Keys(store),
+    ..ZRANGE
+};
+
+/// Most members that are stored while clients wait for the slot.
+const STORED_AT_ONCE_MAX: usize = 5_000;
+
+/// The options that the name of a command implies.
+#[derive(Clone, Copy)]
+struct Form {
+    by: Option<By>,
+    reversed: Option<bool>,
+}
+
+struct Query<'a> {
+    bounds: Bounds<'a>,
+    reversed: bool,
+    offset: i64,
+    /// The limit; negative if there is none.
+    count: i64,
+    with_scores: bool,
+}
+
+impl<'a> Query<'a> {
+    /// Reads the arguments; `at` is the position of the first bound.
+    fn parse(args: Args<'a>, at: usize, form: Form, may_have_scores: bool) -> Result<Self, Error> {
+        let (mut by, mut reversed, mut with_scores) = (form.by, form.reversed, false);
+        let mut limit = None;
+        let mut words = args.iter().skip(at + 2);
+        while let Some(word) = words.next() {
+            match word.to_ascii_lowercase().as_slice() {
+                b"withscores" if may_have_scores => with_scores = true,
+                b"limit" => {
+                    let (offset, count) = words.next().zip(words.next()).ok_or(Error::Syntax)?;
+                    let numbers = parse_integer(offset).zip(parse_integer(count));
+                    limit = Some(numbers.ok_or(Error::NotAnInteger)?);
+                }
+                b"rev" if form.reversed.is_none() => reversed = Some(true),
+                b"byscore" if form.by.is_none() => by = Some(By::Score),
+                b"bylex" if form.by.is_none() => by = Some(By::Lex),
+                _ => return Err(Error::Syntax),
+            }
+        }
+        let (by, reversed) = (by.unwrap_or(By::Rank), reversed.unwrap_or(false));
+        let other = |text: &str| Err(Error::Other(text.to_owned()));
+        // As in Redis, which takes a count of -1 for none.
+        let limit = limit.filter(|(_, count)| by != By::Rank || *count != -1);
+        if limit.is_some() && by == By::Rank {
+            return other(
+                "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+            );
+        }
+        if with_scores && by == By::Lex {
+            return other("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
+        }
+        let (first, second) = (args.at(at), args.at(at + 1));
+        let is_swapped = reversed && by != By::Rank;
+        let (low, high) = if is_swapped { (second, first) } else { (first, second) };
+        let bounds = Bounds::parse(by, low, high)?;
+        let (offset, count) = limit.unwrap_or((0, -1));
+        Ok(Self { bounds, reversed, offset, count, with_scores })
+    }
+
+    fn positions(&self, set: SortedSetView<'_>) -> Range<usize> {
+        let range = self.bounds.positions(set, self.reversed);
+        let Ok(offset) = usize::try_from(self.offset) else { return 0..0 };
+        let skipped = offset.min(range.len());
+        let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(range.len() - skipped);
+        match self.reversed {
+            false => range.start + skipped..range.start + skipped + count,
+            true => range.end - skipped - count..range.end - skipped,
+        }
+    }
+}
+
+fn list(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, form: Form) -> Outcome {
+    let query = Query::parse(args, 2, form, true)?;
+    let Some(set) = cx.view::<SortedSet>(args.at(1))? else {
+        reply.array(0);
+        return Ok(());
+    };
+    let members = set.range(query.positions(set));
+    match query.reversed {
+        false => write_members(members.len(), members, query.with_scores, reply),
+        true => write_members(members.len(), members.rev(), query.with_scores, reply),
+    }
+    Ok(())
+}
+
+fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let query = Query::parse(args, 3, Form { by: None, reversed: None }, false)?;
+    let source: SortedSet = cx.owned(args.at(2))?;
+    let set = source.view();
+    let positions = if set.is_empty() { 0..0 } else { query.positions(set) };
+    cx.check_changes(positions.len(), STORED_AT_ONCE_MAX)?;
+    let mut stored = SortedSet::default();
+    for (member, score) in set.range(positions) {
+        stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
+    }
+    reply.integer(stored.view().len() as i64);
+    cx.put_collection(args.at(1), stored, Expiry::Never);
+    Ok(())
+}

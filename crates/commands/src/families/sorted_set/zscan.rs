@@ -1,0 +1,53 @@
+//! ZSCAN key cursor [MATCH pattern] [COUNT count]
+//!
+//! Some members of a sorted set with their scores, and the cursor for the next call, 0 at the end.
+//!
+//! > ZADD scores 1 ada 2.5 bob
+//! (integer) 2
+//! > ZSCAN scores 0 MATCH b*
+//! 1) "0"
+//! 2) 1) "bob"
+//!    2) "2.5"
+
+use annulet_store::value::SortedSet;
+
+use crate::api::member_scan::MemberScan;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "zscan",
+    summary: "The members of a sorted set, some with each call.",
+    since: "2.8.0",
+    group: Group::SortedSet,
+    arity: Arity::AtLeast(3),
+    keys: Keys::At(1),
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut position = MemberScan::cursor(args)?;
+    let Some(set) = cx.view::<SortedSet>(args.at(1))? else {
+        MemberScan::write_end(reply);
+        return Ok(());
+    };
+    let mut scan = MemberScan::parse(args, false)?;
+    let mut found = Vec::new();
+    let next = loop {
+        let next = set.scan(position, |member, score| {
+            if scan.sees(member, 0) {
+                found.push((member, score));
+            }
+        });
+        match next {
+            Some(next) if !scan.is_done() => position = next,
+            next => break next.unwrap_or(0),
+        }
+    };
+    scan.begin(next, found.len() * 2, reply);
+    for (member, score) in found {
+        reply.bulk(member);
+        reply.double_bulk(score);
+    }
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Commands on streams.
+
+mod ids;
+mod progress;
+mod replies;
+mod trimming;
+pub(crate) mod xack;
+pub(crate) mod xadd;
+pub(crate) mod xautoclaim;
+pub(crate) mod xclaim;
+pub(crate) mod xdel;
+pub(crate) mod xgroup;
+pub(crate) mod xinfo;
+pub(crate) mod xlen;
+pub(crate) mod xpending;
+pub(crate) mod xrange;
+pub(crate) mod xread;
+pub(crate) mod xreadgroup;
+pub(crate) mod xsetid;
+pub(crate) mod xtrim;
+
+use annulet_store::value::Stream;
+
+use crate::api::context::Context;
+use crate::api::events::EventClass;
+use crate::api::spec::Spec;
+
+/// The rows of these commands, in any order.
+pub(crate) const ROWS: &[&Spec] = &[
+    &xack::SPEC,
+    &xadd::SPEC,
+    &xautoclaim::SPEC,
+    &xclaim::SPEC,
+    &xdel::SPEC,
+    &xgroup::SPEC,
+    &xgroup::create::SPEC,
+    &xgroup::createconsumer::SPEC,
+    &xgroup::delconsumer::SPEC,
+    &xgroup::destroy::SPEC,
+    &xgroup::help::SPEC,
+    &xgroup::setid::SPEC,
+    &xinfo::SPEC,
+    &xinfo::consumers::SPEC,
+    &xinfo::groups::SPEC,
+    &xinfo::help::SPEC,
+    &xinfo::stream::SPEC,
+    &xlen::SPEC,
+    &xpending::SPEC,
+    &xrange::XRANGE,
+    &xrange::XREVRANGE,
+    &xread::SPEC,
+    &xreadgroup::SPEC,
+    &xsetid::SPEC,
+    &xtrim::SPEC,
+];
+
+/// Reports the event of a new consumer if the group has none of this name. Must be called before the consumer is made.
+fn report_consumer(cx: &mut Context<'_>, key: &[u8], (group, consumer): (&[u8], &[u8])) {
+    if !cx.collects_events() {
+        return;
+    }
+    let group = cx.view::<Stream>(key).ok().flatten().and_then(|stream| stream.group(group));
+    if group.is_some_and(|group| group.consumer(consumer).is_none()) {
+        cx.report_event(EventClass::Stream, "xgroup-createconsumer", key);
+    }
+}

@@ -1,0 +1,83 @@
+//! The options MAXLEN, MINID and LIMIT of XADD and XTRIM.
+
+use annulet_store::value::{StreamId, StreamTrim, StreamView};
+
+use super::ids;
+use crate::api::prelude::*;
+
+/// Most entries that an approximate trim without LIMIT removes.
+const LIMIT: u64 = 10_000;
+
+/// The trimming options of a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Trimming {
+    remains: Option<StreamTrim>,
+    is_approximate: bool,
+    limit: Option<u64>,
+}
+
+impl Trimming {
+    /// Reads the option at `at`. Returns the position behind it, or `None` if it is another option.
+    pub(super) fn parse_option(
+        &mut self,
+        args: Args<'_>,
+        at: usize,
+    ) -> Result<Option<usize>, Error> {
+        let option = args.at(at);
+        let Some(value) = args.get(at + 1) else { return Ok(None) };
+        if option.eq_ignore_ascii_case(b"limit") {
+            let limit = parse_integer(value).ok_or(Error::NotAnInteger)?;
+            let limit = u64::try_from(limit);
+            self.limit = Some(limit.map_err(|_| error("The LIMIT argument must be >= 0."))?);
+            return Ok(Some(at + 2));
+        }
+        let is_length = option.eq_ignore_ascii_case(b"maxlen");
+        if !is_length && !option.eq_ignore_ascii_case(b"minid") {
+            return Ok(None);
+        }
+        if self.remains.is_some() {
+            let problem = "MAXLEN and MINID options at the same time are not compatible";
+            return Err(error(&format!("syntax error, {problem}")));
+        }
+        let (value, end) = match (value, args.get(at + 2)) {
+            (b"~" | b"=", Some(next)) => (next, at + 3),
+            _ => (value, at + 2),
+        };
+        self.is_approximate = end == at + 3 && args.at(at + 1) == b"~";
+        self.remains = Some(match is_length {
+            true => StreamTrim::Length(length(value)?),
+            false => StreamTrim::From(ids::parse(value, 0)?),
+        });
+        Ok(Some(end))
+    }
+
+    /// Refuses options that contradict each other, and their absence if they are required.
+    pub(super) fn check(&self, is_required: bool) -> Outcome {
+        let problem = match (self.limit, self.remains) {
+            (Some(1..), None) => "LIMIT cannot be used without specifying a trimming strategy",
+            (_, None) if is_required => "XTRIM must be called with a trimming strategy",
+            (Some(_), _) if !self.is_approximate => {
+                "LIMIT cannot be used without the special ~ option"
+            }
+            _ => return Ok(()),
+        };
+        Err(error(&format!("syntax error, {problem}")))
+    }
+
+    /// Returns the last entry to be removed, `None` if there is none.
+    pub(super) fn last_to_trim(&self, stream: StreamView<'_>) -> Option<StreamId> {
+        match self.is_approximate {
+            true => stream.last_to_trim_by_pages(self.remains?, self.limit.unwrap_or(LIMIT)),
+            false => stream.last_to_trim(self.remains?),
+        }
+    }
+}
+
+fn length(value: &[u8]) -> Result<u64, Error> {
+    let length = parse_integer(value).ok_or(Error::NotAnInteger)?;
+    u64::try_from(length).map_err(|_| error("The MAXLEN argument must be >= 0."))
+}
+
+fn error(problem: &str) -> Error {
+    Error::Other(format!("ERR {problem}"))
+}

@@ -1,0 +1,36 @@
+//! XGROUP DESTROY key group
+//!
+//! Removes a consumer group with all that is pending in it.
+//!
+//! > XGROUP CREATE orders cooks $ MKSTREAM
+//! OK
+//! > XGROUP DESTROY orders cooks
+//! (integer) 1
+//! > XGROUP DESTROY orders cooks
+//! (integer) 0
+
+use annulet_store::value::{Stream, StreamEdit};
+
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "xgroup|destroy",
+    summary: "Removes a consumer group.",
+    since: "5.0.0",
+    group: Group::Stream,
+    arity: Arity::Exactly(4),
+    keys: Keys::At(2),
+    flags: Flags::WRITE.and(Flags::DELETE),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, group) = (args.at(2), args.at(3));
+    super::stream(cx, key)?;
+    let removed = cx.edit::<Stream>(key)?.apply(StreamEdit::RemoveGroup { group });
+    if removed == 0 {
+        cx.has_changed_nothing();
+    }
+    reply.integer(removed as i64);
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! XINFO CONSUMERS key group
+//!
+//! The consumers of a group: how much is pending with each, and how many milliseconds ago it has asked and got entries. One that never got
+//! any is inactive for -1 ms.
+//!
+//! > XGROUP CREATE orders cooks $ MKSTREAM
+//! OK
+//! > XGROUP CREATECONSUMER orders cooks ann
+//! (integer) 1
+//! > XINFO CONSUMERS orders cooks
+//! 1) 1) "name"
+//!    2) "ann"
+//!    3) "pending"
+//!    4) (integer) 0
+//!    5) "idle"
+//!    6) (integer) 0
+//!    7) "inactive"
+//!    8) (integer) -1
+
+use super::{number, view};
+use crate::api::prelude::*;
+use crate::families::stream::replies;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "xinfo|consumers",
+    summary: "The consumers of a group.",
+    since: "5.0.0",
+    group: Group::Stream,
+    arity: Arity::Exactly(4),
+    keys: Keys::At(2),
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, name, now) = (args.at(2), args.at(3), cx.now());
+    let group = view(cx, key)?.group(name).ok_or_else(|| replies::no_group_of_key(key, name))?;
+    let since = |time: UnixMillis| now.0.saturating_sub(time.0);
+    reply.array(group.consumers_len());
+    for consumer in group.consumers() {
+        reply.map(4);
+        reply.bulk(b"name");
+        reply.bulk(consumer.name());
+        number("pending", consumer.pending_len(), reply);
+        number("idle", since(consumer.seen()), reply);
+        reply.bulk(b"inactive");
+        reply.integer(consumer.active().map_or(-1, |active| since(active) as i64));
+    }
+    Ok(())
+}

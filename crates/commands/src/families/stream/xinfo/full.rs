@@ -1,0 +1,70 @@
+//! What XINFO STREAM FULL shows: entries, groups, consumers and pending entries.
+
+use annulet_store::value::{StreamConsumer, StreamDelivery, StreamGroup, StreamId, StreamView};
+
+use super::{number, number_or_null};
+use crate::api::prelude::*;
+use crate::families::stream::{progress, replies};
+
+/// Writes the last two of the stream's nine pairs, with at most `count` entries, and pending ones of each group and consumer.
+pub(super) fn write(stream: StreamView<'_>, count: usize, reply: &mut Reply<'_>) {
+    reply.bulk(b"entries");
+    replies::entries(stream.range(StreamId::MIN, StreamId::MAX).take(count), reply);
+    reply.bulk(b"groups");
+    reply.array(stream.groups_len());
+    for group in stream.groups() {
+        reply.map(7);
+        reply.bulk(b"name");
+        reply.bulk(group.name());
+        reply.bulk(b"last-delivered-id");
+        replies::id(group.last_id(), reply);
+        number_or_null("entries-read", group.entries_read(), reply);
+        number_or_null("lag", progress::lag(stream, group), reply);
+        number("pel-count", group.pending_len(), reply);
+        reply.bulk(b"pending");
+        let deliveries = group.deliveries(StreamId::MIN, StreamId::MAX).take(count);
+        let deliveries: Vec<_> = deliveries.collect();
+        reply.array(deliveries.len());
+        for (delivery, consumer) in deliveries {
+            write_delivery(delivery, Some(consumer), reply);
+        }
+        reply.bulk(b"consumers");
+        reply.array(group.consumers_len());
+        group.consumers().for_each(|consumer| write_consumer(group, consumer, count, reply));
+    }
+}
+
+fn write_consumer(
+    group: &StreamGroup,
+    consumer: &StreamConsumer,
+    count: usize,
+    reply: &mut Reply<'_>,
+) {
+    reply.map(5);
+    reply.bulk(b"name");
+    reply.bulk(consumer.name());
+    number("seen-time", consumer.seen().0, reply);
+    reply.bulk(b"active-time");
+    reply.integer(consumer.active().map_or(-1, |active| active.0 as i64));
+    number("pel-count", consumer.pending_len(), reply);
+    reply.bulk(b"pending");
+    let deliveries = group.deliveries_to(consumer, StreamId::MIN, StreamId::MAX).take(count);
+    let deliveries: Vec<_> = deliveries.collect();
+    reply.array(deliveries.len());
+    deliveries.into_iter().for_each(|delivery| write_delivery(delivery, None, reply));
+}
+
+/// Writes a delivery, with the consumer if it is not clear.
+fn write_delivery(
+    delivery: StreamDelivery,
+    consumer: Option<&StreamConsumer>,
+    reply: &mut Reply<'_>,
+) {
+    reply.array(3 + usize::from(consumer.is_some()));
+    replies::id(delivery.id, reply);
+    if let Some(consumer) = consumer {
+        reply.bulk(consumer.name());
+    }
+    reply.integer(delivery.time.0 as i64);
+    reply.integer(delivery.count as i64);
+}

@@ -1,0 +1,42 @@
+//! XINFO GROUPS key
+//!
+//! The consumer groups of a stream: how many consumers each has, how much is pending, and how far it has read.
+//!
+//! > XADD orders 1 item tea
+//! "1-0"
+//! > XINFO GROUPS orders
+//! (empty array)
+//! > XINFO GROUPS nobody
+//! (error) ERR no such key
+
+use super::{number, number_or_null, view};
+use crate::api::prelude::*;
+use crate::families::stream::{progress, replies};
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "xinfo|groups",
+    summary: "The consumer groups of a stream.",
+    since: "5.0.0",
+    group: Group::Stream,
+    arity: Arity::Exactly(3),
+    keys: Keys::At(2),
+    flags: Flags::READ.and(Flags::ACCESS),
+    run: Run::Keys(run),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let stream = view(cx, args.at(2))?;
+    reply.array(stream.groups_len());
+    for group in stream.groups() {
+        reply.map(6);
+        reply.bulk(b"name");
+        reply.bulk(group.name());
+        number("consumers", group.consumers_len() as u64, reply);
+        number("pending", group.pending_len(), reply);
+        reply.bulk(b"last-delivered-id");
+        replies::id(group.last_id(), reply);
+        number_or_null("entries-read", group.entries_read(), reply);
+        number_or_null("lag", progress::lag(stream, group), reply);
+    }
+    Ok(())
+}

@@ -1,0 +1,184 @@
+//! XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
+//!
+//! The entries of some streams behind an id each, null when there are none. `$` is the last id of a stream.
+//!
+//! > XADD orders 1 item tea
+//! "1-0"
+//! > XREAD COUNT 10 STREAMS orders 0
+//! 1) 1) "orders"
+//!    2) 1) 1) "1-0"
+//!          2) 1) "item"
+//!             2) "tea"
+//! > XREAD STREAMS orders $
+//! (nil)
+
+use annulet_resp::{OwnedArgs, Version};
+use annulet_store::value::{Stream, StreamId, StreamView, Type};
+
+use super::{ids, replies};
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "xread",
+    summary: "The entries of several streams after given ids.",
+    since: "5.0.0",
+    group: Group::Stream,
+    arity: Arity::AtLeast(4),
+    keys: Keys::Streams(1),
+    flags: Flags::READ.and(Flags::BLOCKING).and(Flags::ACCESS),
+    run: Run::Blocking(Blocking {
+        run,
+        timeout,
+        pin: Some(pin),
+        awaits: Awaited::Value(Type::Stream),
+    }),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let request = Request::parse(args, &SPEC)?;
+    let mut found = Vec::new();
+    for (key, id) in request.streams(args) {
+        let stream = cx.view::<Stream>(key)?;
+        let last = stream.map_or(StreamId::MIN, StreamView::last_id);
+        let after = match id {
+            b"$" => last,
+            b">" => {
+                let problem =
+                    "The > ID can be specified only when calling XREADGROUP using the GROUP";
+                return Err(Error::Other(format!("ERR {problem} <group> <consumer> option.")));
+            }
+            _ => ids::parse(id, 0)?,
+        };
+        let Some(first) = after.next().filter(|first| *first <= last) else { continue };
+        if stream.is_some_and(|stream| stream.range(first, last).next().is_some()) {
+            found.push((key, first));
+        }
+    }
+    if found.is_empty() {
+        reply.null_array();
+        return Ok(());
+    }
+    begin_streams(found.len(), reply);
+    for (key, first) in found {
+        begin_stream(key, reply);
+        let Some(stream) = cx.view::<Stream>(key)? else { continue };
+        replies::entries(stream.range(first, StreamId::MAX).take(request.count), reply);
+    }
+    Ok(())
+}
+
+/// Begins a reply with `len` streams.
+pub(super) fn begin_streams(len: usize, reply: &mut Reply<'_>) {
+    match reply.version() {
+        Version::Resp2 => reply.array(len),
+        Version::Resp3 => reply.map(len),
+    }
+}
+
+/// Begins a stream, whose entries are written next.
+pub(super) fn begin_stream(key: &[u8], reply: &mut Reply<'_>) {
+    if reply.version() == Version::Resp2 {
+        reply.array(2);
+    }
+    reply.bulk(key);
+}
+
+/// The options of XREAD and XREADGROUP.
+pub(super) struct Request<'a> {
+    /// Entries of each stream at most.
+    pub(super) count: usize,
+    /// Names of the group and of the consumer.
+    pub(super) group: Option<(&'a [u8], &'a [u8])>,
+    /// Whether entries count as acknowledged when they are delivered.
+    pub(super) is_acknowledged: bool,
+    /// How long to wait, in milliseconds.
+    block: Option<u64>,
+    /// Position of the first key.
+    keys: usize,
+    /// Position of the first id.
+    ids: usize,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn parse(args: Args<'a>, spec: &Spec) -> Result<Self, Error> {
+        let has_group = spec.name == "xreadgroup";
+        let mut request = Self {
+            count: usize::MAX,
+            group: None,
+            is_acknowledged: false,
+            block: None,
+            keys: 0,
+            ids: 0,
+        };
+        let mut at = 1;
+        while request.keys == 0 {
+            let option = args.get(at).ok_or(Error::Syntax)?;
+            let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
+            match args.get(at + 1) {
+                Some(value) if is(b"block") => {
+                    (request.block, at) = (Some(block(value)?), at + 2);
+                }
+                Some(value) if is(b"count") => {
+                    let count = parse_integer(value).ok_or(Error::NotAnInteger)?;
+                    (request.count, at) = (replies::count_or_all(count), at + 2);
+                }
+                Some(_) if is(b"streams") => request.keys = at + 1,
+                Some(name) if is(b"group") && at + 2 < args.len() => {
+                    request.group = Some((name, args.at(at + 2)));
+                    at += 3;
+                }
+                _ if is(b"noack") => (request.is_acknowledged, at) = (true, at + 1),
+                _ => return Err(Error::Syntax),
+            }
+            if !has_group && (request.group.is_some() || request.is_acknowledged) {
+                let option = if is(b"group") { "GROUP" } else { "NOACK" };
+                let problem = "option is only supported by XREADGROUP. You called XREAD instead.";
+                return Err(Error::Other(format!("ERR The {option} {problem}")));
+            }
+        }
+        let len = args.len() - request.keys;
+        if len % 2 == 1 {
+            let symbol = if has_group { '>' } else { '$' };
+            return Err(Error::Other(format!(
+                "ERR Unbalanced '{}' list of streams: for each stream key an ID or '{symbol}' must be specified.",
+                spec.name
+            )));
+        }
+        request.ids = request.keys + len / 2;
+        Ok(request)
+    }
+
+    /// Returns the keys, each with its id as given.
+    pub(super) fn streams(&self, args: Args<'a>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let (keys, ids) = (self.keys..self.ids, self.ids..args.len());
+        keys.zip(ids).map(move |(key, id)| (args.at(key), args.at(id)))
+    }
+}
+
+/// Reads the timeout, in milliseconds.
+fn block(timeout: &[u8]) -> Result<u64, Error> {
+    let timeout = parse_integer(timeout).ok_or(Error::TimeoutNotAnInteger)?;
+    u64::try_from(timeout).map_err(|_| Error::NegativeTimeout)
+}
+
+/// Returns the timeout of XREAD or XREADGROUP: none without BLOCK.
+pub(super) fn timeout(args: Args<'_>) -> Result<Option<u64>, Error> {
+    let spec = if args.name().len() == SPEC.name.len() { &SPEC } else { &super::xreadgroup::SPEC };
+    Request::parse(args, spec).map(|request| request.block)
+}
+
+/// Replaces `$` by the last ids of the streams, so that later entries are read.
+fn pin(cx: &mut Context<'_>, args: Args<'_>) -> OwnedArgs {
+    let mut words: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
+    if let Ok(request) = Request::parse(args, &SPEC) {
+        for (at, (key, id)) in request.streams(args).enumerate() {
+            if id == b"$"
+                && let Ok(stream) = cx.view::<Stream>(key)
+            {
+                let last = stream.map_or(StreamId::MIN, StreamView::last_id);
+                words[request.ids + at] = last.to_string().into_bytes();
+            }
+        }
+    }
+    words.into_iter().collect()
+}

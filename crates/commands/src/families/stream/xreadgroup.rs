@@ -1,0 +1,228 @@
+//! XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]
+//!
+//! Delivers entries of some streams to a consumer of a group, null when there are none.
+//!
+//! - `>`: entries that no consumer of the group has got yet. They are pending until XACK, or not at all with `NOACK`.
+//! - an id: the entries behind it that are pending with this consumer. Those that were deleted have no fields.
+//!
+//! > XADD orders 1 item tea
+//! "1-0"
+//! > XGROUP CREATE orders cooks 0
+//! OK
+//! > XREADGROUP GROUP cooks ann STREAMS orders >
+//! 1) 1) "orders"
+//!    2) 1) 1) "1-0"
+//!          2) 1) "item"
+//!             2) "tea"
+//! > XREADGROUP GROUP cooks bob STREAMS orders >
+//! (nil)
+//! > XACK orders cooks 1
+//! (integer) 1
+//! > XREADGROUP GROUP waiters ann STREAMS orders >
+//! (error) NOGROUP No such key 'orders' or consumer group 'waiters' in XREADGROUP with GROUP option
+
+use annulet_store::value::{
+    Stream, StreamDeliveries, StreamDelivery, StreamEdit, StreamGroup, StreamId, StreamView,
+};
+
+use super::xread::{Request, begin_stream, begin_streams};
+use super::{ids, progress, replies, report_consumer};
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "xreadgroup",
+    summary: "Delivers entries of several streams to a consumer of a group.",
+    since: "5.0.0",
+    group: Group::Stream,
+    arity: Arity::AtLeast(7),
+    keys: Keys::Streams(4),
+    flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::ACCESS),
+    run: Run::Blocking(Blocking {
+        run,
+        timeout: super::xread::timeout,
+        pin: None,
+        awaits: Awaited::Change,
+    }),
+};
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let request = Request::parse(args, &SPEC)?;
+    let Some((group, consumer)) = request.group else {
+        return Err(Error::Other("ERR Missing GROUP option for XREADGROUP".into()));
+    };
+    let mut streams = Vec::new();
+    for (key, id) in request.streams(args) {
+        if cx.view::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
+            let problem = replies::no_group(key, group);
+            return Err(Error::Other(format!("{problem} in XREADGROUP with GROUP option")));
+        }
+        streams.push((key, parse_from(id)?));
+    }
+    let (now, mut found) = (cx.now(), Vec::new());
+    let mut reply_bytes = 0;
+    for (key, from) in streams {
+        let Some(view) = cx.view::<Stream>(key)? else { continue };
+        let Some(delivery) = Delivery::find(view, &request, from, now) else { continue };
+        reply_bytes += Reply::bulk_bytes(key) + delivery.entries.reply_bytes(view);
+        if let Err(error) = reply.check_room(reply_bytes) {
+            // New entries of earlier streams are delivered already. Those of this one stay for the next read.
+            if found.iter().any(|(_, entries)| matches!(entries, Entries::New(..))) {
+                break;
+            }
+            return Err(error);
+        }
+        report_consumer(cx, key, (group, consumer));
+        let mut stream = cx.edit::<Stream>(key)?;
+        let is_active = !delivery.pending.is_empty() && from.is_none();
+        let active = is_active.then_some(now);
+        stream.apply(StreamEdit::SetConsumer { group, consumer, seen: now, active });
+        if let Some((last_id, entries_read)) = delivery.position {
+            stream.apply(StreamEdit::SetGroup { group, last_id, entries_read });
+        }
+        if !delivery.pending.is_empty() {
+            let deliveries = StreamDeliveries::given(&delivery.pending);
+            stream.apply(StreamEdit::Deliver { group, consumer, deliveries });
+        }
+        if !matches!(delivery.entries, Entries::None) {
+            found.push((key, delivery.entries));
+        }
+    }
+    if found.is_empty() {
+        reply.null_array();
+        return Ok(());
+    }
+    begin_streams(found.len(), reply);
+    for (key, entries) in found {
+        begin_stream(key, reply);
+        if let Some(stream) = cx.view::<Stream>(key)? {
+            entries.write(stream, reply);
+        }
+    }
+    Ok(())
+}
+
+/// Reads the id after which pending entries are wanted; `None` for new ones.
+fn parse_from(id: &[u8]) -> Result<Option<StreamId>, Error> {
+    match id {
+        b">" => Ok(None),
+        b"$" => Err(Error::Other(
+            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this \
+             consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return \
+             an empty result set."
+                .into(),
+        )),
+        // In Redis, the highest id means new entries as well.
+        _ => ids::parse(id, 0).map(|id| (id != StreamId::MAX).then_some(id)),
+    }
+}
+
+/// The entries of one stream for a consumer.
+struct Delivery {
+    entries: Entries,
+    /// Entries that are pending with the consumer from now on.
+    pending: Vec<StreamDelivery>,
+    /// The new progress of the group: its last entry, and the number of entries up to there.
+    position: Option<(StreamId, Option<u64>)>,
+}
+
+/// The entries that are shown.
+enum Entries {
+    None,
+    /// All entries from one id to another.
+    New(StreamId, StreamId),
+    /// Entries with these ids, of which some may be deleted.
+    Pending(Vec<StreamId>),
+}
+
+impl Delivery {
+    /// Finds the entries for the consumer; `None` when there is no such group.
+    fn find(
+        stream: StreamView<'_>,
+        request: &Request<'_>,
+        from: Option<StreamId>,
+        now: UnixMillis,
+    ) -> Option<Self> {
+        let (group, consumer) = request.group?;
+        let group = stream.group(group)?;
+        Some(match from {
+            Some(id) => Self::pending(stream, group, (consumer, id), (request.count, now)),
+            None => Self::new(stream, group, request, now),
+        })
+    }
+
+    /// Finds entries that no consumer has got yet.
+    fn new(
+        stream: StreamView<'_>,
+        group: &StreamGroup,
+        request: &Request<'_>,
+        now: UnixMillis,
+    ) -> Self {
+        let (mut last_id, mut entries_read) = (group.last_id(), group.entries_read());
+        let (mut first, mut pending) = (None, Vec::new());
+        let start = last_id.next().unwrap_or(StreamId::MAX);
+        let entries = stream.range(start, StreamId::MAX).filter(|entry| entry.id > group.last_id());
+        for entry in entries.take(request.count) {
+            first = first.or(Some(entry.id));
+            entries_read = progress::entries_read(stream, (last_id, entries_read), entry.id);
+            last_id = entry.id;
+            if !request.is_acknowledged {
+                pending.push(StreamDelivery { id: last_id, time: now, count: 1 });
+            }
+        }
+        let entries = first.map_or(Entries::None, |first| Entries::New(first, last_id));
+        Self { entries, pending, position: first.map(|_| (last_id, entries_read)) }
+    }
+
+    /// Finds entries after an id that the consumer has got and not acknowledged.
+    fn pending(
+        stream: StreamView<'_>,
+        group: &StreamGroup,
+        (consumer, after): (&[u8], StreamId),
+        (count, now): (usize, UnixMillis),
+    ) -> Self {
+        let (mut ids, mut pending) = (Vec::new(), Vec::new());
+        if let (Some(consumer), Some(first)) = (group.consumer(consumer), after.next()) {
+            for delivery in group.deliveries_to(consumer, first, StreamId::MAX).take(count) {
+                ids.push(delivery.id);
+                if stream.get(delivery.id).is_some() {
+                    let count = delivery.count + 1;
+                    pending.push(StreamDelivery { time: now, count, ..delivery });
+                }
+            }
+        }
+        Self { entries: Entries::Pending(ids), pending, position: None }
+    }
+}
+
+impl Entries {
+    /// Returns about how many bytes [`Self::write`] writes.
+    fn reply_bytes(&self, stream: StreamView<'_>) -> usize {
+        match self {
+            Self::None => 0,
+            Self::New(first, last) => stream.range(*first, *last).map(replies::entry_bytes).sum(),
+            Self::Pending(ids) => {
+                ids.iter().filter_map(|id| stream.get(*id)).map(replies::entry_bytes).sum()
+            }
+        }
+    }
+
+    fn write(&self, stream: StreamView<'_>, reply: &mut Reply<'_>) {
+        match self {
+            Self::None => reply.array(0),
+            Self::New(first, last) => replies::entries(stream.range(*first, *last), reply),
+            Self::Pending(ids) => {
+                reply.array(ids.len());
+                for id in ids {
+                    match stream.get(*id) {
+                        Some(entry) => replies::entry(entry, reply),
+                        None => {
+                            reply.array(2);
+                            replies::id(*id, reply);
+                            reply.null_array();
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Transactions: commands that are queued and then run together, unless a key that is watched has changed.
+//!
+//! The DataNode keeps the queue. At EXEC it makes one request of it, which is routed like any command on keys: a name that
+//! clients cannot call, then for each part a key that determines its slot, and the part:
+//!
+//! ```text
+//! *exec (key part)...     part = a request as clients write it | `W` and a watcher of *watch
+//! ```
+
+mod exec;
+mod rows;
+mod watch;
+
+pub use exec::{EXEC_PARTS, Part, exec_abort, scripts_named_by};
+pub(crate) use rows::ROWS;
+pub(crate) use watch::parse_watcher;
+pub use watch::{UNWATCH_KEYS, WATCH_KEYS};
+
+use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
+use crate::api::spec::Spec;
+use crate::families::string::lcs::STRINGS;
+
+/// Returns the row of a command that only nodes send.
+pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
+    let transfers = [&VALUE, &COPY_TO, &MOVE_TO, &MOVE_FROM];
+    [&EXEC_PARTS, &STRINGS, &WATCH_KEYS, &UNWATCH_KEYS]
+        .into_iter()
+        .chain(transfers)
+        .find(|spec| spec.name.as_bytes() == name)
+}

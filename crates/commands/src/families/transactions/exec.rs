@@ -1,0 +1,182 @@
+//! *exec, from node to node: the parts of a transaction whose keys are on one node.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use annulet_resp::{Limits, OwnedArgs, Progress, RequestParser};
+use annulet_scripting::{Script, Sha1};
+use annulet_store::WatchToken;
+
+use crate::dispatch::call::call;
+use crate::api::prelude::*;
+use crate::families::scripting::{ScriptSource, eval};
+use crate::dispatch::table;
+
+/// Runs all parts and returns a reply for each. Runs none and returns null if a watched key has changed, or `-EXECABORT` if the
+/// node is full and a part needs memory.
+pub const EXEC_PARTS: Spec = Spec {
+    name: "*exec",
+    summary: "Runs the parts of a transaction on one node.",
+    since: "7.2.0",
+    group: Group::Transactions,
+    arity: Arity::Pairs(1),
+    keys: Keys::Every { first: 1, step: 2 },
+    flags: Flags::WRITE,
+    run: Run::Split { run, merge: Merge::Values },
+};
+
+/// A transaction with more parts may take long.
+const SHORT_PARTS_MAX: usize = 4096;
+
+const REQUEST: u8 = b'*';
+const WATCHED: u8 = b'W';
+
+/// One part of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub enum Part<'a> {
+    /// A request, as clients write it.
+    Request(&'a [u8]),
+    /// The watcher that [`WATCH_KEYS`](super::WATCH_KEYS) has registered for the key. The transaction removes it.
+    Watched(WatchToken),
+}
+
+impl<'a> Part<'a> {
+    /// Returns the part as an argument.
+    pub fn encode(self) -> Cow<'a, [u8]> {
+        match self {
+            Part::Request(request) => request.into(),
+            Part::Watched(watcher) => [vec![WATCHED], watcher.encode()].concat().into(),
+        }
+    }
+
+    fn decode(argument: &'a [u8]) -> Option<Part<'a>> {
+        let (kind, rest) = argument.split_first()?;
+        match *kind {
+            REQUEST => Some(Part::Request(argument)),
+            WATCHED => WatchToken::decode(rest).map(Part::Watched),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the reply to an EXEC that is refused for this reason.
+pub fn exec_abort(reason: &Error) -> Error {
+    let text = reason.to_string();
+    let reason = text.strip_prefix("ERR ").unwrap_or(&text);
+    Error::Other(format!("EXECABORT Transaction discarded because of: {reason}"))
+}
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let malformed = || Error::Other("ERR malformed transaction from another node".to_owned());
+    let pairs = || (1..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
+    if args.len() > 2 * SHORT_PARTS_MAX {
+        cx.check_long()?;
+    }
+    // Held until the end, so that the cache does not evict them.
+    let mut scripts = Vec::new();
+    let mut is_unchanged = true;
+    for (key, part) in pairs() {
+        match Part::decode(part).ok_or_else(malformed)? {
+            Part::Request(request) => scripts.extend(admit(cx, request)?),
+            Part::Watched(watcher) => is_unchanged &= cx.is_unchanged(key, watcher),
+        }
+    }
+    let mut outcome = Ok(());
+    if is_unchanged {
+        let mut may_have_changed = false;
+        reply.array(args.len() / 2);
+        for (_, part) in pairs() {
+            match Part::decode(part) {
+                Some(Part::Request(request)) => may_have_changed |= run_one(cx, request, reply),
+                Some(Part::Watched(_)) | None => reply.ok(),
+            }
+            cx.check_put_off()?;
+            if reply.has_overflowed() && !may_have_changed {
+                // A later command may delete what this one could not return.
+                outcome = Err(annulet_resp::reply_too_large());
+                break;
+            }
+        }
+    } else {
+        reply.null_array();
+    }
+    // Last, because a transaction that is put off checks its watchers again.
+    for (key, part) in pairs() {
+        if let Some(Part::Watched(watcher)) = Part::decode(part) {
+            cx.unwatch(key, watcher);
+        }
+    }
+    outcome
+}
+
+/// Checks one request before the transaction begins, and changes nothing. Returns the cached script that it names by SHA1.
+///
+/// # Errors
+/// When it needs memory on a full node, or when the transaction has to be put off.
+fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Error> {
+    if !cx.is_out_of_memory() && !names_script(request) {
+        return Ok(None);
+    }
+    let args = parse(request);
+    let Ok(spec) = table::resolve(args.as_args()) else { return Ok(None) };
+    let source = ScriptSource::of(spec, args.as_args());
+    let script = match source {
+        Some(ScriptSource::Sha1(sha1)) => cx.scripts()?.find(sha1).map(|cached| cached.script),
+        Some(ScriptSource::Text(text)) => match cx.scripts()?.find_text(text) {
+            Some(cached) => Some(cached.script),
+            None => Script::new(text).ok().map(Arc::new),
+        },
+        None => None,
+    };
+    let grows =
+        spec.flags.contains(Flags::DENY_OOM) || script.as_deref().is_some_and(eval::needs_memory);
+    if grows && cx.is_out_of_memory() {
+        return Err(exec_abort(&Error::OutOfMemory));
+    }
+    if source.is_some() && script.as_deref().is_none_or(Script::may_take_long) {
+        cx.check_long()?;
+    }
+    Ok(script.filter(|_| matches!(source, Some(ScriptSource::Sha1(_)))))
+}
+
+/// Returns the scripts that a request runs by their SHA1: that of an EVALSHA, or those in a transaction.
+pub fn scripts_named_by(args: Args<'_>) -> Vec<Sha1> {
+    let sha1 = |args: Args<'_>| match ScriptSource::of(table::resolve(args).ok()?, args)? {
+        ScriptSource::Sha1(sha1) => Some(sha1),
+        ScriptSource::Text(_) => None,
+    };
+    if args.name() != EXEC_PARTS.name.as_bytes() {
+        return Vec::from_iter(sha1(args));
+    }
+    let requests = args.iter().skip(2).step_by(2).filter(|part| names_script(part));
+    requests.filter_map(|request| sha1(parse(request).as_args())).collect()
+}
+
+/// Returns whether the name of a request's command may be that of a command that runs a script.
+fn names_script(request: &[u8]) -> bool {
+    let mut lines = request.split(|&byte| byte == b'\n');
+    lines.nth(2).and_then(|name| name.get(..4)).is_some_and(|it| it.eq_ignore_ascii_case(b"eval"))
+}
+
+fn parse(request: &[u8]) -> OwnedArgs {
+    let mut parser = RequestParser::new(Limits::default());
+    match parser.parse(request) {
+        Ok(Progress::Request { .. }) => parser.args(request).to_owned(),
+        _ => OwnedArgs::default(),
+    }
+}
+
+/// Runs one request. Returns whether it may have changed something.
+fn run_one(cx: &mut Context<'_>, request: &[u8], reply: &mut Reply<'_>) -> bool {
+    let args = parse(request);
+    match table::resolve(args.as_args()) {
+        Ok(spec) => {
+            let has_run = call(cx, spec, args.as_args(), reply);
+            spec.group == Group::Scripting || has_run && !spec.flags.contains(Flags::READ)
+        }
+        Err(error) => {
+            reply.error(&error);
+            false
+        }
+    }
+}

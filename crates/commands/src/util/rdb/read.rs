@@ -1,0 +1,312 @@
+//! Reads a payload that Redis, Valkey or annulet has written.
+
+use std::sync::Arc;
+
+use annulet_resp::{Error, parse_integer};
+use annulet_store::UnixMillis;
+use annulet_store::value::{
+    AnyCollection, ByteStrings, Collection, Hash, HashEdit, List, ListEdit, ScoredMembers, Set,
+    SetEdit, SortedSet, SortedSetEdit,
+};
+
+use super::limit::SizeLimit;
+use super::packs::{Element, integers, listpack, ziplist};
+use super::reader::Reader;
+use super::{CHECKSUM, FOOTER_BYTES, stream_read, types};
+use crate::util::double;
+
+/// From this version on, the payload is one of Valkey, which has types of its own.
+const FIRST_OF_VALKEY: u16 = 80;
+
+/// The value of a payload.
+pub(crate) enum Restored {
+    String(Arc<Vec<u8>>),
+    Collection(AnyCollection),
+}
+
+/// Reads a payload. `maxmemory` is the node's memory limit in bytes, 0 for none.
+///
+/// # Errors
+/// When the payload is damaged, holds what we cannot store, or expands beyond its [`SizeLimit`].
+pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<Restored, Error> {
+    let wrong = || Error::Other("ERR DUMP payload version or checksum are wrong".to_owned());
+    let end = payload.len().checked_sub(FOOTER_BYTES).ok_or_else(wrong)?;
+    let (summed, sum) = payload.split_at(end + 2);
+    if CHECKSUM.checksum(summed).to_le_bytes() != sum {
+        return Err(wrong());
+    }
+    let version = u16::from_le_bytes([payload[end], payload[end + 1]]);
+    let mut reader = Reader::new(&payload[..end]);
+    let limit = &SizeLimit::new(payload, maxmemory);
+    let value =
+        value(limit, &mut reader, version >= FIRST_OF_VALKEY).filter(|_| reader.rest.is_empty());
+    value.ok_or_else(|| {
+        limit.error().unwrap_or_else(|| Error::Other("ERR Bad data format".to_owned()))
+    })
+}
+
+fn value(limit: &SizeLimit, reader: &mut Reader<'_>, is_of_valkey: bool) -> Option<Restored> {
+    let collection = match reader.byte()? {
+        types::STRING => {
+            return Some(Restored::String(Arc::new(reader.string(limit)?.into_owned())));
+        }
+        types::LIST => list(limit, strings(limit, reader, 1)?)?,
+        types::SET => set(limit, strings(limit, reader, 1)?)?,
+        3 => sorted_set(limit, reader, text_score)?,
+        types::HASH => hash(limit, strings(limit, reader, 2)?)?,
+        types::SORTED_SET => {
+            sorted_set(limit, reader, |reader| reader.array().map(f64::from_le_bytes))?
+        }
+        10 => list(limit, ziplist(&reader.string(limit)?))?,
+        11 => set(limit, integers(&reader.string(limit)?)?)?,
+        12 => packed_sorted_set(limit, ziplist(&reader.string(limit)?))?,
+        13 => hash(limit, ziplist(&reader.string(limit)?))?,
+        14 => nodes(reader, |reader, list| push(limit, list, ziplist(&reader.string(limit)?)))?,
+        15 => stream_read::read(limit, reader, 1)?,
+        16 => hash(limit, listpack(&reader.string(limit)?))?,
+        17 => packed_sorted_set(limit, listpack(&reader.string(limit)?))?,
+        18 => nodes(reader, |reader, list| match (reader.number()?, reader.string(limit)?) {
+            // A large element has a node to itself.
+            (1, element) => push(limit, list, [Some(element)]),
+            (2, elements) => push(limit, list, listpack(&elements)),
+            _ => None,
+        })?,
+        types::STREAM => stream_read::read(limit, reader, 2)?,
+        20 => set(limit, listpack(&reader.string(limit)?))?,
+        types::STREAM_WITH_ACTIVE_TIMES => stream_read::read(limit, reader, 3)?,
+        22 if is_of_valkey => hash_with_deadlines(limit, reader, |reader| {
+            let (field, value) = (reader.string(limit)?, reader.string(limit)?);
+            Some((field, value, Some(reader.u64()?).filter(|deadline| *deadline != u64::MAX)))
+        })?,
+        _ if is_of_valkey => return None,
+        types::HASH_WITH_DEADLINES => {
+            let first = reader.u64()?;
+            hash_with_deadlines(limit, reader, |reader| {
+                // Milliseconds after the first deadline and one more, or 0 for none.
+                let deadline =
+                    reader.number()?.checked_sub(1).map(|after| first.saturating_add(after));
+                Some((reader.string(limit)?, reader.string(limit)?, deadline))
+            })?
+        }
+        25 => {
+            let _first_deadline = reader.u64()?;
+            packed_hash_with_deadlines(limit, listpack(&reader.string(limit)?))?
+        }
+        26 => stream_read::read(limit, reader, 4)?,
+        27 => stream_read::read(limit, reader, 5)?,
+        _ => return None,
+    };
+    // Redis refuses collections without elements, too.
+    (!collection.is_gone()).then_some(Restored::Collection(collection))
+}
+
+/// Reads a count, and so many times `each` strings.
+fn strings<'a>(
+    limit: &SizeLimit,
+    reader: &mut Reader<'a>,
+    each: usize,
+) -> Option<impl Iterator<Item = Option<Element<'a>>>> {
+    let count = reader.count()?.checked_mul(each)?;
+    Some((0..count).map(|_| reader.string(limit)))
+}
+
+fn push<'a>(
+    limit: &SizeLimit,
+    list: &mut List,
+    elements: impl IntoIterator<Item = Option<Element<'a>>>,
+) -> Option<()> {
+    for element in elements {
+        limit.apply(list, ListEdit::PushBack(ByteStrings::Given(&[&*element?])))?;
+    }
+    Some(())
+}
+
+fn list<'a>(
+    limit: &SizeLimit,
+    elements: impl Iterator<Item = Option<Element<'a>>>,
+) -> Option<AnyCollection> {
+    let mut list = List::default();
+    push(limit, &mut list, elements)?;
+    Some(list.into())
+}
+
+/// Reads a list that is stored in nodes. `read` appends the elements of one.
+fn nodes(
+    reader: &mut Reader<'_>,
+    read: impl Fn(&mut Reader<'_>, &mut List) -> Option<()>,
+) -> Option<AnyCollection> {
+    let mut list = List::default();
+    for _ in 0..reader.count()? {
+        read(reader, &mut list)?;
+    }
+    Some(list.into())
+}
+
+fn set<'a>(
+    limit: &SizeLimit,
+    members: impl Iterator<Item = Option<Element<'a>>>,
+) -> Option<AnyCollection> {
+    let mut set = Set::default();
+    for (before, member) in members.enumerate() {
+        limit.apply(&mut set, SetEdit::Add(&member?))?;
+        // No member may come twice.
+        (set.view().len() > before).then_some(())?;
+    }
+    Some(set.into())
+}
+
+/// Makes a hash of fields and values in turn.
+fn hash<'a>(
+    limit: &SizeLimit,
+    mut elements: impl Iterator<Item = Option<Element<'a>>>,
+) -> Option<AnyCollection> {
+    let mut hash = Hash::default();
+    while let Some(field) = elements.next() {
+        put_field(limit, &mut hash, &field?, &elements.next()??, None)?;
+    }
+    Some(hash.into())
+}
+
+/// Adds a field; `None` if the hash has it already.
+fn put_field(
+    limit: &SizeLimit,
+    hash: &mut Hash,
+    field: &[u8],
+    value: &[u8],
+    deadline: Option<u64>,
+) -> Option<()> {
+    let change = limit.apply(hash, HashEdit::Set { field, value, keeps_deadline: false })?;
+    (change.added == 1).then_some(())?;
+    // Deadlines are signed numbers in replies.
+    if let Some(deadline) = deadline.map(|deadline| UnixMillis(deadline.min(i64::MAX as u64))) {
+        limit.apply(hash, HashEdit::SetDeadline { field, deadline: Some(deadline) })?;
+    }
+    Some(())
+}
+
+/// A field, its value, and its deadline in milliseconds since 1970.
+type Field<'a> = (Element<'a>, Element<'a>, Option<u64>);
+
+fn hash_with_deadlines<'a>(
+    limit: &SizeLimit,
+    reader: &mut Reader<'a>,
+    read: impl Fn(&mut Reader<'a>) -> Option<Field<'a>>,
+) -> Option<AnyCollection> {
+    let mut hash = Hash::default();
+    for _ in 0..reader.count()? {
+        let (field, value, deadline) = read(reader)?;
+        put_field(limit, &mut hash, &field, &value, deadline)?;
+    }
+    Some(hash.into())
+}
+
+/// Makes a hash of fields, values and deadlines in turn.
+fn packed_hash_with_deadlines<'a>(
+    limit: &SizeLimit,
+    mut elements: impl Iterator<Item = Option<Element<'a>>>,
+) -> Option<AnyCollection> {
+    let mut hash = Hash::default();
+    while let Some(field) = elements.next() {
+        let (value, deadline) = (elements.next()??, elements.next()??);
+        let deadline = u64::try_from(parse_integer(&deadline)?).ok()?;
+        put_field(
+            limit,
+            &mut hash,
+            &field?,
+            &value,
+            Some(deadline).filter(|deadline| *deadline > 0),
+        )?;
+    }
+    Some(hash.into())
+}
+
+/// Adds a member; `None` if the set has it already, or the score is no number.
+fn add(limit: &SizeLimit, set: &mut SortedSet, member: &[u8], score: f64) -> Option<()> {
+    let pair = [(score, member)];
+    let edit = SortedSetEdit::Add(ScoredMembers::Given(&pair));
+    let before = set.view().len();
+    (!score.is_nan()).then_some(())?;
+    limit.apply(set, edit)?;
+    (set.view().len() > before).then_some(())
+}
+
+fn sorted_set(
+    limit: &SizeLimit,
+    reader: &mut Reader<'_>,
+    score: impl Fn(&mut Reader<'_>) -> Option<f64>,
+) -> Option<AnyCollection> {
+    let mut set = SortedSet::default();
+    for _ in 0..reader.count()? {
+        let member = reader.string(limit)?;
+        add(limit, &mut set, &member, score(reader)?)?;
+    }
+    Some(set.into())
+}
+
+/// Makes a sorted set of members and scores in turn.
+fn packed_sorted_set<'a>(
+    limit: &SizeLimit,
+    mut elements: impl Iterator<Item = Option<Element<'a>>>,
+) -> Option<AnyCollection> {
+    let mut set = SortedSet::default();
+    while let Some(member) = elements.next() {
+        add(limit, &mut set, &member?, double::parse(&elements.next()??)?)?;
+    }
+    Some(set.into())
+}
+
+/// Reads a score as Redis wrote it before version 4: its length and its text, or one byte for what has no digits.
+fn text_score(reader: &mut Reader<'_>) -> Option<f64> {
+    match reader.byte()? {
+        255 => Some(f64::NEG_INFINITY),
+        254 => Some(f64::INFINITY),
+        253 => None,
+        length => double::parse(reader.take(length.into())?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_decoded_beyond_maxmemory() {
+        // 264,001 bytes from 3,002 of LZF, and a list of 16,000 small integers.
+        let string =
+            [&b"\x00\xc3\x4b\xba\x80\x00\x04\x07\x41\x00a"[..], &b"\xe0\xff\x00".repeat(1000)]
+                .concat();
+        let list = [&b"\x01\x7e\x80"[..], &b"\xc0\x80".repeat(16_000)].concat();
+        for mut payload in [string, list] {
+            payload.extend([9, 0]);
+            payload.extend(CHECKSUM.checksum(&payload).to_le_bytes());
+            assert!(read(&payload, 1_000_000).is_ok());
+            assert_eq!(read(&payload, 50_000).err().unwrap().code(), "OOM");
+        }
+    }
+
+    #[test]
+    fn damaged_payloads_are_an_error_or_another_value() {
+        let payloads = include_str!("../../../tests/payloads/payloads.txt").lines();
+        for line in payloads.filter(|line| !line.starts_with('#')) {
+            let digits = line.split([' ', ':']).nth(1).unwrap().as_bytes();
+            let payload: Vec<u8> = digits
+                .chunks(2)
+                .map(|two| u8::from_str_radix(str::from_utf8(two).unwrap(), 16).unwrap())
+                .collect();
+            assert!(read(&payload, 0).is_ok(), "{line}");
+            let whole = &payload[..payload.len() - FOOTER_BYTES];
+            for at in 0..whole.len() {
+                let limit = &SizeLimit::new(&payload, 0);
+                for byte in [0, 1, 0x7f, 0x80, 0x81, 0xc3, 0xf0, 0xf4, 0xff] {
+                    let mut damaged = whole.to_vec();
+                    damaged[at] = byte;
+                    let _ = value(limit, &mut Reader::new(&damaged), at % 2 == 0);
+                }
+                assert!(
+                    value(limit, &mut Reader::new(&whole[..at]), false).is_none(),
+                    "{at} of {line}"
+                );
+            }
+        }
+    }
+}
