@@ -2,10 +2,10 @@
 //! (crates/commands/tests/catalogue): change nothing here.
 
 use crate::keys::Keys;
-use crate::route::{Merge, Route, Routed, TWO, reads, writes};
+use crate::route::{CommandRoute, MergePolicy, Route, TWO, reads, writes};
 
 #[rustfmt::skip]
-pub(crate) const COMMANDS: &[Routed] = &[
+pub(crate) const COMMANDS: &[CommandRoute] = &[
     reads("acl", Keys::None, Route::Anywhere, &[]),
     writes("acl|cat", Keys::None, Route::Anywhere, &[]),
     writes("acl|deluser", Keys::None, Route::Anywhere, &["request_policy:all_nodes", "response_policy:all_succeeded"]),
@@ -105,7 +105,7 @@ pub(crate) const COMMANDS: &[Routed] = &[
     writes("debug", Keys::None, Route::Anywhere, &[]),
     writes("decr", Keys::At(1), Route::Owner, &[]),
     writes("decrby", Keys::At(1), Route::Owner, &[]),
-    writes("del", Keys::Every { first: 1, step: 1 }, Route::Owners(Merge::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
+    writes("del", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
     writes("discard", Keys::None, Route::Connection, &[]),
     reads("dump", Keys::At(1), Route::Owner, &["nondeterministic_output"]),
     reads("echo", Keys::None, Route::Anywhere, &[]),
@@ -114,7 +114,7 @@ pub(crate) const COMMANDS: &[Routed] = &[
     writes("evalsha", Keys::Counted(2), Route::Owner, &[]),
     reads("evalsha_ro", Keys::Counted(2), Route::Owner, &[]),
     writes("exec", Keys::None, Route::Connection, &[]),
-    reads("exists", Keys::Every { first: 1, step: 1 }, Route::Owners(Merge::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
+    reads("exists", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
     writes("expire", Keys::At(1), Route::Owner, &[]),
     writes("expireat", Keys::At(1), Route::Owner, &[]),
     reads("expiretime", Keys::At(1), Route::Owner, &[]),
@@ -214,7 +214,7 @@ pub(crate) const COMMANDS: &[Routed] = &[
     reads("memory|purge", Keys::None, Route::Anywhere, &["request_policy:all_shards", "response_policy:all_succeeded"]),
     reads("memory|stats", Keys::None, Route::Anywhere, &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     reads("memory|usage", Keys::At(2), Route::Owner, &[]),
-    reads("mget", Keys::Every { first: 1, step: 1 }, Route::Owners(Merge::Values), &["request_policy:multi_shard"]),
+    reads("mget", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Values), &["request_policy:multi_shard"]),
     writes("migrate", Keys::At(3), Route::Owner, &["nondeterministic_output"]),
     reads("module", Keys::None, Route::Anywhere, &[]),
     reads("module|help", Keys::None, Route::Anywhere, &[]),
@@ -224,7 +224,7 @@ pub(crate) const COMMANDS: &[Routed] = &[
     writes("module|unload", Keys::None, Route::Anywhere, &[]),
     writes("monitor", Keys::None, Route::Connection, &[]),
     writes("move", Keys::At(1), Route::Owner, &[]),
-    writes("mset", Keys::Every { first: 1, step: 2 }, Route::Owners(Merge::Ok), &["request_policy:multi_shard", "response_policy:all_succeeded"]),
+    writes("mset", Keys::Every { first: 1, step: 2 }, Route::Owners(MergePolicy::Ok), &["request_policy:multi_shard", "response_policy:all_succeeded"]),
     writes("msetnx", Keys::Every { first: 1, step: 2 }, Route::Owner, &[]),
     writes("multi", Keys::None, Route::Connection, &[]),
     reads("object", Keys::None, Route::Anywhere, &[]),
@@ -322,10 +322,10 @@ pub(crate) const COMMANDS: &[Routed] = &[
     writes("swapdb", Keys::None, Route::Anywhere, &[]),
     writes("sync", Keys::None, Route::Connection, &[]),
     reads("time", Keys::None, Route::Anywhere, &["nondeterministic_output"]),
-    reads("touch", Keys::Every { first: 1, step: 1 }, Route::Owners(Merge::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
+    reads("touch", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
     reads("ttl", Keys::At(1), Route::Owner, &["nondeterministic_output"]),
     reads("type", Keys::At(1), Route::Owner, &[]),
-    writes("unlink", Keys::Every { first: 1, step: 1 }, Route::Owners(Merge::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
+    writes("unlink", Keys::Every { first: 1, step: 1 }, Route::Owners(MergePolicy::Sum), &["request_policy:multi_shard", "response_policy:agg_sum"]),
     writes("unsubscribe", Keys::None, Route::Connection, &[]),
     writes("unwatch", Keys::None, Route::Connection, &[]),
     reads("wait", Keys::None, Route::Waiting, &["request_policy:all_shards", "response_policy:agg_min"]),

@@ -7,7 +7,7 @@ use annulet_resp::{Args, parse_integer};
 use crate::flags::Flags;
 
 /// The words of a request: the name of its command, then the arguments.
-pub trait Words: Copy {
+pub trait ArgList: Copy {
     /// Returns the number of words.
     fn count(&self) -> usize;
 
@@ -15,7 +15,7 @@ pub trait Words: Copy {
     fn word(&self, index: usize) -> &[u8];
 }
 
-impl Words for Args<'_> {
+impl ArgList for Args<'_> {
     #[inline]
     fn count(&self) -> usize {
         self.len()
@@ -78,20 +78,24 @@ impl Keys {
     /// Returns the positions of the keys in a request, ascending. There are none when the arguments are invalid, such as a
     /// number of keys that exceeds them: the command then runs without keys and answers the error.
     #[inline]
-    pub fn positions(self, words: impl Words) -> Positions {
+    pub fn positions(self, words: impl ArgList) -> KeyPositions {
         let len = words.count();
         match self {
-            Self::None => Positions::NONE,
-            Self::At(position) => Positions::range(position.into(), len.min(position as usize + 1)),
-            Self::Two(..) => Positions::range(1, len.min(3)),
-            Self::Every { first, step } => Positions::range(first.into(), len).every(step.into()),
+            Self::None => KeyPositions::NONE,
+            Self::At(position) => {
+                KeyPositions::range(position.into(), len.min(position as usize + 1))
+            }
+            Self::Two(..) => KeyPositions::range(1, len.min(3)),
+            Self::Every { first, step } => {
+                KeyPositions::range(first.into(), len).every(step.into())
+            }
             _ => self.searched(words),
         }
     }
 
     /// Returns the position of the first key in a request.
     #[inline]
-    pub fn first(self, words: impl Words) -> Option<usize> {
+    pub fn first(self, words: impl ArgList) -> Option<usize> {
         match self {
             Self::At(position) => Some(position.into()).filter(|first| *first < words.count()),
             _ => self.positions(words).next(),
@@ -105,23 +109,23 @@ impl Keys {
 
     /// Returns the positions for commands whose keys depend on their arguments.
     #[inline(never)]
-    fn searched(self, words: impl Words) -> Positions {
+    fn searched(self, words: impl ArgList) -> KeyPositions {
         let len = words.count();
         match self {
             Self::None
             | Self::At(_)
             | Self::Two(..)
             | Self::Every { .. }
-            | Self::Channels { .. } => Positions::NONE,
-            Self::AllButLast => Positions::range(1, len.saturating_sub(1)),
+            | Self::Channels { .. } => KeyPositions::NONE,
+            Self::AllButLast => KeyPositions::range(1, len.saturating_sub(1)),
             Self::Counted(count) => counted(words, count.into()),
-            Self::Into(destination) => Positions::range(destination.into(), len),
+            Self::Into(destination) => KeyPositions::range(destination.into(), len),
             Self::IntoCounted => match counted(words, 2) {
                 sources if sources.len() > 0 => sources.after_first(len),
                 nothing => nothing,
             },
             Self::Streams(_) => streams(words),
-            Self::Sort { stores: false } => Positions::range(1, len.min(2)),
+            Self::Sort { stores: false } => KeyPositions::range(1, len.min(2)),
             Self::Sort { stores: true } => destinations(words, 2).after_first(len),
             Self::Radius(from) => destinations(words, from.into()).after_first(len),
         }
@@ -129,19 +133,19 @@ impl Keys {
 }
 
 /// Returns the keys that follow their number, which is the argument at `count`.
-fn counted(words: impl Words, count: usize) -> Positions {
+fn counted(words: impl ArgList, count: usize) -> KeyPositions {
     if count >= words.count() {
-        return Positions::NONE;
+        return KeyPositions::NONE;
     }
     let (first, len) = (count + 1, parse_integer(words.word(count)).unwrap_or(0));
     match usize::try_from(len) {
-        Ok(len) if len <= words.count() - first => Positions::range(first, first + len),
-        _ => Positions::NONE,
+        Ok(len) if len <= words.count() - first => KeyPositions::range(first, first + len),
+        _ => KeyPositions::NONE,
     }
 }
 
 /// Returns the first half of the arguments after STREAMS. Values of other options are skipped, since they may have the same text.
-fn streams(words: impl Words) -> Positions {
+fn streams(words: impl ArgList) -> KeyPositions {
     let (len, mut at) = (words.count(), 1);
     while at < len {
         let is = |option: &[u8]| words.word(at).eq_ignore_ascii_case(option);
@@ -156,12 +160,12 @@ fn streams(words: impl Words) -> Positions {
         };
     }
     let first = len.min(at + 1);
-    Positions::range(first, first + (len - first) / 2)
+    KeyPositions::range(first, first + (len - first) / 2)
 }
 
 /// Returns the keys after the last STORE and the last STOREDIST. Values of other options are skipped, since they may have the
 /// same text.
-fn destinations(words: impl Words, from: usize) -> Positions {
+fn destinations(words: impl ArgList, from: usize) -> KeyPositions {
     let (mut store, mut store_distances, mut at) = (None, None, from);
     while at + 1 < words.count() {
         let is = |option: &[u8]| words.word(at).eq_ignore_ascii_case(option);
@@ -179,15 +183,15 @@ fn destinations(words: impl Words, from: usize) -> Positions {
             1
         };
     }
-    let Some(last) = store.max(store_distances) else { return Positions::NONE };
+    let Some(last) = store.max(store_distances) else { return KeyPositions::NONE };
     let first = store.unwrap_or(last).min(store_distances.unwrap_or(last));
     // One key, or two at some distance.
-    Positions::range(first, last + 1).every((last - first).max(1) as u32)
+    KeyPositions::range(first, last + 1).every((last - first).max(1) as u32)
 }
 
 /// The positions of the keys of one request: an optional separate one, then some at equal distances.
 #[derive(Clone, Debug)]
-pub struct Positions {
+pub struct KeyPositions {
     /// The separate position; 0 if there is none, since argument 0 is the command's name.
     apart: u32,
     next: u32,
@@ -196,7 +200,7 @@ pub struct Positions {
 }
 
 /// A request has fewer words than a `u32` can count.
-impl Positions {
+impl KeyPositions {
     const NONE: Self = Self { apart: 0, next: 0, step: 1, left: 0 };
 
     #[inline]
@@ -217,7 +221,7 @@ impl Positions {
     }
 }
 
-impl Iterator for Positions {
+impl Iterator for KeyPositions {
     type Item = usize;
 
     #[inline]
@@ -238,8 +242,8 @@ impl Iterator for Positions {
     }
 }
 
-impl ExactSizeIterator for Positions {}
-impl FusedIterator for Positions {}
+impl ExactSizeIterator for KeyPositions {}
+impl FusedIterator for KeyPositions {}
 
 #[cfg(test)]
 mod tests;

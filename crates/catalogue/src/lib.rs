@@ -8,6 +8,6 @@ mod names;
 mod route;
 
 pub use flags::Flags;
-pub use keys::{Keys, Positions, Words};
-pub use names::{Names, buckets, is_subcommand};
-pub use route::{Merge, Route, Routed, find, find_name};
+pub use keys::{ArgList, KeyPositions, Keys};
+pub use names::{NameIndex, buckets, is_subcommand};
+pub use route::{CommandRoute, MergePolicy, Route, find, find_name};

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 /// The names of a table's rows, in order, where the subcommands of a container (`client|list`) follow it. Built when the
 /// program is compiled: open addressing over lengths and first bytes of names.
-pub struct Names<const ROWS: usize, const BUCKETS: usize> {
+pub struct NameIndex<const ROWS: usize, const BUCKETS: usize> {
     names: [&'static str; ROWS],
     buckets: [Bucket; BUCKETS],
 }
@@ -42,7 +42,7 @@ pub const fn is_subcommand(name: &str) -> bool {
     at < name.len()
 }
 
-impl<const ROWS: usize, const BUCKETS: usize> Names<ROWS, BUCKETS> {
+impl<const ROWS: usize, const BUCKETS: usize> NameIndex<ROWS, BUCKETS> {
     /// Subcommands are not in the index, since a request does not name them in one word.
     ///
     /// # Panics
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     const ALL: [&str; 6] = ["a", "ab", "ab|cd", "eval_ro", "evalsha_ro", "restore-asking"];
-    static NAMES: Names<{ ALL.len() }, { buckets(&ALL) }> = Names::new(ALL);
+    static NAMES: NameIndex<{ ALL.len() }, { buckets(&ALL) }> = NameIndex::new(ALL);
 
     #[test]
     fn a_name_is_found_in_any_case_and_no_other_is() {

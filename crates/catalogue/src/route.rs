@@ -2,12 +2,12 @@
 
 use crate::commands::COMMANDS;
 use crate::flags::Flags;
-use crate::keys::{Keys, Words};
-use crate::names::{Names, buckets};
+use crate::keys::{ArgList, Keys};
+use crate::names::{NameIndex, buckets};
 
 /// The facts by which a client routes a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Routed {
+pub struct CommandRoute {
     /// In small letters; a subcommand is called `container|subcommand`.
     pub name: &'static str,
     /// Where the command's keys are.
@@ -26,7 +26,7 @@ pub enum Route {
     /// The owner of the command's keys, which are in one slot.
     Owner,
     /// The owners of the command's keys, each for those that it owns. Their replies are merged.
-    Owners(Merge),
+    Owners(MergePolicy),
     /// Any node can run the command.
     Anywhere,
     /// The command is about all keys, as DBSIZE. Any node can run it on its sharded port, where it covers the whole cluster.
@@ -39,7 +39,7 @@ pub enum Route {
 
 /// How the replies of the parts of a command become one reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Merge {
+pub enum MergePolicy {
     /// Integers that are added.
     Sum,
     /// `+OK` when every part said so.
@@ -57,8 +57,8 @@ pub(crate) const fn reads(
     keys: Keys,
     route: Route,
     tips: &'static [&'static str],
-) -> Routed {
-    Routed { name, keys, writes: false, route, tips }
+) -> CommandRoute {
+    CommandRoute { name, keys, writes: false, route, tips }
 }
 
 /// Returns the facts about a command that may change something.
@@ -67,8 +67,8 @@ pub(crate) const fn writes(
     keys: Keys,
     route: Route,
     tips: &'static [&'static str],
-) -> Routed {
-    Routed { name, keys, writes: true, route, tips }
+) -> CommandRoute {
+    CommandRoute { name, keys, writes: true, route, tips }
 }
 
 const NAMES: [&str; COMMANDS.len()] = {
@@ -81,11 +81,11 @@ const NAMES: [&str; COMMANDS.len()] = {
     names
 };
 
-static INDEX: Names<{ NAMES.len() }, { buckets(&NAMES) }> = Names::new(NAMES);
+static INDEX: NameIndex<{ NAMES.len() }, { buckets(&NAMES) }> = NameIndex::new(NAMES);
 
 /// Returns the facts about the command that a request names, or about the subcommand of a container such as `OBJECT`. `None`
 /// for a command that neither Redis 7.2 nor annulet has.
-pub fn find(words: impl Words) -> Option<&'static Routed> {
+pub fn find(words: impl ArgList) -> Option<&'static CommandRoute> {
     if words.count() == 0 {
         return None;
     }
@@ -95,7 +95,7 @@ pub fn find(words: impl Words) -> Option<&'static Routed> {
 }
 
 /// Returns the facts about the command with this name in any case: `get`, or `client|list` for a subcommand.
-pub fn find_name(name: &str) -> Option<&'static Routed> {
+pub fn find_name(name: &str) -> Option<&'static CommandRoute> {
     INDEX.find(name.as_bytes()).map(|row| &COMMANDS[row])
 }
 

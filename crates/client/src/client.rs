@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_catalogue::Merge;
+use annulet_catalogue::MergePolicy;
 use tokio::sync::watch;
 
 use crate::call::{self, GaveUp, Ticket};
@@ -199,7 +199,12 @@ impl Client {
     }
 
     /// Runs the parts of a command concurrently and merges their replies.
-    async fn split(&self, parts: Vec<Part>, keys: usize, merge: Merge) -> Result<Value, Error> {
+    async fn split(
+        &self,
+        parts: Vec<Part>,
+        keys: usize,
+        merge: MergePolicy,
+    ) -> Result<Value, Error> {
         let reads = parts.iter().all(|part| part.encoded.access == crate::command::Access::Read);
         let mut positions = Vec::with_capacity(parts.len());
         let requests = parts.into_iter().map(|part| {
@@ -284,11 +289,11 @@ enum Merged {
 }
 
 impl Merged {
-    fn new(merge: Merge, keys: usize) -> Self {
+    fn new(merge: MergePolicy, keys: usize) -> Self {
         match merge {
-            Merge::Values => Self::InOrder(vec![Value::Null; keys]),
-            Merge::Sum => Self::Sum(0),
-            Merge::Ok => Self::Status(Value::Null),
+            MergePolicy::Values => Self::InOrder(vec![Value::Null; keys]),
+            MergePolicy::Sum => Self::Sum(0),
+            MergePolicy::Ok => Self::Status(Value::Null),
         }
     }
 

@@ -7,7 +7,7 @@ mod tests;
 use std::fmt;
 use std::ops::Range;
 
-use annulet_catalogue::Words;
+use annulet_catalogue::ArgList;
 use annulet_ring::Slot;
 use bytes::Bytes;
 
@@ -160,7 +160,7 @@ impl Command {
     }
 }
 
-impl Words for &Command {
+impl ArgList for &Command {
     fn count(&self) -> usize {
         self.args.len()
     }

@@ -2,7 +2,9 @@
 
 mod harness;
 
-use annulet_commands::{Context, EventClasses, Events, KeyEvent, ScriptCache, call, resolve};
+use annulet_commands::{
+    Context, EventClasses, EventCollector, KeyEvent, ScriptCache, call, resolve,
+};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, Keyspace, UnixMillis};
 use bytes::BytesMut;
@@ -24,9 +26,9 @@ fn events(keyspace: &Keyspace<()>, now: u64, command: &str) -> Option<String> {
     let mut guard = keyspace.lock(db.slot().expect("its slot"));
     let scripts = ScriptCache::default();
     let mut context = Context::single(UnixMillis(now), db, guard.entries());
-    context.set_scripts(&scripts);
+    context.enable_nested_calls(&annulet_commands::CommandTable, &scripts);
     let classes = EventClasses::parse("KEAnm").expect("classes");
-    context.collect_events(Box::new(Events::of(classes)));
+    context.collect_events(Box::new(EventCollector::of(classes)));
     call(&mut context, spec, args, &mut Reply::new(&mut BytesMut::new(), Version::Resp2));
     let events = context.take_events(spec, args).expect("events are collected");
     let event =

@@ -4,7 +4,7 @@ mod harness;
 
 use std::collections::BTreeMap;
 
-use annulet_commands::{ScanCursor, Scanned};
+use annulet_commands::{ScanCursor, ScanPage};
 use annulet_resp::OwnedArgs;
 use annulet_store::{Db, UnixMillis};
 use harness::Harness;
@@ -17,7 +17,7 @@ fn scan(
 ) -> (Option<ScanCursor>, Vec<String>) {
     let line = format!("SCAN {}{options}", cursor.map_or(0, ScanCursor::encode));
     let args = OwnedArgs::from_iter(line.split(' '));
-    let Scanned { next, gather, .. } = server.scan(args.as_args()).expect("a scan");
+    let ScanPage { next, gather, .. } = server.scan(args.as_args()).expect("a scan");
     let keys = gather.items().map(|key| String::from_utf8(key.to_vec()).expect("text")).collect();
     (next, keys)
 }

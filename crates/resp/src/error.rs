@@ -18,6 +18,9 @@ pub enum Error {
     WrongType,
     /// The command needs memory, and there is none within the limit.
     OutOfMemory,
+    /// The command is too slow for a worker thread and has changed nothing. The node runs it again on an offload thread, so no
+    /// client sees this error.
+    NeedsOffload,
     /// The key has to exist and does not.
     NoSuchKey,
     /// Options that do not fit together or are unknown.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use annulet_catalogue::{Keys, Merge, Route, Routed};
+use annulet_catalogue::{CommandRoute, Keys, MergePolicy, Route};
 use annulet_ring::Slot;
 
 use super::{Access, Command, Encoded};
@@ -15,7 +15,7 @@ pub(crate) enum Requests {
     /// One request.
     One(Target, Encoded),
     /// One request per slot, and how to merge their replies.
-    Split { parts: Vec<Part>, keys: usize, merge: Merge },
+    Split { parts: Vec<Part>, keys: usize, merge: MergePolicy },
 }
 
 /// The part of a split command for one slot.
@@ -28,8 +28,8 @@ pub(crate) struct Part {
 }
 
 /// The properties of commands that neither Redis 7.2 nor annulet has.
-const UNKNOWN: Routed =
-    Routed { name: "", keys: Keys::At(1), writes: true, route: Route::Owner, tips: &[] };
+const UNKNOWN: CommandRoute =
+    CommandRoute { name: "", keys: Keys::At(1), writes: true, route: Route::Owner, tips: &[] };
 
 const BLOCKS: &str =
     "it blocks, and would hold up everything behind it; give it a Connection of its own";
@@ -73,7 +73,7 @@ impl Command {
     }
 
     /// Returns one request per slot, in the order in which the slots first occur; keys of one slot keep their order.
-    fn split(self, keys: Keys, access: Access, merge: Merge) -> Result<Requests, Error> {
+    fn split(self, keys: Keys, access: Access, merge: MergePolicy) -> Result<Requests, Error> {
         let stride = if let Keys::Every { step, .. } = keys { usize::from(step) } else { 1 };
         if !(self.len() - 1).is_multiple_of(stride) {
             let reason = "a key without a value; give it one value for each key";

@@ -4,11 +4,11 @@ use annulet_resp::Args;
 use annulet_store::value::Type;
 
 use crate::api::context::Context;
-use crate::api::spec::{Blocking, Run, Spec};
+use crate::api::spec::{BlockingSpec, Run, Spec};
 
 /// What a blocking command waits for. It does not run again before: until then a value of another type is no error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Awaited {
+pub enum WakeCondition {
     /// A value of this type in one of the keys.
     Value(Type),
     /// A value of this type in the first key. The second one is the destination.
@@ -21,7 +21,7 @@ impl Spec {
     /// Returns the positions of the keys for which a request waits; none if the command does not block.
     pub fn awaited_keys(&self, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
         let count = match self.run {
-            Run::Blocking(Blocking { awaits: Awaited::Source(_), .. }) => 1,
+            Run::Blocking(BlockingSpec { awaits: WakeCondition::Source(_), .. }) => 1,
             Run::Blocking(_) => usize::MAX,
             _ => 0,
         };
@@ -30,21 +30,21 @@ impl Spec {
 
     /// Returns whether the command takes what it waits for, so that no other client gets it.
     pub fn takes_awaited(&self) -> bool {
-        let Run::Blocking(Blocking { awaits, .. }) = self.run else { return false };
-        self.is_write() && awaits != Awaited::Change
+        let Run::Blocking(BlockingSpec { awaits, .. }) = self.run else { return false };
+        self.is_write() && awaits != WakeCondition::Change
     }
 
     /// Returns whether a request that waits has to run again, with the present values of its keys.
     pub fn ends_wait(&self, cx: &mut Context<'_>, args: Args<'_>) -> bool {
-        let Run::Blocking(Blocking { awaits, .. }) = self.run else { return false };
+        let Run::Blocking(BlockingSpec { awaits, .. }) = self.run else { return false };
         match awaits {
-            Awaited::Value(awaited) | Awaited::Source(awaited) => {
+            WakeCondition::Value(awaited) | WakeCondition::Source(awaited) => {
                 let mut types = self
                     .awaited_keys(args)
                     .filter_map(|at| cx.value(args.at(at)).map(|value| value.type_of()));
                 types.any(|found| found == awaited)
             }
-            Awaited::Change => true,
+            WakeCondition::Change => true,
         }
     }
 }

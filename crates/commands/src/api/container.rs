@@ -1,18 +1,16 @@
 //! Commands that have subcommands: what runs them, and their HELP, made from the rows of the table.
 
 use crate::api::prelude::*;
-use crate::dispatch::table;
 
-/// Runs the subcommand that the arguments name. Callers that go through [`table::resolve`] never come here.
+/// Runs the subcommand that the arguments name. Callers that go through [`Dispatcher::resolve`] never come here.
 pub(crate) fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let spec = table::resolve(args)?;
+    let spec = cx.dispatcher.resolve(args)?;
     match spec.run {
         Run::Session(run) => run(cx, args, reply),
         Run::Keys(_)
         | Run::Blocking(_)
         | Run::Split { .. }
         | Run::Slots { .. }
-        | Run::Lcs
         | Run::Scan
         | Run::Transaction(_)
         | Run::PubSub(_) => Err(Error::Other(format!("ERR '{}' needs its keys", spec.name))),
@@ -28,21 +26,21 @@ pub(crate) const HELP: Spec = Spec {
     arity: Arity::Exactly(2),
     keys: Keys::None,
     flags: Flags::LOADING.and(Flags::STALE),
-    run: Run::Session(|_, args, reply| {
-        help(args.at(0), reply);
+    run: Run::Session(|cx, args, reply| {
+        help(cx.dispatcher, args.at(0), reply);
         Ok(())
     }),
 };
 
 /// Writes one line about the container with this name, and two about each of its subcommands.
-pub(crate) fn help(name: &[u8], reply: &mut Reply<'_>) {
-    let Some(spec) = table::find(name) else { return reply.array(0) };
-    let subcommands = table::subcommands_of(spec);
-    reply.array(1 + 2 * subcommands.clone().count());
+pub(crate) fn help(table: &dyn Dispatcher, name: &[u8], reply: &mut Reply<'_>) {
+    let Some(spec) = table.find(name) else { return reply.array(0) };
+    let subcommands = table.subcommands(spec).iter().copied();
+    reply.array(1 + 2 * subcommands.len());
     let name = spec.name.to_ascii_uppercase();
     reply.simple(&format!("{name} <subcommand> [<argument> ...]. Subcommands are:"));
     for subcommand in subcommands {
-        reply.simple(&table::subcommand_name(subcommand).to_ascii_uppercase());
+        reply.simple(&subcommand.subcommand_name().to_ascii_uppercase());
         reply.simple(&format!("    {}", subcommand.summary));
     }
 }

@@ -1,8 +1,8 @@
 //! What a command sees of the keyspace: the slots of its keys, locked by the caller, and what time it is.
 
+mod cost;
 mod events;
-mod inner;
-mod long;
+mod nested;
 mod slot;
 
 use std::ops::Range;
@@ -15,14 +15,15 @@ use annulet_store::{
 };
 use smallvec::SmallVec;
 
-use crate::api::events::Events;
+use crate::api::events::EventCollector;
 use crate::api::expiry::Expiry;
 use crate::util::random::Random;
 
-use inner::Inner;
-use long::Patience;
+pub(crate) use cost::Cost;
+use cost::CostLimit;
+use nested::NestedState;
 
-pub use inner::{Allowance, InnerCalls, Message, ReceiverCounter};
+pub use nested::{ExecutionLimits, NestedCallStats, PubSubMessage, ReceiverCounter};
 pub use slot::SlotContext;
 
 /// The slots that a command may use, at one moment, in one database.
@@ -35,17 +36,17 @@ pub struct Context<'a> {
     locked: SmallVec<[Entries<'a>; 1]>,
     hits: u32,
     misses: u32,
-    patience: Patience,
+    cost_limit: CostLimit,
     /// The node's memory limit in bytes; 0: none.
     maxmemory: u64,
     /// State that only scripts and transactions need.
-    inner: Option<Box<Inner<'a>>>,
+    nested: Option<Box<NestedState<'a>>>,
     /// Collects events, while keyspace notifications are on.
-    events: Option<Box<Events>>,
+    events: Option<Box<EventCollector>>,
 }
 
 /// The value of a key, to be stored under another one.
-pub enum Cloned {
+pub enum OwnedValue {
     /// A short value.
     Copied(Vec<u8>),
     /// A large value that the store may share.
@@ -66,9 +67,9 @@ impl<'a> Context<'a> {
             locked,
             hits: 0,
             misses: 0,
-            patience: Patience::Long,
+            cost_limit: CostLimit::Off,
             maxmemory: 0,
-            inner: None,
+            nested: None,
             events: None,
         }
     }
@@ -82,9 +83,9 @@ impl<'a> Context<'a> {
             locked: SmallVec::from_buf([locked]),
             hits: 0,
             misses: 0,
-            patience: Patience::Long,
+            cost_limit: CostLimit::Off,
             maxmemory: 0,
-            inner: None,
+            nested: None,
             events: None,
         }
     }
@@ -265,22 +266,22 @@ impl<'a> Context<'a> {
 
     /// Returns the value and the deadline of a key of any type, for [`put_cloned`](Self::put_cloned). A large value is shared,
     /// not copied.
-    pub fn cloned(&mut self, key: &[u8]) -> Option<(Cloned, Expiry)> {
+    pub fn cloned(&mut self, key: &[u8]) -> Option<(OwnedValue, Expiry)> {
         let entry = self.entry(key)?;
         let cloned = match (entry.shared_value(), entry.value()) {
-            (Some(shared), _) => Cloned::Shared(Arc::clone(shared)),
-            (None, Value::String(value)) => Cloned::Copied(value.to_vec()),
-            (None, value) => Cloned::Collection(value.collection()?),
+            (Some(shared), _) => OwnedValue::Shared(Arc::clone(shared)),
+            (None, Value::String(value)) => OwnedValue::Copied(value.to_vec()),
+            (None, value) => OwnedValue::Collection(value.collection()?),
         };
         Some((cloned, entry.expires_at().into()))
     }
 
     /// Sets the key to a value that [`cloned`](Self::cloned) has returned.
-    pub fn put_cloned(&mut self, key: &[u8], value: Cloned, expiry: Expiry) {
+    pub fn put_cloned(&mut self, key: &[u8], value: OwnedValue, expiry: Expiry) {
         match value {
-            Cloned::Shared(value) => self.put_shared(key, value, expiry),
-            Cloned::Copied(value) => self.put(key, &value, expiry),
-            Cloned::Collection(value) => self.put_collection(key, value, expiry),
+            OwnedValue::Shared(value) => self.put_shared(key, value, expiry),
+            OwnedValue::Copied(value) => self.put(key, &value, expiry),
+            OwnedValue::Collection(value) => self.put_collection(key, value, expiry),
         }
     }
 
@@ -436,7 +437,7 @@ impl<'a> Context<'a> {
 }
 
 /// Counts a lookup that has found nothing.
-fn missed(misses: &mut u32, events: &mut Option<Box<Events>>, db: Db, key: &[u8]) {
+fn missed(misses: &mut u32, events: &mut Option<Box<EventCollector>>, db: Db, key: &[u8]) {
     *misses += 1;
     if let Some(events) = events {
         events.miss(db, key);

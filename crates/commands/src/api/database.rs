@@ -21,13 +21,13 @@ pub(crate) fn parse(word: &[u8], selected: Db) -> Result<Db, Error> {
 pub(crate) fn check_within_reach(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Result<(), Error> {
     match cx.in_db(other, |cx| cx.holds(key)) {
         true => Ok(()),
-        false => Err(only_alone()),
+        false => Err(cross_database_error()),
     }
 }
 
 /// Refuses FLUSHALL on an unsharded database in a transaction or a script, for which the other databases are not locked: they
 /// may be on other nodes.
-pub fn check_flush_within_reach(spec: &Spec, db: Db) -> Result<(), Error> {
+pub fn check_nested_flushall(spec: &Spec, db: Db) -> Result<(), Error> {
     if spec.name == "flushall" && db.is_unsharded() {
         let text = "ERR FLUSHALL cannot be part of a transaction or a script; use FLUSHDB for the selected database";
         return Err(Error::Other(text.to_owned()));
@@ -36,7 +36,7 @@ pub fn check_flush_within_reach(spec: &Spec, db: Db) -> Result<(), Error> {
 }
 
 /// Returns the error for a command on keys of two unsharded databases in a transaction or a script.
-pub fn only_alone() -> Error {
+pub fn cross_database_error() -> Error {
     let text = "ERR a key can go to another database of this port by a command of its own only, not in a transaction or a script";
     Error::Other(text.to_owned())
 }

@@ -26,7 +26,7 @@ pub struct KeyEvent {
 
 /// Collects the events of commands that run while their slots are locked.
 #[derive(Debug)]
-pub struct Events {
+pub struct EventCollector {
     classes: EventClasses,
     /// Keys that were read and do not exist.
     misses: Vec<(Db, Box<[u8]>)>,
@@ -50,7 +50,7 @@ struct Changed<'a> {
     exists: bool,
 }
 
-impl Events {
+impl EventCollector {
     /// Returns an empty collection of events of these classes.
     pub fn of(classes: EventClasses) -> Self {
         let (misses, reported, list, changes) = Default::default();

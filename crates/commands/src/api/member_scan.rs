@@ -3,7 +3,6 @@
 use annulet_resp::{Args, Error, Reply, parse_integer};
 
 use crate::util::glob::Glob;
-use crate::families::key::scan;
 
 /// Members that a call looks at without COUNT.
 const COUNT_DEFAULT: usize = 10;
@@ -27,7 +26,7 @@ impl<'a> MemberScan<'a> {
     /// # Errors
     /// When it is no number.
     pub(crate) fn cursor(args: Args<'_>) -> Result<u64, Error> {
-        scan::number(args.at(2)).ok_or(Error::InvalidCursor)
+        parse_cursor(args.at(2)).ok_or(Error::InvalidCursor)
     }
 
     /// Reads the options after the cursor. As in Redis, they are checked only when the key exists.
@@ -79,5 +78,57 @@ impl<'a> MemberScan<'a> {
         reply.array(2);
         reply.bulk(b"0");
         reply.array(0);
+    }
+}
+
+/// Reads a cursor as Redis 8 does, with the rules of C's `strtoull`: white space and a sign may come first, but negative
+/// numbers are refused. A NUL byte ends the text.
+pub(crate) fn parse_cursor(word: &[u8]) -> Option<u64> {
+    let word = word.split(|byte| *byte == 0).next().unwrap_or_default();
+    if parse_integer(word).is_some_and(|number| number < 0) {
+        return None;
+    }
+    let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'\x0b';
+    let spaces = word.iter().take_while(|byte| is_space(byte)).count();
+    let (digits, is_negative) = match &word[spaces..] {
+        [b'-', digits @ ..] => (digits, true),
+        [b'+', digits @ ..] => (digits, false),
+        digits => (digits, false),
+    };
+    if digits.is_empty() {
+        return None;
+    }
+    let number = digits.iter().try_fold(0_u64, |number, byte| {
+        let digit = char::from(*byte).to_digit(10)?;
+        number.checked_mul(10)?.checked_add(u64::from(digit))
+    })?;
+    Some(if is_negative { number.wrapping_neg() } else { number })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_is_read_as_redis_8_reads_it() {
+        let read = [
+            ("0", Some(0)),
+            ("", None),
+            ("+017", Some(17)),
+            ("-1", None),
+            ("-01", Some(u64::MAX)),
+            ("12\0x", Some(12)),
+            ("18446744073709551615", Some(u64::MAX)),
+            ("18446744073709551616", None),
+            ("-", None),
+            ("+-1", None),
+            ("\t 1", Some(1)),
+            (" ", None),
+            ("1 ", None),
+            ("0x10", None),
+        ];
+        for (word, expected) in read {
+            assert_eq!(parse_cursor(word.as_bytes()), expected, "{word:?}");
+        }
     }
 }

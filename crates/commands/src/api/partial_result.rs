@@ -4,7 +4,7 @@
 
 use annulet_store::Detached;
 
-use crate::util::glob::{Glob, Matching};
+use crate::util::glob::{Glob, MatchState};
 
 const COUNT_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 4;
@@ -13,7 +13,7 @@ const CANDIDATES_KEPT_BYTES_MAX: usize = 64 * 1024;
 
 /// A count, a list of byte strings, and what is to be freed once no slot is locked any more.
 #[derive(Default)]
-pub struct Gather {
+pub struct PartialResult {
     /// The sum of the counts of all slots.
     pub count: i64,
     /// Entries taken out of the store. The caller drops them outside every lock; they do not travel.
@@ -25,18 +25,18 @@ pub struct Gather {
     /// Where the next candidate begins.
     compared_bytes: usize,
     /// Progress of the comparison of the next candidate.
-    matching: Matching,
+    matching: MatchState,
 }
 
-/// A position to go back to: see [`Gather::truncate`].
+/// A position to go back to: see [`PartialResult::truncate`].
 #[derive(Clone, Copy)]
-pub struct Mark {
+pub struct ResultCheckpoint {
     count: i64,
     items_bytes: usize,
     items_len: usize,
 }
 
-impl Gather {
+impl PartialResult {
     /// Creates an empty result.
     pub fn new() -> Self {
         Self::default()
@@ -67,7 +67,7 @@ impl Gather {
                 write_item(&mut self.items, key);
                 self.items_len += 1;
             }
-            self.matching = Matching::default();
+            self.matching = MatchState::default();
             self.compared_bytes += cost;
             if bytes <= cost {
                 return self.compared_bytes == self.candidates.len();
@@ -81,16 +81,20 @@ impl Gather {
     }
 
     /// Returns the current position, for [`truncate`](Self::truncate).
-    pub fn mark(&self) -> Mark {
-        Mark { count: self.count, items_bytes: self.items.len(), items_len: self.items_len }
+    pub fn mark(&self) -> ResultCheckpoint {
+        ResultCheckpoint {
+            count: self.count,
+            items_bytes: self.items.len(),
+            items_len: self.items_len,
+        }
     }
 
     /// Removes what was added since `mark`, except the garbage.
-    pub fn truncate(&mut self, mark: Mark) {
+    pub fn truncate(&mut self, mark: ResultCheckpoint) {
         (self.count, self.items_len) = (mark.count, mark.items_len);
         self.items.truncate(mark.items_bytes);
         self.candidates.clear();
-        (self.compared_bytes, self.matching) = (0, Matching::default());
+        (self.compared_bytes, self.matching) = (0, MatchState::default());
     }
 
     /// Returns the number of items.
@@ -168,8 +172,8 @@ fn split_item(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
 mod tests {
     use super::*;
 
-    fn sample() -> Gather {
-        let mut gather = Gather::new();
+    fn sample() -> PartialResult {
+        let mut gather = PartialResult::new();
         gather.count = -7;
         for item in [&b"one"[..], b"", b"\x00\xff\r\n"] {
             gather.push(item);
@@ -181,7 +185,7 @@ mod tests {
     fn what_is_encoded_is_decoded() {
         let mut bytes = Vec::new();
         sample().encode(&mut bytes);
-        let decoded = Gather::decode(&bytes).unwrap();
+        let decoded = PartialResult::decode(&bytes).unwrap();
         assert_eq!((decoded.count, decoded.items_len()), (-7, 3));
         assert_eq!(decoded.items().collect::<Vec<_>>(), [&b"one"[..], b"", b"\x00\xff\r\n"]);
     }
@@ -193,7 +197,7 @@ mod tests {
         let ends_of_items = [8, 15, 19, 27];
         for end in 0..bytes.len() {
             assert_eq!(
-                Gather::decode(&bytes[..end]).is_some(),
+                PartialResult::decode(&bytes[..end]).is_some(),
                 ends_of_items.contains(&end),
                 "cut at {end}"
             );
@@ -204,7 +208,7 @@ mod tests {
     fn candidates_become_items_when_they_match_however_often_the_comparison_stops() {
         let pattern = Glob::new(b"*aab*").unwrap();
         for bytes in [1, 7, 100] {
-            let mut gather = Gather::new();
+            let mut gather = PartialResult::new();
             let mark = gather.mark();
             for key in [&b"aaaaaaaaaaab"[..], b"", b"aaaaaaaaaaa", b"aab"] {
                 gather.push_candidate(key);

@@ -1,13 +1,14 @@
 //! What a command file needs, in one line.
 
-pub(crate) use annulet_catalogue::{Flags, Keys, Merge};
+pub(crate) use annulet_catalogue::{Flags, Keys, MergePolicy};
 pub(crate) use annulet_resp::{Args, Error, Reply, parse_integer, typed};
 pub(crate) use annulet_store::UnixMillis;
 
-pub(crate) use crate::api::blocking::Awaited;
-pub(crate) use crate::api::context::{Context, SlotContext};
+pub(crate) use crate::api::blocking::WakeCondition;
+pub(crate) use crate::api::context::{Context, Cost, SlotContext};
+pub(crate) use crate::api::dispatcher::Dispatcher;
 pub(crate) use crate::api::expiry::Expiry;
-pub(crate) use crate::api::partial_result::Gather;
 pub(crate) use crate::api::group::Group;
+pub(crate) use crate::api::partial_result::PartialResult;
 pub(crate) use crate::api::session::SessionContext;
-pub(crate) use crate::api::spec::{Arity, Blocking, Outcome, Run, Spec};
+pub(crate) use crate::api::spec::{Arity, BlockingSpec, Outcome, Run, Spec};

@@ -17,13 +17,13 @@ struct Flags {
 
 /// A script that SCRIPT KILL can end, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Running<'a> {
+pub(crate) struct Running<'a> {
     flags: Arc<Flags>,
     all: &'a RunningScripts,
 }
 
 impl<'a> Running<'a> {
-    pub(super) fn new(all: &'a RunningScripts, has_written: bool) -> Self {
+    pub(crate) fn new(all: &'a RunningScripts, has_written: bool) -> Self {
         let flags = Flags { has_written: has_written.into(), ..Flags::default() };
         let flags = Arc::new(flags);
         all.lock().push(Arc::clone(&flags));
@@ -32,14 +32,14 @@ impl<'a> Running<'a> {
 
     /// Must be called before the script writes for the first time: from then on it cannot be killed. Returns false if it was killed
     /// before, and must not write.
-    pub(super) fn begin_to_write(&self) -> bool {
+    pub(crate) fn begin_to_write(&self) -> bool {
         let _all = self.all.lock();
         let may_write = !self.is_killed();
         self.flags.has_written.store(may_write, Relaxed);
         may_write
     }
 
-    pub(super) fn is_killed(&self) -> bool {
+    pub(crate) fn is_killed(&self) -> bool {
         self.flags.is_killed.load(Relaxed)
     }
 }
@@ -52,7 +52,7 @@ impl Drop for Running<'_> {
 
 /// The outcome of SCRIPT KILL on one node. That on a cluster is the greatest one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Killed {
+pub enum KillOutcome {
     /// No script has run for long.
     Nothing,
     /// Those that run have written something.
@@ -61,7 +61,7 @@ pub enum Killed {
     Script,
 }
 
-impl Killed {
+impl KillOutcome {
     /// Returns the outcome with this number, which is what `as` makes of it.
     pub fn of_number(number: i64) -> Self {
         let all = [Self::Script, Self::NotAllowed];
@@ -90,14 +90,14 @@ impl RunningScripts {
     }
 
     /// Ends the scripts that have written nothing.
-    pub fn kill(&self) -> Killed {
+    pub fn kill(&self) -> KillOutcome {
         let kill = |flags: &Arc<Flags>| match flags.has_written.load(Relaxed) {
-            true => Killed::NotAllowed,
+            true => KillOutcome::NotAllowed,
             false => {
                 flags.is_killed.store(true, Relaxed);
-                Killed::Script
+                KillOutcome::Script
             }
         };
-        self.lock().iter().map(kill).max().unwrap_or(Killed::Nothing)
+        self.lock().iter().map(kill).max().unwrap_or(KillOutcome::Nothing)
     }
 }

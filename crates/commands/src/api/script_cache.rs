@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use annulet_resp::Error;
 use annulet_scripting::{Script, Sha1};
 
-use super::running::RunningScripts;
+use super::running_scripts::RunningScripts;
 
 /// Most memory of loaded scripts, in bytes; above it SCRIPT LOAD is refused.
 const LOADED_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -3,6 +3,7 @@
 use annulet_resp::Version;
 use annulet_store::Db;
 
+use crate::api::dispatcher::Dispatcher;
 use crate::api::server::{ClientSnapshot, Server};
 
 /// One client connection. Plain data: the DataNode owns it and does what the fields ask for.
@@ -166,4 +167,6 @@ pub struct SessionContext<'a> {
     pub session: &'a mut Session,
     /// The server.
     pub server: &'a dyn Server,
+    /// The command table.
+    pub dispatcher: &'a dyn Dispatcher,
 }

@@ -1,14 +1,14 @@
 //! A row of the command table: how a command is called, which keys it touches, and what runs it.
 
-use annulet_catalogue::{Flags, Keys, Merge};
+use annulet_catalogue::{Flags, Keys, MergePolicy};
 use annulet_resp::{Args, Error, OwnedArgs, Reply};
 
-use crate::api::blocking::Awaited;
+use crate::api::blocking::WakeCondition;
 use crate::api::context::{Context, SlotContext};
-use crate::api::partial_result::Gather;
-use crate::util::glob::Glob;
 use crate::api::group::Group;
+use crate::api::partial_result::PartialResult;
 use crate::api::session::SessionContext;
+use crate::util::glob::Glob;
 
 /// The row of one command. Routing, arity checks, `COMMAND` and the documentation read it.
 #[derive(Clone, Copy)]
@@ -42,10 +42,10 @@ pub type KeysRun = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Outcome;
 
 /// Runs a command on a part of one slot, no longer than other commands, and adds to the result. Returns where the next call on
 /// the slot goes on, which is not 0, or `None` at the end of the slot. The slot is unlocked between calls.
-pub type SlotRun = fn(&mut SlotContext<'_>, Args<'_>, &mut Gather) -> Option<u64>;
+pub type SlotRun = fn(&mut SlotContext<'_>, Args<'_>, &mut PartialResult) -> Option<u64>;
 
 /// Checks the arguments of a command before it runs; returns its pattern, if it has one, with which the DataNode compares
-/// candidates (see [`Gather::compare`]).
+/// candidates (see [`PartialResult::compare`]).
 pub type SlotsCheck = for<'a> fn(Args<'a>) -> Result<Option<Glob<'a>>, Error>;
 
 /// How to run a command, by what it needs.
@@ -61,7 +61,7 @@ pub enum Run {
         /// Runs one part.
         run: KeysRun,
         /// How to merge the replies of the parts.
-        merge: Merge,
+        merge: MergePolicy,
     },
     /// Runs once per slot of the whole cluster.
     Slots {
@@ -71,24 +71,21 @@ pub enum Run {
         slot: SlotRun,
         /// Writes the reply from the results of all slots. `None`: the reply is an array of all items, which the DataNode may
         /// send part by part.
-        finish: Option<fn(&Gather, Args<'_>, &mut Reply<'_>)>,
+        finish: Option<fn(&PartialResult, Args<'_>, &mut Reply<'_>)>,
     },
-    /// Both keys are in one slot. The DataNode reads their values and compares them after unlocking the slot:
-    /// [`Lcs`](crate::Lcs).
-    Lcs,
     /// Runs like `Keys`. After a null reply the client waits, if it has given a timeout.
-    Blocking(Blocking),
+    Blocking(BlockingSpec),
     /// Run by the DataNode, which keeps the queue of a transaction.
     Transaction(Transaction),
     /// Run by the DataNode, which knows the subscribers.
     PubSub(PubSub),
-    /// Visits the slots in ascending order, some with each call: see [`Scan`](crate::Scan).
+    /// Visits the slots in ascending order, some with each call: see [`ScanArgs`](crate::ScanArgs).
     Scan,
 }
 
 /// A command that may wait for an element in one of its keys.
 #[derive(Clone, Copy)]
-pub struct Blocking {
+pub struct BlockingSpec {
     /// Runs the command without waiting.
     pub run: KeysRun,
     /// The timeout in milliseconds: 0 for none, `None` if the command does not wait.
@@ -96,7 +93,7 @@ pub struct Blocking {
     /// Replaces arguments that depend on the time of the request, such as the `$` of XREAD, before the command waits.
     pub pin: Option<fn(&mut Context<'_>, Args<'_>) -> OwnedArgs>,
     /// What the command waits for.
-    pub awaits: Awaited,
+    pub awaits: WakeCondition,
 }
 
 /// What a command does with channels.
@@ -187,14 +184,9 @@ impl Spec {
         self.flags.contains(Flags::FAST) || (sets && self.keys.is_single())
     }
 
-    /// Returns how many arguments the command can handle in a few milliseconds, if it has one key. More than 1000.
-    pub const fn words_at_once_max(&self) -> usize {
-        match self.group {
-            Group::SortedSet | Group::Geo => 5_000,
-            // Elements are added in whole pages.
-            Group::List => usize::MAX,
-            _ => 10_000,
-        }
+    /// Returns the part of the name after the bar: `list` of `client|list`; empty for a command that is no subcommand.
+    pub(crate) fn subcommand_name(&self) -> &'static str {
+        self.name.split_once('|').map_or("", |(_, name)| name)
     }
 
     /// Returns whether the command only reads the values of its keys, and takes longer for larger ones.

@@ -3,25 +3,30 @@
 use annulet_catalogue::Flags;
 use annulet_resp::{Args, Error, Reply, reply_too_large};
 
-use crate::families::connection::ping;
-use crate::api::context::{Context, Message, SlotContext};
-use crate::api::database::check_flush_within_reach;
-use crate::api::partial_result::Gather;
-use crate::util::glob::Glob;
+use super::table;
+use crate::api::context::{Context, PubSubMessage, SlotContext};
+use crate::api::database::check_nested_flushall;
 use crate::api::group::Group;
-use crate::families::key::scan::{Scan, ScanCursor, Scanned};
+use crate::api::partial_result::PartialResult;
+use crate::api::spec::{BlockingSpec, Outcome, PubSub, Run, Spec};
+use crate::families::connection::ping;
+use crate::families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 use crate::families::server::time;
-use crate::api::spec::{Blocking, Outcome, PubSub, Run, Spec};
-use crate::families::string::lcs::Lcs;
+use crate::util::glob::Glob;
 
-/// Bytes of keys or values that are compared at a time.
+/// Bytes of keys that are compared at a time.
 const COMPARED_BYTES: usize = 1024 * 1024;
 
 /// Why a script or a transaction ends early.
 pub(crate) const TOO_LONG: &str = "the script or transaction has computed for too long";
 
 /// Runs a command on the locked slots and writes its reply, which may be an error. Returns whether it succeeded.
-pub fn call(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> bool {
+pub(super) fn call(
+    cx: &mut Context<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> bool {
     let start = reply.position();
     let mut outcome = run(cx, spec, args, reply);
     // Writes check before they change anything.
@@ -31,7 +36,7 @@ pub fn call(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply
     if reply.is_too_long() {
         outcome = Err(reply_too_large());
     }
-    cx.note_call(spec, &outcome);
+    cx.note_call(table::number(spec), &outcome);
     cx.add_events(spec, args);
     if let Err(error) = &outcome {
         reply.truncate(start);
@@ -41,7 +46,7 @@ pub fn call(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply
 }
 
 fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    cx.check_put_off()?;
+    cx.check_not_offloaded()?;
     if !cx.has_time_for(spec) {
         return Err(Error::Other(format!("ERR not run: {TOO_LONG}")));
     }
@@ -53,17 +58,17 @@ fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>)
     }
     // A script does so itself before its first change.
     if !spec.flags.contains(Flags::READ) && spec.group != Group::Scripting {
-        cx.begin_to_change();
+        cx.lift_cost_limit();
     }
     match spec.run {
         Run::Keys(run) | Run::Split { run, .. } => run(cx, args, reply),
-        Run::Blocking(Blocking { run, timeout, .. }) => {
+        Run::Blocking(BlockingSpec { run, timeout, .. }) => {
             // It does not wait here, and is refused nevertheless when its timeout is wrong.
             timeout(args)?;
             run(cx, args, reply)
         }
         Run::Slots { check, slot, finish } => {
-            check_flush_within_reach(spec, cx.db())?;
+            check_nested_flushall(spec, cx.db())?;
             let pattern = check(args)?;
             let gather = gather(cx, spec, |cx, gather| slot(cx, args, gather), pattern.as_ref())?;
             match finish {
@@ -76,21 +81,9 @@ fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>)
             Ok(())
         }
         Run::Scan => scan(cx, spec, args, reply),
-        Run::Lcs => {
-            let mut string = |at: usize| -> Result<Vec<u8>, Error> {
-                let value = cx.string(args.at(at)).map_err(|_| Error::NotAString)?;
-                Ok(value.unwrap_or_default().to_vec())
-            };
-            let strings = (string(1)?, string(2)?);
-            let lcs = Lcs::parse(args)?;
-            let mut comparison = lcs.compare(strings.0, strings.1)?;
-            while !comparison.go_on(COMPARED_BYTES) {}
-            lcs.write(&comparison, reply);
-            Ok(())
-        }
         Run::PubSub(PubSub::Publish(kind)) => {
             let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
-            reply.integer(cx.publish(Message { kind, channel, text })? as i64);
+            reply.integer(cx.publish(PubSubMessage { kind, channel, text })? as i64);
             Ok(())
         }
         Run::Session(_) => without_session(cx, spec, args, reply),
@@ -122,10 +115,10 @@ fn needs_connection(spec: &Spec) -> Error {
 fn gather(
     cx: &mut Context<'_>,
     spec: &Spec,
-    mut run: impl FnMut(&mut SlotContext<'_>, &mut Gather) -> Option<u64>,
+    mut run: impl FnMut(&mut SlotContext<'_>, &mut PartialResult) -> Option<u64>,
     pattern: Option<&Glob<'_>>,
-) -> Result<Gather, Error> {
-    let (mut gather, mut position) = (Gather::new(), Some(0));
+) -> Result<PartialResult, Error> {
+    let (mut gather, mut position) = (PartialResult::new(), Some(0));
     while let Some(from) = position {
         let mut slot = cx.whole_database(from).ok_or_else(|| needs_all_slots(spec))?;
         position = run(&mut slot, &mut gather);
@@ -135,9 +128,9 @@ fn gather(
 }
 
 fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let scan = Scan::parse(args)?;
+    let scan = ScanArgs::parse(args)?;
     let only = cx.db().slot().ok_or_else(|| needs_all_slots(spec))?;
-    let mut scanned = Scanned::at(match scan.cursor {
+    let mut scanned = ScanPage::at(match scan.cursor {
         Some(ScanCursor::START) => Some(ScanCursor::at(only)),
         cursor => cursor.filter(|cursor| cursor.slot() == only),
     });

@@ -5,7 +5,7 @@
 mod order;
 mod unsupported;
 
-use annulet_catalogue::{Flags, Names, buckets, is_subcommand};
+use annulet_catalogue::{Flags, NameIndex, buckets};
 use annulet_resp::{Args, Error};
 
 pub use self::unsupported::unsupported_reason;
@@ -59,7 +59,6 @@ fn number_of_whole(spec: &Spec) -> usize {
     let whole: &[u8] = match spec.name {
         "*watch" => b"watch",
         "*unwatch" => b"unwatch",
-        "*strings" => b"lcs",
         "*value" | "*copy-to" => b"copy",
         "*move-to" | "*move-from" => b"move",
         _ => b"exec",
@@ -67,8 +66,8 @@ fn number_of_whole(spec: &Spec) -> usize {
     NAMES.position(whole).unwrap_or_default()
 }
 
-static NAMES: Names<{ ROWS.len() }, { buckets(&order::names(&ROWS)) }> =
-    Names::new(order::names(&ROWS));
+static NAMES: NameIndex<{ ROWS.len() }, { buckets(&order::names(&ROWS)) }> =
+    NameIndex::new(order::names(&ROWS));
 
 /// Returns the row of the command in a request, or of the subcommand of a container such as `CLIENT`. An unknown name or a
 /// wrong number of arguments is the error to be answered.
@@ -105,19 +104,9 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// Returns the subcommands of a container; nothing for any other command.
-pub(crate) fn subcommands_of(spec: &Spec) -> impl Iterator<Item = &'static Spec> + Clone {
+pub(super) fn subcommands(spec: &Spec) -> &'static [&'static Spec] {
     let rows = NAMES.position(spec.name.as_bytes()).map_or(0..0, |row| NAMES.subcommands(row));
-    TABLE[rows].iter().copied()
-}
-
-/// Returns every command that is not a subcommand.
-pub(crate) fn commands() -> impl Iterator<Item = &'static Spec> + Clone {
-    TABLE.iter().copied().filter(|spec| !is_subcommand(spec.name))
-}
-
-/// Returns the part after the bar: `list` of `client|list`; empty for a command that is no subcommand.
-pub(crate) fn subcommand_name(spec: &Spec) -> &'static str {
-    spec.name.split_once('|').map_or("", |(_, name)| name)
+    &TABLE[rows]
 }
 
 #[cfg(test)]
@@ -148,7 +137,6 @@ mod tests {
         }
         for (name, whole) in [
             ("*watch", "watch"),
-            ("*strings", "lcs"),
             ("*exec", "exec"),
             ("*unwatch", "unwatch"),
             ("*value", "copy"),
@@ -163,7 +151,9 @@ mod tests {
 
     #[test]
     fn a_name_that_differs_in_one_byte_is_another() {
-        for name in commands().map(|spec| spec.name.as_bytes()) {
+        for name in
+            TABLE.iter().filter(|spec| !spec.name.contains('|')).map(|spec| spec.name.as_bytes())
+        {
             for at in 0..name.len() {
                 for byte in 0..=u8::MAX {
                     let mut other = name.to_vec();

@@ -1,15 +1,11 @@
 //! Commands on Lua scripts.
 
-mod cache;
 pub(crate) mod eval;
-mod running;
 pub(crate) mod script;
 
 use crate::api::spec::Spec;
 
-pub use cache::{CachedScript, ScriptCache};
 pub use eval::{ScriptSource, engines_bytes as lua_bytes, no_script};
-pub use running::{Killed, RunningScripts};
 pub use script::is_flush as is_script_flush;
 
 /// The rows of these commands, in any order.

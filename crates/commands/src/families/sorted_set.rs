@@ -12,8 +12,8 @@ mod zscan;
 
 use annulet_resp::{Error, Reply, Version};
 
-use crate::util::double;
 use crate::api::spec::Spec;
+use crate::util::double;
 
 /// The rows of these commands, in any order.
 pub(crate) const ROWS: &[&Spec] = &[

@@ -11,19 +11,18 @@ mod exec;
 mod rows;
 mod watch;
 
-pub use exec::{EXEC_PARTS, Part, exec_abort, scripts_named_by};
+pub use exec::{EXEC_PARTS, TransactionPart, exec_abort, scripts_named_by};
 pub(crate) use rows::ROWS;
 pub(crate) use watch::parse_watcher;
 pub use watch::{UNWATCH_KEYS, WATCH_KEYS};
 
-use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
 use crate::api::spec::Spec;
-use crate::families::string::lcs::STRINGS;
+use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
 
 /// Returns the row of a command that only nodes send.
 pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
     let transfers = [&VALUE, &COPY_TO, &MOVE_TO, &MOVE_FROM];
-    [&EXEC_PARTS, &STRINGS, &WATCH_KEYS, &UNWATCH_KEYS]
+    [&EXEC_PARTS, &WATCH_KEYS, &UNWATCH_KEYS]
         .into_iter()
         .chain(transfers)
         .find(|spec| spec.name.as_bytes() == name)

@@ -37,7 +37,7 @@ struct Starred<'p> {
 
 /// Progress of the comparison of one text with a pattern.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Matching {
+pub struct MatchState {
     /// Number of runs found.
     runs: usize,
     /// Position from which the next run is searched.
@@ -88,7 +88,7 @@ impl<'p> Glob<'p> {
 
     /// Returns whether the pattern matches the whole of `text`.
     pub fn matches(&self, text: &[u8]) -> bool {
-        let mut matching = Matching::default();
+        let mut matching = MatchState::default();
         loop {
             if let Some(matches) = self.go_on(&mut matching, text, usize::MAX) {
                 return matches;
@@ -98,7 +98,7 @@ impl<'p> Glob<'p> {
 
     /// Continues the comparison of a text, for about as long as it takes to read `bytes` bytes. Returns `None` when it is not
     /// finished. Pass a new `matching` with the first call for a text.
-    pub fn go_on(&self, matching: &mut Matching, text: &[u8], bytes: usize) -> Option<bool> {
+    pub fn go_on(&self, matching: &mut MatchState, text: &[u8], bytes: usize) -> Option<bool> {
         let Some(starred) = &self.starred else {
             return Some(self.first.len() == text.len() && self.first.is_at(text, 0));
         };

@@ -13,10 +13,10 @@ const HEAD: &str = "\
 //! (crates/commands/tests/catalogue): change nothing here.
 
 use crate::keys::Keys;
-use crate::route::{Merge, Route, Routed, TWO, reads, writes};
+use crate::route::{MergePolicy, Route, CommandRoute, TWO, reads, writes};
 
 #[rustfmt::skip]
-pub(crate) const COMMANDS: &[Routed] = &[
+pub(crate) const COMMANDS: &[CommandRoute] = &[
 ";
 
 /// Returns the text of the file.
@@ -111,9 +111,9 @@ fn route(facts: &Facts) -> &'static str {
         return "Route::Waiting";
     }
     match facts.has("request_policy:multi_shard") {
-        true if facts.has("response_policy:agg_sum") => "Route::Owners(Merge::Sum)",
-        true if facts.has("response_policy:all_succeeded") => "Route::Owners(Merge::Ok)",
-        true => "Route::Owners(Merge::Values)",
+        true if facts.has("response_policy:agg_sum") => "Route::Owners(MergePolicy::Sum)",
+        true if facts.has("response_policy:all_succeeded") => "Route::Owners(MergePolicy::Ok)",
+        true => "Route::Owners(MergePolicy::Values)",
         false if !has_keys(facts) => "Route::Anywhere",
         false => "Route::Owner",
     }

@@ -5,9 +5,9 @@
 pub(crate) mod words;
 
 use annulet_commands::{
-    ClientSnapshot, ClusterMember, ClusterTopology, Context, Gather, LatencyEvent,
-    LatencyHistogram, Lcs, Mode, Outcome, Run, Scan, Scanned, ScriptCache, Server, Session,
-    SessionContext, SlotContext, SlowCommand, Unblocked, resolve,
+    ClientSnapshot, ClusterMember, ClusterTopology, CommandTable, Context, LatencyEvent,
+    LatencyHistogram, Mode, Outcome, PartialResult, Run, ScanArgs, ScanPage, ScriptCache, Server,
+    Session, SessionContext, SlotContext, SlowLogEntry, UnblockMode, resolve,
 };
 use annulet_resp::metrics::Lines;
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
@@ -84,8 +84,12 @@ impl Harness {
         match spec.run {
             Run::Session(run) => {
                 let now_micros = self.now * 1000 + 456;
-                let mut cx =
-                    SessionContext { now_micros, session: &mut self.session, server: &self.node };
+                let mut cx = SessionContext {
+                    now_micros,
+                    session: &mut self.session,
+                    server: &self.node,
+                    dispatcher: &CommandTable,
+                };
                 run(&mut cx, args, reply)
             }
             Run::Transaction(_) | Run::PubSub(_) => {
@@ -93,7 +97,7 @@ impl Harness {
             }
             Run::Keys(run)
             | Run::Split { run, .. }
-            | Run::Blocking(annulet_commands::Blocking { run, .. }) => {
+            | Run::Blocking(annulet_commands::BlockingSpec { run, .. }) => {
                 let slot_of = |position| Slot::of_key(args.at(position));
                 let mut slots: Vec<_> = spec.keys.positions(args).map(slot_of).collect();
                 slots.sort_unstable();
@@ -102,14 +106,14 @@ impl Harness {
                     slots.iter().map(|slot| self.keyspace.lock(*slot)).collect();
                 let entries = guards.iter_mut().map(|guard| guard.entries());
                 let mut cx = Context::new(now, db, entries);
-                cx.set_scripts(&self.node.scripts);
+                cx.enable_nested_calls(&CommandTable, &self.node.scripts);
                 let outcome = run(&mut cx, args, reply);
                 self.hits = cx.hits();
                 outcome
             }
             Run::Slots { check, slot: run, finish } => {
                 let pattern = check(args)?;
-                let mut gather = Gather::new();
+                let mut gather = PartialResult::new();
                 let random = self.random();
                 for slot in Slot::all() {
                     let mut next = Some(0);
@@ -130,19 +134,6 @@ impl Harness {
                 }
                 Ok(())
             }
-            Run::Lcs => {
-                let lcs = Lcs::parse(args)?;
-                let value = |position: usize| {
-                    let key = args.at(position);
-                    let mut guard = self.keyspace.lock(Slot::of_key(key));
-                    let mut cx = Context::single(now, db, guard.entries());
-                    cx.string(key).ok().flatten().unwrap_or_default().to_vec()
-                };
-                let mut comparison = lcs.compare(value(1), value(2))?;
-                while !comparison.go_on(100) {}
-                lcs.write(&comparison, reply);
-                Ok(())
-            }
             Run::Scan => {
                 self.scan(args)?.write(reply);
                 Ok(())
@@ -151,9 +142,9 @@ impl Harness {
     }
 
     /// Runs one call of SCAN.
-    pub(crate) fn scan(&mut self, args: Args<'_>) -> Result<Scanned, Error> {
-        let scan = Scan::parse(args)?;
-        let mut scanned = Scanned::at(scan.cursor);
+    pub(crate) fn scan(&mut self, args: Args<'_>) -> Result<ScanPage, Error> {
+        let scan = ScanArgs::parse(args)?;
+        let mut scanned = ScanPage::at(scan.cursor);
         while let Some(cursor) = scanned.next
             && !scan.is_done(&scanned)
         {
@@ -224,7 +215,7 @@ impl Server for Node {
     }
 
     /// Only connection 2 waits.
-    fn unblock(&self, id: u64, by: Unblocked) -> bool {
+    fn unblock(&self, id: u64, by: UnblockMode) -> bool {
         self.asked.borrow_mut().push(format!("unblock {id} {by:?}"));
         id == 2
     }
@@ -245,8 +236,8 @@ impl Server for Node {
         self.asked.borrow_mut().push("reset stats".into());
     }
 
-    fn slow_commands(&self, count_max: usize) -> Vec<SlowCommand> {
-        let entry = |id| SlowCommand {
+    fn slow_commands(&self, count_max: usize) -> Vec<SlowLogEntry> {
+        let entry = |id| SlowLogEntry {
             id,
             at_seconds: 1_700_000_000,
             micros: 12_000,
@@ -257,7 +248,7 @@ impl Server for Node {
         self.slow.iter().copied().map(entry).take(count_max).collect()
     }
 
-    fn forget_slow_commands(&self) {
+    fn reset_slow_log(&self) {
         self.asked.borrow_mut().push("forget slow commands".into());
     }
 
@@ -267,7 +258,7 @@ impl Server for Node {
         self.slow.first().map(|_| event("command")).into_iter().collect()
     }
 
-    fn forget_latency_events(&self, is_meant: &dyn Fn(&str) -> bool) -> usize {
+    fn reset_latency_events(&self, is_meant: &dyn Fn(&str) -> bool) -> usize {
         self.latency_events().iter().filter(|event| is_meant(event.name)).count()
     }
 

@@ -67,6 +67,7 @@ impl Error {
         match self {
             Self::OutOfMemory => "OOM command not allowed when used memory > 'maxmemory'.",
             Self::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
+            Self::NeedsOffload => "ERR the command has to run on an offload thread",
             Self::NoSuchKey => "ERR no such key",
             Self::Syntax => "ERR syntax error",
             Self::NotAnInteger => "ERR value is not an integer or out of range",

@@ -1,163 +1,168 @@
-//! Work that takes long: the caller may let a command do it elsewhere, or it is refused.
+//! Decides which commands are too slow for a worker thread.
+//!
+//! A command declares its [`Cost`] before it changes anything. On a worker, a cost above the limit fails with
+//! [`Error::NeedsOffload`], and the DataNode runs the command again on an offload thread, where any cost is allowed.
 
 use std::sync::Arc;
 
+use annulet_catalogue::Keys;
 use annulet_resp::Error;
 use annulet_store::EntryRef;
+use annulet_store::value::{Hash, List, Set, SortedSet, Stream, Type};
 
 use super::Context;
-use crate::api::spec::Outcome;
+use crate::api::group::Group;
+use crate::api::spec::{Outcome, Spec};
 
-/// Most members that a command looks up.
-const LOOKUPS_MAX: usize = 16_000_000;
-/// Most members that a command looks up if it can be put off: this takes 1 to 10 ms.
-const LOOKUPS_AT_ONCE_MAX: usize = 10_000;
+/// The work that a command is about to do, at most.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cost {
+    /// Bytes that are read or copied in sequence.
+    Bytes(usize),
+    /// Cells of the table of LCS.
+    LcsCells(usize),
+    /// Members that are visited in sequence.
+    Members(usize),
+    /// Bytes of a DUMP payload, which may be compressed, that are decoded.
+    PayloadBytes(usize),
+    /// Members that are looked up, sorted or removed in order.
+    Lookups(usize),
+    /// Members that are inserted or removed at random positions.
+    Edits(usize),
+    /// Commands of a transaction.
+    Commands(usize),
+    /// Pending entries of a consumer group that are created, claimed or removed.
+    PendingEntries(usize),
+    /// Work whose amount is not known.
+    Unknown,
+}
 
-/// Number of bytes that are read in the time of one lookup.
-const BYTES_PER_LOOKUP: usize = 1024;
-/// Number of bytes of a DUMP payload, which may be compressed, that are decoded in the time of one lookup.
-const PAYLOAD_BYTES_PER_LOOKUP: usize = 4;
+impl Cost {
+    /// Returns whether the work may take more than a few milliseconds.
+    #[inline]
+    pub(crate) const fn is_high(self) -> bool {
+        match self {
+            Self::Bytes(count) => count > 8 * 1024 * 1024,
+            Self::LcsCells(count) => count > 1_000_000,
+            Self::Members(count) => count > 50_000,
+            Self::PayloadBytes(count) => count > 40_000,
+            Self::Lookups(count) => count > 10_000,
+            Self::Edits(count) | Self::Commands(count) => count > 4_096,
+            Self::PendingEntries(count) => count > 1_000,
+            Self::Unknown => true,
+        }
+    }
+}
 
-/// Fewest bytes that a member of a collection takes.
-const MEMBER_BYTES_MIN: u64 = 2;
+impl Spec {
+    /// Returns whether a request with `args_len` arguments, members or keys, is too slow for a worker thread by their number
+    /// alone. False up to 1000 arguments.
+    pub const fn is_slow_with(&self, args_len: usize) -> bool {
+        let cost = match (self.group, self.keys) {
+            (Group::List, Keys::At(_)) => Cost::Members(args_len),
+            (Group::SortedSet | Group::Geo | Group::Stream, _) => Cost::Edits(args_len),
+            _ => Cost::Lookups(args_len),
+        };
+        cost.is_high()
+    }
+}
 
-/// Most bytes of a string that a write copies or clears in a few milliseconds.
-const WRITTEN_AT_ONCE_MAX: usize = 8 * 1024 * 1024;
-
-/// How long a command may take.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Patience {
-    /// As long as any command.
-    #[default]
-    Long,
-    /// Some milliseconds.
-    Short,
-    /// The command would have taken longer than some milliseconds and did not run.
-    Over,
+/// Whether a context allows slow commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CostLimit {
+    /// Any cost is allowed.
+    Off,
+    /// A high cost fails.
+    On,
+    /// A high cost has failed. Remembered because a script can catch the error.
+    Exceeded,
 }
 
 impl Context<'_> {
-    /// Puts the next command off if it would take long: it then fails before it has changed anything, and
-    /// [`is_put_off`](Self::is_put_off) returns true.
-    pub fn put_off_long(&mut self) {
-        self.patience = Patience::Short;
-    }
-
-    /// Returns whether the command was put off. Then its error is not for the client: it has to run again with a context that
-    /// allows long commands.
-    pub fn is_put_off(&self) -> bool {
-        self.patience == Patience::Over
-    }
-
-    /// Must be called before a script or a transaction that may take long. Returns an error if it must not begin.
-    pub(crate) fn check_long(&mut self) -> Outcome {
-        if self.patience == Patience::Short {
-            self.patience = Patience::Over;
-        }
-        self.check_put_off()
-    }
-
-    /// Returns an error if the script or transaction was put off: none of its commands may run any more.
-    pub(crate) fn check_put_off(&self) -> Outcome {
-        match self.is_put_off() {
-            true => Err(put_off()),
-            false => Ok(()),
-        }
-    }
-
-    /// Must be called before a script or a transaction changes anything: from then on it is not put off.
-    pub(crate) fn begin_to_change(&mut self) {
-        if self.patience == Patience::Short {
-            self.patience = Patience::Long;
-        }
-    }
-
-    /// Must be called before a command reads the whole values of some keys. Returns an error if it must not begin.
-    pub(crate) fn check_values<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> Outcome {
-        let (now, db) = (self.now, self.db);
-        let bytes = keys.into_iter().map(|key| {
-            let slot = self.index(key);
-            self.locked[slot].peek(now, db, key).map_or(0, EntryRef::memory_bytes)
-        });
-        let bytes: u64 = bytes.sum();
-        self.check_lookups(bytes as usize / BYTES_PER_LOOKUP)
-    }
-
-    /// Must be called before a command reads a part of a string. `part` returns the part's length in bytes for the string's
-    /// length. Returns an error if the command must not begin.
-    pub(crate) fn check_part(&mut self, key: &[u8], part: impl FnOnce(usize) -> usize) -> Outcome {
-        let (now, db, slot) = (self.now, self.db, self.index(key));
-        let entry = self.locked[slot].peek(now, db, key);
-        let length = entry.and_then(|entry| entry.value().as_string()).map_or(0, <[u8]>::len);
-        self.check_lookups(part(length) / BYTES_PER_LOOKUP)
-    }
-
-    /// Must be called before a command decodes a payload of DUMP. Returns an error if it must not begin.
-    pub(crate) fn check_payload(&mut self, payload: &[u8]) -> Outcome {
-        self.check_lookups((payload.len() / PAYLOAD_BYTES_PER_LOOKUP).min(LOOKUPS_MAX))
-    }
-
-    /// Must be called before a command looks up this many members. Returns an error if it must not begin.
-    pub(crate) fn check_lookups(&mut self, lookups: usize) -> Outcome {
-        if lookups > LOOKUPS_MAX {
-            return Err(Error::Other(format!(
-                "ERR this takes up to {lookups} lookups: at most {LOOKUPS_MAX} are allowed"
-            )));
-        }
-        self.check_changes(lookups, LOOKUPS_AT_ONCE_MAX)
-    }
-
-    /// Must be called before a command makes a string of `length` bytes longer by `added` bytes, or changes a part of it. Returns an
-    /// error if it must not begin.
+    /// Makes a command that would take more than a few milliseconds fail with [`Error::NeedsOffload`], before it has changed
+    /// anything.
     #[inline]
-    pub(crate) fn check_write(&mut self, key: &[u8], length: usize, added: usize) -> Outcome {
-        match length + added <= WRITTEN_AT_ONCE_MAX {
-            true => Ok(()),
-            false => self.check_long_write(key, added),
-        }
+    pub fn limit_cost(&mut self) {
+        self.cost_limit = CostLimit::On;
     }
 
-    #[cold]
-    fn check_long_write(&mut self, key: &[u8], added: usize) -> Outcome {
-        let (now, db, slot) = (self.now, self.db, self.index(key));
-        let value = self.locked[slot].peek(now, db, key).and_then(EntryRef::shared_value);
-        // A string is copied if it is shared with a reply, or has no room to grow.
-        let copied = value.map_or(0, |value| match Arc::strong_count(value) {
-            1 if value.capacity() - value.len() >= added => 0,
-            _ => value.len(),
-        });
-        self.check_changes(copied + added, WRITTEN_AT_ONCE_MAX)
-    }
-
-    /// Must be called before a command removes up to `count` members of a key, if it can remove `at_once_max` in a few
-    /// milliseconds. Returns an error if it must not begin.
+    /// Declares the cost of a command. Call it before the command changes anything.
+    ///
+    /// # Errors
+    /// [`Error::NeedsOffload`] if the cost is high and [limited](Self::limit_cost).
     #[inline]
-    pub(crate) fn check_removal(
-        &mut self,
-        key: &[u8],
-        count: usize,
-        at_once_max: usize,
-    ) -> Outcome {
-        if count <= at_once_max {
-            return Ok(());
-        }
-        let (now, db, slot) = (self.now, self.db, self.index(key));
-        let bytes = self.locked[slot].peek(now, db, key).map_or(0, EntryRef::memory_bytes);
-        self.check_changes(count.min((bytes / MEMBER_BYTES_MIN) as usize), at_once_max)
-    }
-
-    /// Must be called before a command changes `count` members, if it can change `at_once_max` in a few milliseconds. Returns an
-    /// error if it must not begin.
-    pub(crate) fn check_changes(&mut self, count: usize, at_once_max: usize) -> Outcome {
-        if count > at_once_max && self.patience == Patience::Short {
-            self.patience = Patience::Over;
-            return Err(put_off());
+    pub(crate) fn budget(&mut self, cost: Cost) -> Outcome {
+        if cost.is_high() && self.cost_limit != CostLimit::Off {
+            self.cost_limit = CostLimit::Exceeded;
+            return Err(Error::NeedsOffload);
         }
         Ok(())
     }
-}
 
-/// The error of a command that was put off, which no client sees.
-fn put_off() -> Error {
-    Error::Other("ERR the command was put off".to_owned())
+    /// Calls [`budget`](Self::budget) for `count` members of a key, or for all if it has fewer. A low count costs no lookup.
+    #[inline]
+    pub(crate) fn budget_up_to(
+        &mut self,
+        key: &[u8],
+        count: usize,
+        cost: impl Fn(usize) -> Cost,
+    ) -> Outcome {
+        if !cost(count).is_high() {
+            return Ok(());
+        }
+        let len = self.value_len(key);
+        self.budget(cost(count.min(len)))
+    }
+
+    /// Fails with [`Error::NeedsOffload`] if an earlier command of this script or transaction has.
+    pub(crate) fn check_not_offloaded(&self) -> Outcome {
+        if self.cost_limit == CostLimit::Exceeded { Err(Error::NeedsOffload) } else { Ok(()) }
+    }
+
+    /// Allows any cost from now on. Called before a script or a transaction changes anything, since it cannot restart then.
+    pub(crate) fn lift_cost_limit(&mut self) {
+        if self.cost_limit == CostLimit::On {
+            self.cost_limit = CostLimit::Off;
+        }
+    }
+
+    /// Returns the number of members of a collection, or of bytes of a string; 0 if there is no such key.
+    pub(crate) fn value_len(&mut self, key: &[u8]) -> usize {
+        let len = self.inspect(key).map(EntryRef::value).and_then(|value| match value.type_of() {
+            Type::String => value.as_string().map(<[u8]>::len),
+            Type::Hash => value.view::<Hash>().map(|hash| hash.len()),
+            Type::List => value.view::<List>().map(|list| list.len()),
+            Type::Set => value.view::<Set>().map(|set| set.len()),
+            Type::SortedSet => value.view::<SortedSet>().map(|set| set.len()),
+            Type::Stream => value.view::<Stream>().map(|stream| stream.len() as usize),
+        });
+        len.unwrap_or(0)
+    }
+
+    /// Returns the memory of a key and its value in bytes; 0 if there is no such key.
+    pub(crate) fn value_bytes(&mut self, key: &[u8]) -> usize {
+        self.inspect(key).map_or(0, EntryRef::memory_bytes) as usize
+    }
+
+    /// Returns the cost of changing a string of `length` bytes in place, and of making it longer by `added` bytes.
+    #[inline]
+    pub(crate) fn string_write_cost(&mut self, key: &[u8], length: usize, added: usize) -> Cost {
+        let copy = Cost::Bytes(length + added);
+        // A string is copied if a reply shares it, or if its capacity does not suffice.
+        let is_reusable = |value: &Arc<Vec<u8>>| {
+            Arc::strong_count(value) == 1 && value.capacity() - value.len() >= added
+        };
+        if copy.is_high()
+            && self.inspect(key).and_then(EntryRef::shared_value).is_some_and(is_reusable)
+        {
+            return Cost::Bytes(added);
+        }
+        copy
+    }
+
+    /// Returns the entry of a key without counting a hit or a miss, and without marking it as used.
+    fn inspect(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
+        let (now, db, slot) = (self.now, self.db, self.index(key));
+        self.locked[slot].peek(now, db, key)
+    }
 }

@@ -3,13 +3,13 @@
 use annulet_resp::Args;
 
 use super::Context;
-use crate::api::events::{EventClass, Events};
+use crate::api::events::{EventClass, EventCollector};
 use crate::api::spec::Spec;
 
 impl Context<'_> {
     /// Adds the events of all commands that run from now on to `events`.
     #[cold]
-    pub fn collect_events(&mut self, mut events: Box<Events>) {
+    pub fn collect_events(&mut self, mut events: Box<EventCollector>) {
         for entries in &mut self.locked {
             // Keys may have expired before. That is no change of the next command.
             events.add_expired(entries.take_changes());
@@ -30,13 +30,18 @@ impl Context<'_> {
 
     /// Adds the events of the last command, and returns all that were collected.
     #[inline]
-    pub fn take_events(&mut self, spec: &Spec, args: Args<'_>) -> Option<Box<Events>> {
+    pub fn take_events(&mut self, spec: &Spec, args: Args<'_>) -> Option<Box<EventCollector>> {
         let events = self.events.take()?;
         Some(self.events_of(events, spec, args))
     }
 
     #[cold]
-    fn events_of(&mut self, mut events: Box<Events>, spec: &Spec, args: Args<'_>) -> Box<Events> {
+    fn events_of(
+        &mut self,
+        mut events: Box<EventCollector>,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Box<EventCollector> {
         let (now, mut changes) = (self.now, Vec::new());
         for entries in &mut self.locked {
             for change in entries.take_changes() {

@@ -2,16 +2,20 @@
 
 use annulet_resp::Args;
 
-use super::{Changed, EventClass, Events};
+use super::{Changed, EventClass, EventCollector};
 use crate::api::group::Group;
-use crate::families::key::transfer::COPY_TO;
 use crate::api::spec::Spec;
 
 /// The class and the name of an event.
 type Name = (EventClass, &'static str);
 
 /// Adds the events of a command that has made these changes.
-pub(super) fn add(events: &mut Events, spec: &Spec, args: Args<'_>, changed: &[Changed<'_>]) {
+pub(super) fn add(
+    events: &mut EventCollector,
+    spec: &Spec,
+    args: Args<'_>,
+    changed: &[Changed<'_>],
+) {
     match (spec.name, changed) {
         // A flush has no events. Readers of a group report new consumers themselves.
         ("flushall" | "flushdb" | "xack" | "xautoclaim" | "xclaim" | "xreadgroup", _) => {}
@@ -50,7 +54,7 @@ pub(super) fn add(events: &mut Events, spec: &Spec, args: Args<'_>, changed: &[C
 }
 
 /// Adds the events of one key: `new` before the given ones if it did not exist, `del` after them if it is gone.
-fn add_change(events: &mut Events, change: &Changed<'_>, names: &[Name]) {
+fn add_change(events: &mut EventCollector, change: &Changed<'_>, names: &[Name]) {
     let &Changed { db, key, is_new, is_removed, exists } = change;
     if is_new {
         events.add(EventClass::New, db, "new", key);
@@ -160,7 +164,7 @@ pub(super) fn reports_miss(spec: &Spec, args: Args<'_>, key: &[u8]) -> bool {
         "getset" | "getdel" | "getex" | "bitop" | "pfmerge" | "sort" => true,
         "set" => has_option(args, 3, "get"),
         "bitfield" => !has_option(args, 2, "set") && !has_option(args, 2, "incrby"),
-        "copy" => args.get(1) == Some(key) && args.name() != COPY_TO.name.as_bytes(),
+        "copy" => args.get(1) == Some(key) && args.name().eq_ignore_ascii_case(b"copy"),
         "georadius" | "georadiusbymember" => true,
         "memory|usage" => false,
         name if name.starts_with("object|") => false,

@@ -44,7 +44,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         Some((_, start, end)) if start < 0 && end < 0 && start > end => 0..0,
         Some((unit, start, end)) => unit.range(start, end, length),
     };
-    cx.check_part(args.at(1), |length| bits(length).len() / 8)?;
+    let length = cx.value_len(args.at(1));
+    cx.budget(Cost::Bytes(bits(length).len() / 8))?;
     let value = cx.string(args.at(1))?.unwrap_or_default();
     reply.integer(count(value, bits(value.len())) as i64);
     Ok(())

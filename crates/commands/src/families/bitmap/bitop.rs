@@ -68,7 +68,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         let text = "ERR BITOP NOT must be called with a single source key.";
         return Err(Error::Other(text.to_owned()));
     }
-    cx.check_values(args.iter().skip(3))?;
+    let bytes = args.iter().skip(3).map(|key| cx.value_bytes(key)).sum();
+    cx.budget(Cost::Bytes(bytes))?;
     let mut result = Vec::new();
     match operation {
         Some(operation) => {

@@ -45,7 +45,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let start = position(3, 0)?;
     let unit = args.get(5).map_or(Ok(BitUnit::Byte), BitUnit::parse)?;
     let end = position(4, -1)?;
-    cx.check_part(args.at(1), |length| unit.range(start, end, length).len() / 8)?;
+    let length = cx.value_len(args.at(1));
+    cx.budget(Cost::Bytes(unit.range(start, end, length).len() / 8))?;
     let Some(value) = cx.string(args.at(1))? else {
         reply.integer(if wanted { -1 } else { 0 });
         return Ok(());

@@ -19,6 +19,6 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     require_cluster(cx)?;
-    container::help(args.at(0), reply);
+    container::help(cx.dispatcher, args.at(0), reply);
     Ok(())
 }

@@ -9,8 +9,8 @@ use annulet_resp::Version;
 
 use super::auth::log_in;
 use super::client::is_attribute;
-use crate::api::server::REDIS_VERSION;
 use crate::api::prelude::*;
+use crate::api::server::REDIS_VERSION;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "hello",

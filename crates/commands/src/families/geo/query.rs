@@ -7,8 +7,8 @@ use annulet_store::value::{Collection, ScoredMembers, SortedSet, SortedSetEdit, 
 use super::area::Shape;
 use super::place::Place;
 use super::{parse_unit, write_distance, write_place};
-use crate::util::double;
 use crate::api::prelude::*;
+use crate::util::double;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
@@ -111,7 +111,7 @@ impl<'a> Query<'a> {
         let below = |score| places.count_below(score, false);
         let ranges = shape.scores(centre).into_iter();
         let ranges: Vec<_> = ranges.map(|scores| below(scores.start)..below(scores.end)).collect();
-        cx.check_lookups(ranges.iter().map(Range::len).sum())?;
+        cx.budget(Cost::Lookups(ranges.iter().map(Range::len).sum()))?;
         'all: for range in ranges {
             for (member, score) in places.range(range) {
                 if let Some(distance) = shape.distance(centre, Place::of_score(score)) {

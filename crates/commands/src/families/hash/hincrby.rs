@@ -16,8 +16,8 @@
 
 use annulet_store::value::{Hash, HashEdit};
 
-use crate::util::long_double::Extended;
 use crate::api::prelude::*;
+use crate::util::long_double::Extended;
 
 pub(crate) const HINCRBY: Spec = Spec {
     name: "hincrby",

@@ -11,8 +11,8 @@
 
 use super::hash::register_of;
 use super::{dense, sketch};
-use crate::families::hyperloglog::sketch::Encoding;
 use crate::api::prelude::*;
+use crate::families::hyperloglog::sketch::Encoding;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "pfadd",

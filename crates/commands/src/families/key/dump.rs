@@ -26,7 +26,8 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (now, key) = (cx.now(), args.at(1));
-    cx.check_values([key])?;
+    let bytes = cx.value_bytes(key);
+    cx.budget(Cost::Bytes(bytes))?;
     match cx.value(key) {
         Some(value) => reply.bulk(&rdb::write(value, now)),
         None => reply.null(),

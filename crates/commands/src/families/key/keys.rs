@@ -9,8 +9,8 @@
 //! > KEYS user:[3-9]
 //! (empty array)
 
-use crate::util::glob::Glob;
 use crate::api::prelude::*;
+use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "keys",
@@ -23,6 +23,6 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Slots { check: |args| Glob::new(args.at(1)).map(Some), slot, finish: None },
 };
 
-fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
+fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
     cx.walk(|key, _| gather.push_candidate(key))
 }

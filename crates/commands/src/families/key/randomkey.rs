@@ -38,7 +38,7 @@ const STEPS_PER_CALL: usize = 32;
 /// Added to positions after the search has wrapped around to the slot's beginning.
 const BEHIND_THE_END: u64 = 1 << ScanStep::POSITION_BITS;
 
-fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
+fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
     let keys = cx.entries.len(cx.db);
     if keys == 0 {
         return None;
@@ -90,7 +90,7 @@ fn search(cx: &SlotContext<'_>, random: &mut Random, mut found: impl FnMut(&[u8]
     Some(position + if is_behind_end { BEHIND_THE_END } else { 0 })
 }
 
-fn finish(gather: &Gather, _args: Args<'_>, reply: &mut Reply<'_>) {
+fn finish(gather: &PartialResult, _args: Args<'_>, reply: &mut Reply<'_>) {
     let earliest = gather.items().filter_map(|item| item.split_at_checked(TIME_BYTES)).min();
     match earliest {
         Some((_, key)) => reply.bulk(key),

@@ -45,7 +45,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         _ if is_absolute => Expiry::At(UnixMillis(millis)),
         _ => Expiry::At(UnixMillis(cx.now().0.saturating_add(millis).min(i64::MAX as u64))),
     };
-    cx.check_payload(args.at(3))?;
+    cx.budget(Cost::PayloadBytes(args.at(3).len()))?;
     match rdb::read(args.at(3), cx.maxmemory())? {
         Restored::String(value) => cx.put_shared(key, value, expiry),
         Restored::Collection(value) => cx.put_collection(key, value, expiry),

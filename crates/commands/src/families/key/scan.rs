@@ -19,13 +19,13 @@
 //! (error) ERR invalid cursor
 
 mod cursor;
-mod scanned;
+mod page;
 
 pub use self::cursor::ScanCursor;
-pub(crate) use self::cursor::number;
-pub use self::scanned::Scanned;
-use crate::util::glob::Glob;
+pub use self::page::ScanPage;
+use crate::api::member_scan::parse_cursor;
 use crate::api::prelude::*;
+use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "scan",
@@ -48,7 +48,7 @@ const PASSED_PER_ENTRY: usize = 256;
 const KEYS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The arguments of a call.
-pub struct Scan<'a> {
+pub struct ScanArgs<'a> {
     /// Where to begin; `None` for a number that is no cursor, with which the scan ends at once.
     pub cursor: Option<ScanCursor>,
     /// How many entries to look at, at least 1; a limit for the work, not for the reply.
@@ -57,13 +57,13 @@ pub struct Scan<'a> {
     type_name: Option<&'a [u8]>,
 }
 
-impl<'a> Scan<'a> {
+impl<'a> ScanArgs<'a> {
     /// Reads the arguments of SCAN.
     ///
     /// # Errors
     /// A cursor that is no number, unknown options, options without values, a count that is no positive number.
     pub fn parse(args: Args<'a>) -> Result<Self, Error> {
-        let cursor = ScanCursor::decode(number(args.at(1)).ok_or(Error::InvalidCursor)?);
+        let cursor = ScanCursor::decode(parse_cursor(args.at(1)).ok_or(Error::InvalidCursor)?);
         let mut scan = Self { cursor, count: COUNT_DEFAULT, pattern: None, type_name: None };
         let mut words = args.iter().skip(2);
         while let Some(option) = words.next() {
@@ -84,7 +84,7 @@ impl<'a> Scan<'a> {
 
     /// Looks at a bounded number of entries of the current slot and moves the cursor. [`compare`](Self::compare) adds those
     /// that match to the reply.
-    pub fn step(&self, cx: &SlotContext<'_>, scanned: &mut Scanned) {
+    pub fn step(&self, cx: &SlotContext<'_>, scanned: &mut ScanPage) {
         let Some(cursor) = scanned.next else { return };
         debug_assert_eq!(cursor.slot(), cx.entries.slot());
         let mut seen = 0;
@@ -111,12 +111,12 @@ impl<'a> Scan<'a> {
 
     /// Compares the keys that were found with the pattern, for about as long as it takes to read `bytes` bytes, when no slot is
     /// locked. Returns false when there are more to compare.
-    pub fn compare(&self, scanned: &mut Scanned, bytes: usize) -> bool {
+    pub fn compare(&self, scanned: &mut ScanPage, bytes: usize) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| scanned.gather.compare(pattern, bytes))
     }
 
     /// Returns whether the call is complete: no slot is left, or it has looked at enough entries.
-    pub fn is_done(&self, scanned: &Scanned) -> bool {
+    pub fn is_done(&self, scanned: &ScanPage) -> bool {
         scanned.next.is_none()
             || usize::try_from(scanned.gather.count).is_ok_and(|seen| seen >= self.count)
             || scanned.gather.items_bytes() >= KEYS_BYTES_MAX
@@ -131,7 +131,7 @@ mod tests {
 
     fn parsed(line: &str) -> Result<(Option<u64>, usize), String> {
         let args = OwnedArgs::from_iter(line.split(' '));
-        Scan::parse(args.as_args())
+        ScanArgs::parse(args.as_args())
             .map(|scan| (scan.cursor.map(ScanCursor::encode), scan.count))
             .map_err(|error| error.to_string())
     }

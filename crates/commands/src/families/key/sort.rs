@@ -35,8 +35,8 @@ use annulet_store::value::{ByteStrings, Collection, List, ListEdit, Set, SortedS
 
 use self::options::Sort;
 use self::pattern::Looked;
-use crate::util::double;
 use crate::api::prelude::*;
+use crate::util::double;
 
 pub(crate) const SORT: Spec = Spec {
     name: "sort",
@@ -66,9 +66,6 @@ pub(crate) const SORT_RO: Spec = Spec {
 /// Most members that are sorted: the slot is locked meanwhile.
 const MEMBERS_MAX: usize = 50_000;
 
-/// Most members that are sorted while clients wait for the slot, if another thread can do it.
-const SORTED_AT_ONCE_MAX: usize = 10_000;
-
 /// What a member is compared by.
 #[derive(Debug)]
 enum Weight {
@@ -84,7 +81,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if sort.by.is_none() && sort.gets.is_empty() {
         // Patterns name keys that only the locked slot has.
         let len = cx.value(args.at(1)).and_then(len).unwrap_or_default();
-        cx.check_changes(len, SORTED_AT_ONCE_MAX)?;
+        cx.budget(Cost::Lookups(len))?;
     }
     let mut members = members(cx, args.at(1), &sort)?;
     let mut looked = Looked::default();

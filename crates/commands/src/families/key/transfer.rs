@@ -14,7 +14,7 @@ use annulet_store::value::AnyCollection;
 use annulet_store::{ClockShift, Db};
 
 use super::copy::Copy;
-use crate::api::context::Cloned;
+use crate::api::context::OwnedValue;
 use crate::api::database;
 use crate::api::prelude::*;
 use crate::families::transactions::parse_watcher;
@@ -25,7 +25,7 @@ const VALUE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A key that MOVE or COPY takes from one unsharded database to another.
 #[derive(Clone, Copy, Debug)]
-pub struct Transfer<'a> {
+pub struct CrossDbTransfer<'a> {
     /// The key.
     pub key: &'a [u8],
     /// The key's name in the other database.
@@ -38,7 +38,7 @@ pub struct Transfer<'a> {
     pub replaces: bool,
 }
 
-impl<'a> Transfer<'a> {
+impl<'a> CrossDbTransfer<'a> {
     /// Returns what a request of a client in the database `db` transfers; `None` for any other command, and if the arguments are
     /// wrong.
     pub fn parse(spec: &Spec, args: Args<'a>, db: Db) -> Option<Self> {
@@ -69,14 +69,14 @@ const READ: Spec = Spec {
     arity: Arity::Exactly(2),
     keys: Keys::Every { first: 1, step: 1 },
     flags: Flags::READ.and(Flags::ACCESS),
-    run: Run::Split { run: read, merge: Merge::Values },
+    run: Run::Split { run: read, merge: MergePolicy::Values },
 };
 
 const STORE: Spec = Spec {
     arity: Arity::Exactly(4),
     keys: Keys::Every { first: 1, step: 3 },
     flags: Flags::WRITE.and(Flags::DENY_OOM),
-    run: Run::Split { run: store, merge: Merge::Values },
+    run: Run::Split { run: store, merge: MergePolicy::Values },
     ..READ
 };
 
@@ -95,7 +95,7 @@ pub static MOVE_FROM: Spec = Spec {
     arity: Arity::Exactly(3),
     keys: Keys::Every { first: 1, step: 2 },
     flags: Flags::WRITE,
-    run: Run::Split { run: remove, merge: Merge::Values },
+    run: Run::Split { run: remove, merge: MergePolicy::Values },
     ..READ
 };
 
@@ -145,7 +145,7 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
 }
 
 /// Returns `[now u64][deadline u64, 0 for none]`, then 0 and a string, or an encoded collection.
-fn encode(value: &Cloned, expiry: Expiry, now: UnixMillis) -> Vec<u8> {
+fn encode(value: &OwnedValue, expiry: Expiry, now: UnixMillis) -> Vec<u8> {
     let mut out = now.0.to_le_bytes().to_vec();
     out.extend_from_slice(&expiry.deadline().map_or(0, |deadline| deadline.0).to_le_bytes());
     let mut string = |value: &[u8]| {
@@ -153,22 +153,22 @@ fn encode(value: &Cloned, expiry: Expiry, now: UnixMillis) -> Vec<u8> {
         out.extend_from_slice(value);
     };
     match value {
-        Cloned::Copied(value) => string(value),
-        Cloned::Shared(value) => string(value),
-        Cloned::Collection(value) => value.encode(&mut out),
+        OwnedValue::Copied(value) => string(value),
+        OwnedValue::Shared(value) => string(value),
+        OwnedValue::Collection(value) => value.encode(&mut out),
     }
     out
 }
 
-fn decode(bytes: &[u8], now: UnixMillis) -> Option<(Cloned, Expiry)> {
+fn decode(bytes: &[u8], now: UnixMillis) -> Option<(OwnedValue, Expiry)> {
     let (sender_now, bytes) = bytes.split_first_chunk()?;
     let (deadline, value) = bytes.split_first_chunk()?;
     let sender_now = UnixMillis(u64::from_le_bytes(*sender_now));
     let clock = ClockShift { sender_now, receiver_now: now };
     let deadline = Some(UnixMillis(u64::from_le_bytes(*deadline))).filter(|it| it.0 > 0);
     let value = match value.split_first()? {
-        (0, string) => Cloned::Copied(string.to_vec()),
-        _ => Cloned::Collection(AnyCollection::decode(value, clock)?),
+        (0, string) => OwnedValue::Copied(string.to_vec()),
+        _ => OwnedValue::Collection(AnyCollection::decode(value, clock)?),
     };
     Some((value, deadline.map(|deadline| clock.shift(deadline)).into()))
 }

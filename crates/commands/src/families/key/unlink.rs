@@ -17,7 +17,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::KEYSPACE).and(Flags::DELETE),
-    run: Run::Split { run, merge: Merge::Sum },
+    run: Run::Split { run, merge: MergePolicy::Sum },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

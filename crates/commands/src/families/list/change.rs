@@ -61,9 +61,6 @@ pub(crate) const LTRIM: Spec = Spec {
     ..LSET
 };
 
-/// Most elements that LREM removes while clients wait for the slot.
-const REMOVED_AT_ONCE_MAX: usize = 20_000;
-
 fn set(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut list = cx.edit::<List>(args.at(1))?;
     if list.view().is_empty() {
@@ -83,7 +80,8 @@ fn insert(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
         word if word.eq_ignore_ascii_case(b"before") => 0,
         _ => return Err(Error::Syntax),
     };
-    cx.check_values([args.at(1)])?;
+    let bytes = cx.value_bytes(args.at(1));
+    cx.budget(Cost::Bytes(bytes))?;
     let mut list = cx.edit::<List>(args.at(1))?;
     if list.view().is_empty() {
         reply.integer(0);
@@ -101,7 +99,8 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
     if count == i64::MIN {
         return Err(crate::families::set::out_of_range());
     }
-    cx.check_values([args.at(1)])?;
+    let bytes = cx.value_bytes(args.at(1));
+    cx.budget(Cost::Bytes(bytes))?;
     let Some(list) = cx.view::<List>(args.at(1))? else {
         reply.integer(0);
         return Ok(());
@@ -120,7 +119,7 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
     };
     positions.sort_unstable();
     if !positions.is_empty() {
-        cx.check_changes(positions.len(), REMOVED_AT_ONCE_MAX)?;
+        cx.budget(Cost::Lookups(positions.len()))?;
         let edit = ListEdit::RemoveEach(ListPositions::Given(&positions));
         cx.edit::<List>(args.at(1))?.apply(edit);
     }

@@ -4,9 +4,6 @@ use annulet_store::value::{List, ListEdit};
 
 use crate::api::prelude::*;
 
-/// Most elements that are popped while clients wait for the slot.
-const POPPED_AT_ONCE_MAX: usize = 50_000;
-
 /// One end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
@@ -37,7 +34,7 @@ pub(super) fn pop(
     (end, count): (End, usize),
     write: impl FnOnce(usize, &mut dyn Iterator<Item = &[u8]>) -> Outcome,
 ) -> Result<bool, Error> {
-    cx.check_removal(key, count, POPPED_AT_ONCE_MAX)?;
+    cx.budget_up_to(key, count, Cost::Members)?;
     let mut list = cx.edit::<List>(key)?;
     let len = list.view().len();
     if len == 0 {

@@ -38,7 +38,7 @@ pub(crate) const BLMPOP: Spec = Spec {
     arity: Arity::AtLeast(5),
     keys: Keys::Counted(2),
     flags: LMPOP.flags.and(Flags::BLOCKING),
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run: |cx, args, reply| pop_many(cx, args, 2, reply),
         timeout: |args| {
             // A wrong number of keys is reported before a wrong time.
@@ -46,7 +46,7 @@ pub(crate) const BLMPOP: Spec = Spec {
             timeout(args.at(1))
         },
         pin: None,
-        awaits: Awaited::Value(Type::List),
+        awaits: WakeCondition::Value(Type::List),
     }),
     ..LMPOP
 };
@@ -58,11 +58,11 @@ pub(crate) const BLPOP: Spec = Spec {
     arity: Arity::AtLeast(3),
     keys: Keys::AllButLast,
     flags: LMPOP.flags.and(Flags::BLOCKING),
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run: |cx, args, reply| pop_one(cx, args, End::Left, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
         pin: None,
-        awaits: Awaited::Value(Type::List),
+        awaits: WakeCondition::Value(Type::List),
     }),
     ..LMPOP
 };
@@ -70,11 +70,11 @@ pub(crate) const BLPOP: Spec = Spec {
 pub(crate) const BRPOP: Spec = Spec {
     name: "brpop",
     summary: "Pops the last element of the first list that has any, or waits for one.",
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run: |cx, args, reply| pop_one(cx, args, End::Right, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
         pin: None,
-        awaits: Awaited::Value(Type::List),
+        awaits: WakeCondition::Value(Type::List),
     }),
     ..BLPOP
 };

@@ -46,7 +46,7 @@ pub(crate) const BLMOVE: Spec = Spec {
     summary: "Moves an element between the ends of two lists, or waits for one.",
     arity: Arity::Exactly(6),
     flags: LMOVE.flags.and(Flags::BLOCKING),
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run: move_named,
         timeout: |args| {
             // Wrong ends are reported before a wrong time.
@@ -54,7 +54,7 @@ pub(crate) const BLMOVE: Spec = Spec {
             timeout(args.at(5))
         },
         pin: None,
-        awaits: Awaited::Source(Type::List),
+        awaits: WakeCondition::Source(Type::List),
     }),
     ..LMOVE
 };
@@ -65,11 +65,11 @@ pub(crate) const BRPOPLPUSH: Spec = Spec {
     since: "2.2.0",
     arity: Arity::Exactly(4),
     flags: LMOVE.flags.and(Flags::BLOCKING),
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run: move_to_head,
         timeout: |args| timeout(args.at(3)),
         pin: None,
-        awaits: Awaited::Source(Type::List),
+        awaits: WakeCondition::Source(Type::List),
     }),
     ..LMOVE
 };

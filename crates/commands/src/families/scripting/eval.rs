@@ -22,12 +22,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use annulet_scripting::{Engine, EngineOptions, Host, Script, Sha1};
 
-use super::cache::ScriptCache;
-use super::running::{Running, RunningScripts};
-use crate::dispatch::call::call;
 use crate::api::prelude::*;
+use crate::api::running_scripts::{Running, RunningScripts};
+use crate::api::script_cache::ScriptCache;
 use crate::api::spec::PubSub;
-use crate::dispatch::table;
 
 const INSIDE: Flags = Flags::NO_SCRIPT
     .and(Flags::STALE)
@@ -73,7 +71,7 @@ pub(crate) const EVALSHA_RO: Spec = Spec {
 const SHA1_DIGITS: usize = 40;
 
 /// A script that has computed for this long and has changed nothing may have to begin again on another thread, in microseconds.
-const PUT_OFF_MICROS: u64 = 5_000;
+const OFFLOAD_AFTER_MICROS: u64 = 5_000;
 
 const KILLED: &str = "Script killed by user with SCRIPT KILL.";
 
@@ -181,10 +179,10 @@ fn run(
     if keys > args.len() - 3 {
         return Err(other("ERR Number of keys can't be greater than number of args"));
     }
-    let scripts = cx.scripts()?;
+    let (table, scripts) = (cx.dispatcher()?, cx.scripts()?);
     let Some(script) = find(scripts, args.at(1))? else {
         // Before a command runs as a long one, its node fetches missing scripts from the other nodes.
-        cx.check_long()?;
+        cx.budget(Cost::Unknown)?;
         return Err(no_script());
     };
     let flags = script.flags();
@@ -195,13 +193,14 @@ fn run(
         return Err(other("ERR Can not execute a script with write flag using *_ro command."));
     }
     if script.may_take_long() {
-        cx.check_long()?;
+        cx.budget(Cost::Unknown)?;
     }
     let before_micros = cx.computed_micros();
     with_engine(|engine| {
         let is_read_only = is_read_only || flags.no_writes;
         let mut inside = Inside {
             cx,
+            table,
             is_read_only,
             allows_oom: flags.allow_oom,
             all_running: &scripts.running,
@@ -212,7 +211,7 @@ fn run(
         Ok(())
     })?;
     script.note_run(cx.computed_micros() - before_micros);
-    cx.check_put_off()
+    cx.check_not_offloaded()
 }
 
 /// Returns whether a full node refuses the script before it begins. A script without a line of flags begins, and is refused
@@ -225,6 +224,7 @@ pub(crate) fn needs_memory(script: &Script) -> bool {
 /// The host of a script: commands run on the slots that its request has locked.
 struct Inside<'c, 'a> {
     cx: &'c mut Context<'a>,
+    table: &'a dyn Dispatcher,
     is_read_only: bool,
     /// Whether the script has the flag `allow-oom`.
     allows_oom: bool,
@@ -236,11 +236,11 @@ struct Inside<'c, 'a> {
 
 impl Host for Inside<'_, '_> {
     fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) {
-        match command(args, self.is_read_only) {
+        match command(self.table, args, self.is_read_only) {
             Ok(spec) => {
                 let grows = spec.flags.contains(Flags::DENY_OOM);
                 if grows && !self.allows_oom && self.cx.is_out_of_memory() {
-                    self.cx.note_call(spec, &Err(Error::OutOfMemory));
+                    self.cx.note_call(self.table.number(spec), &Err(Error::OutOfMemory));
                     return reply.error(&Error::OutOfMemory);
                 }
                 if spec.is_write() && !self.has_written {
@@ -249,7 +249,7 @@ impl Host for Inside<'_, '_> {
                         return reply.error(&Error::Other(format!("ERR {KILLED}")));
                     }
                 }
-                call(self.cx, spec, args, reply);
+                self.table.call(self.cx, spec, args, reply);
             }
             Err(error) => reply.error(&error),
         }
@@ -260,13 +260,13 @@ impl Host for Inside<'_, '_> {
     }
 
     fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
-        table::find(args.name()).map(|_| true)
+        self.table.find(args.name()).map(|_| true)
     }
 
     fn must_stop(&mut self) -> Option<&'static str> {
-        if self.cx.computed_micros() > PUT_OFF_MICROS {
-            if self.cx.check_long().is_err() {
-                return Some("the script was put off");
+        if self.cx.computed_micros() > OFFLOAD_AFTER_MICROS {
+            if self.cx.budget(Cost::Unknown).is_err() {
+                return Some("the script was offloaded");
             }
             let has_written = self.has_written;
             if self
@@ -282,9 +282,13 @@ impl Host for Inside<'_, '_> {
 }
 
 /// Returns the command that a script calls, or an error if it may not.
-fn command(args: Args<'_>, is_read_only: bool) -> Result<&'static Spec, Error> {
+fn command(
+    table: &dyn Dispatcher,
+    args: Args<'_>,
+    is_read_only: bool,
+) -> Result<&'static Spec, Error> {
     let other = |text: &str| Error::Other(text.to_owned());
-    let spec = table::resolve(args).map_err(|error| match error {
+    let spec = table.resolve(args).map_err(|error| match error {
         Error::WrongArity { .. } => {
             other("ERR Wrong number of args calling Redis command from script")
         }

@@ -12,7 +12,6 @@ pub(crate) mod list;
 
 use crate::api::container;
 use crate::api::prelude::*;
-use crate::dispatch::table;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command",
@@ -31,7 +30,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     if args.len() > 1 {
         return container::run(cx, args, reply);
     }
-    reply.array(table::commands().count());
-    table::commands().for_each(|spec| info::write(spec, reply));
+    reply.array(cx.dispatcher.commands().len());
+    cx.dispatcher.commands().into_iter().for_each(|spec| info::write(cx.dispatcher, spec, reply));
     Ok(())
 }

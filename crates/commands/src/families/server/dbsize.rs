@@ -22,11 +22,11 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
 };
 
-fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
+fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
     gather.count += cx.entries.len(cx.db) as i64;
     None
 }
 
-fn finish(gather: &Gather, _args: Args<'_>, reply: &mut Reply<'_>) {
+fn finish(gather: &PartialResult, _args: Args<'_>, reply: &mut Reply<'_>) {
     reply.integer(gather.count);
 }

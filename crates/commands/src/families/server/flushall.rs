@@ -23,7 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Slots { check, slot, finish: Some(finish) },
 };
 
-fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
+fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
     let (others, all) = (cx.db.siblings(), cx.entries.total_len());
     let keys: usize = others.clone().map(|db| cx.entries.len(db)).sum();
     if keys == all && all > 0 {
@@ -35,6 +35,6 @@ fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Optio
     None
 }
 
-fn finish(_gather: &Gather, _args: Args<'_>, reply: &mut Reply<'_>) {
+fn finish(_gather: &PartialResult, _args: Args<'_>, reply: &mut Reply<'_>) {
     reply.ok();
 }

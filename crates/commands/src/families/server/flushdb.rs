@@ -12,8 +12,8 @@
 //! > FLUSHDB NOW
 //! (error) ERR syntax error
 
-use crate::util::glob::Glob;
 use crate::api::prelude::*;
+use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "flushdb",
@@ -37,14 +37,14 @@ pub(super) fn check(args: Args<'_>) -> Result<Option<Glob<'_>>, Error> {
 }
 
 /// Most keys of a slot that is flushed in one call although it has keys of other databases, which have to be told apart.
-const KEYS_AT_ONCE_MAX: usize = 4096;
+const KEYS_PER_STEP: usize = 4096;
 
-fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Option<u64> {
+fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
     let (of_db, all) = (cx.entries.len(cx.db), cx.entries.total_len());
     if of_db == 0 {
         return None;
     }
-    if of_db == all || all <= KEYS_AT_ONCE_MAX {
+    if of_db == all || all <= KEYS_PER_STEP {
         gather.garbage.push(cx.entries.flush(Some(cx.db)));
         return None;
     }
@@ -56,6 +56,6 @@ fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut Gather) -> Optio
     next
 }
 
-fn finish(_gather: &Gather, _args: Args<'_>, reply: &mut Reply<'_>) {
+fn finish(_gather: &PartialResult, _args: Args<'_>, reply: &mut Reply<'_>) {
     reply.ok();
 }

@@ -13,8 +13,6 @@ pub(crate) mod history;
 pub(crate) mod latest;
 pub(crate) mod reset;
 
-use std::collections::VecDeque;
-
 use crate::api::container;
 use crate::api::prelude::*;
 
@@ -32,25 +30,3 @@ pub(crate) const SPEC: Spec = Spec {
 /// The flags that all subcommands share.
 const LATENCY_FLAGS: Flags =
     Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
-
-/// A kind of action that has taken longer than `latency-monitor-threshold`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LatencyEvent {
-    /// The name: `command`, `fast-command`.
-    pub name: &'static str,
-    /// The longest time, in milliseconds.
-    pub millis_max: u64,
-    /// Seconds since 1970, and the longest time within each in milliseconds; the oldest first.
-    pub samples: VecDeque<(u64, u64)>,
-}
-
-/// How long the calls of one command took.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LatencyHistogram {
-    /// The command's name.
-    pub command: &'static str,
-    /// How often the command was called.
-    pub calls: u64,
-    /// Microseconds, ascending, and how many calls took no longer.
-    pub counts: Vec<(u64, u64)>,
-}

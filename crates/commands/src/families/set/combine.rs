@@ -97,7 +97,7 @@ fn intersection(
     let mut views: Vec<SetView<'_>> = sets.iter().map(Set::view).collect();
     views.sort_by_key(|set| set.len());
     let Some((smallest, others)) = views.split_first() else { return Ok(()) };
-    cx.check_lookups(smallest.len().saturating_mul(views.len()))?;
+    cx.budget(Cost::Lookups(smallest.len().saturating_mul(views.len())))?;
     let _ = smallest
         .iter()
         .all(|member| !others.iter().all(|set| set.contains(member)) || show(member));
@@ -105,7 +105,7 @@ fn intersection(
 }
 
 fn union(cx: &mut Context<'_>, sets: &[Set], show: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
-    cx.check_lookups(sets.iter().map(|set| set.view().len()).sum())?;
+    cx.budget(Cost::Lookups(sets.iter().map(|set| set.view().len()).sum()))?;
     let mut seen = HashSet::new();
     let mut members = sets.iter().flat_map(|set| set.view().iter());
     let _ = members.all(|member| !seen.insert(member) || show(member));
@@ -114,7 +114,7 @@ fn union(cx: &mut Context<'_>, sets: &[Set], show: &mut dyn FnMut(&[u8]) -> bool
 
 fn difference(cx: &mut Context<'_>, sets: &[Set], show: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
     let Some((first, others)) = sets.split_first() else { return Ok(()) };
-    cx.check_lookups(first.view().len().saturating_mul(sets.len()))?;
+    cx.budget(Cost::Lookups(first.view().len().saturating_mul(sets.len())))?;
     let _ = first
         .view()
         .iter()
@@ -222,22 +222,19 @@ mod tests {
     }
 
     #[test]
-    fn combinations_that_would_take_long_are_refused_before_they_begin() {
+    fn slow_combinations_are_offloaded_before_they_begin() {
         let mut large = Set::default();
         for number in 0..5_000_u32 {
             large.apply(SetEdit::Add(&number.to_le_bytes()));
         }
-        let many = vec![large; 4_000];
+        let sets = vec![large; 4];
         for combine in [intersection, union, difference] {
-            let refuses = |cx: &mut Context<'_>, sets: &[Set]| {
-                combine(cx, sets, &mut |_| panic!("it has begun")).expect_err("it takes long");
-            };
             let mut cx = nowhere();
-            refuses(&mut cx, &many);
-            assert!(!cx.is_put_off(), "20 million lookups are never allowed");
-            cx.put_off_long();
-            refuses(&mut cx, &many[..4]);
-            assert!(cx.is_put_off(), "20,000 lookups are for another thread");
+            cx.limit_cost();
+            assert_eq!(
+                combine(&mut cx, &sets, &mut |_| panic!("it has begun")),
+                Err(Error::NeedsOffload)
+            );
         }
     }
 }

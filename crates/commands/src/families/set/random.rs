@@ -39,8 +39,6 @@ pub(crate) const SRANDMEMBER: Spec = Spec {
     ..SPOP
 };
 
-/// Most members that are popped while clients wait for the slot.
-const POPPED_AT_ONCE_MAX: usize = 2_500;
 /// Most members of a reply in which members may repeat.
 const REPEATED_MAX: usize = 64 * 1024 * 1024;
 
@@ -53,7 +51,7 @@ fn pop(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         count.ok_or(Error::NotPositive)
     });
     let count = count.transpose()?;
-    cx.check_removal(args.at(1), count.unwrap_or(1), POPPED_AT_ONCE_MAX)?;
+    cx.budget_up_to(args.at(1), count.unwrap_or(1), Cost::Edits)?;
     let mut random = cx.random(args.at(1));
     let mut set = cx.edit::<Set>(args.at(1))?;
     let len = set.view().len();

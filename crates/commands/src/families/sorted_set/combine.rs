@@ -227,12 +227,12 @@ impl Query {
 
     fn combine(&self, cx: &mut Context<'_>, way: Way) -> Result<SortedSet, Error> {
         let mut lens = self.sources.iter().map(|(source, _)| source.len());
-        cx.check_lookups(match way {
+        cx.budget(Cost::Lookups(match way {
             Way::Union => lens.sum(),
             Way::Intersection | Way::Difference => {
                 lens.next().unwrap_or(0).saturating_mul(self.sources.len())
             }
-        })?;
+        }))?;
         let mut result = SortedSet::default();
         let mut add = |score: f64, member: &[u8]| {
             result.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
@@ -340,7 +340,7 @@ fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     };
     let mut count = 0_usize;
     if let Some(smallest) = sources.iter().min_by_key(|source| source.len()) {
-        cx.check_lookups(smallest.len().saturating_mul(sources.len()))?;
+        cx.budget(Cost::Lookups(smallest.len().saturating_mul(sources.len())))?;
         smallest.for_each(|member, _| {
             count += usize::from(sources.iter().all(|source| source.score(member).is_some()));
             count == 0 || count != limit

@@ -18,9 +18,6 @@ use annulet_store::value::{SortedSet, SortedSetEdit};
 use super::bounds::{Bounds, By};
 use crate::api::prelude::*;
 
-/// Most members that are removed while clients wait for the slot.
-const REMOVED_AT_ONCE_MAX: usize = 10_000;
-
 pub(crate) const ZCOUNT: Spec = Spec {
     name: "zcount",
     summary: "The number of members between two scores.",
@@ -79,9 +76,9 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, by: By) -
         false => bounds.positions(set.view(), false),
     };
     let removed = positions.len();
-    if removed > REMOVED_AT_ONCE_MAX {
+    if Cost::Lookups(removed).is_high() {
         drop(set);
-        cx.check_changes(removed, REMOVED_AT_ONCE_MAX)?;
+        cx.budget(Cost::Lookups(removed))?;
         set = cx.edit::<SortedSet>(args.at(1))?;
     }
     let mut range = set.view().range(positions);

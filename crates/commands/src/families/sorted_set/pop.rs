@@ -50,11 +50,11 @@ pub(crate) const BZPOPMIN: Spec = Spec {
     arity: Arity::AtLeast(3),
     keys: Keys::AllButLast,
     flags: ZPOPMIN.flags.and(Flags::BLOCKING),
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run: |cx, args, reply| pop_one(cx, args, Side::Min, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
         pin: None,
-        awaits: Awaited::Value(Type::SortedSet),
+        awaits: WakeCondition::Value(Type::SortedSet),
     }),
     ..ZPOPMIN
 };
@@ -62,11 +62,11 @@ pub(crate) const BZPOPMIN: Spec = Spec {
 pub(crate) const BZPOPMAX: Spec = Spec {
     name: "bzpopmax",
     summary: "Pops the member with the highest score from the first sorted set that has any, or waits for one.",
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run: |cx, args, reply| pop_one(cx, args, Side::Max, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
         pin: None,
-        awaits: Awaited::Value(Type::SortedSet),
+        awaits: WakeCondition::Value(Type::SortedSet),
     }),
     ..BZPOPMIN
 };
@@ -88,7 +88,7 @@ pub(crate) const BZMPOP: Spec = Spec {
     arity: Arity::AtLeast(5),
     keys: Keys::Counted(2),
     flags: ZMPOP.flags.and(Flags::BLOCKING),
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run: |cx, args, reply| pop_many(cx, args, 2, reply),
         timeout: |args| {
             // A wrong number of keys is reported before a wrong time.
@@ -96,13 +96,11 @@ pub(crate) const BZMPOP: Spec = Spec {
             timeout(args.at(1))
         },
         pin: None,
-        awaits: Awaited::Value(Type::SortedSet),
+        awaits: WakeCondition::Value(Type::SortedSet),
     }),
     ..ZMPOP
 };
 
-/// Most members that are popped while clients wait for the slot.
-const POPPED_AT_ONCE_MAX: usize = 10_000;
 /// Most bytes that a score, and the pair around it, add to a reply.
 const SCORE_BYTES_MAX: usize = 40;
 
@@ -131,7 +129,7 @@ fn take(
     count: usize,
     reply: &mut Reply<'_>,
 ) -> Result<Vec<(Vec<u8>, f64)>, Error> {
-    cx.check_removal(key, count, POPPED_AT_ONCE_MAX)?;
+    cx.budget_up_to(key, count, Cost::Lookups)?;
     let mut set = cx.edit::<SortedSet>(key)?;
     let len = set.view().len();
     let count = count.min(len);

@@ -90,9 +90,6 @@ pub(crate) const ZRANGESTORE: Spec = Spec {
     ..ZRANGE
 };
 
-/// Most members that are stored while clients wait for the slot.
-const STORED_AT_ONCE_MAX: usize = 5_000;
-
 /// The options that the name of a command implies.
 #[derive(Clone, Copy)]
 struct Form {
@@ -180,7 +177,7 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let source: SortedSet = cx.owned(args.at(2))?;
     let set = source.view();
     let positions = if set.is_empty() { 0..0 } else { query.positions(set) };
-    cx.check_changes(positions.len(), STORED_AT_ONCE_MAX)?;
+    cx.budget(Cost::Edits(positions.len()))?;
     let mut stored = SortedSet::default();
     for (member, score) in set.range(positions) {
         stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));

@@ -40,8 +40,6 @@ pub(crate) const SPEC: Spec = Spec {
 const COUNT: usize = 100;
 /// The highest COUNT: what fits 64 bits, times 16.
 const COUNT_MAX: i64 = i64::MAX / 16;
-/// Most entries that are claimed while clients wait for the slot.
-const CLAIMED_AT_ONCE_MAX: usize = 1000;
 /// Pending entries that are examined for each one of COUNT, at most.
 const LOOKED_AT_PER_ENTRY: usize = 10;
 
@@ -51,7 +49,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if cx.view::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
         return Err(replies::no_group(key, group));
     }
-    cx.check_removal(key, request.count, CLAIMED_AT_ONCE_MAX)?;
+    cx.budget_up_to(key, request.count, Cost::PendingEntries)?;
     report_consumer(cx, key, (group, consumer));
     let mut stream = cx.edit::<Stream>(key)?;
     let (claimed, deleted, next) = request.find(stream.view(), group, now);

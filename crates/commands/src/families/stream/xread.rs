@@ -26,11 +26,11 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(4),
     keys: Keys::Streams(1),
     flags: Flags::READ.and(Flags::BLOCKING).and(Flags::ACCESS),
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run,
         timeout,
         pin: Some(pin),
-        awaits: Awaited::Value(Type::Stream),
+        awaits: WakeCondition::Value(Type::Stream),
     }),
 };
 

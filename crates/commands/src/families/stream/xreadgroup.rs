@@ -37,11 +37,11 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(7),
     keys: Keys::Streams(4),
     flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::ACCESS),
-    run: Run::Blocking(Blocking {
+    run: Run::Blocking(BlockingSpec {
         run,
         timeout: super::xread::timeout,
         pin: None,
-        awaits: Awaited::Change,
+        awaits: WakeCondition::Change,
     }),
 };
 

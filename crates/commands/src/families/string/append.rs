@@ -33,7 +33,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             suffix.len()
         }
         _ => {
-            cx.check_write(key, old.unwrap_or_default(), suffix.len())?;
+            let cost = cx.string_write_cost(key, old.unwrap_or_default(), suffix.len());
+            cx.budget(cost)?;
             cx.append(key, suffix)
         }
     };

@@ -18,8 +18,8 @@
 //! (error) ERR increment would produce NaN or Infinity
 
 use super::incr::ADD_FLAGS;
-use crate::util::long_double::Extended;
 use crate::api::prelude::*;
+use crate::util::long_double::Extended;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "incrbyfloat",

@@ -19,7 +19,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
-    run: Run::Split { run, merge: Merge::Values },
+    run: Run::Split { run, merge: MergePolicy::Values },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

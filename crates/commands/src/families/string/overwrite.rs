@@ -19,7 +19,8 @@ pub(crate) fn overwrite(
 ) -> Result<usize, Error> {
     let length = cx.string(key)?.map_or(0, <[u8]>::len);
     check_length(offset, part.len())?;
-    cx.check_write(key, length, (offset + part.len()).saturating_sub(length))?;
+    let cost = cx.string_write_cost(key, length, (offset + part.len()).saturating_sub(length));
+    cx.budget(cost)?;
     // The old value is overwritten in place, and only the rest is appended: nothing else is copied.
     let (over, behind) = part.split_at(length.saturating_sub(offset).min(part.len()));
     if !over.is_empty() {

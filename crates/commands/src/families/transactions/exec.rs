@@ -7,10 +7,8 @@ use annulet_resp::{Limits, OwnedArgs, Progress, RequestParser};
 use annulet_scripting::{Script, Sha1};
 use annulet_store::WatchToken;
 
-use crate::dispatch::call::call;
 use crate::api::prelude::*;
 use crate::families::scripting::{ScriptSource, eval};
-use crate::dispatch::table;
 
 /// Runs all parts and returns a reply for each. Runs none and returns null if a watched key has changed, or `-EXECABORT` if the
 /// node is full and a part needs memory.
@@ -22,38 +20,35 @@ pub const EXEC_PARTS: Spec = Spec {
     arity: Arity::Pairs(1),
     keys: Keys::Every { first: 1, step: 2 },
     flags: Flags::WRITE,
-    run: Run::Split { run, merge: Merge::Values },
+    run: Run::Split { run, merge: MergePolicy::Values },
 };
-
-/// A transaction with more parts may take long.
-const SHORT_PARTS_MAX: usize = 4096;
 
 const REQUEST: u8 = b'*';
 const WATCHED: u8 = b'W';
 
 /// One part of a transaction.
 #[derive(Clone, Copy, Debug)]
-pub enum Part<'a> {
+pub enum TransactionPart<'a> {
     /// A request, as clients write it.
     Request(&'a [u8]),
     /// The watcher that [`WATCH_KEYS`](super::WATCH_KEYS) has registered for the key. The transaction removes it.
     Watched(WatchToken),
 }
 
-impl<'a> Part<'a> {
+impl<'a> TransactionPart<'a> {
     /// Returns the part as an argument.
     pub fn encode(self) -> Cow<'a, [u8]> {
         match self {
-            Part::Request(request) => request.into(),
-            Part::Watched(watcher) => [vec![WATCHED], watcher.encode()].concat().into(),
+            TransactionPart::Request(request) => request.into(),
+            TransactionPart::Watched(watcher) => [vec![WATCHED], watcher.encode()].concat().into(),
         }
     }
 
-    fn decode(argument: &'a [u8]) -> Option<Part<'a>> {
+    fn decode(argument: &'a [u8]) -> Option<TransactionPart<'a>> {
         let (kind, rest) = argument.split_first()?;
         match *kind {
-            REQUEST => Some(Part::Request(argument)),
-            WATCHED => WatchToken::decode(rest).map(Part::Watched),
+            REQUEST => Some(TransactionPart::Request(argument)),
+            WATCHED => WatchToken::decode(rest).map(TransactionPart::Watched),
             _ => None,
         }
     }
@@ -68,17 +63,16 @@ pub fn exec_abort(reason: &Error) -> Error {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let malformed = || Error::Other("ERR malformed transaction from another node".to_owned());
+    let table = cx.dispatcher()?;
     let pairs = || (1..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
-    if args.len() > 2 * SHORT_PARTS_MAX {
-        cx.check_long()?;
-    }
+    cx.budget(Cost::Commands(args.len() / 2))?;
     // Held until the end, so that the cache does not evict them.
     let mut scripts = Vec::new();
     let mut is_unchanged = true;
     for (key, part) in pairs() {
-        match Part::decode(part).ok_or_else(malformed)? {
-            Part::Request(request) => scripts.extend(admit(cx, request)?),
-            Part::Watched(watcher) => is_unchanged &= cx.is_unchanged(key, watcher),
+        match TransactionPart::decode(part).ok_or_else(malformed)? {
+            TransactionPart::Request(request) => scripts.extend(admit(cx, request)?),
+            TransactionPart::Watched(watcher) => is_unchanged &= cx.is_unchanged(key, watcher),
         }
     }
     let mut outcome = Ok(());
@@ -86,11 +80,13 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         let mut may_have_changed = false;
         reply.array(args.len() / 2);
         for (_, part) in pairs() {
-            match Part::decode(part) {
-                Some(Part::Request(request)) => may_have_changed |= run_one(cx, request, reply),
-                Some(Part::Watched(_)) | None => reply.ok(),
+            match TransactionPart::decode(part) {
+                Some(TransactionPart::Request(request)) => {
+                    may_have_changed |= run_one(table, cx, request, reply)
+                }
+                Some(TransactionPart::Watched(_)) | None => reply.ok(),
             }
-            cx.check_put_off()?;
+            cx.check_not_offloaded()?;
             if reply.has_overflowed() && !may_have_changed {
                 // A later command may delete what this one could not return.
                 outcome = Err(annulet_resp::reply_too_large());
@@ -100,9 +96,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     } else {
         reply.null_array();
     }
-    // Last, because a transaction that is put off checks its watchers again.
+    // Last, because a transaction that is offloaded checks its watchers again.
     for (key, part) in pairs() {
-        if let Some(Part::Watched(watcher)) = Part::decode(part) {
+        if let Some(TransactionPart::Watched(watcher)) = TransactionPart::decode(part) {
             cx.unwatch(key, watcher);
         }
     }
@@ -112,13 +108,13 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 /// Checks one request before the transaction begins, and changes nothing. Returns the cached script that it names by SHA1.
 ///
 /// # Errors
-/// When it needs memory on a full node, or when the transaction has to be put off.
+/// When it needs memory on a full node, or when the transaction has to be offloaded.
 fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Error> {
     if !cx.is_out_of_memory() && !names_script(request) {
         return Ok(None);
     }
     let args = parse(request);
-    let Ok(spec) = table::resolve(args.as_args()) else { return Ok(None) };
+    let Ok(spec) = cx.dispatcher()?.resolve(args.as_args()) else { return Ok(None) };
     let source = ScriptSource::of(spec, args.as_args());
     let script = match source {
         Some(ScriptSource::Sha1(sha1)) => cx.scripts()?.find(sha1).map(|cached| cached.script),
@@ -134,16 +130,17 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
         return Err(exec_abort(&Error::OutOfMemory));
     }
     if source.is_some() && script.as_deref().is_none_or(Script::may_take_long) {
-        cx.check_long()?;
+        cx.budget(Cost::Unknown)?;
     }
     Ok(script.filter(|_| matches!(source, Some(ScriptSource::Sha1(_)))))
 }
 
 /// Returns the scripts that a request runs by their SHA1: that of an EVALSHA, or those in a transaction.
 pub fn scripts_named_by(args: Args<'_>) -> Vec<Sha1> {
-    let sha1 = |args: Args<'_>| match ScriptSource::of(table::resolve(args).ok()?, args)? {
-        ScriptSource::Sha1(sha1) => Some(sha1),
-        ScriptSource::Text(_) => None,
+    let sha1 = |args: Args<'_>| {
+        let sha1 = Sha1::from_hex(args.get(1)?)?;
+        let is_called = |spec: &Spec| args.name().eq_ignore_ascii_case(spec.name.as_bytes());
+        (is_called(&eval::EVALSHA) || is_called(&eval::EVALSHA_RO)).then_some(sha1)
     };
     if args.name() != EXEC_PARTS.name.as_bytes() {
         return Vec::from_iter(sha1(args));
@@ -167,11 +164,16 @@ fn parse(request: &[u8]) -> OwnedArgs {
 }
 
 /// Runs one request. Returns whether it may have changed something.
-fn run_one(cx: &mut Context<'_>, request: &[u8], reply: &mut Reply<'_>) -> bool {
+fn run_one(
+    table: &dyn Dispatcher,
+    cx: &mut Context<'_>,
+    request: &[u8],
+    reply: &mut Reply<'_>,
+) -> bool {
     let args = parse(request);
-    match table::resolve(args.as_args()) {
+    match table.resolve(args.as_args()) {
         Ok(spec) => {
-            let has_run = call(cx, spec, args.as_args(), reply);
+            let has_run = table.call(cx, spec, args.as_args(), reply);
             spec.group == Group::Scripting || has_run && !spec.flags.contains(Flags::READ)
         }
         Err(error) => {

@@ -14,7 +14,7 @@ const WATCH: Spec = Spec {
     keys: Keys::Every { first: 1, step: 2 },
     // Like a write it has to wait while the slot is frozen: the watchers have been sent to the next owner by then.
     flags: Flags::WRITE.and(Flags::FAST),
-    run: Run::Split { run: watch, merge: Merge::Ok },
+    run: Run::Split { run: watch, merge: MergePolicy::Ok },
 };
 
 /// Registers a watcher for each key.
@@ -22,7 +22,7 @@ pub static WATCH_KEYS: Spec = WATCH;
 
 /// Removes a watcher of each key.
 pub static UNWATCH_KEYS: Spec =
-    Spec { name: "*unwatch", run: Run::Split { run: unwatch, merge: Merge::Ok }, ..WATCH };
+    Spec { name: "*unwatch", run: Run::Split { run: unwatch, merge: MergePolicy::Ok }, ..WATCH };
 
 fn watch(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     for at in (2..args.len()).step_by(2) {

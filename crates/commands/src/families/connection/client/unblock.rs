@@ -10,7 +10,7 @@
 
 use super::OWN_FLAGS;
 use crate::api::prelude::*;
-use crate::api::server::Unblocked;
+use crate::api::server::UnblockMode;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|unblock",
@@ -29,8 +29,8 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         return Err(Error::SubcommandArguments { command: "client", subcommand });
     }
     let by = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
-        None | Some(b"timeout") => Unblocked::AsTimeout,
-        Some(b"error") => Unblocked::WithError,
+        None | Some(b"timeout") => UnblockMode::AsTimeout,
+        Some(b"error") => UnblockMode::WithError,
         Some(_) => return Err(Error::UnblockReason),
     };
     let id = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;

@@ -5,30 +5,30 @@
 
 use annulet_resp::{Args, OwnedArgs, Reply};
 
-use super::{Scan, ScanCursor};
-use crate::api::partial_result::Gather;
+use super::{ScanArgs, ScanCursor};
+use crate::api::partial_result::PartialResult;
 
 const CURSOR_BYTES: usize = 8;
 const END: u64 = u64::MAX;
 
 /// The progress of a call.
-pub struct Scanned {
+pub struct ScanPage {
     /// Where to go on; `None` after the last slot.
     pub next: Option<ScanCursor>,
     /// The keys; its count is the number of entries looked at.
-    pub gather: Gather,
+    pub gather: PartialResult,
     /// Entries of other databases that were passed since the count last rose for them.
     pub(super) passed: usize,
 }
 
-impl Scanned {
+impl ScanPage {
     /// Starts a call at this cursor.
     pub fn at(cursor: Option<ScanCursor>) -> Self {
-        Self { next: cursor, gather: Gather::new(), passed: 0 }
+        Self { next: cursor, gather: PartialResult::new(), passed: 0 }
     }
 
     /// Returns a request for the rest of the call with these arguments.
-    pub fn rest(&self, scan: &Scan<'_>, args: Args<'_>) -> OwnedArgs {
+    pub fn rest(&self, scan: &ScanArgs<'_>, args: Args<'_>) -> OwnedArgs {
         let count = (scan.count as i64).saturating_sub(self.gather.count);
         let mut words: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
         words[1] = self.number().to_string().into_bytes();
@@ -41,7 +41,7 @@ impl Scanned {
     /// Continues from the progress of another node. Returns false, and changes nothing, when a scan from here cannot have come
     /// to its cursor.
     #[must_use]
-    pub fn advance(&mut self, part: &Scanned) -> bool {
+    pub fn advance(&mut self, part: &ScanPage) -> bool {
         let ahead = part.next.is_none_or(|next| Some(next) >= self.next);
         if ahead && self.next.is_some() {
             self.next = part.next;
@@ -71,7 +71,7 @@ impl Scanned {
             END => None,
             number => Some(ScanCursor::decode(number)?),
         };
-        Some(Self { next, gather: Gather::decode(gather)?, passed: 0 })
+        Some(Self { next, gather: PartialResult::decode(gather)?, passed: 0 })
     }
 
     fn number(&self) -> u64 {
@@ -87,14 +87,14 @@ mod tests {
 
     use super::*;
 
-    fn scanned(slot: u16, key: &str) -> Scanned {
-        let mut scanned = Scanned::at(Slot::new(slot).map(ScanCursor::at));
+    fn scanned(slot: u16, key: &str) -> ScanPage {
+        let mut scanned = ScanPage::at(Slot::new(slot).map(ScanCursor::at));
         scanned.gather.push(key.as_bytes());
         scanned.gather.count = 3;
         scanned
     }
 
-    fn written(scanned: &Scanned) -> String {
+    fn written(scanned: &ScanPage) -> String {
         let mut out = BytesMut::new();
         scanned.write(&mut Reply::new(&mut out, Version::Resp3));
         String::from_utf8(out.to_vec()).unwrap()
@@ -104,12 +104,12 @@ mod tests {
     fn a_reply_is_the_next_cursor_and_the_keys() {
         assert_eq!(written(&scanned(0, "k").ended()), "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n");
         assert_eq!(
-            written(&Scanned::at(Slot::new(1).map(ScanCursor::at))),
+            written(&ScanPage::at(Slot::new(1).map(ScanCursor::at))),
             "*2\r\n$12\r\n549755813888\r\n*0\r\n"
         );
     }
 
-    impl Scanned {
+    impl ScanPage {
         fn ended(mut self) -> Self {
             self.next = None;
             self
@@ -121,12 +121,12 @@ mod tests {
         for part in [scanned(7, "k"), scanned(7, "").ended(), scanned(0, "the beginning")] {
             let mut bytes = Vec::new();
             part.encode(&mut bytes);
-            let decoded = Scanned::decode(&bytes).unwrap();
+            let decoded = ScanPage::decode(&bytes).unwrap();
             assert_eq!(decoded.next, part.next);
             assert_eq!((written(&decoded), decoded.gather.count), (written(&part), 3));
         }
-        assert!(Scanned::decode(b"short").is_none());
-        assert!(Scanned::decode(&[0xfe; 16]).is_none());
+        assert!(ScanPage::decode(b"short").is_none());
+        assert!(ScanPage::decode(&[0xfe; 16]).is_none());
     }
 
     #[test]
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn the_rest_of_a_call_is_the_call_from_there_with_another_count() {
         let args = OwnedArgs::from_iter(["SCAN", "0", "COUNT", "10", "MATCH", "a*"]);
-        let scan = Scan::parse(args.as_args()).unwrap();
+        let scan = ScanArgs::parse(args.as_args()).unwrap();
         let rest = scanned(1, "k").rest(&scan, args.as_args());
         let expected = ["SCAN", "549755813888", "COUNT", "10", "MATCH", "a*", "COUNT", "7"];
         assert_eq!(rest, OwnedArgs::from_iter(expected));

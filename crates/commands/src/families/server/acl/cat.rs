@@ -11,7 +11,6 @@
 
 use super::ACL_FLAGS;
 use crate::api::prelude::*;
-use crate::dispatch::table::TABLE;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl|cat",
@@ -24,7 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let categories = SPEC.memberships().map(|(_, name)| name);
     let names: Vec<&str> = match args.get(2) {
         None => categories.to_vec(),
@@ -36,7 +35,7 @@ fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
                 Error::Other(format!("ERR Unknown category '{name}'"))
             })?;
             let is_in = |spec: &&Spec| spec.categories().any(|name| name == *category);
-            TABLE.iter().copied().filter(is_in).map(|spec| spec.name).collect()
+            cx.dispatcher.specs().iter().copied().filter(is_in).map(|spec| spec.name).collect()
         }
     };
     reply.array(names.len());

@@ -4,7 +4,6 @@
 
 use super::COMMAND_FLAGS;
 use crate::api::prelude::*;
-use crate::dispatch::table;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|count",
@@ -17,7 +16,7 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(table::commands().count() as i64);
+fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.integer(cx.dispatcher.commands().len() as i64);
     Ok(())
 }

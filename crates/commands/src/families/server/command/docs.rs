@@ -8,7 +8,6 @@
 
 use super::COMMAND_FLAGS;
 use crate::api::prelude::*;
-use crate::dispatch::table;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|docs",
@@ -21,19 +20,19 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let specs: Vec<_> = match args.len() {
-        2 => table::commands().collect(),
-        _ => args.iter().skip(2).filter_map(table::find).collect(),
+        2 => cx.dispatcher.commands(),
+        _ => args.iter().skip(2).filter_map(|name| cx.dispatcher.find(name)).collect(),
     };
     reply.map(specs.len());
-    specs.into_iter().for_each(|spec| write(spec, reply));
+    specs.into_iter().for_each(|spec| write(cx.dispatcher, spec, reply));
     Ok(())
 }
 
-fn write(spec: &'static Spec, reply: &mut Reply<'_>) {
-    let subcommands = table::subcommands_of(spec);
-    let subcommands_len = subcommands.clone().count();
+fn write(table: &dyn Dispatcher, spec: &'static Spec, reply: &mut Reply<'_>) {
+    let subcommands = table.subcommands(spec).iter().copied();
+    let subcommands_len = subcommands.len();
 
     reply.bulk(spec.name.as_bytes());
     reply.map(if subcommands_len == 0 { 3 } else { 4 });
@@ -46,6 +45,6 @@ fn write(spec: &'static Spec, reply: &mut Reply<'_>) {
     if subcommands_len > 0 {
         reply.bulk(b"subcommands");
         reply.map(subcommands_len);
-        subcommands.for_each(|subcommand| write(subcommand, reply));
+        subcommands.for_each(|subcommand| write(table, subcommand, reply));
     }
 }

@@ -16,7 +16,6 @@ use annulet_resp::OwnedArgs;
 
 use super::COMMAND_FLAGS;
 use crate::api::prelude::*;
-use crate::dispatch::table;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|getkeys",
@@ -29,8 +28,8 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let call = Call::parse(args)?;
+fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let call = Call::parse(cx.dispatcher, args)?;
     let keys = call.keys();
     reply.array(keys.len());
     keys.for_each(|key| reply.bulk(key));
@@ -48,8 +47,8 @@ const START: usize = 2;
 
 impl Call {
     /// Parses a command whose arguments are valid as far as its keys are concerned.
-    pub(super) fn parse(args: Args<'_>) -> Result<Self, Error> {
-        let spec = Self::spec(args).ok_or(Error::InvalidCommand)?;
+    pub(super) fn parse(table: &dyn Dispatcher, args: Args<'_>) -> Result<Self, Error> {
+        let spec = Self::spec(table, args).ok_or(Error::InvalidCommand)?;
         if matches!(spec.keys, Keys::None | Keys::Channels { .. }) {
             return Err(Error::NoKeyArguments);
         }
@@ -69,14 +68,13 @@ impl Call {
         Ok(Self { spec, args })
     }
 
-    fn spec(args: Args<'_>) -> Option<&'static Spec> {
-        let spec = table::find(args.at(START)).filter(|_| !args.at(START).contains(&b'|'))?;
+    fn spec(table: &dyn Dispatcher, args: Args<'_>) -> Option<&'static Spec> {
+        let spec = table.find(args.at(START)).filter(|_| !args.at(START).contains(&b'|'))?;
         match args.get(START + 1) {
             Some(word) if spec.flags.contains(Flags::CONTAINER) => {
-                let mut subcommands = table::subcommands_of(spec);
-                let is_named = |spec: &&Spec| {
-                    table::subcommand_name(spec).as_bytes().eq_ignore_ascii_case(word)
-                };
+                let mut subcommands = table.subcommands(spec).iter().copied();
+                let is_named =
+                    |spec: &&Spec| spec.subcommand_name().as_bytes().eq_ignore_ascii_case(word);
                 subcommands.find(is_named)
             }
             _ => Some(spec),

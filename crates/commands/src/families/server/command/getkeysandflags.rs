@@ -19,8 +19,8 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let call = Call::parse(args)?;
+fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let call = Call::parse(cx.dispatcher, args)?;
     let keys = call.keys();
     reply.array(keys.len());
     for (index, key) in keys.enumerate() {

@@ -6,7 +6,6 @@
 use super::COMMAND_FLAGS;
 use crate::api::key_spec::{Begin, Find, KeySearch};
 use crate::api::prelude::*;
-use crate::dispatch::table;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|info",
@@ -19,16 +18,16 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() == 2 {
-        reply.array(table::commands().count());
-        table::commands().for_each(|spec| write(spec, reply));
+        reply.array(cx.dispatcher.commands().len());
+        cx.dispatcher.commands().into_iter().for_each(|spec| write(cx.dispatcher, spec, reply));
         return Ok(());
     }
     reply.array(args.len() - 2);
     for name in args.iter().skip(2) {
-        match table::find(name) {
-            Some(spec) => write(spec, reply),
+        match cx.dispatcher.find(name) {
+            Some(spec) => write(cx.dispatcher, spec, reply),
             None => reply.null(),
         }
     }
@@ -36,7 +35,7 @@ fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
 }
 
 /// Writes the ten facts on one command.
-pub(super) fn write(spec: &'static Spec, reply: &mut Reply<'_>) {
+pub(super) fn write(table: &dyn Dispatcher, spec: &'static Spec, reply: &mut Reply<'_>) {
     reply.array(10);
     reply.bulk(spec.name.as_bytes());
     reply.integer(spec.arity.as_redis());
@@ -53,12 +52,12 @@ pub(super) fn write(spec: &'static Spec, reply: &mut Reply<'_>) {
     reply.set(searches.len());
     searches.iter().for_each(|search| write_key_search(search, reply));
 
-    let subcommands = table::subcommands_of(spec);
-    match subcommands.clone().count() {
+    let subcommands = table.subcommands(spec).iter().copied();
+    match subcommands.len() {
         0 => reply.set(0),
         count => reply.array(count),
     }
-    subcommands.for_each(|subcommand| write(subcommand, reply));
+    subcommands.for_each(|subcommand| write(table, subcommand, reply));
 }
 
 fn write_flags(spec: &Spec, searches: &[KeySearch], reply: &mut Reply<'_>) {

@@ -10,9 +10,8 @@
 //! 5) "setrange"
 
 use super::COMMAND_FLAGS;
-use crate::util::glob::Glob;
 use crate::api::prelude::*;
-use crate::dispatch::table::{self, TABLE};
+use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|list",
@@ -25,12 +24,17 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let names: Vec<&str> = match args.len() {
-        2 => table::commands().map(|spec| spec.name).collect(),
+        2 => cx.dispatcher.commands().into_iter().map(|spec| spec.name).collect(),
         5 if args.at(2).eq_ignore_ascii_case(b"filterby") => {
             let filter = Filter::parse(args.at(3), args.at(4))?;
-            TABLE.iter().filter(|spec| filter.accepts(spec)).map(|spec| spec.name).collect()
+            cx.dispatcher
+                .specs()
+                .iter()
+                .filter(|spec| filter.accepts(spec))
+                .map(|spec| spec.name)
+                .collect()
         }
         _ => return Err(Error::Syntax),
     };

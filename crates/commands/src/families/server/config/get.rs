@@ -9,8 +9,8 @@
 //! (empty array)
 
 use super::CONFIG_FLAGS;
-use crate::util::glob::Glob;
 use crate::api::prelude::*;
+use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "config|get",

@@ -22,6 +22,6 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let is_meant =
         |event: &str| args.len() == 2 || args.iter().skip(2).any(|name| name == event.as_bytes());
-    reply.integer(cx.server.forget_latency_events(&is_meant) as i64);
+    reply.integer(cx.server.reset_latency_events(&is_meant) as i64);
     Ok(())
 }

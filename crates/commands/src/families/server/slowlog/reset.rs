@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    cx.server.forget_slow_commands();
+    cx.server.reset_slow_log();
     reply.ok();
     Ok(())
 }

@@ -1,0 +1,40 @@
+//! The command table, as commands see it.
+
+use annulet_catalogue::is_subcommand;
+use annulet_resp::{Args, Error, Reply};
+
+use crate::api::context::Context;
+use crate::api::spec::Spec;
+
+/// Finds and runs commands for those that describe or call others: COMMAND, HELP, ACL CAT, EVAL and EXEC. The table is built
+/// from the commands, so they get it through their context. [`CommandTable`](crate::CommandTable) implements it.
+pub trait Dispatcher {
+    /// Returns all commands and subcommands, sorted by name.
+    fn specs(&self) -> &'static [&'static Spec];
+
+    /// Returns the subcommands of a container such as CLIENT; empty for any other command.
+    fn subcommands(&self, spec: &Spec) -> &'static [&'static Spec];
+
+    /// Returns the command with this name in any case: `get`, or `client|list` for a subcommand.
+    fn find(&self, name: &[u8]) -> Option<&'static Spec>;
+
+    /// Returns the command of a request, or the error for an unknown name or a wrong number of arguments.
+    fn resolve(&self, args: Args<'_>) -> Result<&'static Spec, Error>;
+
+    /// Returns the index of a command in [`specs`](Self::specs).
+    fn number(&self, spec: &Spec) -> usize;
+
+    /// Runs a command on the locked slots and writes its reply, which may be an error. Returns whether it succeeded.
+    fn call(
+        &self,
+        cx: &mut Context<'_>,
+        spec: &Spec,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> bool;
+
+    /// Returns every command that is not a subcommand.
+    fn commands(&self) -> Vec<&'static Spec> {
+        self.specs().iter().copied().filter(|spec| !is_subcommand(spec.name)).collect()
+    }
+}

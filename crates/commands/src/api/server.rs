@@ -1,0 +1,222 @@
+//! The interface through which commands without keys reach their node. The DataNode implements it.
+
+use std::collections::VecDeque;
+
+#[cfg(doc)]
+use annulet_resp::Error;
+use annulet_resp::Version;
+use annulet_ring::{Slot, SlotSet};
+use annulet_store::Db;
+
+use crate::api::script_cache::ScriptCache;
+use crate::api::spec::Outcome;
+
+/// The Redis version whose behaviour this crate reproduces, as `INFO` and `HELLO` report it.
+pub const REDIS_VERSION: &str = "7.2.4";
+
+/// The server as its commands see it.
+pub trait Server {
+    /// Returns how the client's port presents itself.
+    fn mode(&self) -> Mode;
+
+    /// Returns the text of `INFO` with the sections for which `is_wanted` returns true. Its arguments are the heading of a
+    /// section, and whether the section is shown by default.
+    fn info(&self, is_wanted: &dyn Fn(&str, bool) -> bool) -> String;
+
+    /// Returns the script cache of this node.
+    fn scripts(&self) -> &ScriptCache;
+
+    /// Returns every client connection of this node.
+    fn clients(&self) -> Vec<ClientSnapshot>;
+
+    /// Closes the connections with these ids; they take no more requests, and those under way are still answered.
+    fn kill(&self, ids: &[u64]);
+
+    /// Ends the blocking command of a connection. Returns false if there is no such connection or it does not wait.
+    fn unblock(&self, id: u64, by: UnblockMode) -> bool;
+
+    /// Returns names and values for `CONFIG GET`, in the order of its reply.
+    fn config(&self) -> Vec<(&'static str, String)>;
+
+    /// Changes settings at run time: all of them, or none. Each is named once and is one that [`config`](Self::config) returns;
+    /// its new value differs from the old one unless it [may differ elsewhere](Self::may_differ_elsewhere). The error is
+    /// [`Error::ConfigSet`] with the first setting that cannot be changed to its value.
+    fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome;
+
+    /// Returns whether to change a setting even to the value that it has here, because other nodes may have another one.
+    fn may_differ_elsewhere(&self, _name: &str) -> bool {
+        false
+    }
+
+    /// Returns whether this is the password of the user `default`; `None` when it has none.
+    fn is_password(&self, password: &[u8]) -> Option<bool>;
+
+    /// Resets the counters behind `INFO`.
+    fn reset_stats(&self);
+
+    /// Returns the latest entries of the slow log, at most `count_max`, the latest first.
+    fn slow_commands(&self, count_max: usize) -> Vec<SlowLogEntry>;
+
+    /// Removes all entries of the slow log.
+    fn reset_slow_log(&self);
+
+    /// Returns all latency events.
+    fn latency_events(&self) -> Vec<LatencyEvent>;
+
+    /// Removes the latency events for whose names `is_meant` returns true; returns their number.
+    fn reset_latency_events(&self, is_meant: &dyn Fn(&str) -> bool) -> usize;
+
+    /// Returns the latency histogram of each command that was called.
+    fn latency_histograms(&self) -> Vec<LatencyHistogram>;
+
+    /// Returns how many keys of a database this node has in a slot that it serves.
+    fn slot_len(&self, db: Db, slot: Slot) -> usize;
+
+    /// Returns up to `keys_max` keys of a database that this node has in a slot, in no particular order.
+    fn slot_keys(&self, db: Db, slot: Slot, keys_max: usize) -> Vec<Vec<u8>>;
+
+    /// Returns the members and their slots, for cluster clients.
+    fn topology(&self) -> ClusterTopology;
+}
+
+/// How a port presents itself to clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    /// One server that has every key.
+    Standalone,
+    /// A node of a cluster; keys of other nodes are answered with MOVED.
+    Cluster,
+    /// One server. Each database lies on one node, so that a command may use any keys together.
+    Unsharded,
+}
+
+impl Mode {
+    /// Returns database 0 of the kind that the port serves.
+    pub fn first_db(self) -> Db {
+        match self {
+            Self::Standalone | Self::Cluster => Db::default(),
+            Self::Unsharded => Db::unsharded(0).unwrap_or_default(),
+        }
+    }
+
+    /// Returns the word that `HELLO` and `INFO` use.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Standalone | Self::Unsharded => "standalone",
+            Self::Cluster => "cluster",
+        }
+    }
+}
+
+/// How `CLIENT UNBLOCK` ends a blocking command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UnblockMode {
+    /// The command replies as after its timeout.
+    AsTimeout,
+    /// The command fails with [`Error::Unblocked`].
+    WithError,
+}
+
+/// One connection as `CLIENT LIST` shows it. See [`crate::Session::snapshot`].
+#[derive(Clone, Debug)]
+pub struct ClientSnapshot {
+    /// The number of the connection, which `CLIENT ID` returns.
+    pub id: u64,
+    /// The client's address, `host:port`.
+    pub remote: String,
+    /// The address the client connected to, `host:port`.
+    pub local: String,
+    /// The file descriptor of the socket.
+    pub fd: i32,
+    /// The name the client gave itself.
+    pub name: Vec<u8>,
+    /// Seconds since the connection was accepted.
+    pub age_seconds: u64,
+    /// Seconds since the last request.
+    pub idle_seconds: u64,
+    /// The selected database.
+    pub db: Db,
+    /// The protocol version of the replies.
+    pub version: Version,
+    /// The numbers of channels, patterns and sharded channels to which the client has subscribed, 65535 at most.
+    pub subscriptions: [u16; 3],
+    /// Whether the connection is never closed to free memory: `CLIENT NO-EVICT`.
+    pub no_evict: bool,
+    /// Whether reads leave the last access of keys as it is: `CLIENT NO-TOUCH`.
+    pub no_touch: bool,
+    /// Whether the connection waits in a blocking command.
+    pub is_blocked: bool,
+    /// The row of the last command.
+    pub command: &'static str,
+    /// The client library.
+    pub lib_name: Vec<u8>,
+    /// The version of the client library.
+    pub lib_version: Vec<u8>,
+}
+
+/// The cluster as its clients are to see it: hosts and cluster ports that they can reach.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterTopology {
+    /// Every member, in any order; exactly one is `myself`.
+    pub members: Vec<ClusterMember>,
+    /// The highest epoch of any slot.
+    pub epoch: u64,
+}
+
+/// One node of the cluster.
+#[derive(Clone, Debug)]
+pub struct ClusterMember {
+    /// 40 hexadecimal digits.
+    pub node_id: String,
+    /// The announced host, never empty.
+    pub host: String,
+    /// The port for cluster clients.
+    pub port: u16,
+    /// The port between nodes.
+    pub peer_port: u16,
+    /// The slots that the node owns.
+    pub slots: SlotSet,
+    /// The highest epoch of the node's slots.
+    pub epoch: u64,
+    /// Whether the row is this node.
+    pub myself: bool,
+}
+
+/// A kind of action that has taken longer than `latency-monitor-threshold`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LatencyEvent {
+    /// The name: `command`, `fast-command`.
+    pub name: &'static str,
+    /// The longest time, in milliseconds.
+    pub millis_max: u64,
+    /// Seconds since 1970, and the longest time within each in milliseconds; the oldest first.
+    pub samples: VecDeque<(u64, u64)>,
+}
+
+/// How long the calls of one command took.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LatencyHistogram {
+    /// The command's name.
+    pub command: &'static str,
+    /// How often the command was called.
+    pub calls: u64,
+    /// Microseconds, ascending, and how many calls took no longer.
+    pub counts: Vec<(u64, u64)>,
+}
+
+/// A command that took long, as `SLOWLOG GET` shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlowLogEntry {
+    /// Rises with each entry, also after a reset.
+    pub id: u64,
+    /// When the command ended, in seconds since 1970.
+    pub at_seconds: u64,
+    /// How long the command took, in microseconds.
+    pub micros: u64,
+    /// The words of the request. Long ones are cut, and so are long requests.
+    pub args: Vec<Vec<u8>>,
+    /// The address of the client, `host:port`; empty when another node has forwarded the command.
+    pub client: String,
+    /// The name set by `CLIENT SETNAME`.
+    pub client_name: Vec<u8>,
+}

@@ -1,0 +1,50 @@
+//! From a request to the command that runs it.
+//!
+//! The [`table`] is built from all families at compile time and never changes, so any thread reads it without a lock. The DataNode
+//! resolves each request in it, locks the slots and runs the command. A script or a transaction holds its slots already, and runs
+//! its commands through [`call`].
+
+pub(crate) mod call;
+pub(crate) mod table;
+
+use annulet_resp::{Args, Error, Reply};
+
+use crate::api::context::Context;
+use crate::api::dispatcher::Dispatcher;
+use crate::api::spec::Spec;
+
+/// The [`Dispatcher`] for all commands of this crate.
+#[derive(Clone, Copy, Debug)]
+pub struct CommandTable;
+
+impl Dispatcher for CommandTable {
+    fn specs(&self) -> &'static [&'static Spec] {
+        table::TABLE
+    }
+
+    fn subcommands(&self, spec: &Spec) -> &'static [&'static Spec] {
+        table::subcommands(spec)
+    }
+
+    fn find(&self, name: &[u8]) -> Option<&'static Spec> {
+        table::find(name)
+    }
+
+    fn resolve(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
+        table::resolve(args)
+    }
+
+    fn number(&self, spec: &Spec) -> usize {
+        table::number(spec)
+    }
+
+    fn call(
+        &self,
+        cx: &mut Context<'_>,
+        spec: &Spec,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> bool {
+        call::call(cx, spec, args, reply)
+    }
+}
