@@ -1,4 +1,4 @@
-//! Checks of the project itself, run as `cargo xtask <verb>`. No dependencies, so that it builds in a second.
+//! Checks of the project itself, run as `cargo xtask <task>`. No dependencies, so that it builds in a second.
 
 mod tidy;
 
@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 const USAGE: &str =
-    "usage: cargo xtask tidy    check the import law, budgets and text of the repository";
+    "usage: cargo xtask tidy    check the import rules, budgets and text of the repository";
 
 fn main() -> ExitCode {
-    let verbs: Vec<String> = std::env::args().skip(1).collect();
-    match verbs.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["tidy"] => tidy::run(repository()),
         ["help" | "--help" | "-h"] => {
             println!("{USAGE}");

@@ -3,6 +3,7 @@
 //! Every rule is a function from files to findings, so that each is tested with files that break it.
 
 mod imports;
+mod layers;
 mod names;
 mod paths;
 mod source;
@@ -30,12 +31,12 @@ pub(crate) struct File {
 pub(crate) struct Finding {
     path: String,
     line: usize,
-    what: String,
+    message: String,
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}", self.path, self.line, self.what)
+        write!(f, "{}:{}: {}", self.path, self.line, self.message)
     }
 }
 
@@ -54,7 +55,7 @@ pub(crate) fn run(root: &Path) -> ExitCode {
     }
     match findings.len() {
         0 => {
-            println!("tidy: {} files, all in order", files.len());
+            println!("tidy: {} files, no findings", files.len());
             ExitCode::SUCCESS
         }
         count => {
@@ -85,6 +86,7 @@ fn check(files: &[File]) -> Vec<Finding> {
             public_types.add(&source, &mut findings);
         }
     }
+    layers::check(files, &mut findings);
     findings.sort();
     findings.dedup();
     findings

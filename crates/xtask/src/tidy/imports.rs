@@ -1,6 +1,6 @@
 //! Checks which crate may use what (docs/architecture.md).
 //!
-//! Pure crates do not use tokio; shells do not use each other; only `store` uses dashmap; only `net` opens sockets,
+//! Pure crates do not use tokio; servers and the client do not use each other; only `store` uses dashmap; only `net` opens sockets,
 //! reads clocks and draws random numbers. Tests may use everything.
 
 use super::paths::{NamedPath, paths};
@@ -8,52 +8,52 @@ use super::source::Source;
 use super::{File, Finding};
 
 /// One crate of the project and the other ones that it may use.
-struct Room {
+struct CrateRules {
     name: &'static str,
     pure: bool,
-    may_name: &'static [&'static str],
+    dependencies: &'static [&'static str],
 }
 
-const ROOMS: [Room; 14] = [
-    Room { name: "ring", pure: true, may_name: &[] },
-    Room { name: "resp", pure: true, may_name: &[] },
-    Room { name: "catalogue", pure: true, may_name: &["resp"] },
-    Room { name: "store", pure: true, may_name: &["ring"] },
-    Room {
+const CRATES: [CrateRules; 14] = [
+    CrateRules { name: "ring", pure: true, dependencies: &[] },
+    CrateRules { name: "resp", pure: true, dependencies: &[] },
+    CrateRules { name: "catalogue", pure: true, dependencies: &["resp"] },
+    CrateRules { name: "store", pure: true, dependencies: &["ring"] },
+    CrateRules {
         name: "commands",
         pure: true,
-        may_name: &["catalogue", "resp", "ring", "scripting", "store"],
+        dependencies: &["catalogue", "resp", "ring", "scripting", "store"],
     },
-    Room { name: "scripting", pure: true, may_name: &["resp"] },
-    Room { name: "cluster", pure: true, may_name: &["ring"] },
-    Room { name: "net", pure: false, may_name: &["resp"] },
-    Room { name: "namenode", pure: false, may_name: &["cluster", "net", "resp", "ring"] },
-    Room {
+    CrateRules { name: "scripting", pure: true, dependencies: &["resp"] },
+    CrateRules { name: "cluster", pure: true, dependencies: &["ring"] },
+    CrateRules { name: "net", pure: false, dependencies: &["resp"] },
+    CrateRules { name: "namenode", pure: false, dependencies: &["cluster", "net", "resp", "ring"] },
+    CrateRules {
         name: "datanode",
         pure: false,
-        may_name: &["cluster", "commands", "net", "resp", "ring", "store"],
+        dependencies: &["cluster", "commands", "net", "resp", "ring", "store"],
     },
-    Room { name: "client", pure: false, may_name: &["catalogue", "net", "resp", "ring"] },
-    Room {
+    CrateRules { name: "client", pure: false, dependencies: &["catalogue", "net", "resp", "ring"] },
+    CrateRules {
         name: "cli",
         pure: false,
         // `store` for the allocator of the process: the binary selects it, and implementing one is unsafe.
-        may_name: &[
+        dependencies: &[
             "client", "cluster", "commands", "datanode", "namenode", "net", "ring", "store",
         ],
     },
-    Room {
+    CrateRules {
         name: "sim",
         pure: false,
-        may_name: &[
+        dependencies: &[
             "client", "cluster", "commands", "datanode", "namenode", "net", "resp", "ring", "store",
         ],
     },
-    Room { name: "xtask", pure: false, may_name: &["commands"] },
+    CrateRules { name: "xtask", pure: false, dependencies: &["commands"] },
 ];
 
 /// Packages that only some crates may use: the package, these crates, and what the others use instead.
-const KEPT_PACKAGES: [(&str, &[&str], &str); 7] = [
+const RESTRICTED_PACKAGES: [(&str, &[&str], &str); 7] = [
     ("dashmap", &["store"], "annulet_store::Keyspace"),
     ("hashbrown", &["store"], "annulet_store::Keyspace, or a map of std"),
     ("redis-protocol", &["client"], "annulet_resp for requests, annulet_client for replies"),
@@ -64,7 +64,7 @@ const KEPT_PACKAGES: [(&str, &[&str], &str); 7] = [
 ];
 
 /// Names that open sockets or read clocks, and what to use instead.
-const KEPT_NAMES: [(&str, &str); 11] = [
+const RESTRICTED_NAMES: [(&str, &str); 11] = [
     ("std::net", "annulet_net::tcp"),
     ("TcpStream::connect", "annulet_net::tcp::connect"),
     ("TcpListener::bind", "annulet_net::tcp::listen"),
@@ -77,23 +77,23 @@ const KEPT_NAMES: [(&str, &str); 11] = [
     ("std::time::Instant", "annulet_net::clock::boot_millis"),
     ("Instant::now", "annulet_net::clock::boot_millis"),
 ];
-const KEEPERS: [&str; 2] = ["net", "sim"];
+const IO_CRATES: [&str; 2] = ["net", "sim"];
 
 /// Types that only hold addresses are allowed everywhere.
 const ADDRESS_TYPES: [&str; 6] =
     ["IpAddr", "Ipv4Addr", "Ipv6Addr", "SocketAddr", "SocketAddrV4", "SocketAddrV6"];
 
-/// Checks the dependency tables of `crates/<room>/Cargo.toml`.
+/// Checks the dependency tables of `crates/<name>/Cargo.toml`.
 pub(crate) fn check_manifest(file: &File, findings: &mut Vec<Finding>) {
-    let Some(room) = room_of(file) else {
-        let what = "this crate is in no row of the import law; a new room needs a decision record \
+    let Some(rules) = rules_of(file) else {
+        let message = "this crate is in no row of the import rules; a new crate needs a decision record \
                     and a row in crates/xtask/src/tidy/imports.rs";
-        findings.push(Finding { path: file.path.clone(), line: 1, what: what.to_owned() });
+        findings.push(Finding { path: file.path.clone(), line: 1, message: message.to_owned() });
         return;
     };
     if !file.text.lines().any(|line| line.starts_with("[lints")) {
-        let what = "no [lints] table, so that rustc and clippy check less here; add `[lints]` with `workspace = true`";
-        findings.push(Finding { path: file.path.clone(), line: 1, what: what.to_owned() });
+        let message = "no [lints] table, so that rustc and clippy check less here; add `[lints]` with `workspace = true`";
+        findings.push(Finding { path: file.path.clone(), line: 1, message: message.to_owned() });
     }
     let mut for_tests = false;
     let mut in_dependencies = false;
@@ -104,14 +104,15 @@ pub(crate) fn check_manifest(file: &File, findings: &mut Vec<Finding>) {
             for_tests = table.starts_with("dev-dependencies");
             in_dependencies = table.ends_with("dependencies");
             let single = table.split_once("dependencies.").map(|(_, package)| package);
-            if let Some(what) = single.and_then(|package| refuse_package(room, package, for_tests))
+            if let Some(message) =
+                single.and_then(|package| refuse_package(rules, package, for_tests))
             {
-                findings.push(Finding { path: file.path.clone(), line: index + 1, what });
+                findings.push(Finding { path: file.path.clone(), line: index + 1, message });
             }
         } else if in_dependencies && !line.starts_with('#') {
             let package = line.split(['.', '=', ' ']).next().unwrap_or_default().trim_matches('"');
-            if let Some(what) = refuse_package(room, package, for_tests) {
-                findings.push(Finding { path: file.path.clone(), line: index + 1, what });
+            if let Some(message) = refuse_package(rules, package, for_tests) {
+                findings.push(Finding { path: file.path.clone(), line: index + 1, message });
             }
         }
     }
@@ -119,57 +120,62 @@ pub(crate) fn check_manifest(file: &File, findings: &mut Vec<Finding>) {
 
 /// Checks every path that the code of a crate's `src` names.
 pub(crate) fn check_source(source: &Source<'_>, findings: &mut Vec<Finding>) {
-    let Some(room) = room_of(source.file) else { return };
+    let Some(rules) = rules_of(source.file) else { return };
     if source.is_test() {
         return;
     }
     for named in paths(&source.code) {
         let package = named.package();
-        let refused = package.and_then(|package| refuse_package(room, &package, false));
-        let refused = refused.or_else(|| refuse_name(room, &named));
-        if let Some(what) = refused {
-            findings.push(source.finding(named.at, what));
+        let refused = package.and_then(|package| refuse_package(rules, &package, false));
+        let refused = refused.or_else(|| refuse_name(rules, &named));
+        if let Some(message) = refused {
+            findings.push(source.finding(named.at, message));
         }
     }
 }
 
-fn room_of(file: &File) -> Option<&'static Room> {
+fn rules_of(file: &File) -> Option<&'static CrateRules> {
     let name = file.path.strip_prefix("crates/")?.split('/').next()?;
-    ROOMS.iter().find(|room| room.name == name)
+    CRATES.iter().find(|rules| rules.name == name)
 }
 
-fn refuse_package(room: &Room, package: &str, for_tests: bool) -> Option<String> {
+fn refuse_package(rules: &CrateRules, package: &str, for_tests: bool) -> Option<String> {
     if let Some(other) = package.strip_prefix("annulet-") {
-        let allowed = other == room.name || room.may_name.contains(&other);
+        let allowed = other == rules.name || rules.dependencies.contains(&other);
         return (!allowed).then(|| {
-            let known = if room.may_name.is_empty() { "none of ours".to_owned() } else { room.may_name.join(", ") };
-            format!("{} may not name {package} (it may name {known}); move the code, or pass it as an argument", room.name)
+            let known = if rules.dependencies.is_empty() { "none of ours".to_owned() } else { rules.dependencies.join(", ") };
+            format!("{} may not use {package} (it may use {known}); move the code, or pass it as an argument", rules.name)
         });
     }
-    if package == "tokio" && room.pure {
-        let what = "is pure and may not name tokio; let a shell wait, and pass in what it received";
-        return Some(format!("{} {what}", room.name));
+    if package == "tokio" && rules.pure {
+        let message =
+            "is pure and may not use tokio; do the I/O in the caller, and pass in the result";
+        return Some(format!("{} {message}", rules.name));
     }
-    let (_, keepers, instead) = KEPT_PACKAGES.iter().find(|(kept, ..)| *kept == package)?;
-    if keepers.contains(&room.name) || for_tests {
+    let (_, users, instead) =
+        RESTRICTED_PACKAGES.iter().find(|(restricted, ..)| *restricted == package)?;
+    if users.contains(&rules.name) || for_tests {
         return None;
     }
-    Some(format!("only {} may name {package}; use {instead}", keepers.join(" and ")))
+    Some(format!("only {} may use {package}; use {instead}", users.join(" and ")))
 }
 
-fn refuse_name(room: &Room, named: &NamedPath) -> Option<String> {
-    if KEEPERS.contains(&room.name) {
+fn refuse_name(rules: &CrateRules, named: &NamedPath) -> Option<String> {
+    if IO_CRATES.contains(&rules.name) {
         return None;
     }
-    let (kept, instead) = KEPT_NAMES.iter().find(|(kept, _)| {
+    let (restricted, instead) = RESTRICTED_NAMES.iter().find(|(restricted, _)| {
         named
-            .after(kept)
-            .is_some_and(|next| !(*kept == "std::net" && ADDRESS_TYPES.contains(&next)))
+            .after(restricted)
+            .is_some_and(|next| !(*restricted == "std::net" && ADDRESS_TYPES.contains(&next)))
     })?;
-    Some(match room.pure {
+    Some(match rules.pure {
         true => {
-            format!("{} is pure and may not name {kept}; take the value as an argument", room.name)
+            format!(
+                "{} is pure and may not use {restricted}; take the value as an argument",
+                rules.name
+            )
         }
-        false => format!("only {} may name {kept}; use {instead}", KEEPERS.join(" and ")),
+        false => format!("only {} may use {restricted}; use {instead}", IO_CRATES.join(" and ")),
     })
 }

@@ -39,8 +39,9 @@ impl PublicTypes {
                 name.chars().take_while(|&c| c.is_alphanumeric() || c == '_').collect();
             let key = (name_of_crate.to_owned(), name);
             if let Some(other) = self.0.get(&key) {
-                let what = format!("{other} has a public type {} too; rename one of them", key.1);
-                findings.push(source.finding(at, what));
+                let message =
+                    format!("{other} has a public type {} too; rename one of them", key.1);
+                findings.push(source.finding(at, message));
             } else {
                 self.0.insert(key, path.clone());
             }
@@ -70,8 +71,9 @@ pub(crate) fn check_rules(
         let is_rule =
             (1..=2).contains(&digits.len()) && digits.bytes().all(|it| it.is_ascii_digit());
         if is_start && is_rule && !rules.contains(&number) {
-            let what = format!("{number} is not in the list of rules in {RULES}; say it in words");
-            findings.push(source.finding(at, what));
+            let message =
+                format!("{number} is not in the list of rules in {RULES}; say it in words");
+            findings.push(source.finding(at, message));
         }
     }
 }

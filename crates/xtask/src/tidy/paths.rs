@@ -5,6 +5,8 @@ use super::source::is_word;
 /// A path such as `std::net::TcpStream`, and the offset of its last part in the code.
 pub(crate) struct NamedPath {
     pub(crate) at: usize,
+    /// The offset after the path.
+    pub(crate) end: usize,
     pub(crate) path: String,
 }
 
@@ -52,7 +54,7 @@ fn path(code: &[u8], at: usize, prefix: &str, named: &mut Vec<NamedPath>) -> usi
         }
         end += 2;
     }
-    named.push(NamedPath { at, path });
+    named.push(NamedPath { at, end, path });
     end
 }
 

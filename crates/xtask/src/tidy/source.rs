@@ -41,10 +41,10 @@ impl<'a> Source<'a> {
     }
 
     /// Creates a finding at byte `at` of the file.
-    pub(crate) fn finding(&self, at: usize, what: String) -> Finding {
+    pub(crate) fn finding(&self, at: usize, message: String) -> Finding {
         let line =
             self.file.text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
-        Finding { path: self.file.path.clone(), line, what }
+        Finding { path: self.file.path.clone(), line, message }
     }
 }
 

@@ -38,7 +38,7 @@ fn a_crate_that_leaves_the_lints_is_refused() {
 #[test]
 fn a_pure_crate_that_depends_on_tokio_is_refused() {
     let tables = "[package]\nname = \"annulet-ring\"\n\n[dependencies]\ntokio.workspace = true\n";
-    refused("crates/ring/Cargo.toml", &manifest(tables), 5, "ring is pure and may not name tokio");
+    refused("crates/ring/Cargo.toml", &manifest(tables), 5, "ring is pure and may not use tokio");
     refused(
         "crates/ring/Cargo.toml",
         &manifest("[dependencies.tokio]\nversion = \"1\"\n"),
@@ -50,19 +50,19 @@ fn a_pure_crate_that_depends_on_tokio_is_refused() {
 }
 
 #[test]
-fn a_shell_that_depends_on_another_shell_is_refused() {
+fn a_server_that_depends_on_another_server_is_refused() {
     let tables = "[dependencies]\nannulet-datanode.workspace = true\n";
     refused(
         "crates/namenode/Cargo.toml",
         &manifest(tables),
         2,
-        "namenode may not name annulet-datanode",
+        "namenode may not use annulet-datanode",
     );
     refused(
         "crates/client/Cargo.toml",
         &manifest(tables),
         2,
-        "client may not name annulet-datanode",
+        "client may not use annulet-datanode",
     );
     accepted("crates/cli/Cargo.toml", &manifest(tables));
     refused(
@@ -75,7 +75,7 @@ fn a_shell_that_depends_on_another_shell_is_refused() {
 }
 
 #[test]
-fn dashmap_and_redis_protocol_stay_in_their_rooms() {
+fn dashmap_and_redis_protocol_stay_in_their_crates() {
     refused(
         "crates/datanode/Cargo.toml",
         &manifest("[dependencies]\ndashmap = \"6\"\n"),
@@ -96,7 +96,7 @@ fn dashmap_and_redis_protocol_stay_in_their_rooms() {
 }
 
 #[test]
-fn a_crate_outside_the_law_is_refused() {
+fn a_crate_without_import_rules_is_refused() {
     refused("crates/attic/Cargo.toml", &manifest("[package]\n"), 1, "decision record");
 }
 
@@ -139,7 +139,7 @@ fn addresses_and_streams_may_be_passed_around() {
 }
 
 #[test]
-fn tests_may_name_what_they_like() {
+fn tests_dependencies_what_they_like() {
     let code = "//! A.\nfn f() {}\n#[cfg(test)]\nmod tests {\n    use std::net::TcpStream;\n}\n";
     accepted("crates/datanode/src/lib.rs", code);
     accepted("crates/datanode/tests/a.rs", "//! A.\nuse std::net::TcpStream;\n");
@@ -225,7 +225,7 @@ fn a_rule_that_is_not_listed_is_refused() {
     let source = |text: &str| File { path: "crates/net/src/a.rs".into(), text: text.into() };
     assert!(check(&[list(), source("//! A (R1), RESP3, S3x and I/O.\n")]).is_empty());
     let found = check(&[list(), source("//! A (R2).\n")]);
-    assert!(matches!(&found[..], [finding] if finding.what.contains("R2 is not in the list")));
+    assert!(matches!(&found[..], [finding] if finding.message.contains("R2 is not in the list")));
 }
 
 #[test]

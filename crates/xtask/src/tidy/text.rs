@@ -16,8 +16,8 @@ const DESK_MACROS: [&str; 3] = ["todo!", "dbg!", "unimplemented!"];
 
 /// Checks any text file: no trailing blanks, and a newline at the end.
 pub(crate) fn check_any(file: &File, findings: &mut Vec<Finding>) {
-    let mut report = |line: usize, what: &str| {
-        findings.push(Finding { path: file.path.clone(), line, what: what.to_owned() });
+    let mut report = |line: usize, message: &str| {
+        findings.push(Finding { path: file.path.clone(), line, message: message.to_owned() });
     };
     for (index, line) in file.text.split('\n').enumerate() {
         if line.ends_with([' ', '\t', '\r']) {
@@ -36,9 +36,9 @@ pub(crate) fn check_config(file: &File, findings: &mut Vec<Finding>) {
         let is_key =
             line.split_once('=').is_some_and(|(key, _)| !key.trim_start().starts_with('#'));
         if is_key && !explained {
-            let what =
+            let message =
                 "a key without a comment; say in the line above why one would change it".to_owned();
-            findings.push(Finding { path: file.path.clone(), line: index + 1, what });
+            findings.push(Finding { path: file.path.clone(), line: index + 1, message });
         }
         explained = line.trim_start().starts_with('#');
     }
@@ -47,14 +47,14 @@ pub(crate) fn check_config(file: &File, findings: &mut Vec<Finding>) {
 /// Checks a Rust file.
 pub(crate) fn check_source(source: &Source<'_>, findings: &mut Vec<Finding>) {
     if !source.file.text.starts_with("//!") {
-        let what = "the file does not say what it is; open it with a `//!` comment";
-        findings.push(source.finding(0, what.to_owned()));
+        let message = "the file does not say what it is; open it with a `//!` comment";
+        findings.push(source.finding(0, message.to_owned()));
     }
     for marker in MARKERS {
         for at in words(&source.comments, marker) {
-            let what =
+            let message =
                 format!("{marker} in a comment; do it, or file an issue and say so in the note");
-            findings.push(source.finding(at, what));
+            findings.push(source.finding(at, message));
         }
     }
     check_openings(source, findings);
@@ -79,10 +79,10 @@ fn check_openings(source: &Source<'_>, findings: &mut Vec<Finding>) {
         let opening =
             LEANING_OPENINGS.into_iter().find(|it| comment.is_some_and(|it2| it2.starts_with(it)));
         if let (Some(opening), false) = (opening, is_continued) {
-            let what = format!(
+            let message = format!(
                 "a comment that begins with \"{opening}\" depends on another one; repeat the noun"
             );
-            findings.push(source.finding(offset, what));
+            findings.push(source.finding(offset, message));
         }
         is_continued = comment.is_some_and(|it| !it.is_empty());
         offset += line.len();
@@ -92,20 +92,20 @@ fn check_openings(source: &Source<'_>, findings: &mut Vec<Finding>) {
 fn check_budgets(source: &Source<'_>, findings: &mut Vec<Finding>) {
     let lines = source.file.text.lines().count().saturating_sub(source.test_lines);
     if lines > FILE_LINES_MAX {
-        let what = format!(
+        let message = format!(
             "{lines} lines without tests, {FILE_LINES_MAX} are the budget; split it by concept"
         );
-        findings.push(source.finding(0, what));
+        findings.push(source.finding(0, message));
     }
     for at in words(&source.code, "fn") {
         let Some(open) = body(&source.code, at) else { continue };
         let is_pointer = source.code[at + 2..].trim_start().starts_with('(');
         let lines = source.code[at..closing(&source.code, open)].lines().count();
         if !is_pointer && lines > FUNCTION_LINES_MAX {
-            let what = format!(
+            let message = format!(
                 "a function of {lines} lines, {FUNCTION_LINES_MAX} are the budget; give a part of it a name"
             );
-            findings.push(source.finding(at, what));
+            findings.push(source.finding(at, message));
         }
     }
 }
@@ -114,11 +114,11 @@ fn check_budgets(source: &Source<'_>, findings: &mut Vec<Finding>) {
 fn check_unsafe(source: &Source<'_>, findings: &mut Vec<Finding>) {
     for at in words(&source.code, "unsafe") {
         if !source.file.path.starts_with("crates/store/") {
-            let what = "`unsafe` outside crates/store; use the safe interface of a crate there";
-            findings.push(source.finding(at, what.to_owned()));
+            let message = "`unsafe` outside crates/store; use the safe interface of a crate there";
+            findings.push(source.finding(at, message.to_owned()));
         } else if !is_declaration(&source.code[at..]) && !has_proof(&source.file.text, at) {
-            let what = "`unsafe` without its proof; write a `// SAFETY:` comment right above";
-            findings.push(source.finding(at, what.to_owned()));
+            let message = "`unsafe` without its proof; write a `// SAFETY:` comment right above";
+            findings.push(source.finding(at, message.to_owned()));
         }
     }
 }
