@@ -3,7 +3,7 @@
 mod harness;
 
 use annulet_commands::{
-    Context, EventClasses, EventCollector, KeyEvent, ScriptCache, call, resolve,
+    CommandTable, Context, Dispatcher, EventClasses, EventCollector, KeyEvent, ScriptCache, resolve,
 };
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, Keyspace, UnixMillis};
@@ -26,10 +26,15 @@ fn events(keyspace: &Keyspace<()>, now: u64, command: &str) -> Option<String> {
     let mut guard = keyspace.lock(db.slot().expect("its slot"));
     let scripts = ScriptCache::default();
     let mut context = Context::single(UnixMillis(now), db, guard.entries());
-    context.enable_nested_calls(&annulet_commands::CommandTable, &scripts);
+    context.enable_nested_calls(&CommandTable, &scripts);
     let classes = EventClasses::parse("KEAnm").expect("classes");
     context.collect_events(Box::new(EventCollector::of(classes)));
-    call(&mut context, spec, args, &mut Reply::new(&mut BytesMut::new(), Version::Resp2));
+    CommandTable.call(
+        &mut context,
+        spec,
+        args,
+        &mut Reply::new(&mut BytesMut::new(), Version::Resp2),
+    );
     let events = context.take_events(spec, args).expect("events are collected");
     let event =
         |event: &KeyEvent| format!("{} {}", event.name, String::from_utf8_lossy(&event.key));

@@ -8,7 +8,6 @@ mod forward;
 mod frame;
 mod info;
 mod keyless;
-mod lcs;
 mod merge;
 mod offload;
 pub(crate) mod order;

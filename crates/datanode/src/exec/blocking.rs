@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_commands::{Blocking, Run, Spec};
+use annulet_commands::{BlockingSpec, Run, Spec};
 use annulet_net::clock;
 use annulet_resp::{OwnedArgs, Reply, Version};
 use annulet_ring::{NodeRef, Slot};
@@ -183,7 +183,7 @@ pub(crate) async fn wait(
         let Lock::Ready(mut unit) = lock(node, slot, &blocked).await else {
             return WaitOutcome::NotNow;
         };
-        if let Run::Blocking(Blocking { pin: Some(pin), .. }) = blocked.spec.run {
+        if let Run::Blocking(BlockingSpec { pin: Some(pin), .. }) = blocked.spec.run {
             let at = (blocked.db, UnixMillis(clock::unix_millis()));
             blocked.args = unit.with_context(at, |context| pin(context, blocked.args.as_args()));
         }

@@ -1,6 +1,6 @@
 //! A command on keys, as the unit of execution runs it.
 
-use annulet_commands::{Blocking, EventClass, Flags, Group, Keys, KeysRun, Run, Spec, TABLE};
+use annulet_commands::{BlockingSpec, EventClass, Flags, Group, Keys, KeysRun, Run, Spec, TABLE};
 use annulet_resp::Args;
 use annulet_ring::Slot;
 use smallvec::SmallVec;
@@ -34,7 +34,7 @@ impl KeysCommand {
     /// `None` when the command does not work on the keys among its arguments.
     pub(crate) fn of(spec: &Spec) -> Option<Self> {
         match spec.run {
-            Run::Keys(run) | Run::Split { run, .. } | Run::Blocking(Blocking { run, .. }) => {
+            Run::Keys(run) | Run::Split { run, .. } | Run::Blocking(BlockingSpec { run, .. }) => {
                 let is_measured = !spec.is_short();
                 let number = annulet_commands::number(spec);
                 let may_wait = matches!(spec.run, Run::Blocking(_));
@@ -54,7 +54,6 @@ impl KeysCommand {
             }
             Run::Session(_)
             | Run::Slots { .. }
-            | Run::Lcs
             | Run::Scan
             | Run::Transaction(_)
             | Run::PubSub(_) => None,
@@ -84,7 +83,7 @@ impl KeysCommand {
     #[cold]
     pub(crate) fn has_many(self, args: Args<'_>) -> bool {
         let spec = TABLE[self.number];
-        self.may_be_put_off && spec.keys.is_single() && args.len() > spec.words_at_once_max()
+        self.may_be_put_off && spec.keys.is_single() && spec.is_slow_with(args.len())
     }
 
     /// Returns whether the command occupies its slots if it takes long: what it changes depends on what its keys hold. Others run on

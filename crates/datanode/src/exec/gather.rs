@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulet_commands::{Gather, Run, Spec};
+use annulet_commands::{PartialResult, Run, Spec};
 use annulet_net::{clock, random};
 use annulet_resp::Args;
 use annulet_ring::SlotSet;
@@ -29,7 +29,7 @@ pub(crate) struct PartialGather {
     /// Slots that are frozen or in doubt: it may run on them soon.
     pub(crate) closed: SlotSet,
     /// The results from the slots in `done`.
-    pub(crate) gather: Gather,
+    pub(crate) gather: PartialResult,
 }
 
 /// Runs a cluster-wide command on those of `slots` that this node may use, with pauses for other work. `progress` takes

@@ -4,7 +4,9 @@
 //! belongs together, then [`LockedSlots::finish`].
 
 use annulet_cluster::slot::{Access, Slot as SlotRole};
-use annulet_commands::{Allowance, Context, Events, Message, Outcome, TABLE};
+use annulet_commands::{
+    CommandTable, Context, EventCollector, ExecutionLimits, Outcome, PubSubMessage, TABLE,
+};
 use annulet_net::clock;
 use annulet_resp::{Args, Reply, Version};
 use annulet_ring::Slot;
@@ -48,9 +50,9 @@ pub(crate) struct LockedSlots<'n> {
     /// The locked slots, in ascending order.
     guards: SmallVec<[SlotGuard<'n, SlotRole>; 1]>,
     /// Messages that are published before the slots are unlocked, so that those of later commands come after them.
-    messages: Vec<Message>,
+    messages: Vec<PubSubMessage>,
     /// Events of the keys, while keyspace notifications are on.
-    events: Option<Box<Events>>,
+    events: Option<Box<EventCollector>>,
     /// Keeps other commands from waiting for the locks, if the unit may take long.
     hold: Option<Box<BusyGuard<'n>>>,
 }
@@ -149,7 +151,7 @@ impl<'n> LockedSlots<'n> {
                 guards => Context::new(now, db, guards.iter_mut().map(SlotGuard::entries)),
             };
             if command.runs_others {
-                let allowance = Allowance {
+                let allowance = ExecutionLimits {
                     is_out_of_memory: command.is_out_of_memory,
                     entry_bytes_max: context.entry_bytes().saturating_add(growth_bytes_max(node)),
                     clock: recent_cpu_micros,
@@ -157,7 +159,7 @@ impl<'n> LockedSlots<'n> {
                     micros_max: COMPUTING_MICROS_MAX,
                     random: annulet_net::random::u64,
                 };
-                context.set_scripts(&node.scripts);
+                context.enable_nested_calls(&CommandTable, &node.scripts);
                 // Rate limiters make unique names of the time in scripts.
                 context.limit(allowance, clock::unix_micros());
                 context.count_receivers_with(&*node.channels);
@@ -342,7 +344,7 @@ fn keys_in<'a>(
 fn queue_events(
     node: &Node,
     guards: &mut [SlotGuard<'_, SlotRole>],
-    events: Option<Box<Events>>,
+    events: Option<Box<EventCollector>>,
     changed: Vec<KeyChange>,
 ) -> Vec<KeyChange> {
     if !node.key_events.is_on() {
@@ -393,7 +395,7 @@ fn run_in(
     command: KeysCommand,
     args: Args<'_>,
     reply: &mut Reply<'_>,
-    (messages, events): (&mut Vec<Message>, &mut Option<Box<Events>>),
+    (messages, events): (&mut Vec<PubSubMessage>, &mut Option<Box<EventCollector>>),
     run: impl FnOnce(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Outcome,
 ) -> CallStats {
     let stats = &node.stats;
@@ -402,7 +404,7 @@ fn run_in(
     }
     context.set_maxmemory(node.memory.max());
     if command.may_be_put_off {
-        context.put_off_long();
+        context.limit_cost();
     }
     if command.is_measured && !command.write {
         reply.limit(node.memory.read_reply_bytes_max());
@@ -415,7 +417,7 @@ fn run_in(
     let mut is_put_off = false;
     if let Err(error) = &outcome {
         reply.truncate(start);
-        is_put_off = context.is_put_off();
+        is_put_off = matches!(error, annulet_resp::Error::NeedsOffload);
         if !is_put_off {
             reply.error(error);
             stats.errors.add(error);
@@ -429,7 +431,7 @@ fn run_in(
         }
         *events = Some(collected);
     }
-    if let Some((published, calls)) = context.take_inner().filter(|_| !is_put_off) {
+    if let Some((published, calls)) = context.take_nested().filter(|_| !is_put_off) {
         messages.extend(published);
         calls.into_iter().for_each(|inner| stats.count_inner(inner));
     }

@@ -1,7 +1,7 @@
 //! Runs a command on the slots of this node, or returns why it cannot run here now.
 
 use annulet_cluster::slot::Access;
-use annulet_commands::{Gather, Run, SlotContext, Spec, Transfer};
+use annulet_commands::{CrossDbTransfer, PartialResult, Run, SlotContext, Spec};
 use annulet_resp::{Args, Attached, Error, OwnedArgs, Reply, Version, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
@@ -52,7 +52,8 @@ pub(crate) fn slots_of(spec: &Spec, db: Db, args: Args<'_>) -> Slots {
     if let Some(slot) = db.slot() {
         // Also for a command without keys, such as a script.
         let mut slots = Slots::from_slice(&[slot]);
-        if let Some(other) = Transfer::parse(spec, args, db).and_then(|it| it.target.slot()) {
+        if let Some(other) = CrossDbTransfer::parse(spec, args, db).and_then(|it| it.target.slot())
+        {
             slots.push(other);
             slots.sort_unstable();
         }
@@ -183,7 +184,7 @@ pub(crate) fn run_slot(
     (db, now, random): (Db, UnixMillis, u64),
     args: Args<'_>,
     (slot, position): (Slot, u64),
-    gather: &mut Gather,
+    gather: &mut PartialResult,
 ) -> Result<Option<u64>, Hurdle> {
     let Run::Slots { slot: run, .. } = spec.run else { return Err(Hurdle::Elsewhere) };
     let mut guard = node.lock(slot).ok_or(Hurdle::Occupied)?;

@@ -1,7 +1,7 @@
 //! Runs a part of a scan on the slots of this node.
 
 use annulet_cluster::slot::Access;
-use annulet_commands::{Scan, Scanned, SlotContext};
+use annulet_commands::{ScanArgs, ScanPage, SlotContext};
 use annulet_net::clock;
 use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
@@ -17,9 +17,9 @@ const COMPARED_BYTES_MAX: usize = 64 * 1024;
 pub(crate) async fn scan_local(
     node: &Node,
     db: Db,
-    scan: &Scan<'_>,
+    scan: &ScanArgs<'_>,
     last: Slot,
-    scanned: &mut Scanned,
+    scanned: &mut ScanPage,
 ) -> Access {
     let now = UnixMillis(clock::unix_millis());
     let mut stretch = TimeSlice::new();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use annulet_cluster::message::Addresses;
 use annulet_commands::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Outcome,
-    ScriptCache, Server, SlowCommand, Unblocked,
+    ScriptCache, Server, SlowLogEntry, UnblockMode,
 };
 use annulet_net::{clock, secret};
 use annulet_ring::{NodeRef, Slot, SlotSet};
@@ -106,7 +106,7 @@ impl Server for ServerView<'_> {
         ids.iter().for_each(|id| self.node.clients.close(*id));
     }
 
-    fn unblock(&self, id: u64, by: Unblocked) -> bool {
+    fn unblock(&self, id: u64, by: UnblockMode) -> bool {
         self.node.clients.unblock(id, by)
     }
 
@@ -127,11 +127,11 @@ impl Server for ServerView<'_> {
         metrics::reset(&self.figures());
     }
 
-    fn slow_commands(&self, count_max: usize) -> Vec<SlowCommand> {
+    fn slow_commands(&self, count_max: usize) -> Vec<SlowLogEntry> {
         self.node.stats.slow_log.latest(count_max)
     }
 
-    fn forget_slow_commands(&self) {
+    fn reset_slow_log(&self) {
         self.node.stats.slow_log.clear();
     }
 
@@ -139,7 +139,7 @@ impl Server for ServerView<'_> {
         self.node.stats.spikes.events()
     }
 
-    fn forget_latency_events(&self, is_meant: &dyn Fn(&str) -> bool) -> usize {
+    fn reset_latency_events(&self, is_meant: &dyn Fn(&str) -> bool) -> usize {
         self.node.stats.spikes.forget(is_meant)
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_commands::{CachedScript, Gather, Sha1};
+use annulet_commands::{CachedScript, PartialResult, Sha1};
 use annulet_net::clock;
 use annulet_resp::{Args, write_request};
 use tokio::sync::oneshot;
@@ -44,8 +44,8 @@ pub(crate) fn store(node: &Node, encoded: &[u8]) -> Option<CachedScript> {
 }
 
 /// Answers the frame `SCRIPTS id verb argument...` of another node; `None` if it is malformed.
-pub(crate) fn answer(node: &Node, frame: Args<'_>) -> Option<Gather> {
-    let mut answer = Gather::new();
+pub(crate) fn answer(node: &Node, frame: Args<'_>) -> Option<PartialResult> {
+    let mut answer = PartialResult::new();
     match frame.get(2)? {
         b"STORE" => drop(store(node, frame.get(3)?)),
         b"FLUSH" => node.scripts.flush(),
@@ -74,7 +74,7 @@ pub(crate) async fn broadcast(
     node: &Arc<Node>,
     worker: &Rc<Worker>,
     words: &[&[u8]],
-) -> Vec<Gather> {
+) -> Vec<PartialResult> {
     let requests: Vec<_> = peers(node).iter().map(|peer| send(node, worker, peer, words)).collect();
     let mut answers = Vec::new();
     for request in requests {
@@ -172,7 +172,7 @@ fn send(
     })
 }
 
-async fn receive(request: PendingResponse) -> Option<Gather> {
+async fn receive(request: PendingResponse) -> Option<PartialResult> {
     let PeerResponse::Gathered(parts) = request.word().await else { return None };
-    Gather::decode(&parts.first()?.1)
+    PartialResult::decode(&parts.first()?.1)
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_commands::{Gather, Run, Scan, Scanned, Spec};
+use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, OwnedArgs, Progress, RequestParser};
 use annulet_ring::{NodeRef, SlotSet};
@@ -187,11 +187,11 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
             let request = parse_one(request)?;
             let spec = annulet_commands::resolve(request.as_args()).ok()?;
             let Run::Scan = spec.run else { return None };
-            Scan::parse(request.as_args()).ok()?;
+            ScanArgs::parse(request.as_args()).ok()?;
             let node = Arc::clone(node);
             spawn(deferred, async move |deferred| {
-                let Ok(scan) = Scan::parse(request.as_args()) else { return };
-                let mut scanned = Scanned::at(scan.cursor);
+                let Ok(scan) = ScanArgs::parse(request.as_args()) else { return };
+                let mut scanned = ScanPage::at(scan.cursor);
                 // The cursor in the result shows where it had to stop.
                 scan_local(&node, db, &scan, last, &mut scanned).await;
                 let mut result = Vec::new();
@@ -261,7 +261,7 @@ fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<(
     Some(())
 }
 
-fn answer_gather(id: u64, gather: &Gather, deferred: &DeferredReplies) -> Option<()> {
+fn answer_gather(id: u64, gather: &PartialResult, deferred: &DeferredReplies) -> Option<()> {
     let mut result = Vec::new();
     gather.encode(&mut result);
     let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };

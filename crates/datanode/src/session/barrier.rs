@@ -47,7 +47,7 @@ where
             ended = run(&shared, &command, &mut out) => ended,
         };
         // Other commands are counted where their parts run, or have been counted already.
-        if matches!(head.spec.run, Run::Slots { .. } | Run::Lcs | Run::Scan) {
+        if matches!(head.spec.run, Run::Slots { .. } | Run::Scan) {
             let nanos = clock::monotonic_nanos().saturating_sub(began);
             shared.node.stats.calls.ran(annulet_commands::number(head.spec), nanos, ended.is_err());
         }

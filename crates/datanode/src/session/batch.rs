@@ -8,7 +8,9 @@
 
 use std::sync::Arc;
 
-use annulet_commands::{Flags, Group, Mode, PubSub, Run, Scan, Spec, Transaction, Transfer};
+use annulet_commands::{
+    CrossDbTransfer, Flags, Group, Mode, PubSub, Run, ScanArgs, Spec, Transaction,
+};
 use annulet_net::{LogLimit, clock};
 use annulet_resp::{
     Args, Batch, Error, Foreign, Limits, Progress, ProtocolError, Reply, RequestParser,
@@ -19,7 +21,7 @@ use bytes::{Buf, BytesMut};
 
 use super::chunked::Size;
 use super::shared::Request;
-use super::{Connection, chunked, info, lcs, scan, scatter_gather, scripts, transaction, transfer};
+use super::{Connection, chunked, info, scan, scatter_gather, scripts, transaction, transfer};
 use crate::exec::call::Slots;
 use crate::exec::run;
 use crate::exec::run::{KeysCommand, Ran};
@@ -316,7 +318,7 @@ impl Connection {
                 _ => scripts::cache(node, request),
             }
         }
-        let transfers = db.is_unsharded() && Transfer::parse(spec, args, db).is_some();
+        let transfers = db.is_unsharded() && CrossDbTransfer::parse(spec, args, db).is_some();
         if let Some(command) = KeysCommand::of(spec).filter(|_| !transfers) {
             let command = command.sent_by(self.session.id);
             let now = UnixMillis(now_micros / 1000);
@@ -367,7 +369,7 @@ impl Connection {
 
     /// Runs a command that involves other nodes or takes long, exclusively.
     fn spread(&mut self, node: &Arc<Node>, request: Request<'_>) -> BatchFlow {
-        let Request { spec, args, db, .. } = request;
+        let Request { spec, args, .. } = request;
         if let Run::Slots { check, .. } = spec.run {
             if let Err(error) = check(args) {
                 self.fail(&error);
@@ -386,21 +388,13 @@ impl Connection {
                 return BatchFlow::Hold;
             }
             info::spawn(&self.shared, request, &self.local);
-        } else if let Run::Lcs = spec.run {
-            if let Err(error) = lcs::check(args, db) {
-                self.fail(&error);
-            } else if !self.shared.is_idle() {
-                return BatchFlow::Hold;
-            } else {
-                lcs::spawn(&self.shared, request);
-            }
         } else if let Run::PubSub(command) = spec.run {
             if !self.shared.is_idle() {
                 return BatchFlow::Hold;
             }
             return self.pub_sub(node, command, request);
         } else if let Run::Scan = spec.run {
-            if let Err(error) = Scan::parse(args) {
+            if let Err(error) = ScanArgs::parse(args) {
                 self.fail(&error);
             } else if !self.shared.is_idle() {
                 return BatchFlow::Hold;

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::rc::Rc;
 
-use annulet_commands::{Blocking, Run, Spec, Unblocked};
+use annulet_commands::{BlockingSpec, Run, Spec, UnblockMode};
 use annulet_net::{clock, random};
 use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
 use annulet_ring::Slot;
@@ -64,7 +64,7 @@ impl Connection {
 /// Returns the client's timeout in milliseconds: 0 for no limit, `None` if the command does not block.
 fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
     match spec.run {
-        Run::Blocking(Blocking { timeout, .. }) => timeout(args),
+        Run::Blocking(BlockingSpec { timeout, .. }) => timeout(args),
         _ => Ok(None),
     }
 }
@@ -112,9 +112,9 @@ async fn run(
             return Ok(());
         }
         match blocking.unblocked() {
-            Some(Unblocked::WithError) => return Err(Error::Unblocked),
+            Some(UnblockMode::WithError) => return Err(Error::Unblocked),
             None if !has_run || now < deadline => {}
-            Some(Unblocked::AsTimeout) | None => {
+            Some(UnblockMode::AsTimeout) | None => {
                 Reply::new(out, command.head.version).null_array();
                 return Ok(());
             }

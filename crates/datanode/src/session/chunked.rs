@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use annulet_commands::{Merge, Mode, Run, Spec};
+use annulet_commands::{MergePolicy, Mode, Run, Spec};
 use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
@@ -68,7 +68,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let split = SplitRequest { head: command.head, args: command.args.as_args(), deadline: 0 };
         check_slot(shared, &split).await?;
         match command.head.spec.run {
-            Run::Split { merge: Merge::Values, .. } => {
+            Run::Split { merge: MergePolicy::Values, .. } => {
                 read(shared, split, command.place, out).await
             }
             _ => write(shared, split, out).await,

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use annulet_commands::{Flags, Group, Run, SessionContext, Spec, Transaction, exec_abort};
+use annulet_commands::{
+    CommandTable, Flags, Group, Run, SessionContext, Spec, Transaction, exec_abort,
+};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
@@ -47,8 +49,12 @@ impl Connection {
         let (number, may_be_long) = (annulet_commands::number(spec), !spec.is_short());
         let began = node.stats.calls.begin(number, may_be_long);
         let server = ServerView::new(node, self.shared.mode, &self.local);
-        let mut context =
-            SessionContext { now_micros, session: &mut self.session, server: &server };
+        let mut context = SessionContext {
+            now_micros,
+            session: &mut self.session,
+            server: &server,
+            dispatcher: &CommandTable,
+        };
         let mut replies = self.shared.replies.borrow_mut();
         let mut aside = BytesMut::new();
         let out = if replies.is_empty() { &mut self.socket.output } else { &mut aside };
@@ -115,8 +121,12 @@ pub(super) async fn run_deferred(
         let server = ServerView::new(&shared.node, shared.mode, local);
         let mut out = BytesMut::new();
         let mut reply = Reply::new(&mut out, session.version);
-        let mut context =
-            SessionContext { now_micros: clock::unix_micros(), session, server: &server };
+        let mut context = SessionContext {
+            now_micros: clock::unix_micros(),
+            session,
+            server: &server,
+            dispatcher: &CommandTable,
+        };
         run(&mut context, args.as_args(), &mut reply)?;
         let change = server.change.take();
         connection.update_record();

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use annulet_commands::{Merge, Run};
+use annulet_commands::{MergePolicy, Run};
 use annulet_resp::{Error, Reply};
 
 /// The merged replies so far.
@@ -24,16 +24,15 @@ impl MergedReply {
     /// Creates an empty result for these of the command's keys.
     pub(super) fn new(run: &Run, keys: Range<usize>) -> Self {
         match run {
-            Run::Split { merge: Merge::Sum, .. } => Self::Sum(0),
-            Run::Split { merge: Merge::Values, .. } => {
+            Run::Split { merge: MergePolicy::Sum, .. } => Self::Sum(0),
+            Run::Split { merge: MergePolicy::Values, .. } => {
                 Self::Values { first: keys.start, values: vec![Vec::new(); keys.len()] }
             }
-            Run::Split { merge: Merge::Ok, .. }
+            Run::Split { merge: MergePolicy::Ok, .. }
             | Run::Keys(_)
             | Run::Blocking(_)
             | Run::Session(_)
             | Run::Slots { .. }
-            | Run::Lcs
             | Run::Scan
             | Run::Transaction(_)
             | Run::PubSub(_) => Self::Ok,

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use annulet_cluster::slot::Access;
-use annulet_commands::{Mode, Scan, ScanCursor, Scanned};
+use annulet_commands::{Mode, ScanArgs, ScanCursor, ScanPage};
 use annulet_net::clock;
 use annulet_resp::{Error, Reply, write_request};
 use annulet_ring::Slot;
@@ -34,9 +34,9 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Scanned, Error> {
-    let scan = Scan::parse(command.args.as_args())?;
-    let mut scanned = Scanned::at(scan.cursor);
+async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanPage, Error> {
+    let scan = ScanArgs::parse(command.args.as_args())?;
+    let mut scanned = ScanPage::at(scan.cursor);
     // An unsharded database is in one slot.
     let only = command.head.db.slot();
     if let Some(slot) = only
@@ -83,9 +83,9 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Scann
 async fn go_on(
     shared: &ConnectionState,
     command: &BarrierCommand,
-    scan: &Scan<'_>,
+    scan: &ScanArgs<'_>,
     last: Slot,
-    scanned: &mut Scanned,
+    scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
     let Some(cursor) = scanned.next else { return Ok(WaitReason::Closed) };
     let view = shared.node.view();
@@ -104,7 +104,7 @@ async fn go_on(
     });
     match answer.word().await {
         PeerResponse::Gathered(parts) => {
-            let part = parts.first().and_then(|(_, result)| Scanned::decode(result));
+            let part = parts.first().and_then(|(_, result)| ScanPage::decode(result));
             match part.is_some_and(|part| scanned.advance(&part)) {
                 true => Ok(WaitReason::Closed),
                 false => Err(Error::Other("ERR unexpected reply from another node".to_owned())),
@@ -122,8 +122,8 @@ async fn go_on(
 async fn go_on_for_one(
     shared: &ConnectionState,
     command: &BarrierCommand,
-    scan: &Scan<'_>,
-    scanned: &mut Scanned,
+    scan: &ScanArgs<'_>,
+    scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
     let (node, db) = (&shared.node, command.head.db);
     while scan_local(node, db, scan, Slot::LAST, scanned).await == Access::Elsewhere

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Gather, Mode, Run};
+use annulet_commands::{Mode, PartialResult, Run};
 use annulet_net::clock;
 use annulet_resp::{Error, Reply, write_request};
 use annulet_ring::{Slot, SlotSet};
@@ -31,7 +31,7 @@ const RETRY_PAUSE_MS: u64 = 5;
 /// The slots that are left, and the results so far.
 struct GatherProgress {
     todo: SlotSet,
-    total: Gather,
+    total: PartialResult,
     /// When a slot last answered, or all owners could be reached, in boot milliseconds.
     alive_at: u64,
 }
@@ -64,7 +64,7 @@ pub(super) fn change_settings(shared: &Rc<ConnectionState>, request: Request<'_>
 async fn list(
     shared: &ConnectionState,
     command: &BarrierCommand,
-    gather: &Gather,
+    gather: &PartialResult,
     out: &mut BytesMut,
 ) {
     let version = command.head.version;
@@ -79,10 +79,13 @@ async fn list(
     }
 }
 
-async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Gather, Error> {
+async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<PartialResult, Error> {
     let start = clock::boot_millis();
-    let mut rounds =
-        GatherProgress { todo: slots_of(&command.head), total: Gather::new(), alive_at: start };
+    let mut rounds = GatherProgress {
+        todo: slots_of(&command.head),
+        total: PartialResult::new(),
+        alive_at: start,
+    };
     let mut changes = shared.node.changes();
     loop {
         changes.mark_unchanged();
@@ -177,7 +180,7 @@ fn take(
 ) -> Result<(), Error> {
     let garbled = || Error::Other("ERR unexpected reply from another node".to_owned());
     for (done, result) in parts {
-        let gather = Gather::decode(&result)
+        let gather = PartialResult::decode(&result)
             .filter(|_| done.iter().all(|slot| asked.contains(slot) && rounds.todo.contains(slot)));
         rounds.total.absorb(gather.ok_or_else(garbled)?);
         rounds.todo.difference_with(&done);

@@ -1,6 +1,6 @@
 //! Requests of a client that concern the script caches of all nodes: see [`crate::peer::scripts`].
 
-use annulet_commands::{Killed, ScriptSource, Sha1, Spec};
+use annulet_commands::{KillOutcome, ScriptSource, Sha1, Spec};
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
@@ -29,8 +29,8 @@ pub(super) async fn run(
     match spec.name {
         "script|kill" => {
             let others = scripts::broadcast(node, worker, &[b"KILL"]).await;
-            let others = others.iter().map(|answer| Killed::of_number(answer.count));
-            others.fold(node.scripts.running.kill(), Killed::max).check()?;
+            let others = others.iter().map(|answer| KillOutcome::of_number(answer.count));
+            others.fold(node.scripts.running.kill(), KillOutcome::max).check()?;
             let mut out = BytesMut::new();
             Reply::new(&mut out, Version::default()).ok();
             Ok(out)

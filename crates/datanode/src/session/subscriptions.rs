@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{ChannelKind, Glob, Group, Message, Mode, PubSub, Run, Spec, Transaction};
+use annulet_commands::{
+    ChannelKind, Glob, Group, Mode, PubSub, PubSubMessage, Run, Spec, Transaction,
+};
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
@@ -185,7 +187,7 @@ impl Connection {
 
     fn publish(&mut self, channels: &Channels, kind: ChannelKind, args: Args<'_>) {
         let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
-        let receipt = channels.publish(Message { kind, channel, text }.into());
+        let receipt = channels.publish(PubSubMessage { kind, channel, text }.into());
         self.shared.note_published(receipt.number);
         // Redis Cluster counts the subscribers of one node, which for a sharded channel are all.
         let is_local = self.shared.mode == Mode::Cluster && kind == ChannelKind::Named;

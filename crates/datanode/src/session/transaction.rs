@@ -9,8 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use annulet_commands::{
-    EXEC_PARTS, Group, Mode, Part, PubSub, Run, ScriptSource, Sha1, Spec, Transaction, Transfer,
-    check_flush_within_reach, check_in_transaction, is_script_flush, no_script, only_alone,
+    CrossDbTransfer, EXEC_PARTS, Group, Mode, PubSub, Run, ScriptSource, Sha1, Spec, Transaction,
+    TransactionPart, check_in_transaction, check_nested_flushall, cross_database_error,
+    is_script_flush, no_script,
 };
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
@@ -138,11 +139,11 @@ impl TransactionQueue {
         let mut anywhere = first_key.filter(|key| key.len() <= ROUTING_KEY_BYTES_MAX).cloned();
         let slot = first_key.map(|key| Slot::of_key(key));
         let mut args = OwnedArgs::from_iter([PARTS.name]);
-        let mut add = |key: &[u8], part: Part<'_>| {
+        let mut add = |key: &[u8], part: TransactionPart<'_>| {
             args.push(key);
             args.push(&part.encode());
         };
-        watched.iter().for_each(|it| add(&it.key, Part::Watched(it.watcher)));
+        watched.iter().for_each(|it| add(&it.key, TransactionPart::Watched(it.watcher)));
         for queued in &mut self.commands {
             match queued {
                 QueuedCommand::Keys { key, request } => {
@@ -150,10 +151,12 @@ impl TransactionQueue {
                         Some(key) => key,
                         None => anywhere.get_or_insert_with(|| routing_key(node, slot)),
                     };
-                    add(key, Part::Request(&std::mem::take(request)));
+                    add(key, TransactionPart::Request(&std::mem::take(request)));
                 }
                 QueuedCommand::Split(cut) => {
-                    cut.requests.drain(..).for_each(|(key, part)| add(&key, Part::Request(&part)));
+                    cut.requests
+                        .drain(..)
+                        .for_each(|(key, part)| add(&key, TransactionPart::Request(&part)));
                 }
                 QueuedCommand::Session(..) | QueuedCommand::Unwatch | QueuedCommand::NoScript => {}
             }
@@ -411,9 +414,9 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     if Size::of(spec, args, bytes.len()) == Size::TooLarge {
         return Err(chunked::too_large(spec));
     }
-    check_flush_within_reach(spec, db)?;
-    if Transfer::parse(spec, args, db).is_some() {
-        return Err(only_alone());
+    check_nested_flushall(spec, db)?;
+    if CrossDbTransfer::parse(spec, args, db).is_some() {
+        return Err(cross_database_error());
     }
     let slots = run::slots_of(spec, db, args);
     if slots.len() > 1 {

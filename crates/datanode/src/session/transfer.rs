@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{COPY_TO, MOVE_FROM, MOVE_TO, Spec, Transfer, VALUE, WATCH_KEYS};
+use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, VALUE, WATCH_KEYS};
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
@@ -119,7 +119,8 @@ async fn run_apart(
     let shared = Rc::clone(shared);
     // It goes on when the client has closed its connection: a key that is half moved would stay in both databases.
     let transfer = tokio::task::spawn_local(async move {
-        let transfer = Transfer::parse(head.spec, args.as_args(), head.db).ok_or(Error::Syntax)?;
+        let transfer =
+            CrossDbTransfer::parse(head.spec, args.as_args(), head.db).ok_or(Error::Syntax)?;
         match transfer.moves {
             true => {
                 let watcher = WatchToken { is_strict: true, ..watch::new_watcher(&shared.node) };
@@ -139,7 +140,7 @@ async fn run_apart(
 
 async fn copy_key(
     shared: &ConnectionState,
-    transfer: Transfer<'_>,
+    transfer: CrossDbTransfer<'_>,
     source: Db,
 ) -> Result<bool, Error> {
     let value = ask(shared, &VALUE, source, &[transfer.key]).await?;
@@ -153,11 +154,11 @@ async fn copy_key(
 
 async fn move_key(
     shared: &ConnectionState,
-    transfer: Transfer<'_>,
+    transfer: CrossDbTransfer<'_>,
     source: Db,
     watcher: &[u8],
 ) -> Result<bool, Error> {
-    let Transfer { key, target, .. } = transfer;
+    let CrossDbTransfer { key, target, .. } = transfer;
     for _ in 0..TRIES_MAX {
         // Before the value is read, so that every change after it counts.
         ask(shared, &WATCH_KEYS, source, &[key, watcher]).await?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU16};
 
-use annulet_commands::{EventClass, EventClasses, Events, KeyEvent};
+use annulet_commands::{EventClass, EventClasses, EventCollector, KeyEvent};
 use annulet_store::{Db, Entries};
 
 use super::pubsub::{Audience, Channels, Publication};
@@ -45,8 +45,8 @@ impl KeyEvents {
     }
 
     /// Returns an empty collection of events.
-    pub(crate) fn collect(&self) -> Box<Events> {
-        Box::new(Events::of(self.classes()))
+    pub(crate) fn collect(&self) -> Box<EventCollector> {
+        Box::new(EventCollector::of(self.classes()))
     }
 
     /// Queues events for their subscribers. The slots of their keys must be locked.

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use annulet_commands::{ChannelKind, Glob, Message, Mode, ReceiverCounter};
+use annulet_commands::{ChannelKind, Glob, Mode, PubSubMessage, ReceiverCounter};
 use annulet_net::clock;
 use annulet_ring::NodeRef;
 use parking_lot::Mutex;
@@ -98,7 +98,7 @@ impl PubSubState {
 }
 
 impl ReceiverCounter for Channels {
-    fn receivers(&self, Message { kind, channel, .. }: &Message) -> u64 {
+    fn receivers(&self, PubSubMessage { kind, channel, .. }: &PubSubMessage) -> u64 {
         let state = self.state.lock();
         let local = state.subscribers.matching(*kind, channel).flat_map(|found| found.value);
         let remote = state.peers.values().map(|peer| peer.counts.receivers(*kind, channel));
@@ -174,7 +174,7 @@ impl Channels {
 
     /// Publishes the messages of a script or transaction. Returns the highest [number](PublishReceipt::number).
     #[cold]
-    pub(crate) fn publish_all(&self, messages: Vec<Message>) -> u64 {
+    pub(crate) fn publish_all(&self, messages: Vec<PubSubMessage>) -> u64 {
         messages.into_iter().map(|it| self.publish(it.into()).number).max().unwrap_or_default()
     }
 

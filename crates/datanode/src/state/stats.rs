@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::message::DatabaseLoad;
-use annulet_commands::InnerCalls;
+use annulet_commands::NestedCallStats;
 use annulet_net::clock;
 
 pub(crate) use self::calls::{Calls, CommandFigures, set_worker};
@@ -221,7 +221,7 @@ impl Stats {
 
     /// Counts the commands that a transaction or a script has called.
     #[cold]
-    pub(crate) fn count_inner(&self, inner: InnerCalls) {
+    pub(crate) fn count_inner(&self, inner: NestedCallStats) {
         self.calls.count(inner.number, inner.count);
         for (code, count) in inner.errors {
             self.calls.fail(inner.number, count);

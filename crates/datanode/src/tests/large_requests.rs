@@ -1,6 +1,6 @@
 //! Tests of very large commands: they get a complete reply, and other clients are served meanwhile.
 
-use annulet_commands::{ChannelKind, Message};
+use annulet_commands::{ChannelKind, PubSubMessage};
 use annulet_net::process;
 
 use super::*;
@@ -92,7 +92,7 @@ async fn a_message_takes_memory_once_however_many_clients_do_not_read_it() {
     let before = process::resident_bytes();
     for _ in 0..8 {
         let (kind, channel, text) = (ChannelKind::Named, b"news".to_vec(), vec![b'x'; 2_000_000]);
-        member.node.channels.publish(Message { kind, channel, text }.into());
+        member.node.channels.publish(PubSubMessage { kind, channel, text }.into());
     }
     for client in &mut subscribers {
         client.receives(b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2000000\r\nxxx").await;
@@ -163,7 +163,7 @@ async fn leave_with_subscriptions(member: &Member) -> Vec<usize> {
     assert_eq!(subscribed(), CHANNELS);
     drop(leaving);
     let channel = b"9999".to_vec();
-    let last = Message { kind: ChannelKind::Named, channel, text: Vec::new() };
+    let last = PubSubMessage { kind: ChannelKind::Named, channel, text: Vec::new() };
     let mut seen = Vec::new();
     while subscribed() > 0 {
         other.send(OPEN).await;

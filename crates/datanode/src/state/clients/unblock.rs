@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use annulet_commands::Unblocked;
+use annulet_commands::UnblockMode;
 
 use super::{Client, Clients};
 use crate::util::notify::{CancelGuard, Cancellation};
@@ -16,7 +16,7 @@ pub(super) enum BlockState {
     /// The command waits until the guard is dropped.
     Waiting { _guard: CancelGuard },
     /// The command was cancelled, and the owner of its slot has not confirmed that yet. `None`: the connection closes.
-    Cancelled(Option<Unblocked>),
+    Cancelled(Option<UnblockMode>),
 }
 
 /// A client's blocking command, which can be cancelled until this is dropped.
@@ -33,7 +33,7 @@ impl Client {
     }
 
     /// Cancels the blocking command of the client; with `None` it gets no reply. Returns false if the client does not wait.
-    pub(crate) fn unblock(&self, by: Option<Unblocked>) -> bool {
+    pub(crate) fn unblock(&self, by: Option<UnblockMode>) -> bool {
         let mut state = self.unblock.lock();
         let is_waiting = matches!(*state, BlockState::Waiting { .. });
         if is_waiting {
@@ -45,7 +45,7 @@ impl Client {
 
 impl BlockingCommand<'_> {
     /// Returns how CLIENT UNBLOCK has ended the command, if it has.
-    pub(crate) fn unblocked(&self) -> Option<Unblocked> {
+    pub(crate) fn unblocked(&self) -> Option<UnblockMode> {
         match *self.client.unblock.lock() {
             BlockState::Cancelled(by) => by,
             BlockState::Idle | BlockState::Waiting { .. } => None,
@@ -75,7 +75,7 @@ impl Clients {
     }
 
     /// Ends the blocking command of a connection. Returns false if there is no such connection or it does not wait.
-    pub(crate) fn unblock(&self, id: u64, by: Unblocked) -> bool {
+    pub(crate) fn unblock(&self, id: u64, by: UnblockMode) -> bool {
         let client = self.open.lock().clients.get(&id).cloned();
         client.is_some_and(|client| client.unblock(Some(by)))
     }

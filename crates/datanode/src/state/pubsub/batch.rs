@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use annulet_commands::{ChannelKind, Message};
+use annulet_commands::{ChannelKind, PubSubMessage};
 use annulet_resp::{Args, write_request};
 use bytes::BytesMut;
 
@@ -48,8 +48,8 @@ pub(crate) struct Publication {
     pub(crate) text: Vec<u8>,
 }
 
-impl From<Message> for Publication {
-    fn from(Message { kind, channel, text }: Message) -> Self {
+impl From<PubSubMessage> for Publication {
+    fn from(PubSubMessage { kind, channel, text }: PubSubMessage) -> Self {
         let is_sharded = kind == ChannelKind::Sharded;
         let audience = if is_sharded { Audience::ShardChannel } else { Audience::Channel };
         Self { audience, channel, text }

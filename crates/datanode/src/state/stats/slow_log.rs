@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use annulet_commands::SlowCommand;
+use annulet_commands::SlowLogEntry;
 use annulet_resp::Args;
 use parking_lot::Mutex;
 
@@ -27,7 +27,7 @@ struct Entries {
     /// The number of entries added so far, which is the id of the next one.
     issued: u64,
     /// Entries, latest first.
-    latest: VecDeque<SlowCommand>,
+    latest: VecDeque<SlowLogEntry>,
 }
 
 impl Default for SlowLog {
@@ -59,13 +59,13 @@ impl SlowLog {
         let mut entries = self.entries.lock();
         let id = entries.issued;
         entries.issued += 1;
-        let entry = SlowCommand { id, at_seconds: now_seconds, micros, args, client, client_name };
+        let entry = SlowLogEntry { id, at_seconds: now_seconds, micros, args, client, client_name };
         entries.latest.push_front(entry);
         entries.latest.truncate(self.len_max.load(Relaxed));
     }
 
     /// Returns the latest entries, latest first.
-    pub(crate) fn latest(&self, count_max: usize) -> Vec<SlowCommand> {
+    pub(crate) fn latest(&self, count_max: usize) -> Vec<SlowLogEntry> {
         self.entries.lock().latest.iter().take(count_max).cloned().collect()
     }
 
