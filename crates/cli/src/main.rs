@@ -24,8 +24,8 @@ use error::{CliError, CliResult};
 const CONTROL_THREADS: usize = 2;
 
 fn main() -> ExitCode {
-    annulet_net::process::ask_allocator(allocator::stats);
-    annulet_net::process::release_with(allocator::release);
+    annulet_net::process::set_allocator_stats_hook(allocator::stats);
+    annulet_net::process::set_release_hook(allocator::release);
     let cli = Cli::parse();
     match logging::start(&cli.log_level).and_then(|()| run(cli.command)) {
         Ok(()) => ExitCode::SUCCESS,

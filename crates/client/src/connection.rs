@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use std::{fmt, io};
 
-use annulet_net::secret::{CLIENT_IDENTITY, Caller, Secret};
+use annulet_net::secret::{CLIENT_IDENTITY, ClientHandshake, Secret};
 use annulet_net::tcp::{self, TcpStream};
 use annulet_resp::write_request;
 use bytes::BytesMut;
@@ -128,7 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let refused = |reason: String| {
             CallError::Server(ServerError { code: "REFUSED".to_owned(), message: reason })
         };
-        let mut caller = Caller::new(secret.clone(), CLIENT_IDENTITY);
+        let mut caller = ClientHandshake::new(secret.clone(), CLIENT_IDENTITY);
         let answer = self.call(&caller.challenge()).await?;
         let proof = caller.prove(&words(&answer)).map_err(refused)?;
         let answer = self.call(&proof).await?;

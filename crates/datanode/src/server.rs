@@ -3,4 +3,3 @@
 pub(crate) mod handshake;
 pub(crate) mod ports;
 pub(crate) mod start;
-pub(crate) mod strangers;

@@ -84,7 +84,7 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
     let (remote, local) = (address(stream.peer_addr()), address(stream.local_addr()));
     let mut session = Session::new(node.clients.next_id(), remote, local, now_micros);
     session.db = mode.first_db();
-    session.fd = tcp::number(&stream);
+    session.fd = tcp::descriptor(&stream);
     session.authenticated = node.config.requirepass.is_none();
     crate::state::stats::add(&node.stats.connections_received, 1);
     let is_stranger = !stream.peer_addr().is_ok_and(|a| a.ip().to_canonical().is_loopback());

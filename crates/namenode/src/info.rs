@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use annulet_net::http::Page;
+use annulet_net::http::Response;
 use annulet_net::{clock, process};
 use annulet_resp::metrics::{Exposition, Lines, Metric};
 
@@ -101,19 +101,19 @@ pub(crate) fn text(figures: &Figures, wanted: &[String]) -> String {
 }
 
 /// Returns the function that answers the requests of the metrics port by path.
-pub(crate) fn pages(shared: &Arc<Shared>) -> impl Fn(&str) -> Option<Page> + use<> {
+pub(crate) fn pages(shared: &Arc<Shared>) -> impl Fn(&str) -> Option<Response> + use<> {
     let shared = Arc::clone(shared);
     move |path| match path {
         "/metrics" => {
             let (figures, mut exposition) = (Figures::new(&shared), Exposition::default());
             let rows = SECTIONS.iter().flat_map(|(_, rows)| rows.iter());
             rows.for_each(|row| row.write_sample(&figures, 0, &mut exposition));
-            Some(Page::found(exposition.into_text()))
+            Some(Response::ok(exposition.into_text()))
         }
         "/readyz" if shared.published.is_degraded() => {
-            Some(Page::unavailable("the store takes no writes; see the log\n"))
+            Some(Response::unavailable("the store takes no writes; see the log\n"))
         }
-        "/healthz" | "/readyz" => Some(Page::found("ok\n")),
+        "/healthz" | "/readyz" => Some(Response::ok("ok\n")),
         _ => None,
     }
 }

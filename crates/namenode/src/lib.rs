@@ -17,7 +17,6 @@ mod control;
 mod info;
 mod machine;
 mod published;
-mod seats;
 mod server;
 mod session;
 mod store;

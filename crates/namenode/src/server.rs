@@ -3,13 +3,13 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use annulet_cluster::naming::{Decision, Event, LinkId, Naming, Stored};
 use annulet_net::secret::Secret;
 use annulet_net::tcp::{TcpListener, TcpStream};
-use annulet_net::{clock, http, process, random, task, tcp};
+use annulet_net::{ConnectionLimiter, clock, http, process, random, task, tcp};
 use annulet_resp::{Error, Reply, Version};
 use annulet_ring::Generation;
 use bytes::BytesMut;
@@ -19,11 +19,12 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::machine::{Desk, INBOX_INPUTS_MAX, Input, Machine};
 use crate::published::Published;
-use crate::seats::Seats;
 use crate::{Config, MetaStore, StoreError, info, session};
 
 /// How often the machine gets a tick.
 const TICK: Duration = Duration::from_millis(50);
+/// The largest number of unauthenticated connections.
+const UNAUTHENTICATED_MAX: usize = 512;
 /// Pause after an accept that failed, mostly because there are no file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -52,7 +53,12 @@ pub(crate) struct Shared {
     pub(crate) started_ms: u64,
     links: AtomicU64,
     sessions: AtomicU64,
-    seats: Arc<Seats>,
+    /// Connections that have not authenticated or, without a secret, have not sent a request.
+    unauthenticated: ConnectionLimiter,
+    /// The number of all other connections.
+    pub(crate) authenticated: AtomicUsize,
+    /// The limit for `authenticated`, which only DataNodes may exceed.
+    pub(crate) authenticated_max: usize,
 }
 
 impl Shared {
@@ -65,7 +71,7 @@ impl Shared {
     }
 
     pub(crate) fn connections(&self) -> usize {
-        self.seats.count()
+        self.unauthenticated.count() + self.authenticated.load(Ordering::Relaxed)
     }
 }
 
@@ -119,6 +125,14 @@ impl NameNode {
             machine.naming.cluster_id(),
             machine.naming.generation()
         );
+        let ceiling = process::connections_max();
+        let unauthenticated_max = UNAUTHENTICATED_MAX.min(ceiling / 4);
+        let authenticated_max = config.connections_max.min(ceiling - unauthenticated_max);
+        if authenticated_max < config.connections_max {
+            tracing::warn!(
+                "maxclients is reduced to {authenticated_max} by the limit of open files; raise it with ulimit -n or LimitNOFILE"
+            );
+        }
         let shared = Arc::new(Shared {
             inbox,
             published,
@@ -127,7 +141,9 @@ impl NameNode {
             started_ms: clock::boot_millis(),
             links: AtomicU64::new(0),
             sessions: AtomicU64::new(0),
-            seats: Arc::new(seats(config.connections_max)),
+            unauthenticated: ConnectionLimiter::new(unauthenticated_max),
+            authenticated: AtomicUsize::new(0),
+            authenticated_max,
         });
         if let Some(port) = metrics {
             http::serve(port, stop.subscribe(), info::pages(&shared))?;
@@ -164,18 +180,6 @@ impl Drop for NameNode {
     fn drop(&mut self) {
         self.stop.send_replace(true);
     }
-}
-
-/// Creates the limits for connections from the settings and the limit of open files.
-fn seats(connections_max: usize) -> Seats {
-    let seats = Seats::new(connections_max, process::connections_max());
-    if seats.known_max() < connections_max {
-        tracing::warn!(
-            "at most {} connections instead of {connections_max}: the system allows this process no more open files (ulimit -n, LimitNOFILE)",
-            seats.known_max()
-        );
-    }
-    seats
 }
 
 /// Reads the store, or gives a new one its identity, and stores the generation of this start.
@@ -255,18 +259,21 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 
 fn admit(shared: &Arc<Shared>, sessions: &mut JoinSet<()>, stream: TcpStream) {
     // With a secret, the new connection may belong to a node, which is always accepted.
-    if shared.secret.is_none() && shared.seats.is_full() {
+    if shared.secret.is_none()
+        && shared.authenticated.load(Ordering::Relaxed) >= shared.authenticated_max
+    {
         return drop(sessions.spawn(refuse(stream)));
     }
     let address =
         stream.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
-    let (seat, gives_way) = shared.seats.enter(address);
+    let permit = shared.unauthenticated.acquire(address);
+    let revoked = permit.revoked();
     let shared = Arc::clone(shared);
     sessions.spawn(async move {
         tokio::select! {
             biased;
-            Ok(()) = gives_way => {}
-            () = session::run(shared, stream, seat) => {}
+            () = revoked => {}
+            () = session::run(shared, stream, permit) => {}
         }
     });
 }

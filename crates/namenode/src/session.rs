@@ -2,12 +2,13 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::{Refusal, Registration, ToNode};
-use annulet_net::secret::{self, Doorkeeper};
+use annulet_net::secret::{self, ServerHandshake};
 use annulet_net::tcp::{OwnedWriteHalf, TcpStream};
-use annulet_net::{FrameError, FrameReader, FrameWriter, LogLimit, shown, tcp};
+use annulet_net::{FrameError, FrameReader, FrameWriter, LogRateLimiter, Permit, sanitize, tcp};
 use annulet_resp::{Args, Error, Foreign, Limits, ProtocolError, Reply, Version};
 use annulet_ring::NodeRef;
 use bytes::Bytes;
@@ -17,7 +18,6 @@ use crate::command::{CHANNEL, Command};
 use crate::info::Figures;
 use crate::machine::{Input, Read};
 use crate::published::WATCHER_CHANGES_MAX;
-use crate::seats::Seat;
 use crate::server::Shared;
 use crate::watcher::Watcher;
 use crate::{control, info};
@@ -53,8 +53,8 @@ enum Next {
 struct Session {
     shared: Arc<Shared>,
     id: u64,
-    door: Doorkeeper,
-    seat: Seat,
+    handshake: ServerHandshake,
+    admission: Admission,
     /// Number of wrong secrets so far.
     wrong_tries: u32,
     /// The address of the client, for the log.
@@ -64,21 +64,47 @@ struct Session {
     writer: FrameWriter<OwnedWriteHalf>,
 }
 
+/// Counts a connection as unauthenticated or authenticated, until it is dropped.
+struct Admission {
+    shared: Arc<Shared>,
+    /// `None` once the connection counts as authenticated.
+    permit: Option<Permit>,
+}
+
+impl Admission {
+    /// Counts the connection as authenticated, so that it is not closed for newer ones. False: `maxclients` is reached,
+    /// which does not hold for DataNodes.
+    fn promote(&mut self, is_node: bool) -> bool {
+        let add = |count| (is_node || count < self.shared.authenticated_max).then_some(count + 1);
+        self.permit
+            .take_if(|_| self.shared.authenticated.fetch_update(Relaxed, Relaxed, add).is_ok());
+        self.permit.is_none()
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        if self.permit.is_none() {
+            self.shared.authenticated.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
 /// Serves a connection to its end.
-pub(crate) async fn run(shared: Arc<Shared>, stream: TcpStream, seat: Seat) {
+pub(crate) async fn run(shared: Arc<Shared>, stream: TcpStream, permit: Permit) {
     let caller = stream.peer_addr().map_or_else(|_| "?".to_owned(), |address| address.to_string());
     // Fails only for a broken connection, which the next read notices.
     let _ = tcp::tune(&stream);
     let (read, write) = stream.into_split();
-    let door = Doorkeeper::new(shared.secret.clone());
-    let limits = if door.is_open() { LIMITS } else { STRANGER_LIMITS };
+    let handshake = ServerHandshake::new(shared.secret.clone());
+    let limits = if handshake.is_authenticated() { LIMITS } else { STRANGER_LIMITS };
     let mut reader = FrameReader::new(read, limits);
     let id = shared.next_session();
     let mut session = Session {
+        admission: Admission { shared: Arc::clone(&shared), permit: Some(permit) },
         shared,
         id,
-        door,
-        seat,
+        handshake,
         wrong_tries: 0,
         caller,
         version: Version::default(),
@@ -87,7 +113,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stream: TcpStream, seat: Seat) {
     };
     let mut too_late = pin!(tokio::time::sleep(GREETING_TIMEOUT));
     loop {
-        let was_open = session.door.is_open();
+        let was_open = session.handshake.is_authenticated();
         let next = tokio::select! {
             () = &mut too_late, if !was_open => return session.note_silence(),
             frame = reader.next() => match frame {
@@ -106,7 +132,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stream: TcpStream, seat: Seat) {
                 Next::Stay
             }
         };
-        let is_open = session.door.is_open();
+        let is_open = session.handshake.is_authenticated();
         let flushed = tokio::select! {
             biased;
             flushed = session.writer.flush() => flushed.is_ok(),
@@ -153,13 +179,14 @@ impl Session {
             None => {
                 let command = Command::parse(args);
                 let is_node = matches!(command, Ok(Command::Register(_)));
-                if self.door.is_open() && !self.seat.make_known(is_node) {
+                if self.handshake.is_authenticated() && !self.admission.promote(is_node) {
                     return self.turn_away();
                 }
                 self.answer(command).await
             }
         };
-        match self.door.is_open() && !self.seat.make_known(self.door.is_node()) {
+        match self.handshake.is_authenticated() && !self.admission.promote(self.handshake.is_node())
+        {
             true => self.turn_away(),
             false => next,
         }
@@ -173,7 +200,7 @@ impl Session {
 
     /// Handles a frame of the handshake that proves the cluster secret; `None`: it is another frame.
     fn hear(&mut self, args: Args<'_>) -> Option<Next> {
-        let heard = self.door.hear(args, self.writer.buffer_mut())?;
+        let heard = self.handshake.handle_frame(args, self.writer.buffer_mut())?;
         Some(match heard {
             Ok(()) => Next::Stay,
             Err(reason) => {
@@ -184,9 +211,9 @@ impl Session {
     }
 
     fn note_refusal(&self, reason: &str) {
-        static LOG: LogLimit = LogLimit::new();
-        if let Some(left_out) = LOG.line() {
-            tracing::warn!(caller = %self.caller, left_out, "refused: {}", shown(reason));
+        static LOG: LogRateLimiter = LogRateLimiter::new();
+        if let Some(suppressed) = LOG.check() {
+            tracing::warn!(caller = %self.caller, suppressed, "refused: {}", sanitize(reason));
         }
     }
 
@@ -197,7 +224,9 @@ impl Session {
 
     async fn answer(&mut self, command: Result<Command, Error>) -> Next {
         match command {
-            Ok(command) if !self.door.is_open() && !command.is_allowed_to_strangers() => {
+            Ok(command)
+                if !self.handshake.is_authenticated() && !command.is_allowed_to_strangers() =>
+            {
                 self.reply().error(&Error::NoAuth);
                 Next::Stay
             }
@@ -225,8 +254,10 @@ impl Session {
             Command::Hello { version, password } => {
                 // A caller that has proved the secret may send any password: it is meant for DataNodes.
                 let logged_in = match password {
-                    Some(password) if !self.door.is_open() => self.log_in(&password).await,
-                    _ if self.door.is_open() => Ok(()),
+                    Some(password) if !self.handshake.is_authenticated() => {
+                        self.log_in(&password).await
+                    }
+                    _ if self.handshake.is_authenticated() => Ok(()),
                     _ => Err(Error::HelloWithoutAuth),
                 };
                 match logged_in {
@@ -309,7 +340,7 @@ impl Session {
     fn register(&mut self, registration: Box<Registration>) -> Next {
         let NodeRef { id, inc } = &registration.node;
         let identity = secret::node_identity(registration.cluster_id.as_deref(), id, inc);
-        match self.door.admit(&identity) {
+        match self.handshake.admit(&identity) {
             Ok(()) => Next::ControlLink(registration),
             Err(reason) => {
                 self.note_refusal(&format!("{}: {reason}", registration.node));
@@ -322,7 +353,7 @@ impl Session {
     }
 
     async fn log_in(&mut self, password: &[u8]) -> Result<(), Error> {
-        let Err(reason) = self.door.try_password(password) else { return Ok(()) };
+        let Err(reason) = self.handshake.try_password(password) else { return Ok(()) };
         self.note_refusal(reason);
         self.wrong_tries += 1;
         if self.wrong_tries > QUICK_TRIES_MAX {

@@ -1,4 +1,4 @@
-//! The clocks: wall time for expiry, boot time for time-outs.
+//! The clocks: wall time for expiry, boot time for timeouts.
 
 #[cfg(not(annulet_sim))]
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -19,7 +19,7 @@ pub fn unix_micros() -> u64 {
 
 /// Returns the milliseconds since the machine booted, including suspended time (CLOCK_BOOTTIME).
 ///
-/// Time-outs between machines use it: CLOCK_MONOTONIC stops while a machine sleeps, so that a node could keep a lease
+/// Timeouts between machines use it: CLOCK_MONOTONIC stops while a machine sleeps, so that a node could keep a lease
 /// that has expired long ago.
 #[cfg(not(annulet_sim))]
 pub fn boot_millis() -> u64 {

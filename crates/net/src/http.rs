@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{oneshot, watch};
 
 use crate::task;
-use crate::tcp::{Reserved, TcpListener, TcpStream};
+use crate::tcp::{ReservedPort, TcpListener, TcpStream};
 
 /// The largest size of a request line and its headers.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
@@ -30,14 +30,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub struct Response {
     status: &'static str,
     text: String,
 }
 
-impl Page {
+impl Response {
     /// A response with status 200.
-    pub fn found(text: impl Into<String>) -> Self {
+    pub fn ok(text: impl Into<String>) -> Self {
         Self { status: "200 OK", text: text.into() }
     }
 
@@ -65,10 +65,10 @@ impl Page {
 /// Serves `page(path)` on a thread of its own, until `stop` is true. `None`: there is no such page.
 ///
 /// # Errors
-/// When the operating system gives no thread.
-pub fn serve<P>(port: Reserved, mut stop: watch::Receiver<bool>, page: P) -> io::Result<()>
+/// When the thread cannot be spawned.
+pub fn serve<P>(port: ReservedPort, mut stop: watch::Receiver<bool>, page: P) -> io::Result<()>
 where
-    P: Fn(&str) -> Option<Page> + Send + 'static,
+    P: Fn(&str) -> Option<Response> + Send + 'static,
 {
     task::thread("annulet-http", async move || {
         let listener = match port.listen() {
@@ -85,7 +85,7 @@ where
 
 async fn accept<P>(listener: &TcpListener, page: Rc<P>)
 where
-    P: Fn(&str) -> Option<Page> + 'static,
+    P: Fn(&str) -> Option<Response> + 'static,
 {
     let mut guests = Guests::default();
     loop {
@@ -127,7 +127,7 @@ impl Guests {
 }
 
 /// Reads one request and answers it.
-async fn answer(mut stream: TcpStream, page: &impl Fn(&str) -> Option<Page>) -> io::Result<()> {
+async fn answer(mut stream: TcpStream, page: &impl Fn(&str) -> Option<Response>) -> io::Result<()> {
     let mut request = Vec::new();
     let reply = loop {
         if let Some(reply) = reply(&request, page) {
@@ -147,23 +147,23 @@ async fn answer(mut stream: TcpStream, page: &impl Fn(&str) -> Option<Page>) -> 
 }
 
 /// Returns the answer to a request; `None`: it is not complete.
-fn reply(request: &[u8], page: &impl Fn(&str) -> Option<Page>) -> Option<String> {
+fn reply(request: &[u8], page: &impl Fn(&str) -> Option<Response>) -> Option<String> {
     let is_complete = request.windows(4).any(|end| end == b"\r\n\r\n");
     if !is_complete {
         let is_too_long = request.len() > REQUEST_BYTES_MAX;
         return is_too_long
-            .then(|| Page::refusal("431 Request Header Fields Too Large").encode(true));
+            .then(|| Response::refusal("431 Request Header Fields Too Large").encode(true));
     }
     let line = request.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let words: Vec<&str> = std::str::from_utf8(line).unwrap_or_default().split(' ').collect();
     let (page, with_text) = match words[..] {
         [method @ ("GET" | "HEAD"), target, "HTTP/1.0" | "HTTP/1.1"] => {
             let path = target.split('?').next().unwrap_or_default();
-            let page = page(path).unwrap_or_else(|| Page::refusal("404 Not Found"));
+            let page = page(path).unwrap_or_else(|| Response::refusal("404 Not Found"));
             (page, method == "GET")
         }
-        [_, _, "HTTP/1.0" | "HTTP/1.1"] => (Page::refusal("405 Method Not Allowed"), true),
-        _ => (Page::refusal("400 Bad Request"), true),
+        [_, _, "HTTP/1.0" | "HTTP/1.1"] => (Response::refusal("405 Method Not Allowed"), true),
+        _ => (Response::refusal("400 Bad Request"), true),
     };
     Some(page.encode(with_text))
 }

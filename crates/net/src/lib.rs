@@ -6,6 +6,7 @@ pub mod backoff;
 pub mod clock;
 pub mod frames;
 pub mod http;
+pub mod limiter;
 pub mod log;
 pub mod process;
 pub mod random;
@@ -17,4 +18,5 @@ pub mod tcp;
 
 pub use backoff::Backoff;
 pub use frames::{FrameError, FrameReader, FrameWriter};
-pub use log::{LogLimit, shown};
+pub use limiter::{ConnectionLimiter, Permit};
+pub use log::{LogRateLimiter, sanitize};

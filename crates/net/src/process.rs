@@ -1,4 +1,4 @@
-//! Figures of this process and machine from the operating system and the allocator, for INFO.
+//! Statistics of this process and machine from the operating system and the allocator, for INFO.
 
 mod memory_limit;
 
@@ -32,50 +32,50 @@ pub fn id() -> u32 {
     return crate::sim::host();
 }
 
-type Ask = fn() -> Option<AllocatorStats>;
+type StatsHook = fn() -> Option<AllocatorStats>;
 
-static ASK: OnceLock<Ask> = OnceLock::new();
+static STATS_HOOK: OnceLock<StatsHook> = OnceLock::new();
 /// The latest statistics, with the time at which they were read.
-static ANSWER: Mutex<Option<(u64, AllocatorStats)>> = Mutex::new(None);
+static CACHED_STATS: Mutex<Option<(u64, AllocatorStats)>> = Mutex::new(None);
 
 /// Sets the function that reads the allocator's statistics. The binary calls it, because it chooses the allocator. Only
 /// the first call has an effect.
-pub fn ask_allocator(ask: Ask) {
-    ASK.get_or_init(|| ask);
+pub fn set_allocator_stats_hook(hook: StatsHook) {
+    STATS_HOOK.get_or_init(|| hook);
 }
 
 static RELEASE: OnceLock<fn()> = OnceLock::new();
 
 /// Sets the function that makes the allocator return free memory to the system. Only the first call has an effect.
-pub fn release_with(release: fn()) {
+pub fn set_release_hook(release: fn()) {
     RELEASE.get_or_init(|| release);
 }
 
 /// Returns freed memory to the system at once, instead of when the allocator does so itself. Only whole free pages can
-/// be returned. Does nothing when [`release_with`] was not called.
+/// be returned. Does nothing when [`set_release_hook`] was not called.
 pub fn release_free_memory() {
     if let Some(release) = RELEASE.get() {
         release();
     }
 }
 
-/// Returns the bytes between allocations in the pages that the allocator uses now; 0 when [`ask_allocator`] was not called.
+/// Returns the bytes between allocations in the pages that the allocator uses now; 0 when [`set_allocator_stats_hook`] was not called.
 /// Takes tens of microseconds.
 pub fn fragmentation_bytes() -> u64 {
-    let stats = ASK.get().and_then(|ask| ask());
+    let stats = STATS_HOOK.get().and_then(|hook| hook());
     stats.map_or(0, |stats| stats.active_bytes.saturating_sub(stats.allocated_bytes))
 }
 
-/// Returns the allocator's statistics, which are at most a second old; `None` when [`ask_allocator`] was not called.
+/// Returns the allocator's statistics, which are at most a second old; `None` when [`set_allocator_stats_hook`] was not called.
 pub fn allocator() -> Option<AllocatorStats> {
-    let ask = ASK.get()?;
+    let hook = STATS_HOOK.get()?;
     let now = clock::boot_millis();
-    let mut answer = ANSWER.lock().unwrap_or_else(PoisonError::into_inner);
-    match &*answer {
+    let mut cached = CACHED_STATS.lock().unwrap_or_else(PoisonError::into_inner);
+    match &*cached {
         Some((at, stats)) if now.saturating_sub(*at) < ALLOCATOR_INTERVAL_MS => Some(stats.clone()),
         _ => {
-            let stats = ask()?;
-            *answer = Some((now, stats.clone()));
+            let stats = hook()?;
+            *cached = Some((now, stats.clone()));
             Some(stats)
         }
     }
@@ -97,10 +97,10 @@ pub fn system_memory_bytes() -> u64 {
     kibibytes("/proc/meminfo", "MemTotal:")
 }
 
-/// Open files that a process needs for other things than clients: its ports and stores, links between nodes, moves.
-const OWN_FILES: u64 = 512;
+/// Open files that a process needs for other things than clients: its ports and stores, links between nodes, migrations.
+const RESERVED_FILES: u64 = 512;
 
-/// Returns how many connections this process has room for, each of which is an open file. Raises its limit of open
+/// Returns how many connections this process can open, each of which is an open file. Raises its limit of open
 /// files as far as the system allows.
 pub fn connections_max() -> usize {
     #[cfg(not(annulet_sim))]
@@ -114,12 +114,12 @@ pub fn connections_max() -> usize {
     };
     #[cfg(annulet_sim)]
     let open_files_max = u64::MAX;
-    room_for_connections(open_files_max)
+    connection_limit(open_files_max)
 }
 
 /// Returns the number of connections for a limit of open files. Where the limit is low, half of it is for other files.
-fn room_for_connections(open_files_max: u64) -> usize {
-    usize::try_from(open_files_max - OWN_FILES.min(open_files_max / 2)).unwrap_or(usize::MAX)
+fn connection_limit(open_files_max: u64) -> usize {
+    usize::try_from(open_files_max - RESERVED_FILES.min(open_files_max / 2)).unwrap_or(usize::MAX)
 }
 
 /// Returns the CPU time of this process in seconds, in the program and in the kernel.
@@ -165,8 +165,8 @@ mod tests {
     #[test]
     fn the_allocator_is_asked_once_a_second_at_most() {
         static ASKED: AtomicU64 = AtomicU64::new(0);
-        assert_eq!(allocator(), None, "nobody knows how");
-        ask_allocator(|| {
+        assert_eq!(allocator(), None, "no hook is set");
+        set_allocator_stats_hook(|| {
             let allocated_bytes = ASKED.fetch_add(1, Ordering::Relaxed);
             Some(AllocatorStats { allocated_bytes, ..AllocatorStats::default() })
         });
@@ -183,7 +183,7 @@ mod tests {
         let room =
             [(20_000, 19_488), (1_024, 512), (100, 50), (1, 1), (u64::MAX, usize::MAX - 512)];
         for (open_files_max, connections) in room {
-            assert_eq!(room_for_connections(open_files_max), connections, "{open_files_max}");
+            assert_eq!(connection_limit(open_files_max), connections, "{open_files_max}");
         }
         assert!(connections_max() > 0);
     }

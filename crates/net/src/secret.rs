@@ -134,7 +134,7 @@ impl Secret {
             .map_err(|error| unreadable(error.to_string()))?;
         if text.len() as u64 > SECRET_FILE_BYTES_MAX {
             return Err(unreadable(format!(
-                "more than {SECRET_FILE_BYTES_MAX} bytes are no secret"
+                "the file is larger than {SECRET_FILE_BYTES_MAX} bytes"
             )));
         }
         Self::new(&text)
@@ -142,10 +142,10 @@ impl Secret {
 
     /// Compares a text with the secret, in constant time.
     pub fn is(&self, text: &[u8]) -> bool {
-        same(&self.text, text)
+        constant_time_eq(&self.text, text)
     }
 
-    fn mac(&self, side: Side, nonces: &Nonces, identity: &[u8]) -> Hmac<Sha256> {
+    fn mac(&self, side: HandshakeRole, nonces: &NoncePair, identity: &[u8]) -> Hmac<Sha256> {
         let mut mac =
             Hmac::<Sha256>::new_from_slice(&self.key).expect("a key of any length is good");
         for part in [side.label(), nonces.caller.as_bytes(), nonces.callee.as_bytes(), identity] {
@@ -155,18 +155,24 @@ impl Secret {
         mac
     }
 
-    fn proof(&self, side: Side, nonces: &Nonces, identity: &[u8]) -> String {
+    fn proof(&self, side: HandshakeRole, nonces: &NoncePair, identity: &[u8]) -> String {
         let bytes = self.mac(side, nonces, identity).finalize().into_bytes();
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    fn accepts(&self, side: Side, nonces: &Nonces, identity: &[u8], proof: &[u8]) -> bool {
-        same(self.proof(side, nonces, identity).as_bytes(), proof)
+    fn accepts(
+        &self,
+        side: HandshakeRole,
+        nonces: &NoncePair,
+        identity: &[u8],
+        proof: &[u8],
+    ) -> bool {
+        constant_time_eq(self.proof(side, nonces, identity).as_bytes(), proof)
     }
 }
 
 /// Compares two texts. The duration depends neither on the position of a difference nor on the lengths.
-pub fn same(a: &[u8], b: &[u8]) -> bool {
+pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     Sha256::digest(a).ct_eq(&Sha256::digest(b)).into()
 }
 
@@ -197,12 +203,12 @@ pub fn node_identity(
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Side {
+enum HandshakeRole {
     Caller,
     Callee,
 }
 
-impl Side {
+impl HandshakeRole {
     const fn label(self) -> &'static [u8] {
         match self {
             Self::Caller => b"annulet caller",
@@ -213,7 +219,7 @@ impl Side {
 
 /// The nonces of both sides, which make the proofs of each connection unique.
 #[derive(Debug, Clone, Default)]
-struct Nonces {
+struct NoncePair {
     caller: String,
     callee: String,
 }
@@ -226,18 +232,18 @@ fn is_nonce(word: &[u8]) -> bool {
     word.len() == 32 && word.iter().all(u8::is_ascii_hexdigit)
 }
 
-/// The calling side of one connection.
+/// The connecting side of the handshake.
 #[derive(Debug)]
-pub struct Caller {
+pub struct ClientHandshake {
     secret: Secret,
     identity: String,
-    nonces: Nonces,
+    nonces: NoncePair,
 }
 
-impl Caller {
+impl ClientHandshake {
     /// Creates a caller with this identity.
     pub fn new(secret: Secret, identity: impl Into<String>) -> Self {
-        let nonces = Nonces { caller: nonce(), callee: String::new() };
+        let nonces = NoncePair { caller: nonce(), callee: String::new() };
         Self { secret, identity: identity.into(), nonces }
     }
 
@@ -255,7 +261,8 @@ impl Caller {
             [b"CHALLENGE", theirs] if is_nonce(theirs) => {
                 self.nonces.callee = String::from_utf8_lossy(theirs).into_owned();
                 let identity = self.identity.clone();
-                let proof = self.secret.proof(Side::Caller, &self.nonces, identity.as_bytes());
+                let proof =
+                    self.secret.proof(HandshakeRole::Caller, &self.nonces, identity.as_bytes());
                 Ok(["PROVE".to_owned(), identity, proof])
             }
             _ => Err(refusal(answer)),
@@ -270,7 +277,7 @@ impl Caller {
         match answer {
             [b"PROVED", proof]
                 if self.secret.accepts(
-                    Side::Callee,
+                    HandshakeRole::Callee,
                     &self.nonces,
                     self.identity.as_bytes(),
                     proof,
@@ -278,7 +285,9 @@ impl Caller {
             {
                 Ok(())
             }
-            [b"PROVED", _] => Err("it does not know this cluster's secret".to_owned()),
+            [b"PROVED", _] => {
+                Err("the peer sent an invalid proof of the cluster secret".to_owned())
+            }
             _ => Err(refusal(answer)),
         }
     }
@@ -287,32 +296,33 @@ impl Caller {
 fn refusal(answer: &[&[u8]]) -> String {
     match answer {
         [b"REFUSED", reason] => String::from_utf8_lossy(reason).into_owned(),
-        _ => "it did not answer the challenge; is it a process of this cluster?".to_owned(),
+        _ => "unexpected handshake response; is the peer a process of this cluster?".to_owned(),
     }
 }
 
-/// The called side of one connection: admits only callers that have proved the secret, if there is one.
+/// The accepting side of the handshake: admits only callers that have proved the secret, if there is one.
 #[derive(Debug)]
-pub struct Doorkeeper {
+pub struct ServerHandshake {
     secret: Option<Secret>,
-    nonces: Option<Nonces>,
+    nonces: Option<NoncePair>,
     /// The identity that the caller has proved.
     proven: Option<String>,
 }
 
 /// The reason for refusing a caller without a proof.
-pub const NO_PROOF: &str = "this cluster has a secret and the caller has not proved to know it; give it the same secret_file or ANNULET_SECRET";
+pub const NO_PROOF: &str = "this cluster has a secret and the caller has not authenticated; give it the same secret_file or ANNULET_SECRET";
 const NO_SECRET: &str = "this side has no cluster secret and the caller has one; give both the same secret_file or ANNULET_SECRET";
-const WRONG_SECRET: &str = "the cluster secret of the caller is another one; give both the same secret_file or ANNULET_SECRET";
+const WRONG_SECRET: &str =
+    "cluster secret mismatch; give both the same secret_file or ANNULET_SECRET";
 
-impl Doorkeeper {
-    /// Creates a doorkeeper for `secret`; without one it admits every caller.
+impl ServerHandshake {
+    /// Creates a handshake for `secret`; without one it admits every caller.
     pub fn new(secret: Option<Secret>) -> Self {
         Self { secret, nonces: None, proven: None }
     }
 
     /// Whether the caller has proved the secret, or needs no proof.
-    pub fn is_open(&self) -> bool {
+    pub fn is_authenticated(&self) -> bool {
         self.secret.is_none() || self.proven.is_some()
     }
 
@@ -344,7 +354,7 @@ impl Doorkeeper {
             (None, _) => Ok(()),
             (Some(_), Some(proven)) if proven == identity => Ok(()),
             (Some(_), Some(proven)) => {
-                Err(format!("the caller has proved to be {proven:?} and goes on as {identity:?}"))
+                Err(format!("the caller authenticated as {proven:?} but claims to be {identity:?}"))
             }
             (Some(_), None) => Err(NO_PROOF.to_owned()),
         }
@@ -354,7 +364,11 @@ impl Doorkeeper {
     ///
     /// # Errors
     /// When the caller is refused, with the reason. The connection must be closed after the answer.
-    pub fn hear(&mut self, args: Args<'_>, out: &mut BytesMut) -> Option<Result<(), String>> {
+    pub fn handle_frame(
+        &mut self,
+        args: Args<'_>,
+        out: &mut BytesMut,
+    ) -> Option<Result<(), String>> {
         let answer = match args.name() {
             b"CHALLENGE" => self.challenged(args),
             b"PROVE" => self.proved(args),
@@ -380,7 +394,7 @@ impl Doorkeeper {
             return Err(NO_SECRET.to_owned());
         }
         let caller = String::from_utf8_lossy(theirs).into_owned();
-        let nonces = Nonces { caller, callee: nonce() };
+        let nonces = NoncePair { caller, callee: nonce() };
         let answer = ["CHALLENGE".to_owned(), nonces.callee.clone()];
         self.nonces = Some(nonces);
         Ok(answer)
@@ -389,16 +403,16 @@ impl Doorkeeper {
     fn proved(&mut self, args: Args<'_>) -> Result<[String; 2], String> {
         // A nonce is valid for one try.
         let (Some(secret), Some(nonces)) = (&self.secret, self.nonces.take()) else {
-            return Err("PROVE comes after CHALLENGE".to_owned());
+            return Err("PROVE without CHALLENGE".to_owned());
         };
         let identity = args.get(1).filter(|identity| identity.len() <= IDENTITY_BYTES_MAX);
         let (Some(identity), Some(proof), 3) = (identity, args.get(2), args.len()) else {
             return Err("PROVE takes an identity and a proof".to_owned());
         };
-        if !secret.accepts(Side::Caller, &nonces, identity, proof) {
+        if !secret.accepts(HandshakeRole::Caller, &nonces, identity, proof) {
             return Err(WRONG_SECRET.to_owned());
         }
-        let answer = secret.proof(Side::Callee, &nonces, identity);
+        let answer = secret.proof(HandshakeRole::Callee, &nonces, identity);
         self.proven = Some(String::from_utf8_lossy(identity).into_owned());
         Ok(["PROVED".to_owned(), answer])
     }

@@ -13,12 +13,12 @@ const BACKGROUND_NICE: i32 = 5;
 
 /// Lowers the priority of this thread.
 #[cfg(not(annulet_sim))]
-fn stand_back() {
+fn lower_priority() {
     // On other systems the call would concern the whole process.
     #[cfg(target_os = "linux")]
     {
-        thread_local! { static STANDS_BACK: std::cell::Cell<bool> = const { std::cell::Cell::new(false) }; }
-        if !STANDS_BACK.replace(true) {
+        thread_local! { static IS_LOWERED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) }; }
+        if !IS_LOWERED.replace(true) {
             // Without it everything works, with higher latencies.
             let _ = rustix::process::nice(BACKGROUND_NICE);
         }
@@ -30,14 +30,14 @@ fn stand_back() {
 /// Linux may be configured to interrupt a thread only when it enters the kernel, or at the timer, which comes every 1
 /// to 10 ms (`PREEMPT_LAZY`). This is the shortest system call. `sched_yield` would also yield to threads with the same
 /// priority.
-pub fn give_way() {
+pub fn preemption_point() {
     #[cfg(all(target_os = "linux", not(annulet_sim)))]
     let _ = rustix::process::getpid();
 }
 
 /// Keeps this thread waiting for a moment, for something that another thread ends soon. `earlier` is the number of earlier calls
 /// for the same event: the first ones take less than a microsecond, the later ones some 50.
-pub fn pause(earlier: u32) {
+pub fn spin_wait(earlier: u32) {
     match earlier {
         0..=5 => (0..1 << earlier).for_each(|_| std::hint::spin_loop()),
         6..=15 => std::thread::yield_now(),
@@ -48,7 +48,7 @@ pub fn pause(earlier: u32) {
 /// Runs `work` like [`thread`], with a lower priority than threads that serve clients.
 ///
 /// # Errors
-/// When the operating system gives no thread.
+/// When the thread cannot be spawned.
 pub fn background_thread<W, F>(name: &str, work: W) -> io::Result<()>
 where
     W: FnOnce() -> F + Send + 'static,
@@ -56,7 +56,7 @@ where
 {
     thread(name, move || {
         #[cfg(not(annulet_sim))]
-        stand_back();
+        lower_priority();
         work()
     })
 }
@@ -65,7 +65,7 @@ where
 /// locally.
 ///
 /// # Errors
-/// When the operating system gives no thread.
+/// When the thread cannot be spawned.
 #[cfg(not(annulet_sim))]
 pub fn thread<W, F>(name: &str, work: W) -> io::Result<()>
 where
@@ -96,7 +96,7 @@ where
 #[cfg(not(annulet_sim))]
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     tokio::task::spawn_blocking(move || {
-        stand_back();
+        lower_priority();
         work()
     })
 }
@@ -116,7 +116,7 @@ pub fn on_new_thread<T: Send + 'static>(
 ) -> Option<T> {
     let thread = std::thread::Builder::new().name(name.to_owned());
     let thread = thread.spawn(move || {
-        stand_back();
+        lower_priority();
         work()
     });
     let thread = thread.ok()?;

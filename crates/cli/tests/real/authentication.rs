@@ -53,7 +53,7 @@ fn nodes_that_know_the_secret_form_a_cluster_and_others_are_refused_on_both_side
     cluster.assert_fair();
     assert_holds(newcomer, "k", 1000);
 
-    for (secret, why) in [(None, "has a secret"), (Some(ANOTHER), "is another one")] {
+    for (secret, why) in [(None, "has a secret"), (Some(ANOTHER), "secret mismatch")] {
         let port = cluster.next_port();
         let told = refusal(start(&cluster, port, secret), 1);
         assert!(told.contains(why) && told.contains("secret_file"), "{told}");

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use annulet_net::secret::Doorkeeper;
+use annulet_net::secret::ServerHandshake;
 use annulet_net::{FrameReader, FrameWriter};
 use annulet_resp::Limits;
 use tokio::io::DuplexStream;
@@ -169,10 +169,11 @@ async fn guard(stream: DuplexStream, secret: Option<Secret>) {
     let (read, write) = tokio::io::split(stream);
     let (mut reader, mut writer) =
         (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
-    let mut door = Doorkeeper::new(secret);
+    let mut handshake = ServerHandshake::new(secret);
     while let Ok(Some(args)) = reader.next().await {
-        if door.hear(args, writer.buffer_mut()).is_none() {
-            let reply: &[u8] = if door.is_open() { b"+in\r\n" } else { b"-NOAUTH\r\n" };
+        if handshake.handle_frame(args, writer.buffer_mut()).is_none() {
+            let reply: &[u8] =
+                if handshake.is_authenticated() { b"+in\r\n" } else { b"-NOAUTH\r\n" };
             writer.buffer_mut().extend_from_slice(reply);
         }
         writer.flush().await.expect("the other side reads");
@@ -193,7 +194,7 @@ fn a_connection_that_proves_the_secret_is_let_in_and_the_secret_is_not_sent() {
 #[test]
 fn a_side_with_another_secret_or_none_is_refused_with_the_reason() {
     for (theirs, why) in
-        [(Some("the secret of somebody else"), "another one"), (None, "no cluster secret")]
+        [(Some("the secret of somebody else"), "secret mismatch"), (None, "no cluster secret")]
     {
         let peer = move |stream| guard(stream, theirs.map(secret));
         with_peer(peer, |mut connection| async move {

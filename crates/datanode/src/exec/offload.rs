@@ -157,7 +157,7 @@ impl Long {
         };
         // This thread serves no client and holds no lock. The simulator has no other thread that could empty the queue.
         while command.is_throttled(node) && !cfg!(annulet_sim) && !*node.stop.borrow() {
-            task::pause(u32::MAX);
+            task::spin_wait(u32::MAX);
         }
         let mut unit = match locked_slots::occupy(node, &self.slots, command.write) {
             Lock::Ready(unit) => unit,

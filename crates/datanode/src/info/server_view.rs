@@ -62,7 +62,7 @@ impl Server for ServerView<'_> {
 
     fn is_password(&self, password: &[u8]) -> Option<bool> {
         let right = self.node.config.requirepass.as_ref()?;
-        Some(secret::same(right.reveal().as_bytes(), password))
+        Some(secret::constant_time_eq(right.reveal().as_bytes(), password))
     }
 
     fn config(&self) -> Vec<(&'static str, String)> {

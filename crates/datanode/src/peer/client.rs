@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::{MemberInfo, PROTOCOL_VERSION};
-use annulet_net::secret::Caller;
+use annulet_net::secret::ClientHandshake;
 use annulet_net::{clock, tcp};
 use annulet_resp::{Args, OwnedArgs, Progress, RequestParser, write_request};
 use annulet_ring::NodeRef;
@@ -448,7 +448,7 @@ pub(crate) async fn open(
     let mut socket = Socket::new(stream);
     let greeting = Greeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.me(), purpose };
     if let Some(secret) = &node.secret {
-        let mut caller = Caller::new(secret.clone(), greeting.identity());
+        let mut caller = ClientHandshake::new(secret.clone(), greeting.identity());
         write_request(&mut socket.output, caller.challenge().map(str::as_bytes));
         let answer = next_frame(&mut socket).await?;
         let proof = caller.prove(&words(&answer))?;

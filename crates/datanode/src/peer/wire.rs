@@ -16,7 +16,7 @@
 //! | `SCAN id db request` | caller | continue this scan on the callee's slots; the answer is GATHERED |
 
 use annulet_cluster::message::{ClusterId, PROTOCOL_VERSION};
-use annulet_net::secret::{self, Doorkeeper};
+use annulet_net::secret::{self, ServerHandshake};
 use annulet_resp::{Args, Limits, Version};
 use annulet_ring::{Incarnation, NodeId, NodeRef, Slot, SlotSet};
 use annulet_store::Db;
@@ -101,9 +101,9 @@ impl Greeting {
     pub(crate) fn objection(
         &self,
         cluster_id: Option<&ClusterId>,
-        door: &Doorkeeper,
+        handshake: &ServerHandshake,
     ) -> Option<String> {
-        if let Err(reason) = door.admit(&self.identity()) {
+        if let Err(reason) = handshake.admit(&self.identity()) {
             return Some(reason);
         }
         if self.protocol != PROTOCOL_VERSION {

@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use annulet_net::LogLimit;
-use annulet_net::secret::Doorkeeper;
+use annulet_net::secret::ServerHandshake;
 use annulet_net::tcp::{self, TcpListener, TcpStream};
+use annulet_net::{ConnectionLimiter, LogRateLimiter, Permit};
 use annulet_resp::{Args, Limits, Progress, RequestParser, write_request};
 use bytes::{Buf, BytesMut};
 
 use super::start::next_connection;
-use super::strangers::{STRANGERS_MAX, Seat, Strangers};
 use crate::peer::probe::answer_probe;
 use crate::peer::server::serve_link;
 use crate::peer::wire::{Greeting, Purpose};
@@ -23,6 +22,8 @@ use crate::state::node::Node;
 use crate::tasks::migration;
 use crate::util::socket::{Socket, Turn};
 
+/// The largest number of connections that have not completed the handshake.
+const UNAUTHENTICATED_MAX: usize = 128;
 /// How long a caller may take to identify itself.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Frames that a caller may send before it has identified itself; a node needs three. This also limits the unsent
@@ -38,22 +39,18 @@ const GREETING_LIMITS: Limits = Limits {
 /// How long a caller waits if this node has not joined the cluster yet.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(900);
 
-static REFUSED: LogLimit = LogLimit::new();
-static CROWDED: LogLimit = LogLimit::new();
+static REFUSED: LogRateLimiter = LogRateLimiter::new();
+static REVOKED: LogRateLimiter = LogRateLimiter::new();
 
 /// Accepts connections on the peer port until the node stops. Must be called inside the control runtime.
 pub(crate) fn listen(node: &Arc<Node>, listener: TcpListener) {
-    let (node, strangers) = (Arc::clone(node), Arc::new(Strangers::default()));
+    let (node, limiter) = (Arc::clone(node), ConnectionLimiter::new(UNAUTHENTICATED_MAX));
     tokio::spawn(async move {
         while let Some(stream) = next_connection(&node, &listener).await {
             // Fails only for a broken connection, which the next read notices.
             let _ = tcp::limit_unsent(&stream);
             let address = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |a| a.ip());
-            let (seat, crowded) = strangers.enter(address);
-            if crowded {
-                CROWDED.log(|others| tracing::warn!(%address, others, "more than {STRANGERS_MAX} connections to the peer port have not said who they are: the oldest are closed"));
-            }
-            tokio::spawn(serve(Arc::clone(&node), stream, (address, seat)));
+            tokio::spawn(serve(Arc::clone(&node), stream, address, limiter.acquire(address)));
         }
     });
 }
@@ -72,8 +69,8 @@ impl From<String> for HandshakeEnd {
     }
 }
 
-async fn serve(node: Arc<Node>, stream: TcpStream, (caller, seat): (IpAddr, Seat)) {
-    let ended = match greet(&node, stream, seat).await {
+async fn serve(node: Arc<Node>, stream: TcpStream, caller: IpAddr, permit: Permit) {
+    let ended = match greet(&node, stream, caller, permit).await {
         Ok(Some((socket, greeting))) => {
             pass_on(&node, socket, greeting).await.map_err(HandshakeEnd::from)
         }
@@ -83,7 +80,7 @@ async fn serve(node: Arc<Node>, stream: TcpStream, (caller, seat): (IpAddr, Seat
     match ended {
         Ok(()) => {}
         Err(HandshakeEnd::Refused(reason)) => {
-            REFUSED.log(|others| tracing::warn!(%caller, %reason, others, "refused a connection on the peer port"));
+            REFUSED.log(|suppressed| tracing::warn!(%caller, %reason, suppressed, "refused a connection on the peer port"));
         }
         Err(HandshakeEnd::Broken(reason)) => {
             tracing::debug!(%caller, %reason, "a connection on the peer port ended");
@@ -130,14 +127,18 @@ impl Drop for InboundGuard {
 async fn greet(
     node: &Node,
     stream: TcpStream,
-    mut seat: Seat,
+    caller: IpAddr,
+    permit: Permit,
 ) -> Result<Option<(Socket, Greeting)>, HandshakeEnd> {
     let mut stop = node.stop.subscribe();
     tokio::select! {
         greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, Socket::new(stream))) => {
             greeting.map_err(|_| format!("it did not say who it is within {GREETING_TIMEOUT:?}"))?
         }
-        () = seat.lost() => Err("it made room for a newer one".to_owned().into()),
+        () = permit.revoked() => {
+            REVOKED.log(|suppressed| tracing::warn!(%caller, suppressed, "more than {UNAUTHENTICATED_MAX} unauthenticated connections to the peer port; closed the oldest"));
+            Ok(None)
+        }
         _ = stop.wait_for(|stop| *stop) => Ok(None),
     }
 }
@@ -147,7 +148,7 @@ async fn greeting(
     mut socket: Socket,
 ) -> Result<Option<(Socket, Greeting)>, HandshakeEnd> {
     let mut parser = RequestParser::new(GREETING_LIMITS);
-    let mut door = Doorkeeper::new(node.secret.clone());
+    let mut handshake = ServerHandshake::new(node.secret.clone());
     let mut frames = 0;
     loop {
         match parser.parse(&socket.input).map_err(|error| error.to_string())? {
@@ -162,7 +163,7 @@ async fn greeting(
                     joined(node).await;
                 }
                 let args = parser.args(&socket.input);
-                let answered = answer(node, &mut door, args, &mut socket.output);
+                let answered = answer(node, &mut handshake, args, &mut socket.output);
                 socket.input.advance(length);
                 socket.write_ready().map_err(|error| error.to_string())?;
                 if let Some(greeting) = answered.map_err(HandshakeEnd::Refused)? {
@@ -191,11 +192,11 @@ async fn joined(node: &Node) {
 /// the handshake.
 fn answer(
     node: &Node,
-    door: &mut Doorkeeper,
+    handshake: &mut ServerHandshake,
     args: Args<'_>,
     out: &mut BytesMut,
 ) -> Result<Option<Greeting>, String> {
-    if let Some(heard) = door.hear(args, out) {
+    if let Some(heard) = handshake.handle_frame(args, out) {
         return heard.map(|()| None);
     }
     if args.name() == b"PROBE" {
@@ -204,7 +205,7 @@ fn answer(
     }
     let greeting = Greeting::decode(args);
     let objection = match &greeting {
-        Some(greeting) => greeting.objection(node.cluster_id(), door),
+        Some(greeting) => greeting.objection(node.cluster_id(), handshake),
         None => Some(
             "the peer port is for other nodes: PEER version cluster-id node-id incarnation purpose"
                 .to_owned(),

@@ -3,7 +3,7 @@
 use std::io;
 
 use annulet_commands::Mode;
-use annulet_net::tcp::{self, Reserved, TcpListener};
+use annulet_net::tcp::{self, ReservedPort, TcpListener};
 
 use crate::config::Ports;
 
@@ -12,14 +12,14 @@ pub(super) struct BoundPorts {
     pub(super) clients: Vec<ClientPort>,
     pub(super) peer: TcpListener,
     pub(super) drain: Option<TcpListener>,
-    pub(super) metrics: Option<Reserved>,
+    pub(super) metrics: Option<ReservedPort>,
 }
 
 /// A port for clients, which refuses connections until it is opened.
 pub(super) struct ClientPort {
     pub(super) mode: Mode,
     setting: &'static str,
-    reserved: Reserved,
+    reserved: ReservedPort,
 }
 
 impl BoundPorts {

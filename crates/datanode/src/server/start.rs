@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_cluster::message::Addresses;
-use annulet_net::tcp::{self, Parked, TcpListener, TcpStream};
-use annulet_net::{LogLimit, http, task};
+use annulet_net::tcp::{self, DetachedStream, TcpListener, TcpStream};
+use annulet_net::{LogRateLimiter, http, task};
 use tokio::sync::{mpsc, watch};
 
 use super::ports::{BoundPorts, ClientPort};
@@ -30,7 +30,7 @@ use crate::{peer, session};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long clients may take to read their last replies when the node stops without a complete drain.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-static NOT_ACCEPTED: LogLimit = LogLimit::new();
+static NOT_ACCEPTED: LogRateLimiter = LogRateLimiter::new();
 /// How often a stopping node that cannot drain checks whether a peer is left to wait for.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -303,11 +303,11 @@ where
     let mut service = node.client_ports.subscribe();
     let accept = async move {
         while let Some(stream) = next_connection(&node, &listener).await {
-            let Ok(stream) = Parked::new(stream) else { continue };
+            let Ok(stream) = DetachedStream::new(stream) else { continue };
             let served = Arc::clone(&node);
             let serve = move |worker| async move {
                 // Fails only if the connection has broken on its way to the worker.
-                if let Ok(stream) = stream.wake() {
+                if let Ok(stream) = stream.attach() {
                     serve(served, worker, stream).await;
                 }
             };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use annulet_commands::{
     CrossDbTransfer, Flags, Group, Mode, PubSub, Run, ScanArgs, Spec, Transaction,
 };
-use annulet_net::{LogLimit, clock};
+use annulet_net::{LogRateLimiter, clock};
 use annulet_resp::{
     Args, Batch, Error, Foreign, Limits, Progress, ProtocolError, Reply, RequestParser,
 };
@@ -446,9 +446,9 @@ impl Connection {
 
     /// Closes the connection of a client that speaks another protocol. It gets no reply.
     fn turn_away(&mut self, protocol: Foreign) {
-        static LOG: LogLimit = LogLimit::new();
-        if let Some(left_out) = LOG.line() {
-            tracing::warn!(client = %self.session.remote, left_out, "closed a connection to a client port: {protocol}");
+        static LOG: LogRateLimiter = LogRateLimiter::new();
+        if let Some(suppressed) = LOG.check() {
+            tracing::warn!(client = %self.session.remote, suppressed, "closed a connection to a client port: {protocol}");
         }
         self.session.closing = true;
     }

@@ -117,7 +117,7 @@ impl Node {
             if tries >= TRIES_MIN && self.occupied.has(&[slot]) {
                 return None;
             }
-            task::pause(tries);
+            task::spin_wait(tries);
         }
         None
     }

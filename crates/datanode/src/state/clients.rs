@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 
 use annulet_commands::{ClientSnapshot, Session};
-use annulet_net::{LogLimit, clock, process};
+use annulet_net::{LogRateLimiter, clock, process};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -28,7 +28,7 @@ const STUCK_MS: u64 = 500;
 const LOOK_INTERVAL_MS: u64 = 50;
 /// Buffers that grow by this much at a time hold a large request.
 const LARGE_GROWTH_BYTES: usize = 64 * 1024;
-static EVICTED: LogLimit = LogLimit::new();
+static EVICTED: LogRateLimiter = LogRateLimiter::new();
 /// The buffers of all clients may take 1/4 of the node's memory limit.
 const MEMORY_SHARE: u64 = 4;
 /// The buffers of all clients that have not authenticated may take 1/8 of what all clients may.

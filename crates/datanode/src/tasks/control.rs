@@ -9,7 +9,7 @@ use annulet_cluster::message::{
     Config, Load, PROTOCOL_VERSION, Refusal, Registration, SlotsAtEpoch, ToNameNode, ToNode,
 };
 use annulet_cluster::view::Unusable;
-use annulet_net::secret::Caller;
+use annulet_net::secret::ClientHandshake;
 use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use annulet_net::{Backoff, FrameError, FrameReader, FrameWriter, clock, process, tcp};
 use annulet_resp::{Args, Limits};
@@ -147,7 +147,7 @@ impl Link<'_> {
         let (mut reader, mut writer) =
             (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
         if let Some(secret) = &self.node.secret {
-            let caller = Caller::new(secret.clone(), self.node.proven_identity());
+            let caller = ClientHandshake::new(secret.clone(), self.node.proven_identity());
             let proved =
                 tokio::time::timeout(REGISTER_TIMEOUT, prove(caller, &mut reader, &mut writer));
             let proved = proved.await.map_err(|_| broken(&"it does not answer the challenge"))?;
@@ -384,7 +384,11 @@ where
 }
 
 /// Proves the cluster secret to the NameNode, and checks that the NameNode knows it.
-async fn prove(mut caller: Caller, reader: &mut Reader, writer: &mut Writer) -> Result<(), Ended> {
+async fn prove(
+    mut caller: ClientHandshake,
+    reader: &mut Reader,
+    writer: &mut Writer,
+) -> Result<(), Ended> {
     let broken = |error: std::io::Error| Ended::Broken(error.to_string());
     writer.send(caller.challenge().map(str::as_bytes)).await.map_err(broken)?;
     let answer = next(reader).await?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::ToNameNode;
 use annulet_net::tcp::{TcpListener, TcpStream};
-use annulet_net::{LogLimit, process};
+use annulet_net::{LogRateLimiter, process};
 use annulet_resp::Foreign;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
@@ -61,9 +61,9 @@ pub(crate) async fn listen(node: Arc<Node>, listener: TcpListener) {
         let Ok(permit) = Arc::clone(&sessions).try_acquire_owned() else { continue };
         let node = Arc::clone(&node);
         tokio::spawn(async move {
-            static LOG: LogLimit = LogLimit::new();
-            if let Some(left_out) = LOG.line() {
-                tracing::info!(%peer, left_out, "drain port: connected");
+            static LOG: LogRateLimiter = LogRateLimiter::new();
+            if let Some(suppressed) = LOG.check() {
+                tracing::info!(%peer, suppressed, "drain port: connected");
             }
             if let Err(error) = serve(&node, stream).await {
                 tracing::debug!(%peer, %error, "drain port: connection ended");

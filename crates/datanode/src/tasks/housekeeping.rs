@@ -233,7 +233,7 @@ fn pack_batch(node: &Node, (first, place): (Slot, usize)) -> (usize, Option<(Slo
             });
             entries += detached.len();
             old.push(detached);
-            task::give_way();
+            task::preemption_point();
             place = next.unwrap_or(0);
             if next.is_none() {
                 break;

@@ -39,6 +39,6 @@ pub(crate) fn free(garbage: Vec<Detached>) {
 pub(crate) fn free_here(garbage: Vec<Detached>) {
     for detached in garbage {
         drop(detached);
-        task::give_way();
+        task::preemption_point();
     }
 }

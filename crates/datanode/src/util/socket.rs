@@ -12,7 +12,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use annulet_net::tcp::{self, Parked, TcpStream};
+use annulet_net::tcp::{self, DetachedStream, TcpStream};
 use annulet_resp::{Attached, LargeArg, Reply, Version};
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -70,7 +70,7 @@ pub(crate) struct BufferPool {
 
 /// A connection that is moved to another thread.
 pub(crate) struct ParkedSocket {
-    stream: Parked,
+    stream: DetachedStream,
     input: BytesMut,
     output: BytesMut,
 }
@@ -119,7 +119,7 @@ impl Socket {
             "only the output is taken along"
         );
         let (input, output) = (std::mem::take(&mut self.input), std::mem::take(&mut self.output));
-        Ok(ParkedSocket { stream: Parked::new(self.stream)?, input, output })
+        Ok(ParkedSocket { stream: DetachedStream::new(self.stream)?, input, output })
     }
 
     /// The number of bytes that wait to be sent.
@@ -333,7 +333,7 @@ impl ParkedSocket {
     /// When it is broken.
     pub(crate) fn wake(self) -> io::Result<Socket> {
         let Self { stream, input, output } = self;
-        Ok(Socket { input, output, ..Socket::new(stream.wake()?) })
+        Ok(Socket { input, output, ..Socket::new(stream.attach()?) })
     }
 }
 

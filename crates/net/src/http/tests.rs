@@ -1,11 +1,11 @@
-//! Tests of the responses, limits and time-outs of a port for `GET` requests.
+//! Tests of the responses, limits and timeouts of a port for `GET` requests.
 
 use super::*;
 
-fn pages(path: &str) -> Option<Page> {
+fn pages(path: &str) -> Option<Response> {
     match path {
-        "/healthz" => Some(Page::found("ok\n")),
-        "/readyz" => Some(Page::unavailable("not yet\n")),
+        "/healthz" => Some(Response::ok("ok\n")),
+        "/readyz" => Some(Response::unavailable("not yet\n")),
         _ => None,
     }
 }

@@ -11,10 +11,14 @@ fn secret(text: &str) -> Secret {
 }
 
 /// Returns the doorkeeper's answer, word by word.
-fn hear(door: &mut Doorkeeper, words: &[&str]) -> (Vec<Vec<u8>>, Result<(), String>) {
+fn handle_frame(
+    handshake: &mut ServerHandshake,
+    words: &[&str],
+) -> (Vec<Vec<u8>>, Result<(), String>) {
     let mut out = BytesMut::new();
     let args = OwnedArgs::from_iter(words);
-    let result = door.hear(args.as_args(), &mut out).expect("a frame of the handshake");
+    let result =
+        handshake.handle_frame(args.as_args(), &mut out).expect("a frame of the handshake");
     let mut parser = RequestParser::new(Limits::default());
     parser.parse(&out).expect("a frame");
     (parser.args(&out).iter().map(<[u8]>::to_vec).collect(), result)
@@ -25,59 +29,59 @@ fn words(answer: &[Vec<u8>]) -> Vec<&[u8]> {
 }
 
 /// Runs the whole handshake; returns the results of the caller and the callee.
-fn shake(caller: &str, callee: &str, identity: &str) -> (Result<(), String>, Doorkeeper) {
-    let mut door = Doorkeeper::new(Some(secret(callee)));
-    let mut caller = Caller::new(secret(caller), identity);
-    let (answer, _) = hear(&mut door, &caller.challenge());
+fn shake(caller: &str, callee: &str, identity: &str) -> (Result<(), String>, ServerHandshake) {
+    let mut handshake = ServerHandshake::new(Some(secret(callee)));
+    let mut caller = ClientHandshake::new(secret(caller), identity);
+    let (answer, _) = handle_frame(&mut handshake, &caller.challenge());
     let prove = caller.prove(&words(&answer)).expect("a challenge");
-    let (answer, _) = hear(&mut door, &[&prove[0], &prove[1], &prove[2]]);
-    (caller.check(&words(&answer)), door)
+    let (answer, _) = handle_frame(&mut handshake, &[&prove[0], &prove[1], &prove[2]]);
+    (caller.check(&words(&answer)), handshake)
 }
 
 #[test]
 fn a_device_that_never_ends_is_no_secret() {
     let error = Secret::from_file(Path::new("/dev/zero")).expect_err("too long");
-    assert!(error.to_string().contains("are no secret"), "{error}");
+    assert!(error.to_string().contains("is larger than"), "{error}");
 }
 
 #[test]
 fn two_who_know_the_secret_let_each_other_in_as_what_they_said() {
     let identity = node_identity(Some("c"), "127.0.0.1:7001", "0f");
-    let (checked, door) = shake(TEXT, &format!("  {TEXT}\n"), &identity);
+    let (checked, handshake) = shake(TEXT, &format!("  {TEXT}\n"), &identity);
     assert_eq!(checked, Ok(()));
-    assert!(door.is_open());
-    assert_eq!(door.admit(&identity), Ok(()));
-    assert!(door.admit(&node_identity(None, "other", "0f")).is_err());
+    assert!(handshake.is_authenticated());
+    assert_eq!(handshake.admit(&identity), Ok(()));
+    assert!(handshake.admit(&node_identity(None, "other", "0f")).is_err());
 }
 
 #[test]
 fn another_secret_is_refused_and_both_sides_know_why() {
-    let (checked, door) = shake("another secret of 32", TEXT, "client");
+    let (checked, handshake) = shake("another secret of 32", TEXT, "client");
     assert_eq!(checked, Err(WRONG_SECRET.to_owned()));
-    assert!(!door.is_open());
-    assert_eq!(door.admit("client"), Err(NO_PROOF.to_owned()));
+    assert!(!handshake.is_authenticated());
+    assert_eq!(handshake.admit("client"), Err(NO_PROOF.to_owned()));
 }
 
 #[test]
 fn a_proof_is_worth_nothing_on_another_connection_or_a_second_time() {
-    let mut first = Doorkeeper::new(Some(secret(TEXT)));
-    let mut caller = Caller::new(secret(TEXT), "client");
-    let (answer, _) = hear(&mut first, &caller.challenge());
+    let mut first = ServerHandshake::new(Some(secret(TEXT)));
+    let mut caller = ClientHandshake::new(secret(TEXT), "client");
+    let (answer, _) = handle_frame(&mut first, &caller.challenge());
     let prove = caller.prove(&words(&answer)).expect("a challenge");
     let prove = [prove[0].as_str(), &prove[1], &prove[2]];
-    let mut second = Doorkeeper::new(Some(secret(TEXT)));
-    hear(&mut second, &caller.challenge()).1.expect("a challenge");
-    hear(&mut second, &prove).1.expect_err("its nonce is another one");
-    hear(&mut first, &prove).1.expect("the right connection");
-    hear(&mut first, &prove).1.expect_err("the nonce is used up");
+    let mut second = ServerHandshake::new(Some(secret(TEXT)));
+    handle_frame(&mut second, &caller.challenge()).1.expect("a challenge");
+    handle_frame(&mut second, &prove).1.expect_err("its nonce is another one");
+    handle_frame(&mut first, &prove).1.expect("the right connection");
+    handle_frame(&mut first, &prove).1.expect_err("the nonce is used up");
     let other = [prove[0], "somebody else", prove[2]];
-    let mut third = Doorkeeper { nonces: Some(caller.nonces.clone()), ..second };
-    hear(&mut third, &other).1.expect_err("the proof is of another identity");
+    let mut third = ServerHandshake { nonces: Some(caller.nonces.clone()), ..second };
+    handle_frame(&mut third, &other).1.expect_err("the proof is of another identity");
 }
 
 #[test]
 fn a_callee_that_only_repeats_what_it_heard_is_found_out() {
-    let mut caller = Caller::new(secret(TEXT), "client");
+    let mut caller = ClientHandshake::new(secret(TEXT), "client");
     let nonce = caller.nonces.caller.clone();
     let [_, _, proof] =
         caller.prove(&[b"CHALLENGE", nonce.as_bytes()]).expect("its own nonce, thrown back");
@@ -86,29 +90,29 @@ fn a_callee_that_only_repeats_what_it_heard_is_found_out() {
 
 #[test]
 fn a_side_without_a_secret_says_so() {
-    let mut door = Doorkeeper::new(None);
-    assert!(door.is_open());
-    assert_eq!(door.admit("anybody"), Ok(()));
-    let mut caller = Caller::new(secret(TEXT), "client");
-    let (answer, _) = hear(&mut door, &caller.challenge());
+    let mut handshake = ServerHandshake::new(None);
+    assert!(handshake.is_authenticated());
+    assert_eq!(handshake.admit("anybody"), Ok(()));
+    let mut caller = ClientHandshake::new(secret(TEXT), "client");
+    let (answer, _) = handle_frame(&mut handshake, &caller.challenge());
     assert_eq!(caller.prove(&words(&answer)), Err(NO_SECRET.to_owned()));
 }
 
 #[test]
 fn what_makes_no_sense_is_refused() {
-    let mut door = Doorkeeper::new(Some(secret(TEXT)));
+    let mut handshake = ServerHandshake::new(Some(secret(TEXT)));
     for words in [
         &["CHALLENGE"][..],
         &["CHALLENGE", "short"],
         &["PROVE", "client", "ff"],
         &["CHALLENGE", "x", "y"],
     ] {
-        assert!(hear(&mut door, words).1.is_err(), "{words:?}");
+        assert!(handle_frame(&mut handshake, words).1.is_err(), "{words:?}");
     }
     let long = "x".repeat(IDENTITY_BYTES_MAX + 1);
-    hear(&mut door, &["CHALLENGE", &"0".repeat(32)]).1.expect("a challenge");
-    hear(&mut door, &["PROVE", &long, "ff"]).1.expect_err("too long");
-    assert!(!door.is_open());
+    handle_frame(&mut handshake, &["CHALLENGE", &"0".repeat(32)]).1.expect("a challenge");
+    handle_frame(&mut handshake, &["PROVE", &long, "ff"]).1.expect_err("too long");
+    assert!(!handshake.is_authenticated());
 }
 
 #[test]

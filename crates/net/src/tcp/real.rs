@@ -24,7 +24,7 @@ const KEEPALIVE_S: u64 = 300;
 
 /// A port that is bound but not open yet: connections to it are refused.
 #[derive(Debug)]
-pub struct Reserved {
+pub struct ReservedPort {
     /// One for each address of the host's name.
     sockets: Vec<Socket>,
     address: String,
@@ -35,9 +35,9 @@ pub struct Reserved {
 ///
 /// # Errors
 /// Names the address and the possible reason when the port cannot be bound.
-pub fn reserve(address: &str) -> io::Result<Reserved> {
+pub fn reserve(address: &str) -> io::Result<ReservedPort> {
     let resolved = std::net::ToSocketAddrs::to_socket_addrs(address)
-        .map_err(|error| named(address, &error))?;
+        .map_err(|error| listen_error(address, &error))?;
     let mut resolved: Vec<SocketAddr> = resolved.collect();
     resolved.sort_by_key(SocketAddr::is_ipv6);
     resolved.dedup();
@@ -47,27 +47,27 @@ pub fn reserve(address: &str) -> io::Result<Reserved> {
         match bind(one) {
             Ok(socket) => sockets.push(socket),
             // The name may have addresses that this machine does not have, for example without IPv6.
-            Err(error) if is_elsewhere(&error) => missing = error,
-            Err(error) => return Err(named(address, &error)),
+            Err(error) if is_unavailable(&error) => missing = error,
+            Err(error) => return Err(listen_error(address, &error)),
         }
         if one.port() == 0 {
             break;
         }
     }
     match sockets.is_empty() {
-        true => Err(named(address, &missing)),
-        false => Ok(Reserved { sockets, address: address.to_owned() }),
+        true => Err(listen_error(address, &missing)),
+        false => Ok(ReservedPort { sockets, address: address.to_owned() }),
     }
 }
 
-fn is_elsewhere(error: &io::Error) -> bool {
+fn is_unavailable(error: &io::Error) -> bool {
     use rustix::io::Errno;
     [Errno::ADDRNOTAVAIL, Errno::AFNOSUPPORT]
         .iter()
         .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-impl Reserved {
+impl ReservedPort {
     /// Opens the port. Must be called inside a tokio runtime.
     ///
     /// # Errors
@@ -79,7 +79,7 @@ impl Reserved {
             tokio::net::TcpListener::from_std(socket.into())
         };
         let opened: io::Result<Vec<_>> = sockets.into_iter().map(open).collect();
-        opened.map(TcpListener::new).map_err(|error| named(&address, &error))
+        opened.map(TcpListener::new).map_err(|error| listen_error(&address, &error))
     }
 }
 
@@ -89,11 +89,11 @@ impl Reserved {
 /// When the name has no address.
 pub fn is_loopback(address: &str) -> io::Result<bool> {
     let resolved = std::net::ToSocketAddrs::to_socket_addrs(address)
-        .map_err(|error| named(address, &error))?;
+        .map_err(|error| listen_error(address, &error))?;
     Ok(resolved.into_iter().all(|address| address.ip().to_canonical().is_loopback()))
 }
 
-fn named(address: &str, error: &io::Error) -> io::Error {
+fn listen_error(address: &str, error: &io::Error) -> io::Error {
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => "stop the process that uses the port, or choose another port",
         io::ErrorKind::AddrNotAvailable => "use an address that this machine has",
@@ -147,16 +147,16 @@ pub fn all_sent(stream: &TcpStream) -> impl Future<Output = io::Result<()>> + us
     }
 }
 
-/// Returns the connection's number in this process: its file descriptor.
-pub fn number(stream: &TcpStream) -> i32 {
+/// Returns the connection's file descriptor.
+pub fn descriptor(stream: &TcpStream) -> i32 {
     stream.as_raw_fd()
 }
 
 /// A connection that moves from the runtime that accepted it to the one that will serve it.
 #[derive(Debug)]
-pub struct Parked(std::net::TcpStream);
+pub struct DetachedStream(std::net::TcpStream);
 
-impl Parked {
+impl DetachedStream {
     /// Takes `stream` out of its runtime.
     ///
     /// # Errors
@@ -169,7 +169,7 @@ impl Parked {
     ///
     /// # Errors
     /// When the connection is broken.
-    pub fn wake(self) -> io::Result<TcpStream> {
+    pub fn attach(self) -> io::Result<TcpStream> {
         TcpStream::from_std(self.0)
     }
 }

@@ -17,17 +17,17 @@ const SEGMENT_BYTES_MAX: usize = 4096;
 
 /// A port that is not open yet. On a simulated host no other process could take it.
 #[derive(Debug)]
-pub struct Reserved(String);
+pub struct ReservedPort(String);
 
 /// Reserves the port of `address` ("0.0.0.0:port") without opening it.
 ///
 /// # Errors
 /// None.
-pub fn reserve(address: &str) -> io::Result<Reserved> {
-    Ok(Reserved(address.to_owned()))
+pub fn reserve(address: &str) -> io::Result<ReservedPort> {
+    Ok(ReservedPort(address.to_owned()))
 }
 
-impl Reserved {
+impl ReservedPort {
     /// Opens the port. Must be called on a simulated host.
     ///
     /// # Errors
@@ -74,7 +74,7 @@ pub fn all_sent(_stream: &TcpStream) -> impl Future<Output = io::Result<()>> + u
 }
 
 /// Returns a number of the connection that is the same in every run: the peer's port.
-pub fn number(stream: &TcpStream) -> i32 {
+pub fn descriptor(stream: &TcpStream) -> i32 {
     stream.peer_addr().map_or(0, |address| i32::from(address.port()))
 }
 
@@ -211,9 +211,9 @@ fn segment(bytes: &[u8]) -> &[u8] {
 
 /// A connection that moves between two tasks; a simulated host has one runtime.
 #[derive(Debug)]
-pub struct Parked(TcpStream);
+pub struct DetachedStream(TcpStream);
 
-impl Parked {
+impl DetachedStream {
     /// Wraps `stream`.
     ///
     /// # Errors
@@ -226,7 +226,7 @@ impl Parked {
     ///
     /// # Errors
     /// None.
-    pub fn wake(self) -> io::Result<TcpStream> {
+    pub fn attach(self) -> io::Result<TcpStream> {
         Ok(self.0)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use annulet_commands::Mode;
 use annulet_net::clock;
-use annulet_net::http::Page;
+use annulet_net::http::Response;
 use tokio::sync::watch;
 
 use super::{Figures, exposition};
@@ -19,20 +19,20 @@ const INTERVAL_MS: u64 = 100;
 type Opened = watch::Receiver<Option<Result<(), String>>>;
 
 /// Returns the function that answers the requests of the metrics port by path.
-pub(crate) fn pages(node: &Arc<Node>, opened: Opened) -> impl Fn(&str) -> Option<Page> + use<> {
-    let (node, latest) = (Arc::clone(node), RefCell::new((0, Page::found(""))));
+pub(crate) fn pages(node: &Arc<Node>, opened: Opened) -> impl Fn(&str) -> Option<Response> + use<> {
+    let (node, latest) = (Arc::clone(node), RefCell::new((0, Response::ok(""))));
     move |path| match path {
         "/metrics" => {
             let (now_ms, mut latest) = (clock::boot_millis(), latest.borrow_mut());
             if latest.0 == 0 || now_ms >= latest.0 + INTERVAL_MS {
-                *latest = (now_ms, Page::found(metrics(&node)));
+                *latest = (now_ms, Response::ok(metrics(&node)));
             }
             Some(latest.1.clone())
         }
-        "/healthz" => Some(Page::found("ok\n")),
+        "/healthz" => Some(Response::ok("ok\n")),
         "/readyz" => Some(match obstacle(&node, &opened) {
-            None => Page::found("ok\n"),
-            Some(reason) => Page::unavailable(format!("{reason}\n")),
+            None => Response::ok("ok\n"),
+            Some(reason) => Response::unavailable(format!("{reason}\n")),
         }),
         _ => None,
     }

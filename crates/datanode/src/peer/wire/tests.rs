@@ -56,7 +56,9 @@ fn every_frame_reads_as_it_was_written() {
     greeting.encode(&mut out);
     assert_eq!(Greeting::decode(reparsed(&out).as_args()), Some(greeting.clone()));
     let objection = |ours: &str, secret: Option<Secret>| {
-        greeting.objection(Some(&ours.to_owned()), &Doorkeeper::new(secret)).unwrap_or_default()
+        greeting
+            .objection(Some(&ours.to_owned()), &ServerHandshake::new(secret))
+            .unwrap_or_default()
     };
     assert_eq!(objection("c", None), "");
     assert!(objection("d", None).contains("cluster c"));

@@ -100,7 +100,7 @@ impl<'a> BatchExport<'a> {
                 data.part(slot, &mut leaving.digest, |out| guard.entries().export_chunk(room, out))
                     .map_err(|_| note_overrun(self.node, slot))
             })?;
-            task::give_way();
+            task::preemption_point();
             let bytes = (self.data.len() - before) as u64;
             leaving.bytes += bytes;
             self.round_bytes += bytes;

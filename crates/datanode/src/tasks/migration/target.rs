@@ -144,7 +144,7 @@ impl Learner<'_> {
                 let shift = self.clock.heard(sender_now, now());
                 for (slot, effects) in parts {
                     self.data(slot, effects, shift)?;
-                    task::give_way();
+                    task::preemption_point();
                 }
                 self.evict_to_fit()?;
             }
@@ -208,7 +208,7 @@ impl Learner<'_> {
             drop(guard);
             batch.grow(self.node, offer.slot, before, after);
             batch.reservation.cover_arrivals()?;
-            task::give_way();
+            task::preemption_point();
         }
         Ok(())
     }
@@ -316,7 +316,7 @@ impl Learner<'_> {
         }
         for slot in batch.open.into_keys().chain(batch.sealed) {
             self.node.slot_event(slot, SlotEvent::Forget { attempt: batch.attempt });
-            task::give_way();
+            task::preemption_point();
         }
     }
 }
