@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, ServerError, Value};
-use annulet_cluster::naming::DepartedRow;
+use annulet_cluster::coordinator::DepartedRow;
 use annulet_net::clock;
 use serde::de::DeserializeOwned;
 

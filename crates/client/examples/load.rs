@@ -19,7 +19,7 @@ struct Settings {
 
 /// Counts of operations and errors.
 #[derive(Default)]
-struct Tally {
+struct OperationCounts {
     operations: AtomicU64,
     errors: AtomicU64,
     wrong: AtomicU64,
@@ -31,7 +31,7 @@ struct Tally {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let settings = settings()?;
     let client = Client::connect(&settings.addresses).await?;
-    let tally = Arc::new(Tally::default());
+    let tally = Arc::new(OperationCounts::default());
     let changes = tokio::spawn(follow(client.clone()));
     let tasks: Vec<_> = (0..settings.tasks)
         .map(|task| tokio::spawn(count(client.clone(), tally.clone(), task, settings.keys)))
@@ -67,7 +67,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// Increments its own keys in turn, and compares the values that it reads with those that it wrote.
-async fn count(client: Client, tally: Arc<Tally>, task: usize, keys: usize) {
+async fn count(client: Client, tally: Arc<OperationCounts>, task: usize, keys: usize) {
     for round in 1_u64.. {
         for number in 0..keys {
             if tally.stop.load(Ordering::Relaxed) {

@@ -22,7 +22,7 @@ struct Settings {
 
 /// The messages to one watcher, in order: its version afterwards, the time of the commit if the message has it, and the
 /// time of arrival.
-type Heard = Vec<(u64, Option<u64>, u64)>;
+type ReceivedMessages = Vec<(u64, Option<u64>, u64)>;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -48,7 +48,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// Listens until `end`.
-async fn listen(mut connection: Connection, end: tokio::time::Instant) -> Result<Heard, CallError> {
+async fn listen(
+    mut connection: Connection,
+    end: tokio::time::Instant,
+) -> Result<ReceivedMessages, CallError> {
     let mut heard = Vec::new();
     while let Ok(message) = tokio::time::timeout_at(end, connection.next_push()).await {
         let now_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
@@ -72,7 +75,7 @@ fn number(json: &[u8], key: &str) -> Option<u64> {
 }
 
 /// Returns one line of JSON: delays in microseconds, of all watchers and of the last watcher for each change.
-fn summary(heard: &[Heard]) -> String {
+fn summary(heard: &[ReceivedMessages]) -> String {
     let commits: BTreeMap<u64, u64> = heard
         .iter()
         .flatten()

@@ -10,12 +10,12 @@ use std::time::Duration;
 use annulet_catalogue::MergePolicy;
 use tokio::sync::watch;
 
-use crate::call::{self, GaveUp, Ticket};
-use crate::command::{Encoded, Part, Requests};
+use crate::command::{CommandRequests, EncodedCommand, SlotRequest};
 use crate::options::Options;
-use crate::route::{Port, Request, Target};
-use crate::shared::Shared;
-use crate::{Command, Error, Pipeline, Stats, Topology, Value, Watch, follow};
+use crate::reply_channel::{self, CancelOutcome, ReplyFuture};
+use crate::router::{Port, Request, Target};
+use crate::state::ClientState;
+use crate::{Command, Error, Pipeline, Stats, Topology, Value, Watch, discovery};
 
 pub use keys::Ttl;
 pub use strings::SetOptions;
@@ -29,7 +29,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 /// See the [crate documentation](crate) for the guarantees on order, retries and failures.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ClientState>,
     timeout: Duration,
     /// Ends the tasks of this client when the last handle is dropped.
     _open: Arc<watch::Sender<()>>,
@@ -59,11 +59,11 @@ impl Client {
     pub(crate) async fn open(addresses: Vec<String>, options: Options) -> Result<Self, Error> {
         let (open, closed) = watch::channel(());
         let timeout = options.timeout;
-        let shared = Arc::new(Shared::new(options, closed));
-        let sources = follow::find(&shared, addresses).await?;
-        shared.spawn(shared.clone().keep());
-        shared.spawn(follow::listen(shared.clone(), sources.clone()));
-        shared.spawn(follow::ask_when_stale(shared.clone(), sources));
+        let shared = Arc::new(ClientState::new(options, closed));
+        let sources = discovery::find(&shared, addresses).await?;
+        shared.spawn(shared.clone().run_ticks());
+        shared.spawn(discovery::listen(shared.clone(), sources.clone()));
+        shared.spawn(discovery::poll_when_stale(shared.clone(), sources));
         Ok(Self { shared, timeout, _open: Arc::new(open) })
     }
 
@@ -106,8 +106,8 @@ impl Client {
     /// See [`Error`].
     pub async fn run(&self, command: Command) -> Result<Value, Error> {
         match command.into_requests()? {
-            Requests::Split { parts, keys, merge } => self.split(parts, keys, merge).await,
-            Requests::One(target, encoded) => {
+            CommandRequests::Split { parts, keys, merge } => self.split(parts, keys, merge).await,
+            CommandRequests::One(target, encoded) => {
                 self.check_target(target)?;
                 self.request(target, encoded).await
             }
@@ -159,7 +159,7 @@ impl Client {
     }
 
     /// Sends one request and waits for its reply.
-    async fn request(&self, target: Target, encoded: Encoded) -> Result<Value, Error> {
+    async fn request(&self, target: Target, encoded: EncodedCommand) -> Result<Value, Error> {
         let mut ticket = None;
         let reply = tokio::time::timeout(self.timeout, async {
             ticket.insert(self.submit(target, encoded).await?).await
@@ -171,26 +171,36 @@ impl Client {
     }
 
     /// Adds a request to the queue when there is room for it.
-    pub(crate) async fn submit(&self, target: Target, encoded: Encoded) -> Result<Ticket, Error> {
-        let Encoded { wire, access } = encoded;
+    pub(crate) async fn submit(
+        &self,
+        target: Target,
+        encoded: EncodedCommand,
+    ) -> Result<ReplyFuture, Error> {
+        let EncodedCommand { wire, access } = encoded;
         let cost = (wire.len() + REQUEST_OVERHEAD_BYTES).min(self.shared.options.queue_bytes);
         let cost = u32::try_from(cost).unwrap_or(u32::MAX);
         let room = self.shared.room.clone().acquire_many_owned(cost).await;
         let room = room.map_err(|_| Error::Closed)?;
-        let (ticket, promise) = call::pair();
-        let request = Request::new(target, access, wire, promise, Some(room));
+        let (ticket, reply_sender) = reply_channel::pair();
+        let request = Request::new(target, access, wire, reply_sender, Some(room));
         self.shared.route(|router| router.submit(request));
         Ok(ticket)
     }
 
     /// Returns the outcome of a request that has timed out; without a ticket it was never added to the queue.
-    pub(crate) fn timed_out(&self, target: Target, ticket: Option<Ticket>) -> Result<Value, Error> {
+    pub(crate) fn timed_out(
+        &self,
+        target: Target,
+        ticket: Option<ReplyFuture>,
+    ) -> Result<Value, Error> {
         let after = self.timeout;
-        let gave_up = ticket.map(Ticket::give_up);
+        let gave_up = ticket.map(ReplyFuture::cancel);
         let (sent, waiting_for) = match gave_up {
-            Some(GaveUp::Done(outcome)) => return outcome,
-            Some(GaveUp::Sent) => (true, self.shared.route(|router| router.waiting_for(target))),
-            Some(GaveUp::NeverSent) => {
+            Some(CancelOutcome::Done(outcome)) => return outcome,
+            Some(CancelOutcome::Sent) => {
+                (true, self.shared.route(|router| router.waiting_for(target)))
+            }
+            Some(CancelOutcome::NeverSent) => {
                 (false, self.shared.route(|router| router.waiting_for(target)))
             }
             None => (false, "room in the queue".to_owned()),
@@ -201,7 +211,7 @@ impl Client {
     /// Runs the parts of a command concurrently and merges their replies.
     async fn split(
         &self,
-        parts: Vec<Part>,
+        parts: Vec<SlotRequest>,
         keys: usize,
         merge: MergePolicy,
     ) -> Result<Value, Error> {
@@ -214,7 +224,7 @@ impl Client {
         let outcomes = self.run_all(requests.collect()).await;
         let all = outcomes.len();
         let ran = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
-        let mut merged = Merged::new(merge, keys);
+        let mut merged = MergedReply::new(merge, keys);
         let mut failure: Option<Error> = None;
         for (outcome, positions) in outcomes.into_iter().zip(positions) {
             let Err(error) = outcome.and_then(|reply| merged.add(reply, &positions)) else {
@@ -236,7 +246,7 @@ impl Client {
     /// Runs requests concurrently, with one time-out for all. Returns one outcome for each, in their order.
     pub(crate) async fn run_all(
         &self,
-        requests: Vec<(Target, Encoded)>,
+        requests: Vec<(Target, EncodedCommand)>,
     ) -> Vec<Result<Value, Error>> {
         let targets: Vec<Target> = requests.iter().map(|(target, _)| *target).collect();
         let mut tickets = Vec::with_capacity(targets.len());
@@ -282,13 +292,13 @@ impl fmt::Debug for Client {
 }
 
 /// The merged reply of a split command.
-enum Merged {
+enum MergedReply {
     InOrder(Vec<Value>),
     Sum(i64),
     Status(Value),
 }
 
-impl Merged {
+impl MergedReply {
     fn new(merge: MergePolicy, keys: usize) -> Self {
         match merge {
             MergePolicy::Values => Self::InOrder(vec![Value::Null; keys]),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::Error;
 use crate::reply::BULK_BYTES_MAX;
 
-pub(crate) use parse::{Part, Requests};
+pub(crate) use parse::{CommandRequests, SlotRequest};
 
 /// Room for `*<count>\r\n`, which is written when the number of arguments is known.
 const HEADER_BYTES: usize = 1 + 20 + 2;
@@ -51,7 +51,7 @@ pub(crate) enum Access {
 
 /// An encoded command.
 #[derive(Debug, Clone)]
-pub(crate) struct Encoded {
+pub(crate) struct EncodedCommand {
     pub(crate) wire: Bytes,
     pub(crate) access: Access,
 }
@@ -117,12 +117,12 @@ impl Command {
     }
 
     /// Completes the encoding.
-    pub(crate) fn encode(mut self, access: Access) -> Encoded {
+    pub(crate) fn encode(mut self, access: Access) -> EncodedCommand {
         let header = format!("*{}\r\n", self.args.len());
         let start = HEADER_BYTES - header.len();
         self.wire[start..HEADER_BYTES].copy_from_slice(header.as_bytes());
         let access = if self.reads_only { Access::Read } else { access };
-        Encoded { wire: Bytes::from(self.wire).slice(start..), access }
+        EncodedCommand { wire: Bytes::from(self.wire).slice(start..), access }
     }
 
     /// Checks the limits for the number and the length of arguments.

@@ -13,7 +13,7 @@ use annulet_resp::write_request;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::reply::{BULK_BYTES_MAX, Decoded, ReplyDecoder};
+use crate::reply::{BULK_BYTES_MAX, DecodeResult, ReplyDecoder};
 use crate::{CallError, ReplyError, ServerError, Value};
 
 /// The least capacity for a read.
@@ -190,8 +190,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn read_value(&mut self) -> Result<Value, CallError> {
         loop {
             match self.decoder.decode(&mut self.input)? {
-                Decoded::Reply(value) => return Ok(value),
-                Decoded::Incomplete { missing_bytes_min } => {
+                DecodeResult::Reply(value) => return Ok(value),
+                DecodeResult::Incomplete { missing_bytes_min } => {
                     self.input.reserve(missing_bytes_min.clamp(READ_BYTES, READ_AHEAD_BYTES_MAX));
                     if self.stream.read_buf(&mut self.input).await? == 0 {
                         return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());

@@ -1,18 +1,18 @@
 //! The public client library.
 #![doc = include_str!("../README.md")]
 
-mod call;
 mod client;
 mod command;
 mod connection;
+mod discovery;
 mod error;
-mod follow;
 mod node;
 mod options;
 mod pipeline;
 mod reply;
-mod route;
-mod shared;
+mod reply_channel;
+mod router;
+mod state;
 mod stats;
 mod topology;
 mod value;
@@ -27,6 +27,6 @@ pub use error::{CallError, Error, ReplyError, ServerError};
 pub use options::Options;
 pub use pipeline::Pipeline;
 pub use stats::Stats;
-pub use topology::{Change, Member, MemberState, Moved, Topology};
+pub use topology::{Change, Member, MemberState, MigratedSlots, Topology};
 pub use value::{Message, Value};
 pub use watch::Watch;

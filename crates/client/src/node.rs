@@ -9,8 +9,8 @@ use annulet_net::Backoff;
 use annulet_net::tcp::TcpStream;
 
 use crate::options::{Credentials, Options};
-use crate::route::NewNode;
-use crate::shared::Shared;
+use crate::router::NewNode;
+use crate::state::ClientState;
 use crate::{CallError, Connection, ServerError};
 use session::Session;
 
@@ -20,7 +20,7 @@ const RECONNECT_MS_MAX: u64 = 1000;
 
 /// Keeps a connection to the node for as long as it is needed. A connection that was lost is opened again when there is
 /// something to send.
-pub(crate) async fn serve(shared: Arc<Shared>, node: NewNode) {
+pub(crate) async fn serve(shared: Arc<ClientState>, node: NewNode) {
     let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
     let mut session = Session::new(shared.clone(), node);
     if shared.options.on_demand && !session.wait_for_work().await {
@@ -55,14 +55,14 @@ pub(crate) async fn serve(shared: Arc<Shared>, node: NewNode) {
 async fn open(address: &str, options: &Options) -> Result<TcpStream, CallError> {
     let connection = Connection::connect(address, options.connect_timeout).await?;
     let connection = connection.with_call_timeout(options.connect_timeout);
-    greet(connection, options).await.map(Connection::into_stream)
+    handshake(connection, options).await.map(Connection::into_stream)
 }
 
 /// Selects RESP3, if the server supports it, and authenticates.
 ///
 /// # Errors
 /// See [`CallError`]; a server error when the credentials are refused.
-pub(crate) async fn greet(
+pub(crate) async fn handshake(
     mut connection: Connection,
     options: &Options,
 ) -> Result<Connection, CallError> {
@@ -72,7 +72,7 @@ pub(crate) async fn greet(
     }
     match connection.call(&hello).await {
         Ok(_) => Ok(connection),
-        Err(CallError::Server(error)) if is_old(&error) => match &options.credentials {
+        Err(CallError::Server(error)) if is_resp2_only(&error) => match &options.credentials {
             Some(Credentials { user, password }) => {
                 connection.call(&["AUTH", user, password]).await.map(|_| connection)
             }
@@ -83,7 +83,7 @@ pub(crate) async fn greet(
 }
 
 /// Whether this is the answer to HELLO of a server that supports only RESP2.
-fn is_old(error: &ServerError) -> bool {
+fn is_resp2_only(error: &ServerError) -> bool {
     error.code == "NOPROTO" || error.message.to_ascii_lowercase().starts_with("unknown command")
 }
 

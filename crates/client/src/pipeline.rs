@@ -1,7 +1,7 @@
 //! Commands that are sent together.
 
-use crate::command::{Encoded, Requests};
-use crate::route::Target;
+use crate::command::{CommandRequests, EncodedCommand};
+use crate::router::Target;
 use crate::{Client, Command, Error, SetOptions, Value};
 
 /// A list of commands that are sent without waiting for each other's replies; made by [`Client::pipeline`].
@@ -107,10 +107,12 @@ impl Pipeline {
     }
 }
 
-fn request(client: &Client, command: Command) -> Result<(Target, Encoded), Error> {
+fn request(client: &Client, command: Command) -> Result<(Target, EncodedCommand), Error> {
     let name = command.name();
     match command.into_requests()? {
-        Requests::One(target, encoded) => client.check_target(target).map(|()| (target, encoded)),
-        Requests::Split { .. } => Err(Error::CrossSlot { command: name }),
+        CommandRequests::One(target, encoded) => {
+            client.check_target(target).map(|()| (target, encoded))
+        }
+        CommandRequests::Split { .. } => Err(Error::CrossSlot { command: name }),
     }
 }

@@ -33,7 +33,7 @@ impl Default for ReplyDecoder {
 
 /// The result of decoding the received bytes.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Decoded {
+pub(crate) enum DecodeResult {
     /// One reply, taken from the front of the buffer.
     Reply(Value),
     /// At least this many bytes are missing.
@@ -50,15 +50,15 @@ impl ReplyDecoder {
     ///
     /// # Errors
     /// When the bytes are not a reply, or it exceeds the limits; the rest of the stream cannot be decoded then.
-    pub(crate) fn decode(&mut self, buffer: &mut BytesMut) -> Result<Decoded, ReplyError> {
+    pub(crate) fn decode(&mut self, buffer: &mut BytesMut) -> Result<DecodeResult, ReplyError> {
         match self.scanner.scan(buffer, self.reply_bytes_max)? {
             Progress::Incomplete { missing_bytes_min } => {
-                Ok(Decoded::Incomplete { missing_bytes_min })
+                Ok(DecodeResult::Incomplete { missing_bytes_min })
             }
             Progress::Whole { length, nulls_of_resp2 } => {
                 self.scanner = Scanner::default();
                 let reply = buffer.split_to(length).freeze();
-                to_value(&reply, nulls_of_resp2).map(Decoded::Reply)
+                to_value(&reply, nulls_of_resp2).map(DecodeResult::Reply)
             }
         }
     }

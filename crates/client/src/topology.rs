@@ -10,8 +10,8 @@ use std::sync::Arc;
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 use serde::Deserialize;
 
-pub use change::{Change, Moved};
-pub(crate) use document::{Message, Reception};
+pub use change::{Change, MigratedSlots};
+pub(crate) use document::{ApplyResult, Message};
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -86,8 +86,8 @@ impl Topology {
     /// Parses a NameNode's answer to `TOPOLOGY` (docs/protocol.md, section 2); `None` when it is not valid.
     pub fn from_json(document: &[u8]) -> Option<Self> {
         match Message::parse(document)?.receive(&Self::unknown()) {
-            Reception::New(topology) => Some(topology),
-            Reception::Old | Reception::Gap => None,
+            ApplyResult::New(topology) => Some(topology),
+            ApplyResult::Old | ApplyResult::Gap => None,
         }
     }
 

@@ -3,12 +3,12 @@
 //! Every machine has the same shape, `step(now, Event, &mut Vec<Effect>)`: it decides, and the process around it
 //! carries out the effects. The server, the simulator and the model check run the same code.
 
-pub mod handoff;
+pub mod coordinator;
 pub mod message;
+pub mod migration;
 #[cfg(test)]
 mod model;
 pub mod mutant;
-pub mod naming;
 pub mod settings;
 pub mod slot;
 pub mod view;

@@ -20,14 +20,14 @@ pub type ClusterId = String;
 /// Identifies one attempt to move a batch of slots. Never used twice, since it has the NameNode's generation and a
 /// counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct AttemptId {
     /// The generation of the NameNode that started it.
     pub generation: Generation,
     /// Number of the attempt within the generation.
     pub number: u64,
 }
 
-impl fmt::Display for Attempt {
+impl fmt::Display for AttemptId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.generation, self.number)
     }
@@ -153,7 +153,7 @@ pub struct SlotsConfig {
     /// crash), and therefore owns what it served before, or nothing. A target keeps what it has learned only under its
     /// own attempt. The attempt is part of the durable slot record, and an abort keeps it: it must be repeated by a
     /// NameNode that restarts between commit and publication, or whose target receives a later decision first.
-    pub attempt: Option<Attempt>,
+    pub attempt: Option<AttemptId>,
     /// The epoch at which the slot was last given to a node without a copy, and so became empty. Entries from before
     /// are void, also if their node is the owner again: it may not have received the decisions in between.
     #[serde(default)]
@@ -301,10 +301,11 @@ pub struct SlotsAtEpoch {
 /// Why a move was given up, as far as the NameNode acts on it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Cause {
+pub enum AbortCause {
     /// A problem between the two nodes: moves between them pause.
     #[default]
-    Trouble,
+    #[serde(rename = "trouble")]
+    Other,
     /// The target has no memory for the slots: all moves to it pause.
     TargetFull,
 }
@@ -328,7 +329,7 @@ pub enum ToNameNode {
     /// answer.
     Commit {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The target that has answered READY, with its incarnation.
         target: NodeRef,
         /// All slots of the batch with their epochs at the node.
@@ -337,17 +338,17 @@ pub enum ToNameNode {
     /// `ABORT`: the node has given the attempt up before any COMMIT, and still owns the slots.
     Abort {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The reason as text for the log.
         reason: String,
         /// The reason as far as the NameNode acts on it.
-        cause: Cause,
+        cause: AbortCause,
     },
     /// `QUERY`: the node is in doubt about these slots, for example after a broken link; answered by CONFIG at a higher
     /// epoch.
     Query {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The slots in doubt.
         slots: Vec<SlotsAtEpoch>,
     },
@@ -409,9 +410,9 @@ pub enum ToNode {
     /// `CONFIG`: a new configuration.
     Config(Config),
     /// `MOVE`: copy these slots to the target, then request the commit.
-    Move {
+    Migrate {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The node that takes the slots over.
         target: NodeRef,
         /// The slots of the batch.
@@ -447,20 +448,20 @@ pub enum ToNode {
 
 /// A message that cannot be understood.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BadMessage {
+pub struct MalformedMessage {
     /// The received verb, shortened.
     pub verb: String,
     /// What is wrong with the message.
     pub reason: String,
 }
 
-impl fmt::Display for BadMessage {
+impl fmt::Display for MalformedMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "message {:?} is not understood: {}", self.verb, self.reason)
     }
 }
 
-impl std::error::Error for BadMessage {}
+impl std::error::Error for MalformedMessage {}
 
 mod wire;
 

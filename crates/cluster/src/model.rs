@@ -1,7 +1,7 @@
 //! A model check of the state machines: explores everything that can happen in a small cluster, in every order.
 //!
 //! It has two DataNodes, a NameNode and its store; one slot moves from one node to the other.
-//! [`crate::naming::Naming`], [`crate::slot::Slot`], [`crate::handoff::Batch`] and [`crate::view::View`] are those of
+//! [`crate::coordinator::Coordinator`], [`crate::slot::Slot`], [`crate::migration::MigrationSource`] and [`crate::view::View`] are those of
 //! the product; sockets, tables and clocks are replaced by queues, short lists and a number. Clients write, and there
 //! is a limited number of faults: links and streams break, and each end notices it separately; processes die and return
 //! empty; the NameNode dies before or after a decision is durable, declares a running node dead, or receives a message
@@ -10,12 +10,12 @@
 //! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it.
 
 mod action;
+mod control_link;
+mod data_node;
 mod explore;
-mod heal;
+mod liveness;
+mod migration_stream;
 mod name_node;
-mod process;
-mod stream;
 #[cfg(test)]
 mod tests;
-mod wire;
 mod world;

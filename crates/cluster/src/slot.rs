@@ -1,25 +1,26 @@
 //! The state of one slot on one node: whether it may be read and written, and the progress of a hand-off.
 //!
 //! ```text
-//!            Config(owner = me)                    Move            Freeze           Ask
-//!   None ------------------------> Owner --------------> Copying -------> Frozen -------> InDoubt
-//!    |  \                            ^  <---------------------------------- / Cancel         |
-//!    |   \ Learn                     |  Config(owner = me, higher epoch) <------------------ |
-//!    |    v                          |                                                       |
-//!    |  Learner --- Seal ---> Learner(sealed) --- Config(owner = me, by this attempt) --> Owner
-//!    ^                                                                                       |
-//!    +----------------------- Config(owner = another node, higher epoch) --------------------+
+//!   source:  Owner --StartExport--> Exporting --Freeze--> Frozen --PrepareCommit--> InDoubt
+//!              ^                        |                   |
+//!              +-------- Cancel --------+-------------------+
+//!
+//!   target:  None --StartImport--> Importing --Seal--> Importing (sealed)
+//!              ^                        |                   |
+//!              +---- DiscardImport -----+-------------------+
+//!
+//!   any state --Config with a higher epoch--> Owner if it names this node, else None
 //! ```
 //!
 //! Invariants
-//! - only `Owner` and `Copying` write; only they and `Frozen` read (I1, I2);
+//! - only `Owner` and `Exporting` write; only they and `Frozen` read (I1, I2);
 //! - the epoch of a slot never falls (I3);
 //! - `InDoubt` ends only by a configuration with a higher epoch (R2);
 //! - the entries of a learner are never visible, and survive only the commit of its own attempt (R13).
 
 use annulet_ring::{Epoch, NodeRef};
 
-use crate::message::{Attempt, SlotsConfig};
+use crate::message::{AttemptId, SlotsConfig};
 use crate::mutant::{self, Mutant};
 
 /// The state of a slot on a node.
@@ -29,32 +30,32 @@ pub enum SlotState {
     #[default]
     None,
     /// A copy arrives, which is not visible.
-    Learner {
+    Importing {
         /// The attempt to which the copy belongs.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The copy is complete and agrees with the source.
         sealed: bool,
     },
     /// Serves reads and writes.
     Owner,
     /// Serves reads and writes, and sends a copy and all changes to the target.
-    Copying {
+    Exporting {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The node that takes the slot over.
         target: Box<NodeRef>,
     },
     /// Serves reads; writes wait. Everything has been sent to the target.
     Frozen {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The node that takes the slot over.
         target: Box<NodeRef>,
     },
     /// Serves nothing until the NameNode has decided who owns the slot.
     InDoubt {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The node that may have taken the slot over.
         target: Box<NodeRef>,
     },
@@ -68,7 +69,7 @@ pub enum Access {
     /// Wait until the slot's state changes.
     Wait,
     /// Another node owns the slot.
-    Elsewhere,
+    NotOwner,
 }
 
 /// The state and the epoch of one slot on this node.
@@ -91,14 +92,14 @@ pub enum SlotEvent {
         /// Whether the configuration names this node, with this incarnation, as the owner.
         mine: bool,
         /// The attempt whose commit made that node the owner.
-        attempt: Option<Attempt>,
+        attempt: Option<AttemptId>,
         /// The epoch at which the slot last became empty: entries from before are void.
         began: Epoch,
     },
     /// The NameNode asks to move the slot.
-    Move {
+    StartExport {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The node that takes the slot over.
         target: NodeRef,
         /// The slot's epoch when the batch was formed; with a later one it does not move.
@@ -107,34 +108,34 @@ pub enum SlotEvent {
     /// The copy has caught up: writes have to wait.
     Freeze {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
     },
     /// The target is ready, and the commit is about to be requested.
-    Ask {
+    PrepareCommit {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
     },
     /// The source gives the attempt up, before it has requested the commit.
     Cancel {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
     },
     /// A source begins to send this slot.
-    Learn {
+    StartImport {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// The source's epoch of the slot.
         epoch: Epoch,
     },
     /// The copy is complete and agrees with the source.
     Seal {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
     },
     /// The source is gone or has given the attempt up: its copy is dropped.
-    Forget {
+    DiscardImport {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
     },
 }
 
@@ -161,7 +162,7 @@ pub enum SlotEffect {
     DropData,
     /// This node is the owner by an attempt whose copy it does not hold: the entries are lost. This can happen only if
     /// a rule is broken, so it is counted and logged as an error.
-    CopyMissing,
+    ImportLost,
     /// Wake commands that wait for this slot.
     Wake,
     /// The event does not fit the state; nothing was changed.
@@ -187,17 +188,17 @@ impl Slot {
     /// Whether this node answers for the slot; commands without keys, expiry and eviction use only such slots.
     pub fn serves(&self) -> bool {
         match self.state {
-            SlotState::Owner | SlotState::Copying { .. } | SlotState::Frozen { .. } => true,
-            SlotState::None | SlotState::Learner { .. } | SlotState::InDoubt { .. } => false,
+            SlotState::Owner | SlotState::Exporting { .. } | SlotState::Frozen { .. } => true,
+            SlotState::None | SlotState::Importing { .. } | SlotState::InDoubt { .. } => false,
         }
     }
 
     /// Whether this node may change the slot; also required for expiry (R12).
     pub fn may_write(&self) -> bool {
         match self.state {
-            SlotState::Owner | SlotState::Copying { .. } => true,
+            SlotState::Owner | SlotState::Exporting { .. } => true,
             SlotState::None
-            | SlotState::Learner { .. }
+            | SlotState::Importing { .. }
             | SlotState::Frozen { .. }
             | SlotState::InDoubt { .. } => false,
         }
@@ -206,12 +207,12 @@ impl Slot {
     /// Returns what a command that reads or writes the slot has to do.
     pub fn access(&self, write: bool) -> Access {
         match self.state {
-            SlotState::Learner { sealed: true, .. } if mutant::is(Mutant::M1) => Access::Run,
+            SlotState::Importing { sealed: true, .. } if mutant::is(Mutant::M1) => Access::Run,
             SlotState::InDoubt { .. } if !write && mutant::is(Mutant::M13) => Access::Run,
-            SlotState::Owner | SlotState::Copying { .. } => Access::Run,
+            SlotState::Owner | SlotState::Exporting { .. } => Access::Run,
             SlotState::Frozen { .. } if !write => Access::Run,
             SlotState::Frozen { .. } | SlotState::InDoubt { .. } => Access::Wait,
-            SlotState::Learner { .. } | SlotState::None => Access::Elsewhere,
+            SlotState::Importing { .. } | SlotState::None => Access::NotOwner,
         }
     }
 
@@ -219,31 +220,31 @@ impl Slot {
     pub fn step(&mut self, event: SlotEvent, effects: &mut Vec<SlotEffect>) {
         match event {
             SlotEvent::Config { epoch, mine, attempt, began } => {
-                self.configure((epoch, began), mine, attempt, effects);
+                self.configure(epoch, began, mine, attempt, effects);
             }
-            SlotEvent::Move { attempt, target, epoch } => match self.state {
+            SlotEvent::StartExport { attempt, target, epoch } => match self.state {
                 SlotState::Owner if epoch == self.epoch => {
-                    self.state = SlotState::Copying { attempt, target: Box::new(target) };
+                    self.state = SlotState::Exporting { attempt, target: Box::new(target) };
                     effects.push(SlotEffect::StartLog);
                 }
                 _ => effects.push(SlotEffect::Refuse),
             },
             SlotEvent::Freeze { attempt } => match &self.state {
-                SlotState::Copying { attempt: under_way, target } if *under_way == attempt => {
+                SlotState::Exporting { attempt: current, target } if *current == attempt => {
                     self.state = SlotState::Frozen { attempt, target: target.clone() };
                 }
                 _ => effects.push(SlotEffect::Refuse),
             },
-            SlotEvent::Ask { attempt } => match &self.state {
-                SlotState::Frozen { attempt: under_way, target } if *under_way == attempt => {
+            SlotEvent::PrepareCommit { attempt } => match &self.state {
+                SlotState::Frozen { attempt: current, target } if *current == attempt => {
                     self.state = SlotState::InDoubt { attempt, target: target.clone() };
                 }
                 _ => effects.push(SlotEffect::Refuse),
             },
             SlotEvent::Cancel { attempt } => match &self.state {
-                SlotState::Copying { attempt: under_way, .. }
-                | SlotState::Frozen { attempt: under_way, .. }
-                    if *under_way == attempt =>
+                SlotState::Exporting { attempt: current, .. }
+                | SlotState::Frozen { attempt: current, .. }
+                    if *current == attempt =>
                 {
                     self.state = SlotState::Owner;
                     effects.extend([SlotEffect::StopLog, SlotEffect::Wake]);
@@ -254,15 +255,15 @@ impl Slot {
                 }
                 _ => effects.push(SlotEffect::Refuse),
             },
-            SlotEvent::Learn { attempt, epoch } => self.learn(attempt, epoch, effects),
+            SlotEvent::StartImport { attempt, epoch } => self.start_import(attempt, epoch, effects),
             SlotEvent::Seal { attempt } => match &mut self.state {
-                SlotState::Learner { attempt: under_way, sealed } if *under_way == attempt => {
+                SlotState::Importing { attempt: current, sealed } if *current == attempt => {
                     *sealed = true
                 }
                 _ => effects.push(SlotEffect::Refuse),
             },
-            SlotEvent::Forget { attempt } => match &self.state {
-                SlotState::Learner { attempt: under_way, .. } if *under_way == attempt => {
+            SlotEvent::DiscardImport { attempt } => match &self.state {
+                SlotState::Importing { attempt: current, .. } if *current == attempt => {
                     self.state = SlotState::None;
                     effects.push(SlotEffect::DropData);
                 }
@@ -273,13 +274,14 @@ impl Slot {
 
     fn configure(
         &mut self,
-        (epoch, began): (Epoch, Epoch),
+        epoch: Epoch,
+        began: Epoch,
         mine: bool,
-        by: Option<Attempt>,
+        by: Option<AttemptId>,
         effects: &mut Vec<SlotEffect>,
     ) {
-        let is_news = epoch > self.epoch || epoch == self.epoch && mutant::is(Mutant::M5);
-        if !is_news {
+        let is_newer = epoch > self.epoch || epoch == self.epoch && mutant::is(Mutant::M5);
+        if !is_newer {
             return;
         }
         // Else the slot was lost with another owner meanwhile, and this node has missed both decisions.
@@ -288,13 +290,13 @@ impl Slot {
         let before = std::mem::take(&mut self.state);
         let keeps = match &before {
             SlotState::Owner
-            | SlotState::Copying { .. }
+            | SlotState::Exporting { .. }
             | SlotState::Frozen { .. }
             | SlotState::InDoubt { .. } => mine && is_continued,
-            SlotState::Learner { attempt, sealed } => mine && *sealed && by == Some(*attempt),
+            SlotState::Importing { attempt, sealed } => mine && *sealed && by == Some(*attempt),
             SlotState::None => true,
         };
-        if let SlotState::Copying { .. } | SlotState::Frozen { .. } | SlotState::InDoubt { .. } =
+        if let SlotState::Exporting { .. } | SlotState::Frozen { .. } | SlotState::InDoubt { .. } =
             &before
         {
             effects.push(SlotEffect::StopLog);
@@ -304,7 +306,7 @@ impl Slot {
         }
         let holds = !matches!(before, SlotState::None) && keeps;
         if mine && by.is_some() && !holds {
-            effects.push(SlotEffect::CopyMissing);
+            effects.push(SlotEffect::ImportLost);
         }
         self.state = if mine { SlotState::Owner } else { SlotState::None };
         effects.push(SlotEffect::Wake);
@@ -312,10 +314,10 @@ impl Slot {
 
     /// Begins to learn. A newer attempt replaces an older learner. An owner never learns, and no node learns from a
     /// source with an epoch below its own.
-    fn learn(&mut self, attempt: Attempt, epoch: Epoch, effects: &mut Vec<SlotEffect>) {
+    fn start_import(&mut self, attempt: AttemptId, epoch: Epoch, effects: &mut Vec<SlotEffect>) {
         match &self.state {
             SlotState::None if epoch >= self.epoch => {}
-            SlotState::Learner { attempt: older, .. }
+            SlotState::Importing { attempt: older, .. }
                 if epoch >= self.epoch && *older < attempt =>
             {
                 effects.push(SlotEffect::DropData);
@@ -324,7 +326,7 @@ impl Slot {
         }
         // The source has received that decision. This node's own copy of it, which comes later, changes nothing.
         self.epoch = epoch;
-        self.state = SlotState::Learner { attempt, sealed: false };
+        self.state = SlotState::Importing { attempt, sealed: false };
     }
 }
 

@@ -9,20 +9,21 @@ use std::sync::Arc;
 
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotMap, SlotSet};
 
-use crate::message::{Attempt, Config, MemberInfo, SlotsConfig};
+use crate::message::{AttemptId, Config, MemberInfo, SlotsConfig};
 use crate::settings::Settings;
 
 /// One slot of the view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Entry {
+struct SlotOwnership {
     epoch: Epoch,
     /// Index into `owners`.
     owner: Option<u16>,
-    attempt: Option<Attempt>,
+    attempt: Option<AttemptId>,
     began: Epoch,
 }
 
-const NOBODYS: Entry = Entry { epoch: Epoch(0), owner: None, attempt: None, began: Epoch(0) };
+const UNOWNED: SlotOwnership =
+    SlotOwnership { epoch: Epoch(0), owner: None, attempt: None, began: Epoch(0) };
 
 /// The cluster as of one topology version.
 #[derive(Debug, Clone, Hash)]
@@ -33,14 +34,14 @@ pub struct View {
     members: Arc<[MemberInfo]>,
     /// Nodes that are owners; a crashed one may be here without being a member any more.
     owners: Vec<NodeRef>,
-    slots: SlotMap<Entry>,
+    slots: SlotMap<SlotOwnership>,
     unowned: usize,
     settings: Settings,
 }
 
 /// A configuration that cannot be applied to a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Unusable {
+pub enum ViewUpdateError {
     /// The configuration follows a version that this view has not reached; a complete configuration is needed.
     Gap {
         /// The version of this view.
@@ -57,13 +58,13 @@ pub enum Unusable {
         got: Generation,
     },
     /// Another NameNode of the same generation sent it: one of the two started from a copy of the other's store.
-    Twin {
+    DuplicateGeneration {
         /// The generation of both.
         generation: Generation,
     },
 }
 
-impl fmt::Display for Unusable {
+impl fmt::Display for ViewUpdateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Gap { have, needs } => {
@@ -75,7 +76,7 @@ impl fmt::Display for Unusable {
                     "it comes from NameNode generation {got}, and this node obeys {have}; is an old copy of the NameNode's store in use?"
                 )
             }
-            Self::Twin { generation } => {
+            Self::DuplicateGeneration { generation } => {
                 write!(
                     f,
                     "it comes from another NameNode of generation {generation} than the one this node obeys; do two run on copies of one store?"
@@ -85,7 +86,7 @@ impl fmt::Display for Unusable {
     }
 }
 
-impl std::error::Error for Unusable {}
+impl std::error::Error for ViewUpdateError {}
 
 impl Default for View {
     fn default() -> Self {
@@ -95,7 +96,7 @@ impl Default for View {
             version: 0,
             members: Arc::from([]),
             owners: Vec::new(),
-            slots: SlotMap::filled(NOBODYS),
+            slots: SlotMap::filled(UNOWNED),
             unowned: SLOT_COUNT,
             settings: Settings::default(),
         }
@@ -107,15 +108,18 @@ impl View {
     ///
     /// # Errors
     /// When there is a gap before the configuration, or its NameNode is an outdated one.
-    pub fn apply(&self, config: &Config) -> Result<Self, Unusable> {
+    pub fn apply(&self, config: &Config) -> Result<Self, ViewUpdateError> {
         if config.generation < self.generation {
-            return Err(Unusable::OldGeneration { have: self.generation, got: config.generation });
+            return Err(ViewUpdateError::OldGeneration {
+                have: self.generation,
+                got: config.generation,
+            });
         }
         if config.generation == self.generation && config.instance != self.instance {
-            return Err(Unusable::Twin { generation: self.generation });
+            return Err(ViewUpdateError::DuplicateGeneration { generation: self.generation });
         }
         if let Some(needs) = config.from_version.filter(|&needs| needs > self.version) {
-            return Err(Unusable::Gap { have: self.version, needs });
+            return Err(ViewUpdateError::Gap { have: self.version, needs });
         }
         let mut next = self.clone();
         (next.generation, next.instance) = (config.generation, config.instance);
@@ -130,7 +134,7 @@ impl View {
                     next.unowned += usize::from(owner.is_none());
                     next.unowned -= usize::from(before.owner.is_none());
                     let SlotsConfig { epoch, attempt, began, .. } = *change;
-                    next.slots[slot] = Entry { epoch, owner, attempt, began };
+                    next.slots[slot] = SlotOwnership { epoch, owner, attempt, began };
                 }
             }
         }
@@ -218,7 +222,7 @@ impl View {
     pub fn decisions(&self) -> Vec<SlotsConfig> {
         let mut groups: BTreeMap<_, SlotSet> = BTreeMap::new();
         for slot in Slot::all().filter(|&slot| self.slots[slot].epoch > Epoch::default()) {
-            let Entry { epoch, owner, attempt, began } = self.slots[slot];
+            let SlotOwnership { epoch, owner, attempt, began } = self.slots[slot];
             groups.entry((epoch, owner, attempt, began)).or_default().insert(slot);
         }
         let config = |((epoch, owner, attempt, began), slots): ((_, Option<u16>, _, _), _)| {
@@ -296,7 +300,7 @@ mod tests {
     #[test]
     fn all_that_was_decided_can_be_told_to_another_view() {
         let mut first = config(None, 1, "0-99", 5, Some("a"));
-        first.slots[0].attempt = Some(Attempt { generation: Generation(1), number: 3 });
+        first.slots[0].attempt = Some(AttemptId { generation: Generation(1), number: 3 });
         let view = View::default().apply(&first).expect("whole");
         let view = view.apply(&config(Some(1), 2, "7", 6, None)).expect("continues");
         let whole = Config { slots: view.decisions(), ..config(None, 2, "", 0, None) };
@@ -311,16 +315,16 @@ mod tests {
         let view = View::default().apply(&config(None, 4, "0-16383", 5, Some("a"))).expect("whole");
         assert!(matches!(
             view.apply(&config(Some(6), 7, "7", 6, None)),
-            Err(Unusable::Gap { have: 4, needs: 6 })
+            Err(ViewUpdateError::Gap { have: 4, needs: 6 })
         ));
         let mut old = config(None, 9, "7", 9, None);
         old.generation = Generation(0);
-        assert!(matches!(view.apply(&old), Err(Unusable::OldGeneration { .. })));
+        assert!(matches!(view.apply(&old), Err(ViewUpdateError::OldGeneration { .. })));
         let mut twin = config(None, 9, "7", 9, None);
         twin.instance = 8;
         assert_eq!(
             view.apply(&twin).expect_err("which of the two is right cannot be known"),
-            Unusable::Twin { generation: Generation(1) }
+            ViewUpdateError::DuplicateGeneration { generation: Generation(1) }
         );
         twin.generation = Generation(2);
         assert!(view.apply(&twin).is_ok(), "a later one is obeyed, whichever it is");
@@ -335,7 +339,7 @@ mod tests {
         for n in 0..100_u64 {
             let next = node(&format!("n{n}"));
             let index = view.intern(&next);
-            view.slots[slot(7)] = Entry { epoch: Epoch(n), owner: Some(index), ..NOBODYS };
+            view.slots[slot(7)] = SlotOwnership { epoch: Epoch(n), owner: Some(index), ..UNOWNED };
             assert_eq!(view.owner(slot(7)), Some(&next));
         }
         assert_eq!(view.owner(slot(8)), Some(&node("first")));

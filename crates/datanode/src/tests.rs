@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    Addresses, Attempt, Config as Topology, MemberInfo, MemberState, PROTOCOL_VERSION, SlotsConfig,
+    Addresses, AttemptId, Config as Topology, MemberInfo, MemberState, PROTOCOL_VERSION,
+    SlotsConfig,
 };
 use annulet_cluster::settings::Settings;
 use annulet_cluster::slot::SlotEvent;
@@ -33,7 +34,7 @@ use crate::state::stats;
 use crate::state::workers::Workers;
 use crate::{peer, session};
 
-const ATTEMPT: Attempt = Attempt { generation: Generation(1), number: 1 };
+const ATTEMPT: AttemptId = AttemptId { generation: Generation(1), number: 1 };
 const EPOCH: Epoch = Epoch(1);
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// A request on the frozen slot, and one on another slot.
@@ -67,7 +68,7 @@ impl Member {
         member.own_everything(addresses);
         let slot = Slot::of_key(b"a");
         for event in [
-            SlotEvent::Move { attempt: ATTEMPT, target: another(), epoch: EPOCH },
+            SlotEvent::StartExport { attempt: ATTEMPT, target: another(), epoch: EPOCH },
             SlotEvent::Freeze { attempt: ATTEMPT },
         ] {
             assert!(member.node.slot_event(slot, event));

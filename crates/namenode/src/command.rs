@@ -99,7 +99,7 @@ impl Command {
     }
 
     /// Returns whether a client may send the command before authentication. REGISTER has an error message of its own.
-    pub(crate) fn is_allowed_to_strangers(&self) -> bool {
+    pub(crate) fn is_allowed_before_auth(&self) -> bool {
         matches!(self, Self::Hello { .. } | Self::Auth(_) | Self::Quit | Self::Register(_))
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use annulet_cluster::naming::Options;
+use annulet_cluster::coordinator::Options;
 use annulet_net::secret::Secret;
 use annulet_net::tcp;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The NameNode: membership, the slot table, the plan, and the watchers of the topology.
 //!
-//! `annulet_cluster::naming` decides; this crate gives it a clock, a durable store, control links, probes and watchers.
+//! `annulet_cluster::coordinator` decides; this crate gives it a clock, a durable store, control links, probes and watchers.
 //!
 //! ```text
 //!   connections --inputs--> machine thread --decisions--> store (one fsync per group)
@@ -13,10 +13,10 @@
 
 mod command;
 mod config;
-mod control;
+mod control_link;
+mod event_loop;
 mod info;
-mod machine;
-mod published;
+mod publisher;
 mod server;
 mod session;
 mod store;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use annulet_cluster::naming::{Decision, Event, LinkId, Naming, Stored};
+use annulet_cluster::coordinator::{Coordinator, Decision, DurableState, Event, LinkId};
 use annulet_net::secret::Secret;
 use annulet_net::tcp::{TcpListener, TcpStream};
 use annulet_net::{ConnectionLimiter, clock, http, process, random, task, tcp};
@@ -17,8 +17,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::machine::{Desk, INBOX_INPUTS_MAX, Input, Machine};
-use crate::published::Published;
+use crate::event_loop::{EffectDispatcher, EventLoop, INBOX_INPUTS_MAX, LoopInput};
+use crate::publisher::TopologyPublisher;
 use crate::{Config, MetaStore, StoreError, info, session};
 
 /// How often the machine gets a tick.
@@ -44,9 +44,9 @@ pub enum StartError {
 
 /// State that all sessions share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) inbox: mpsc::Sender<Input>,
-    pub(crate) published: Arc<Published>,
+pub(crate) struct ServerState {
+    pub(crate) inbox: mpsc::Sender<LoopInput>,
+    pub(crate) publisher: Arc<TopologyPublisher>,
     pub(crate) local_address: SocketAddr,
     /// The cluster secret, if there is one.
     pub(crate) secret: Option<Secret>,
@@ -61,7 +61,7 @@ pub(crate) struct Shared {
     pub(crate) authenticated_max: usize,
 }
 
-impl Shared {
+impl ServerState {
     pub(crate) fn next_link(&self) -> LinkId {
         LinkId(self.links.fetch_add(1, Ordering::Relaxed) + 1)
     }
@@ -101,29 +101,29 @@ impl NameNode {
         let local_address = listener.local_addr()?;
         let (stop, stopped) = watch::channel(false);
         let (inbox, inputs) = mpsc::channel(INBOX_INPUTS_MAX);
-        let desk = Desk::new(inbox.clone(), stopped.clone());
+        let dispatcher = EffectDispatcher::new(inbox.clone(), stopped.clone());
         let options = config.options();
-        let (machine, published) = task::blocking(move || {
+        let (event_loop, publisher) = task::blocking(move || {
             let mut store = store;
             let stored = next_generation(store.as_mut())?;
-            let mut naming = Naming::new(stored, options, random::u64(), clock::boot_millis());
+            let mut coordinator = Coordinator::new(stored, options, random::u64(), clock::boot_millis());
             if store.was_emptied() {
                 tracing::warn!("the store is there but empty: waiting for nodes that know the cluster; a new one begins if none comes");
-                naming.expect_survivors(clock::boot_millis());
+                coordinator.await_running_nodes(clock::boot_millis());
             }
-            let published =
-                Arc::new(Published::new(naming.cluster_id().to_owned(), &naming.whole_config()));
+            let publisher =
+                Arc::new(TopologyPublisher::new(coordinator.cluster_id().to_owned(), &coordinator.full_config()));
             Ok::<_, StoreError>((
-                Machine { naming, store, published: Arc::clone(&published), desk },
-                published,
+                EventLoop { coordinator, store, publisher: Arc::clone(&publisher), dispatcher },
+                publisher,
             ))
         })
         .await
         .map_err(io::Error::other)??;
         tracing::info!(
             "NameNode of cluster {}, generation {}, on {local_address}",
-            machine.naming.cluster_id(),
-            machine.naming.generation()
+            event_loop.coordinator.cluster_id(),
+            event_loop.coordinator.generation()
         );
         let ceiling = process::connections_max();
         let unauthenticated_max = UNAUTHENTICATED_MAX.min(ceiling / 4);
@@ -133,9 +133,9 @@ impl NameNode {
                 "maxclients is reduced to {authenticated_max} by the limit of open files; raise it with ulimit -n or LimitNOFILE"
             );
         }
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ServerState {
             inbox,
-            published,
+            publisher,
             local_address,
             secret,
             started_ms: clock::boot_millis(),
@@ -148,7 +148,7 @@ impl NameNode {
         if let Some(port) = metrics {
             http::serve(port, stop.subscribe(), info::pages(&shared))?;
         }
-        let ended = spawn_machine(machine, inputs)?;
+        let ended = spawn_event_loop(event_loop, inputs)?;
         let server = tokio::spawn(serve(shared, listener, ended, stopped));
         Ok(Self { local_address, stop, server })
     }
@@ -183,7 +183,7 @@ impl Drop for NameNode {
 }
 
 /// Reads the store, or gives a new one its identity, and stores the generation of this start.
-fn next_generation(store: &mut dyn MetaStore) -> Result<Stored, StoreError> {
+fn next_generation(store: &mut dyn MetaStore) -> Result<DurableState, StoreError> {
     let mut decisions = Vec::new();
     let mut stored = match store.load()? {
         Some(stored) => stored,
@@ -192,7 +192,7 @@ fn next_generation(store: &mut dyn MetaStore) -> Result<Stored, StoreError> {
                 cluster_id: format!("{:032x}", random::u128()),
                 hash_seed: random::u64(),
             });
-            Stored::default()
+            DurableState::default()
         }
     };
     decisions.push(Decision::Generation(Generation(stored.generation.0 + 1)));
@@ -204,21 +204,21 @@ fn next_generation(store: &mut dyn MetaStore) -> Result<Stored, StoreError> {
 }
 
 /// Starts the machine on a thread of its own, since it waits for the disk.
-fn spawn_machine(
-    machine: Machine,
-    inputs: mpsc::Receiver<Input>,
+fn spawn_event_loop(
+    event_loop: EventLoop,
+    inputs: mpsc::Receiver<LoopInput>,
 ) -> io::Result<oneshot::Receiver<Result<(), StoreError>>> {
     let (ended, end) = oneshot::channel();
     task::thread("naming", move || async move {
         // Fails only when the server is dropped.
-        let _ = ended.send(machine.run(inputs).await);
+        let _ = ended.send(event_loop.run(inputs).await);
     })?;
     Ok(end)
 }
 
 /// Accepts connections until the NameNode stops or the machine ends.
 async fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     listener: TcpListener,
     ended: oneshot::Receiver<Result<(), StoreError>>,
     mut stopped: watch::Receiver<bool>,
@@ -232,11 +232,11 @@ async fn serve(
             stream = accept(&listener) => admit(&shared, &mut sessions, stream),
             Some(_) = sessions.join_next() => {}
             // A busy machine reads the time with each group; it does not need the tick.
-            _ = ticks.tick() => drop(shared.inbox.try_send(Input::Event(Event::Tick))),
+            _ = ticks.tick() => drop(shared.inbox.try_send(LoopInput::Event(Event::Tick))),
             result = &mut ended => break result.unwrap_or(Ok(())),
             () = async { drop(stopped.wait_for(|stop| *stop).await) } => {
                 // Wakes the machine, which checks after each group whether to stop.
-                drop(shared.inbox.try_send(Input::Event(Event::Tick)));
+                drop(shared.inbox.try_send(LoopInput::Event(Event::Tick)));
                 break (&mut ended).await.unwrap_or(Ok(()));
             }
         }
@@ -257,7 +257,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     }
 }
 
-fn admit(shared: &Arc<Shared>, sessions: &mut JoinSet<()>, stream: TcpStream) {
+fn admit(shared: &Arc<ServerState>, sessions: &mut JoinSet<()>, stream: TcpStream) {
     // With a secret, the new connection may belong to a node, which is always accepted.
     if shared.secret.is_none()
         && shared.authenticated.load(Ordering::Relaxed) >= shared.authenticated_max

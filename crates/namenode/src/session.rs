@@ -9,23 +9,23 @@ use annulet_cluster::message::{Refusal, Registration, ToNode};
 use annulet_net::secret::{self, ServerHandshake};
 use annulet_net::tcp::{OwnedWriteHalf, TcpStream};
 use annulet_net::{FrameError, FrameReader, FrameWriter, LogRateLimiter, Permit, sanitize, tcp};
-use annulet_resp::{Args, Error, Foreign, Limits, ProtocolError, Reply, Version};
+use annulet_resp::{Args, Error, ForeignProtocol, Limits, ProtocolError, Reply, Version};
 use annulet_ring::NodeRef;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::command::{CHANNEL, Command};
-use crate::info::Figures;
-use crate::machine::{Input, Read};
-use crate::published::WATCHER_CHANGES_MAX;
-use crate::server::Shared;
-use crate::watcher::Watcher;
-use crate::{control, info};
+use crate::event_loop::{LoopInput, StateQuery};
+use crate::info::MetricsSnapshot;
+use crate::publisher::WATCHER_CHANGES_MAX;
+use crate::server::ServerState;
+use crate::watcher::TopologyWatcher;
+use crate::{control_link, info};
 
 /// How long the machine may take to answer: longer only when the store accepts no writes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection may stay open without authentication, as on the peer port.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take to read its replies.
 const READING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of wrong secrets that are answered at once. Each further one is answered after [`WRONG_SECRET_DELAY`].
@@ -34,7 +34,8 @@ const WRONG_SECRET_DELAY: Duration = Duration::from_secs(1);
 /// Number of wrong secrets after which a connection is closed.
 const TRIES_MAX: u32 = 5;
 /// Limits before authentication: enough for a password, or a part of the handshake.
-const STRANGER_LIMITS: Limits = Limits { request_bytes_max: 32 << 10, ..Limits::unauthenticated() };
+const UNAUTHENTICATED_LIMITS: Limits =
+    Limits { request_bytes_max: 32 << 10, ..Limits::unauthenticated() };
 /// Limits after authentication: the messages of nodes and administrators are not longer.
 const LIMITS: Limits = Limits {
     bulk_bytes_max: 4 << 20,
@@ -44,14 +45,14 @@ const LIMITS: Limits = Limits {
 };
 
 /// What the session does after a request.
-enum Next {
-    Stay,
+enum SessionAction {
+    Continue,
     Close,
     ControlLink(Box<Registration>),
 }
 
 struct Session {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     id: u64,
     handshake: ServerHandshake,
     admission: Admission,
@@ -60,13 +61,13 @@ struct Session {
     /// The address of the client, for the log.
     caller: String,
     version: Version,
-    watcher: Option<Watcher>,
+    watcher: Option<TopologyWatcher>,
     writer: FrameWriter<OwnedWriteHalf>,
 }
 
 /// Counts a connection as unauthenticated or authenticated, until it is dropped.
 struct Admission {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     /// `None` once the connection counts as authenticated.
     permit: Option<Permit>,
 }
@@ -91,13 +92,13 @@ impl Drop for Admission {
 }
 
 /// Serves a connection to its end.
-pub(crate) async fn run(shared: Arc<Shared>, stream: TcpStream, permit: Permit) {
+pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Permit) {
     let caller = stream.peer_addr().map_or_else(|_| "?".to_owned(), |address| address.to_string());
     // Fails only for a broken connection, which the next read notices.
     let _ = tcp::tune(&stream);
     let (read, write) = stream.into_split();
     let handshake = ServerHandshake::new(shared.secret.clone());
-    let limits = if handshake.is_authenticated() { LIMITS } else { STRANGER_LIMITS };
+    let limits = if handshake.is_authenticated() { LIMITS } else { UNAUTHENTICATED_LIMITS };
     let mut reader = FrameReader::new(read, limits);
     let id = shared.next_session();
     let mut session = Session {
@@ -111,25 +112,25 @@ pub(crate) async fn run(shared: Arc<Shared>, stream: TcpStream, permit: Permit) 
         watcher: None,
         writer: FrameWriter::new(write),
     };
-    let mut too_late = pin!(tokio::time::sleep(GREETING_TIMEOUT));
+    let mut too_late = pin!(tokio::time::sleep(AUTH_TIMEOUT));
     loop {
         let was_open = session.handshake.is_authenticated();
         let next = tokio::select! {
-            () = &mut too_late, if !was_open => return session.note_silence(),
+            () = &mut too_late, if !was_open => return session.log_auth_timeout(),
             frame = reader.next() => match frame {
                 Ok(Some(args)) => session.take(args).await,
                 Ok(None) | Err(FrameError::Io(_)) => return,
                 Err(FrameError::Protocol(ProtocolError::Foreign(protocol))) => {
-                    return session.note_refusal(&protocol.to_string());
+                    return session.log_refusal(&protocol.to_string());
                 }
                 Err(FrameError::Protocol(error)) => {
                     session.reply().error(&Error::Protocol(error));
-                    Next::Close
+                    SessionAction::Close
                 }
             },
-            Some(news) = session_news(&mut session.watcher, &session.shared) => {
-                session.tell_all(&news);
-                Next::Stay
+            Some(news) = next_topology_message(&mut session.watcher, &session.shared) => {
+                session.send_pending_changes(&news);
+                SessionAction::Continue
             }
         };
         let is_open = session.handshake.is_authenticated();
@@ -146,19 +147,23 @@ pub(crate) async fn run(shared: Arc<Shared>, stream: TcpStream, permit: Permit) 
             reader.set_limits(LIMITS);
         }
         match next {
-            Next::Stay => {}
-            Next::Close => return,
-            Next::ControlLink(registration) => {
-                return control::run(&session.shared, reader, session.writer, *registration).await;
+            SessionAction::Continue => {}
+            SessionAction::Close => return,
+            SessionAction::ControlLink(registration) => {
+                return control_link::run(&session.shared, reader, session.writer, *registration)
+                    .await;
             }
         }
     }
 }
 
 /// Waits for the next message to the watcher; for ever, while there is none.
-async fn session_news(watcher: &mut Option<Watcher>, shared: &Shared) -> Option<Bytes> {
+async fn next_topology_message(
+    watcher: &mut Option<TopologyWatcher>,
+    shared: &ServerState,
+) -> Option<Bytes> {
     match watcher {
-        Some(watcher) => watcher.next(&shared.published).await,
+        Some(watcher) => watcher.next(&shared.publisher).await,
         None => std::future::pending().await,
     }
 }
@@ -169,75 +174,75 @@ impl Session {
     }
 
     /// Answers one request, and registers the connection when it has authenticated.
-    async fn take(&mut self, args: Args<'_>) -> Next {
-        let next = match self.hear(args) {
+    async fn take(&mut self, args: Args<'_>) -> SessionAction {
+        let next = match self.handle_handshake(args) {
             Some(next) => next,
             None if annulet_resp::is_http(args.name()) => {
-                self.note_refusal(&Foreign::Http.to_string());
-                return Next::Close;
+                self.log_refusal(&ForeignProtocol::Http.to_string());
+                return SessionAction::Close;
             }
             None => {
                 let command = Command::parse(args);
                 let is_node = matches!(command, Ok(Command::Register(_)));
                 if self.handshake.is_authenticated() && !self.admission.promote(is_node) {
-                    return self.turn_away();
+                    return self.reject();
                 }
                 self.answer(command).await
             }
         };
         match self.handshake.is_authenticated() && !self.admission.promote(self.handshake.is_node())
         {
-            true => self.turn_away(),
+            true => self.reject(),
             false => next,
         }
     }
 
-    fn turn_away(&mut self) -> Next {
+    fn reject(&mut self) -> SessionAction {
         self.writer.buffer_mut().clear();
         self.reply().error(&Error::TooManyClients);
-        Next::Close
+        SessionAction::Close
     }
 
     /// Handles a frame of the handshake that proves the cluster secret; `None`: it is another frame.
-    fn hear(&mut self, args: Args<'_>) -> Option<Next> {
+    fn handle_handshake(&mut self, args: Args<'_>) -> Option<SessionAction> {
         let heard = self.handshake.handle_frame(args, self.writer.buffer_mut())?;
         Some(match heard {
-            Ok(()) => Next::Stay,
+            Ok(()) => SessionAction::Continue,
             Err(reason) => {
-                self.note_refusal(&reason);
-                Next::Close
+                self.log_refusal(&reason);
+                SessionAction::Close
             }
         })
     }
 
-    fn note_refusal(&self, reason: &str) {
+    fn log_refusal(&self, reason: &str) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         if let Some(suppressed) = LOG.check() {
             tracing::warn!(caller = %self.caller, suppressed, "refused: {}", sanitize(reason));
         }
     }
 
-    fn note_silence(&self) {
-        let seconds = GREETING_TIMEOUT.as_secs();
+    fn log_auth_timeout(&self) {
+        let seconds = AUTH_TIMEOUT.as_secs();
         tracing::debug!(caller = %self.caller, "closed: it has not shown the secret within {seconds} s");
     }
 
-    async fn answer(&mut self, command: Result<Command, Error>) -> Next {
+    async fn answer(&mut self, command: Result<Command, Error>) -> SessionAction {
         match command {
             Ok(command)
-                if !self.handshake.is_authenticated() && !command.is_allowed_to_strangers() =>
+                if !self.handshake.is_authenticated() && !command.is_allowed_before_auth() =>
             {
                 self.reply().error(&Error::NoAuth);
-                Next::Stay
+                SessionAction::Continue
             }
             Ok(command) if self.is_held_back(&command) => {
                 self.reply().error(&Error::SubscribedContext { command: command.name() });
-                Next::Stay
+                SessionAction::Continue
             }
             Ok(command) => self.execute(command).await,
             Err(error) => {
                 self.reply().error(&error);
-                Next::Stay
+                SessionAction::Continue
             }
         }
     }
@@ -248,14 +253,14 @@ impl Session {
             && !command.is_allowed_while_subscribed()
     }
 
-    async fn execute(&mut self, command: Command) -> Next {
+    async fn execute(&mut self, command: Command) -> SessionAction {
         match command {
             Command::Ping(message) => self.pong(message.as_deref()),
             Command::Hello { version, password } => {
                 // A caller that has proved the secret may send any password: it is meant for DataNodes.
                 let logged_in = match password {
                     Some(password) if !self.handshake.is_authenticated() => {
-                        self.log_in(&password).await
+                        self.authenticate(&password).await
                     }
                     _ if self.handshake.is_authenticated() => Ok(()),
                     _ => Err(Error::HelloWithoutAuth),
@@ -268,29 +273,29 @@ impl Session {
             Command::Auth(_) if self.shared.secret.is_none() => {
                 self.reply().error(&Error::AuthWithoutPassword);
             }
-            Command::Auth(password) => match self.log_in(&password).await {
+            Command::Auth(password) => match self.authenticate(&password).await {
                 Ok(()) => self.reply().ok(),
                 Err(error) => return self.refuse(&error),
             },
             Command::Info(sections) => {
-                let text = info::text(&Figures::new(&self.shared), &sections);
+                let text = info::text(&MetricsSnapshot::new(&self.shared), &sections);
                 self.reply().verbatim("txt", &text);
             }
             Command::Topology => {
-                let (_, document) = self.shared.published.document();
+                let (_, document) = self.shared.publisher.document();
                 self.reply().bulk(&document);
             }
             Command::Subscribe => self.subscribe(),
             Command::Unsubscribe => self.unsubscribe(),
-            Command::Nodes => self.read(Read::Nodes).await,
-            Command::Departed => self.read(Read::Departed).await,
-            Command::Ring => self.read(Read::Ring).await,
+            Command::Nodes => self.read(StateQuery::Nodes).await,
+            Command::Departed => self.read(StateQuery::Departed).await,
+            Command::Ring => self.read(StateQuery::Ring).await,
             Command::Status => self.status().await,
             Command::Rebalance { weights, dry_run } => {
                 let (answer, rebalance) = oneshot::channel();
-                match self.ask(Input::Rebalance { weights, dry_run, answer }, rebalance).await {
+                match self.ask(LoopInput::Rebalance { weights, dry_run, answer }, rebalance).await {
                     Ok(Ok(rebalance)) => {
-                        let document = crate::published::json(&rebalance);
+                        let document = crate::publisher::json(&rebalance);
                         self.reply().bulk(&document);
                     }
                     Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
@@ -299,7 +304,7 @@ impl Session {
             }
             Command::Drain { id, stay } => {
                 let (answer, drained) = oneshot::channel();
-                match self.ask(Input::Drain { id, stay, answer }, drained).await {
+                match self.ask(LoopInput::Drain { id, stay, answer }, drained).await {
                     Ok(Ok(())) => self.reply().ok(),
                     Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
                     Err(error) => self.reply().error(&error),
@@ -314,11 +319,11 @@ impl Session {
             Command::Commands => self.reply().array(0),
             Command::Quit => {
                 self.reply().ok();
-                return Next::Close;
+                return SessionAction::Close;
             }
             Command::Register(registration) => return self.register(registration),
         }
-        Next::Stay
+        SessionAction::Continue
     }
 
     fn pong(&mut self, message: Option<&[u8]>) {
@@ -337,24 +342,24 @@ impl Session {
     }
 
     /// Opens a control link for a node that has proved its identity.
-    fn register(&mut self, registration: Box<Registration>) -> Next {
+    fn register(&mut self, registration: Box<Registration>) -> SessionAction {
         let NodeRef { id, inc } = &registration.node;
         let identity = secret::node_identity(registration.cluster_id.as_deref(), id, inc);
         match self.handshake.admit(&identity) {
-            Ok(()) => Next::ControlLink(registration),
+            Ok(()) => SessionAction::ControlLink(registration),
             Err(reason) => {
-                self.note_refusal(&format!("{}: {reason}", registration.node));
+                self.log_refusal(&format!("{}: {reason}", registration.node));
                 let refused = ToNode::Refused { refusal: Refusal::NoProof, reason };
                 let (verb, body) = refused.encode();
                 self.writer.queue([verb.as_bytes(), body.as_bytes()]);
-                Next::Close
+                SessionAction::Close
             }
         }
     }
 
-    async fn log_in(&mut self, password: &[u8]) -> Result<(), Error> {
+    async fn authenticate(&mut self, password: &[u8]) -> Result<(), Error> {
         let Err(reason) = self.handshake.try_password(password) else { return Ok(()) };
-        self.note_refusal(reason);
+        self.log_refusal(reason);
         self.wrong_tries += 1;
         if self.wrong_tries > QUICK_TRIES_MAX {
             tokio::time::sleep(WRONG_SECRET_DELAY).await;
@@ -363,9 +368,9 @@ impl Session {
     }
 
     /// Replies to a wrong secret, and closes the connection after too many of them.
-    fn refuse(&mut self, error: &Error) -> Next {
+    fn refuse(&mut self, error: &Error) -> SessionAction {
         self.reply().error(error);
-        if self.wrong_tries < TRIES_MAX { Next::Stay } else { Next::Close }
+        if self.wrong_tries < TRIES_MAX { SessionAction::Continue } else { SessionAction::Close }
     }
 
     fn hello(&mut self, version: Option<Version>) {
@@ -391,9 +396,9 @@ impl Session {
 
     fn subscribe(&mut self) {
         self.confirm("subscribe", 1);
-        let (watcher, document) = Watcher::new(&self.shared.published);
+        let (watcher, document) = TopologyWatcher::new(&self.shared.publisher);
         self.watcher = Some(watcher);
-        self.tell(&document);
+        self.send_message(&document);
     }
 
     fn unsubscribe(&mut self) {
@@ -410,18 +415,18 @@ impl Session {
     }
 
     /// Sends all pending changes to the watcher in one write: with a thousand watchers each write counts.
-    fn tell_all(&mut self, first: &[u8]) {
-        self.tell(first);
+    fn send_pending_changes(&mut self, first: &[u8]) {
+        self.send_message(first);
         for _ in 1..WATCHER_CHANGES_MAX {
             let watcher = self.watcher.as_mut();
-            match watcher.and_then(|watcher| watcher.next_ready(&self.shared.published)) {
-                Some(news) => self.tell(&news),
+            match watcher.and_then(|watcher| watcher.next_ready(&self.shared.publisher)) {
+                Some(news) => self.send_message(&news),
                 None => return,
             }
         }
     }
 
-    fn tell(&mut self, news: &[u8]) {
+    fn send_message(&mut self, news: &[u8]) {
         let mut reply = self.reply();
         reply.push(3);
         reply.bulk(b"message");
@@ -429,9 +434,9 @@ impl Session {
         reply.bulk(news);
     }
 
-    async fn read(&mut self, what: Read) {
+    async fn read(&mut self, what: StateQuery) {
         let (answer, document) = oneshot::channel();
-        match self.ask(Input::Read { what, answer }, document).await {
+        match self.ask(LoopInput::StateQuery { what, answer }, document).await {
             Ok(document) => self.reply().bulk(&document),
             Err(error) => self.reply().error(&error),
         }
@@ -439,9 +444,9 @@ impl Session {
 
     async fn status(&mut self) {
         let (answer, status) = oneshot::channel();
-        match self.ask(Input::Status { answer }, status).await {
+        match self.ask(LoopInput::Status { answer }, status).await {
             Ok(status) => {
-                let document = crate::published::json(&status);
+                let document = crate::publisher::json(&status);
                 self.reply().bulk(&document);
             }
             Err(error) => self.reply().error(&error),
@@ -449,7 +454,7 @@ impl Session {
     }
 
     /// Sends a question to the machine and waits for its answer, within [`ANSWER_TIMEOUT`].
-    async fn ask<T>(&self, input: Input, answer: oneshot::Receiver<T>) -> Result<T, Error> {
+    async fn ask<T>(&self, input: LoopInput, answer: oneshot::Receiver<T>) -> Result<T, Error> {
         let exchange = async {
             self.shared.inbox.send(input).await.ok()?;
             answer.await.ok()

@@ -4,7 +4,7 @@ mod redb;
 
 use std::path::PathBuf;
 
-use annulet_cluster::naming::{Conflict, Decision, Stored};
+use annulet_cluster::coordinator::{Decision, DurableState, EpochConflict};
 
 pub use self::redb::RedbStore;
 
@@ -13,7 +13,7 @@ pub use self::redb::RedbStore;
 pub enum StoreError {
     /// Another process has written to the store; the NameNode must end.
     #[error(transparent)]
-    Conflict(#[from] Conflict),
+    EpochConflict(#[from] EpochConflict),
     /// Another process has the file open.
     #[error("{} is in use by another process; is a NameNode running already? choose another --data-dir or stop it", path.display())]
     InUse {
@@ -45,7 +45,7 @@ pub trait MetaStore: Send {
     ///
     /// # Errors
     /// When it cannot be read.
-    fn load(&mut self) -> Result<Option<Stored>, StoreError>;
+    fn load(&mut self) -> Result<Option<DurableState>, StoreError>;
 
     /// Whether the store existed before it was opened but was empty: its cluster may still run.
     fn was_emptied(&self) -> bool {
@@ -55,7 +55,7 @@ pub trait MetaStore: Send {
     /// Applies a group of decisions in order, all or none. They are durable when this returns.
     ///
     /// # Errors
-    /// [`StoreError::Conflict`] when a slot is at another epoch than its decision requires. After any other error
+    /// [`StoreError::EpochConflict`] when a slot is at another epoch than its decision requires. After any other error
     /// nothing was applied, and the same group may be tried again.
     fn apply(&mut self, decisions: &[Decision]) -> Result<(), StoreError>;
 }
@@ -63,11 +63,11 @@ pub trait MetaStore: Send {
 /// A store in memory, for `annulet dev` and tests.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
-    stored: Option<Stored>,
+    stored: Option<DurableState>,
 }
 
 impl MetaStore for MemoryStore {
-    fn load(&mut self) -> Result<Option<Stored>, StoreError> {
+    fn load(&mut self) -> Result<Option<DurableState>, StoreError> {
         Ok(self.stored.clone())
     }
 

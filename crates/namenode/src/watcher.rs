@@ -6,56 +6,56 @@ use bytes::Bytes;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
-use crate::published::{Change, Published};
+use crate::publisher::{EncodedChange, TopologyPublisher};
 
 /// A subscription.
 #[derive(Debug)]
-pub(crate) struct Watcher {
-    changes: broadcast::Receiver<Arc<Change>>,
+pub(crate) struct TopologyWatcher {
+    changes: broadcast::Receiver<Arc<EncodedChange>>,
     /// The version that was sent last.
     version: u64,
 }
 
-impl Watcher {
+impl TopologyWatcher {
     /// Subscribes, and returns the whole document, which is sent first.
-    pub(crate) fn new(published: &Published) -> (Self, Bytes) {
-        let changes = published.subscribe();
-        let (version, document) = published.document();
+    pub(crate) fn new(publisher: &TopologyPublisher) -> (Self, Bytes) {
+        let changes = publisher.subscribe();
+        let (version, document) = publisher.document();
         (Self { changes, version }, document)
     }
 
     /// Waits for the next message: a change, or the whole document if the watcher was too slow for the changes. `None`
     /// when the NameNode stops. Cancel safe.
-    pub(crate) async fn next(&mut self, published: &Published) -> Option<Bytes> {
+    pub(crate) async fn next(&mut self, publisher: &TopologyPublisher) -> Option<Bytes> {
         loop {
             match self.changes.recv().await {
                 Ok(change) if change.to_version <= self.version => {}
-                Ok(change) => return Some(self.tell(&change)),
-                Err(RecvError::Lagged(_)) => return Some(self.start_over(published)),
+                Ok(change) => return Some(self.message_for(&change)),
+                Err(RecvError::Lagged(_)) => return Some(self.resync(publisher)),
                 Err(RecvError::Closed) => return None,
             }
         }
     }
 
     /// Returns the next message without waiting; `None` when the watcher is up to date.
-    pub(crate) fn next_ready(&mut self, published: &Published) -> Option<Bytes> {
+    pub(crate) fn next_ready(&mut self, publisher: &TopologyPublisher) -> Option<Bytes> {
         loop {
             match self.changes.try_recv() {
                 Ok(change) if change.to_version <= self.version => {}
-                Ok(change) => return Some(self.tell(&change)),
-                Err(TryRecvError::Lagged(_)) => return Some(self.start_over(published)),
+                Ok(change) => return Some(self.message_for(&change)),
+                Err(TryRecvError::Lagged(_)) => return Some(self.resync(publisher)),
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return None,
             }
         }
     }
 
-    fn tell(&mut self, change: &Change) -> Bytes {
+    fn message_for(&mut self, change: &EncodedChange) -> Bytes {
         self.version = change.to_version;
         change.json.clone()
     }
 
-    fn start_over(&mut self, published: &Published) -> Bytes {
-        let (watcher, document) = Self::new(published);
+    fn resync(&mut self, publisher: &TopologyPublisher) -> Bytes {
+        let (watcher, document) = Self::new(publisher);
         *self = watcher;
         document
     }
@@ -68,7 +68,7 @@ mod tests {
     use annulet_ring::Generation;
 
     use super::*;
-    use crate::published::WATCHER_CHANGES_MAX;
+    use crate::publisher::WATCHER_CHANGES_MAX;
 
     fn change(from: u64) -> Config {
         let (from_version, version) = (Some(from), from + 1);
@@ -83,9 +83,9 @@ mod tests {
         }
     }
 
-    fn start() -> Published {
+    fn start() -> TopologyPublisher {
         let whole = Config { from_version: None, version: 0, ..change(0) };
-        Published::new("c".to_owned(), &whole)
+        TopologyPublisher::new("c".to_owned(), &whole)
     }
 
     fn number(json: &[u8], key: &str) -> Option<u64> {
@@ -96,13 +96,13 @@ mod tests {
     fn a_watcher_gets_the_document_and_then_every_change_once() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let published = start();
-            published.publish(&change(0), 5);
-            let (mut watcher, document) = Watcher::new(&published);
+            let publisher = start();
+            publisher.publish(&change(0), 5);
+            let (mut watcher, document) = TopologyWatcher::new(&publisher);
             assert_eq!(number(&document, "version"), Some(1));
             for version in 1..10 {
-                published.publish(&change(version), 5);
-                let told = watcher.next(&published).await.unwrap();
+                publisher.publish(&change(version), 5);
+                let told = watcher.next(&publisher).await.unwrap();
                 assert_eq!(number(&told, "from_version"), Some(version));
                 assert_eq!(number(&told, "to_version"), Some(version + 1));
                 assert_eq!(number(&told, "committed_us"), Some(5));
@@ -114,13 +114,13 @@ mod tests {
     fn a_change_that_the_document_holds_already_is_not_told_again() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let published = start();
-            let changes = published.subscribe();
-            published.publish(&change(0), 5);
-            let (version, _) = published.document();
-            let mut watcher = Watcher { changes, version };
-            published.publish(&change(1), 5);
-            let told = watcher.next(&published).await.unwrap();
+            let publisher = start();
+            let changes = publisher.subscribe();
+            publisher.publish(&change(0), 5);
+            let (version, _) = publisher.document();
+            let mut watcher = TopologyWatcher { changes, version };
+            publisher.publish(&change(1), 5);
+            let told = watcher.next(&publisher).await.unwrap();
             assert_eq!(number(&told, "from_version"), Some(1));
         });
     }
@@ -129,16 +129,16 @@ mod tests {
     fn a_watcher_that_is_too_slow_gets_the_whole_document_instead_of_the_backlog() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let published = start();
-            let (mut watcher, _) = Watcher::new(&published);
+            let publisher = start();
+            let (mut watcher, _) = TopologyWatcher::new(&publisher);
             let last = 3 * WATCHER_CHANGES_MAX as u64;
             for version in 0..last {
-                published.publish(&change(version), 5);
+                publisher.publish(&change(version), 5);
             }
-            let told = watcher.next(&published).await.unwrap();
+            let told = watcher.next(&publisher).await.unwrap();
             assert_eq!(number(&told, "version"), Some(last), "one whole document");
-            published.publish(&change(last), 5);
-            let told = watcher.next(&published).await.unwrap();
+            publisher.publish(&change(last), 5);
+            let told = watcher.next(&publisher).await.unwrap();
             assert_eq!(number(&told, "from_version"), Some(last), "and then changes again");
         });
     }
@@ -147,13 +147,13 @@ mod tests {
     fn what_has_been_published_meanwhile_is_told_at_once_and_in_order() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let published = start();
-            let (mut watcher, _) = Watcher::new(&published);
-            assert_eq!(watcher.next_ready(&published), None);
-            (0..3).for_each(|version| published.publish(&change(version), 5));
-            let first = watcher.next(&published).await.unwrap();
+            let publisher = start();
+            let (mut watcher, _) = TopologyWatcher::new(&publisher);
+            assert_eq!(watcher.next_ready(&publisher), None);
+            (0..3).for_each(|version| publisher.publish(&change(version), 5));
+            let first = watcher.next(&publisher).await.unwrap();
             assert_eq!(number(&first, "to_version"), Some(1));
-            let rest: Vec<_> = std::iter::from_fn(|| watcher.next_ready(&published)).collect();
+            let rest: Vec<_> = std::iter::from_fn(|| watcher.next_ready(&publisher)).collect();
             let told: Vec<_> = rest.iter().map(|json| number(json, "to_version")).collect();
             assert_eq!(told, [Some(2), Some(3)]);
         });

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use annulet_cluster::coordinator::{Decision, DurableState};
 use annulet_cluster::message::{ToNameNode, ToNode};
-use annulet_cluster::naming::{Decision, Stored};
 use annulet_namenode::{Config, MemoryStore, MetaStore, NameNode, RedbStore, StoreError};
 use annulet_ring::{SLOT_COUNT, SlotSet};
 use serde_json::Value as Json;
@@ -46,12 +46,12 @@ async fn three(address: &str) -> (Vec<FakeNode>, Client) {
 
 /// The topology as a watcher knows it: slots by owner, updated by each message.
 #[derive(Default)]
-struct Watched {
+struct WatchedTopology {
     version: u64,
     owners: BTreeMap<usize, String>,
 }
 
-impl Watched {
+impl WatchedTopology {
     fn learn(&mut self, news: &Json) {
         let (parts, version) = match news.get("ranges") {
             Some(ranges) => (ranges, &news["version"]),
@@ -98,7 +98,7 @@ async fn nodes_join_and_leave_and_every_watcher_follows() {
         nodes.iter().all(|node| node.owned() == SLOT_COUNT / 4)
     })
     .await;
-    assert!(nodes[3].seen.lock().unwrap().moves == 0, "a newcomer gives nothing");
+    assert!(nodes[3].seen.lock().unwrap().migrations == 0, "a newcomer gives nothing");
 
     assert_eq!(client.call(&["DRAIN", "b"]).await.text(), "OK");
     eventually("b may stop", async || nodes[1].seen.lock().unwrap().drained).await;
@@ -115,7 +115,7 @@ async fn nodes_join_and_leave_and_every_watcher_follows() {
 
 /// Follows the topology until b is gone.
 async fn follow(mut watcher: Client) {
-    let mut watched = Watched::default();
+    let mut watched = WatchedTopology::default();
     loop {
         let message = watcher.read().await;
         let [kind, channel, news] = message.items() else { panic!("no message: {message:?}") };
@@ -142,7 +142,7 @@ async fn documents_agree_with_each_other() {
     let (_name_node, address) = start(Box::new(MemoryStore::default())).await;
     let (nodes, mut client) = three(&address).await;
     let topology = client.call(&["TOPOLOGY"]).await.json();
-    let mut watched = Watched::default();
+    let mut watched = WatchedTopology::default();
     watched.learn(&topology);
     assert_eq!((topology["generation"].as_u64(), watched.owners.len()), (Some(1), SLOT_COUNT));
     let member = &topology["members"][0];
@@ -199,13 +199,13 @@ async fn a_node_that_restarts_at_its_address_keeps_its_place() {
     let (_name_node, address) = start(Box::new(MemoryStore::default())).await;
     let (mut nodes, mut client) = three(&address).await;
     let peer = client.call(&["NODES"]).await.json()[0]["peer"].as_str().unwrap().to_owned();
-    let (slots, moves) = (nodes[0].owned(), nodes[1].seen.lock().unwrap().moves);
+    let (slots, migrations) = (nodes[0].owned(), nodes[1].seen.lock().unwrap().migrations);
     drop(nodes.remove(0));
     eventually("the port is free", async || annulet_net::tcp::listen(&peer).is_ok()).await;
     let again = FakeNode::start(&address, "a", &peer).await;
     eventually("it has its slots again", async || again.owned() == slots).await;
     settled(&mut client, 3).await;
-    assert_eq!(nodes[0].seen.lock().unwrap().moves, moves, "nothing moved");
+    assert_eq!(nodes[0].seen.lock().unwrap().migrations, migrations, "nothing moved");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -275,7 +275,7 @@ async fn a_name_node_that_restarts_keeps_everything_and_nodes_come_back_by_thems
         (&before["version"], &before["cluster_id"])
     );
     assert!(
-        nodes.iter().all(|node| node.seen.lock().unwrap().moves == 0),
+        nodes.iter().all(|node| node.seen.lock().unwrap().migrations == 0),
         "nothing is re-shuffled"
     );
 }
@@ -287,7 +287,7 @@ struct FullDisk {
 }
 
 impl MetaStore for FullDisk {
-    fn load(&mut self) -> Result<Option<Stored>, StoreError> {
+    fn load(&mut self) -> Result<Option<DurableState>, StoreError> {
         self.store.load()
     }
 

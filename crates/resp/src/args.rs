@@ -4,16 +4,16 @@ use std::fmt;
 use std::ops::{Index, Range};
 use std::sync::Arc;
 
-use crate::large::SharedArg;
+use crate::large_arg::SharedArg;
 
 /// Where one argument lies in the bytes of its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Span {
+pub(crate) struct ArgSpan {
     start: u32,
     end: u32,
 }
 
-impl Span {
+impl ArgSpan {
     /// Both positions are at most [`Limits::REQUEST_BYTES_CEILING`](crate::Limits::REQUEST_BYTES_CEILING).
     pub(crate) fn new(start: usize, end: usize) -> Self {
         debug_assert!(start <= end && end <= u32::MAX as usize);
@@ -33,13 +33,13 @@ impl Span {
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
     bytes: &'a [u8],
-    spans: &'a [Span],
+    spans: &'a [ArgSpan],
     /// The argument that has a buffer of its own, if there is one.
     apart: Option<&'a SharedArg>,
 }
 
 impl<'a> Args<'a> {
-    pub(crate) fn new(bytes: &'a [u8], spans: &'a [Span]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8], spans: &'a [ArgSpan]) -> Self {
         Self { bytes, spans, apart: None }
     }
 
@@ -101,7 +101,7 @@ impl<'a> Args<'a> {
         };
         // Includes the bytes between arguments: one long copy is faster than a million short ones.
         let (start, end) = (first.start, last.end);
-        let moved = |span: &Span| Span { start: span.start - start, end: span.end - start };
+        let moved = |span: &ArgSpan| ArgSpan { start: span.start - start, end: span.end - start };
         OwnedArgs {
             bytes: self.bytes[start as usize..end as usize].to_vec(),
             spans: self.spans.iter().map(moved).collect(),
@@ -172,7 +172,7 @@ impl DoubleEndedIterator for Iter<'_> {
 #[derive(Clone, Default)]
 pub struct OwnedArgs {
     bytes: Vec<u8>,
-    spans: Vec<Span>,
+    spans: Vec<ArgSpan>,
     apart: Option<SharedArg>,
 }
 
@@ -185,7 +185,7 @@ impl OwnedArgs {
     /// Returns the memory that the request takes, in bytes.
     pub fn held_bytes(&self) -> usize {
         let apart = self.apart.as_ref().map_or(0, |apart| apart.bytes.len());
-        self.bytes.capacity() + self.spans.capacity() * size_of::<Span>() + apart
+        self.bytes.capacity() + self.spans.capacity() * size_of::<ArgSpan>() + apart
     }
 
     /// Appends an argument.
@@ -196,7 +196,7 @@ impl OwnedArgs {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(arg);
         assert!(self.bytes.len() <= u32::MAX as usize, "a request is shorter than 4 GiB");
-        self.spans.push(Span::new(start, self.bytes.len()));
+        self.spans.push(ArgSpan::new(start, self.bytes.len()));
     }
 
     /// Removes all arguments and keeps the memory for the next ones.

@@ -10,11 +10,11 @@
 //! - the result of parsing never depends on how the input was cut
 
 mod args;
-mod attached;
+mod attachments;
 mod double;
 mod error;
-mod foreign;
-mod large;
+mod foreign_protocol;
+mod large_arg;
 mod limits;
 pub mod metrics;
 mod number;
@@ -25,11 +25,11 @@ mod version;
 mod write;
 
 pub use args::{Args, OwnedArgs};
-pub use attached::{Attached, Attachment};
+pub use attachments::{Attachment, Attachments};
 pub use double::format as format_double;
 pub use error::{Error, typed};
-pub use foreign::{Foreign, is_http};
-pub use large::LargeArg;
+pub use foreign_protocol::{ForeignProtocol, is_http};
+pub use large_arg::LargeArg;
 pub use limits::Limits;
 pub use number::parse_integer;
 pub use protocol_error::ProtocolError;

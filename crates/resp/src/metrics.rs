@@ -1,10 +1,10 @@
 //! A table of metrics: each row is one figure, read by `INFO` and by `GET /metrics`.
 
-mod exposition;
-mod lines;
+mod info_writer;
+mod prometheus;
 
-pub use exposition::{Exposition, Kind};
-pub use lines::Lines;
+pub use info_writer::InfoWriter;
+pub use prometheus::{Exposition, Kind};
 
 /// One figure, read from an `S`.
 ///
@@ -12,12 +12,12 @@ pub use lines::Lines;
 #[derive(Debug)]
 pub struct Metric<S> {
     info: &'static str,
-    exported: Option<Exported>,
-    read: Read<S>,
+    exported: Option<PrometheusExport>,
+    read: MetricReader<S>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Exported {
+struct PrometheusExport {
     name: &'static str,
     help: &'static str,
     /// The figure is divided by this for Prometheus, which expects seconds.
@@ -25,7 +25,7 @@ struct Exported {
 }
 
 #[derive(Debug)]
-enum Read<S> {
+enum MetricReader<S> {
     Counter(fn(&S) -> u64),
     Gauge(fn(&S) -> u64),
     /// A gauge that may be below zero.
@@ -41,57 +41,57 @@ enum Read<S> {
 impl<S> Metric<S> {
     /// Describes a number that only rises until it is [reset](Self::counted).
     pub const fn counter(info: &'static str, read: fn(&S) -> u64) -> Self {
-        Self::new(info, Read::Counter(read))
+        Self::new(info, MetricReader::Counter(read))
     }
 
     /// Describes a number that rises and falls.
     pub const fn gauge(info: &'static str, read: fn(&S) -> u64) -> Self {
-        Self::new(info, Read::Gauge(read))
+        Self::new(info, MetricReader::Gauge(read))
     }
 
     /// Describes a number that may be negative.
     pub const fn difference(info: &'static str, read: fn(&S) -> i64) -> Self {
-        Self::new(info, Read::Difference(read))
+        Self::new(info, MetricReader::Difference(read))
     }
 
     /// Describes a number with two decimals in `INFO`.
     pub const fn ratio(info: &'static str, read: fn(&S) -> f64) -> Self {
-        Self::new(info, Read::Fraction(2, read))
+        Self::new(info, MetricReader::Fraction(2, read))
     }
 
     /// Describes a sum of seconds, with six decimals in `INFO`. It is never reset.
     pub const fn seconds(info: &'static str, read: fn(&S) -> f64) -> Self {
-        Self::new(info, Read::Seconds(read))
+        Self::new(info, MetricReader::Seconds(read))
     }
 
     /// Describes a text, for `INFO` only.
     pub const fn text(info: &'static str, read: fn(&S) -> String) -> Self {
-        Self::new(info, Read::Text(read))
+        Self::new(info, MetricReader::Text(read))
     }
 
     /// Describes a constant line of `INFO`, for tools that read it although annulet lacks the feature.
     pub const fn fixed(info: &'static str, value: &'static str) -> Self {
-        Self::new(info, Read::Fixed(value))
+        Self::new(info, MetricReader::Fixed(value))
     }
 
     /// Describes a number that `INFO` does not show; call [`Self::exported`] on it.
     pub const fn unlisted(read: fn(&S) -> f64) -> Self {
-        Self::new("", Read::Fraction(0, read))
+        Self::new("", MetricReader::Fraction(0, read))
     }
 
     /// Shows the figure to Prometheus, too. `help` explains it in a sentence without a full stop.
     pub const fn exported(mut self, name: &'static str, help: &'static str) -> Self {
-        self.exported = Some(Exported { name, help, divisor: 1.0 });
+        self.exported = Some(PrometheusExport { name, help, divisor: 1.0 });
         self
     }
 
     /// Shows a figure that is in microseconds to Prometheus in seconds.
     pub const fn exported_in_seconds(mut self, name: &'static str, help: &'static str) -> Self {
-        self.exported = Some(Exported { name, help, divisor: 1e6 });
+        self.exported = Some(PrometheusExport { name, help, divisor: 1e6 });
         self
     }
 
-    const fn new(info: &'static str, read: Read<S>) -> Self {
+    const fn new(info: &'static str, read: MetricReader<S>) -> Self {
         Self { info, exported: None, read }
     }
 
@@ -103,39 +103,41 @@ impl<S> Metric<S> {
     /// Returns what a counter has counted since the start; `None` for any other figure.
     pub fn counted(&self, source: &S) -> Option<u64> {
         match self.read {
-            Read::Counter(read) => Some(read(source)),
+            MetricReader::Counter(read) => Some(read(source)),
             _ => None,
         }
     }
 
     /// Appends the figure's line to the text of `INFO`. A counter shows what it has counted beyond `forgotten`.
-    pub fn write_line(&self, source: &S, forgotten: u64, lines: &mut Lines) {
+    pub fn write_line(&self, source: &S, forgotten: u64, lines: &mut InfoWriter) {
         let name = self.info;
         match self.read {
             _ if name.is_empty() => {}
-            Read::Counter(read) => lines.line(name, read(source).saturating_sub(forgotten)),
-            Read::Gauge(read) => lines.line(name, read(source)),
-            Read::Difference(read) => lines.line(name, read(source)),
-            Read::Fraction(decimals, read) => {
+            MetricReader::Counter(read) => lines.line(name, read(source).saturating_sub(forgotten)),
+            MetricReader::Gauge(read) => lines.line(name, read(source)),
+            MetricReader::Difference(read) => lines.line(name, read(source)),
+            MetricReader::Fraction(decimals, read) => {
                 lines.line(name, format_args!("{:.decimals$}", read(source)));
             }
-            Read::Seconds(read) => lines.line(name, format_args!("{:.6}", read(source))),
-            Read::Text(read) => lines.line(name, read(source)),
-            Read::Fixed(value) => lines.line(name, value),
+            MetricReader::Seconds(read) => lines.line(name, format_args!("{:.6}", read(source))),
+            MetricReader::Text(read) => lines.line(name, read(source)),
+            MetricReader::Fixed(value) => lines.line(name, value),
         }
     }
 
     /// Appends the figure to the text for Prometheus, if it is shown there. A counter shows what it has counted beyond
     /// `forgotten`.
     pub fn write_sample(&self, source: &S, forgotten: u64, exposition: &mut Exposition) {
-        let Some(Exported { name, help, divisor }) = self.exported else { return };
+        let Some(PrometheusExport { name, help, divisor }) = self.exported else { return };
         let (kind, value) = match self.read {
-            Read::Counter(read) => (Kind::Counter, read(source).saturating_sub(forgotten) as f64),
-            Read::Gauge(read) => (Kind::Gauge, read(source) as f64),
-            Read::Difference(read) => (Kind::Gauge, read(source) as f64),
-            Read::Fraction(_, read) => (Kind::Gauge, read(source)),
-            Read::Seconds(read) => (Kind::Counter, read(source)),
-            Read::Text(_) | Read::Fixed(_) => return,
+            MetricReader::Counter(read) => {
+                (Kind::Counter, read(source).saturating_sub(forgotten) as f64)
+            }
+            MetricReader::Gauge(read) => (Kind::Gauge, read(source) as f64),
+            MetricReader::Difference(read) => (Kind::Gauge, read(source) as f64),
+            MetricReader::Fraction(_, read) => (Kind::Gauge, read(source)),
+            MetricReader::Seconds(read) => (Kind::Counter, read(source)),
+            MetricReader::Text(_) | MetricReader::Fixed(_) => return,
         };
         exposition.family(name, kind, help);
         exposition.sample(name, &[], value / divisor);
@@ -150,21 +152,21 @@ mod tests {
         keys: u64,
     }
 
-    type Figure = Metric<Server>;
+    type ServerMetric = Metric<Server>;
 
-    const TABLE: [Figure; 6] = [
-        Figure::counter("keys", |it| it.keys).exported("x_keys_total", "Keys"),
-        Figure::gauge("lock_us", |it| it.keys).exported_in_seconds("x_lock_seconds", "Lock"),
-        Figure::difference("below", |it| 3 - it.keys as i64),
-        Figure::ratio("ratio", |it| it.keys as f64 / 3.0),
-        Figure::text("name", |_| "a\r\nb".to_owned()).exported("x_name", "Never shown"),
-        Figure::unlisted(|_| 1.0).exported("x_up", "Whether it is up"),
+    const TABLE: [ServerMetric; 6] = [
+        ServerMetric::counter("keys", |it| it.keys).exported("x_keys_total", "Keys"),
+        ServerMetric::gauge("lock_us", |it| it.keys).exported_in_seconds("x_lock_seconds", "Lock"),
+        ServerMetric::difference("below", |it| 3 - it.keys as i64),
+        ServerMetric::ratio("ratio", |it| it.keys as f64 / 3.0),
+        ServerMetric::text("name", |_| "a\r\nb".to_owned()).exported("x_name", "Never shown"),
+        ServerMetric::unlisted(|_| 1.0).exported("x_up", "Whether it is up"),
     ];
 
     #[test]
     fn one_row_is_a_line_of_info_and_a_sample_for_prometheus() {
         let (server, mut lines, mut exposition) =
-            (Server { keys: 5 }, Lines::default(), Exposition::default());
+            (Server { keys: 5 }, InfoWriter::default(), Exposition::default());
         for metric in &TABLE {
             metric.write_line(&server, 1, &mut lines);
             metric.write_sample(&server, 1, &mut exposition);

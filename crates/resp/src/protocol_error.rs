@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::Foreign;
+use crate::ForeignProtocol;
 
 /// A request that cannot be read. The connection is answered with [`Error::Protocol`](crate::Error::Protocol) and closed, since
 /// the start of the next request is unknown. `Display` is Redis's text behind `Protocol error: `.
@@ -30,7 +30,7 @@ pub enum ProtocolError {
     /// An inline request with an open quote, or with text right behind a closing one.
     UnbalancedQuotes,
     /// A line of another protocol. The connection is closed without a reply, as Redis does it for HTTP.
-    Foreign(Foreign),
+    Foreign(ForeignProtocol),
     /// A request above [`Limits::request_bytes_max`](crate::Limits::request_bytes_max). Redis closes the connection without a
     /// reply.
     RequestTooBig,

@@ -8,7 +8,7 @@ use bytes::{BufMut, BytesMut};
 use memchr::memchr2;
 
 use crate::write::{write_bulk, write_count, write_integer};
-use crate::{Attached, Error, Version, double};
+use crate::{Attachments, Error, Version, double};
 
 /// The largest reply in bytes: the longest value and its frame.
 pub const REPLY_BYTES_MAX: usize = (512 << 20) + 1024;
@@ -28,7 +28,7 @@ pub fn reply_too_large() -> Error {
 #[derive(Debug)]
 pub struct Reply<'a> {
     out: &'a mut BytesMut,
-    attached: Option<&'a mut Attached>,
+    attached: Option<&'a mut Attachments>,
     version: Version,
     /// The length of `out` and of the attached values at which the reply reaches its limit.
     end: usize,
@@ -44,7 +44,11 @@ impl<'a> Reply<'a> {
     }
 
     /// Creates a reply whose large shared values may be attached to the output instead of being copied.
-    pub fn attaching(out: &'a mut BytesMut, attached: &'a mut Attached, version: Version) -> Self {
+    pub fn attaching(
+        out: &'a mut BytesMut,
+        attached: &'a mut Attachments,
+        version: Version,
+    ) -> Self {
         let end = out.len() + attached.bytes() + REPLY_BYTES_MAX;
         Self { out, attached: Some(attached), version, end, has_overflowed: false }
     }
@@ -117,7 +121,7 @@ impl<'a> Reply<'a> {
     pub fn error(&mut self, error: &Error) {
         self.out.put_u8(b'-');
         // Writing to memory does not fail.
-        let _ = write!(Line { out: self.out }, "{error}");
+        let _ = write!(SingleLineWriter { out: self.out }, "{error}");
         self.out.put_slice(b"\r\n");
     }
 
@@ -153,7 +157,7 @@ impl<'a> Reply<'a> {
     /// When `part` exceeds the string.
     pub fn shared_part(&mut self, value: &Arc<Vec<u8>>, part: Range<usize>) {
         match self.attached {
-            Some(_) if Attached::is_worth(part.len()) => {
+            Some(_) if Attachments::is_worth(part.len()) => {
                 write_count(self.out, b'$', part.len());
                 self.shared_raw(value, part);
                 self.out.put_slice(b"\r\n");
@@ -169,7 +173,7 @@ impl<'a> Reply<'a> {
     /// When `part` exceeds the value.
     pub fn shared_raw(&mut self, value: &Arc<Vec<u8>>, part: Range<usize>) {
         match &mut self.attached {
-            Some(attached) if Attached::is_worth(part.len()) => {
+            Some(attached) if Attachments::is_worth(part.len()) => {
                 attached.push(self.out.len(), Arc::clone(value), part);
             }
             Some(_) | None => self.raw(&value[part]),
@@ -277,11 +281,11 @@ impl<'a> Reply<'a> {
 }
 
 /// Writes text with spaces for CR and LF, which would end the line.
-struct Line<'a> {
+struct SingleLineWriter<'a> {
     out: &'a mut BytesMut,
 }
 
-impl Write for Line<'_> {
+impl Write for SingleLineWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         write_line(self.out, text);
         Ok(())

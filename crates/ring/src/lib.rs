@@ -17,7 +17,7 @@ mod text;
 pub use database::DATABASES;
 pub use epoch::{Epoch, Generation};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
-pub use plan::{Member, Move, balance, moves, without_crashed};
+pub use plan::{Member, SlotMigration, balance, migrations, without_crashed};
 pub use ring::{Arc, Ring};
 pub use slot::{InvalidSlot, SLOT_COUNT, Slot};
 pub use slot_map::SlotMap;

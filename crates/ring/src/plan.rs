@@ -33,7 +33,7 @@ pub fn balance(ring: &Ring, members: &[Member]) -> Ring {
     let targets = targets(&weights, &shares);
     let mut arcs = ring.arcs();
     for flow in flows(&shares, &targets) {
-        hand_over(&mut arcs, &flow);
+        transfer_slots(&mut arcs, &flow);
     }
     arcs.into_iter().map(|arc| (arc.last, arc.owner)).collect::<Ring>().normalised()
 }
@@ -75,7 +75,7 @@ fn is_newcomer(share: usize, target: usize) -> bool {
 }
 
 /// `count` slots that go from one node to another.
-struct Flow<'a> {
+struct SlotTransfer<'a> {
     from: &'a NodeId,
     to: &'a NodeId,
     count: usize,
@@ -86,7 +86,7 @@ struct Flow<'a> {
 fn flows<'a>(
     shares: &'a BTreeMap<NodeId, usize>,
     targets: &'a BTreeMap<NodeId, usize>,
-) -> Vec<Flow<'a>> {
+) -> Vec<SlotTransfer<'a>> {
     let excess = |of: usize, over: Option<&usize>| of.saturating_sub(*over.unwrap_or(&0));
     let mut givers: Vec<(&NodeId, usize)> =
         shares.iter().map(|(id, &share)| (id, excess(share, targets.get(id)))).collect();
@@ -107,7 +107,7 @@ fn flows<'a>(
             on_offer -= *surplus;
             *surplus -= count;
             deficit -= count;
-            flows.push(Flow { from, to, count });
+            flows.push(SlotTransfer { from, to, count });
         }
     }
     flows
@@ -115,10 +115,11 @@ fn flows<'a>(
 
 /// Moves slots from one node to another, always from the head of an arc: so the giver follows the new arc on the ring,
 /// and only the token that ends the new arc is added.
-fn hand_over(arcs: &mut Vec<Arc>, flow: &Flow<'_>) {
+fn transfer_slots(arcs: &mut Vec<Arc>, flow: &SlotTransfer<'_>) {
     let mut missing = flow.count;
     while missing > 0 {
-        let index = arc_to_give(arcs, flow, missing).expect("a flow is no more than its giver has");
+        let index =
+            arc_to_transfer(arcs, flow, missing).expect("a flow is no more than its giver has");
         let arc = &mut arcs[index];
         let count = missing.min(arc.slot_count());
         if count == arc.slot_count() {
@@ -136,7 +137,7 @@ fn hand_over(arcs: &mut Vec<Arc>, flow: &Flow<'_>) {
 
 /// Returns the arc of the giver that costs the fewest tokens to take from: one that follows an arc of the taker (whose
 /// token only has to move), else one that can be given completely; of several the largest.
-fn arc_to_give(arcs: &[Arc], flow: &Flow<'_>, missing: usize) -> Option<usize> {
+fn arc_to_transfer(arcs: &[Arc], flow: &SlotTransfer<'_>, missing: usize) -> Option<usize> {
     let owned = (0..arcs.len()).filter(|&index| arcs[index].owner == *flow.from);
     owned.max_by_key(|&index| {
         let before = &arcs[(index + arcs.len() - 1) % arcs.len()];
@@ -154,7 +155,7 @@ pub fn without_crashed(ring: &Ring, dead: &NodeId) -> Ring {
 
 /// A slot whose owner has to change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Move<'a> {
+pub struct SlotMigration<'a> {
     /// The slot.
     pub slot: Slot,
     /// The present owner, if there is one.
@@ -164,11 +165,11 @@ pub struct Move<'a> {
 }
 
 /// Returns the moves that make the present owners those of `target`, in ascending order of slots.
-pub fn moves<'a>(
+pub fn migrations<'a>(
     owner: impl Fn(Slot) -> Option<&'a NodeId>,
     target: &'a Ring,
-) -> impl Iterator<Item = Move<'a>> {
-    let moved = move |(slot, to)| Move { slot, from: owner(slot), to };
+) -> impl Iterator<Item = SlotMigration<'a>> {
+    let moved = move |(slot, to)| SlotMigration { slot, from: owner(slot), to };
     target.owners().map(moved).filter(|step| step.from != Some(step.to))
 }
 

@@ -1,6 +1,8 @@
 //! Tests the promises of the planner over long histories of joins, leaves and crashes.
 
-use annulet_ring::{Member, Move, NodeId, Ring, SLOT_COUNT, Slot, balance, moves, without_crashed};
+use annulet_ring::{
+    Member, NodeId, Ring, SLOT_COUNT, Slot, SlotMigration, balance, migrations, without_crashed,
+};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -86,8 +88,8 @@ impl Cluster {
     }
 }
 
-fn moved<'a>(before: &'a Ring, after: &'a Ring) -> Vec<Move<'a>> {
-    moves(|slot| before.owner(slot), after).collect()
+fn moved<'a>(before: &'a Ring, after: &'a Ring) -> Vec<SlotMigration<'a>> {
+    migrations(|slot| before.owner(slot), after).collect()
 }
 
 /// Checks that every member is within 1 of its exact quota, and that no other node has a slot.
@@ -173,7 +175,7 @@ proptest! {
                     prop_assert!(newcomers.len() > 1 || moved.len() == most);
                 }
                 Change::Leave(_) => {
-                    let concerned = |step: &Move| leavers.contains(step.from.unwrap());
+                    let concerned = |step: &SlotMigration| leavers.contains(step.from.unwrap());
                     prop_assert!(moved.iter().all(concerned));
                 }
                 Change::Reweigh(..) => prop_assert!(moved.is_empty()),
@@ -229,11 +231,11 @@ fn newcomers_take_from_every_node_that_has_a_slot_for_each_of_them() {
             let moved = moved(&grown.ring, &after);
             let taken: BTreeSet<_> = moved.into_iter().map(|step| (step.from, step.to)).collect();
             let has = after.shares();
-            for (giver, had) in grown.ring.shares() {
-                let enough = had - has[&giver] >= newcomers;
+            for (source, had) in grown.ring.shares() {
+                let enough = had - has[&source] >= newcomers;
                 for newcomer in grown.newcomers() {
-                    let took = taken.contains(&(Some(&giver), &newcomer));
-                    assert!(took || !enough, "{newcomer} took nothing from {giver}");
+                    let took = taken.contains(&(Some(&source), &newcomer));
+                    assert!(took || !enough, "{newcomer} took nothing from {source}");
                 }
             }
         }

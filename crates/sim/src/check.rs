@@ -1,15 +1,15 @@
 //! The invariants, which are checked during a run and at its end.
 
 mod append;
-mod closed;
 mod commit;
-mod count;
+mod counter;
+mod data_loss;
 mod expire;
+mod freeze;
+mod linearizability;
 mod ownership;
-mod register;
-mod reset;
-mod rest;
-mod stay;
+mod quiescence;
+mod stable_keys;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,15 +18,15 @@ use std::time::Duration;
 use annulet_datanode::audit::{self, Ran};
 use annulet_ring::{Epoch, Slot};
 
-use crate::world::World;
+use crate::world::SimCluster;
 
 pub(crate) use append::check as check_appends;
-pub(crate) use count::check as check_counters;
+pub(crate) use counter::check as check_counters;
+pub(crate) use data_loss::check as check_resets;
 pub(crate) use expire::check as check_times_to_live;
-pub(crate) use register::check as check_registers;
-pub(crate) use reset::check as check_resets;
-pub(crate) use rest::{is_settled, leftovers};
-pub(crate) use stay::check as check_what_stays;
+pub(crate) use linearizability::check as check_registers;
+pub(crate) use quiescence::{is_settled, leftovers};
+pub(crate) use stable_keys::check as check_what_stays;
 
 /// Violations of one invariant that a report shows; one fault often causes a hundred.
 const VIOLATIONS_SHOWN_MAX: usize = 3;
@@ -66,27 +66,27 @@ const WORD_BYTES_MAX: usize = 32;
 
 /// The state of all checkers.
 #[derive(Debug, Default)]
-pub(crate) struct Checks {
+pub(crate) struct Checkers {
     /// The writes of each unique word.
-    pub(crate) written: BTreeMap<String, Vec<Written>>,
+    pub(crate) written: BTreeMap<String, Vec<ExecutedWrite>>,
     /// The epoch of each INCR that ran, by counter.
     pub(crate) counted: BTreeMap<String, Vec<Epoch>>,
-    pub(crate) ownership: ownership::Ownership,
-    commits: commit::Commits,
-    closed: closed::Closed,
+    pub(crate) ownership: ownership::OwnershipChecker,
+    commits: commit::CommitChecker,
+    closed: freeze::FreezeChecker,
     pub(crate) violations: Violations,
 }
 
 /// A write that ran.
 #[derive(Debug, Clone)]
-pub(crate) struct Written {
+pub(crate) struct ExecutedWrite {
     pub(crate) at: Duration,
     pub(crate) process: (u32, u32),
     pub(crate) slot: Slot,
     pub(crate) epoch: Epoch,
 }
 
-impl fmt::Display for Written {
+impl fmt::Display for ExecutedWrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { at, process: (host, boot), slot, epoch } = self;
         write!(f, "at {at:?} on host {host} (start {boot}) in slot {slot} at epoch {epoch}")
@@ -94,27 +94,27 @@ impl fmt::Display for Written {
 }
 
 /// Lists writes for a message.
-pub(crate) fn list(writes: &[Written]) -> String {
+pub(crate) fn list(writes: &[ExecutedWrite]) -> String {
     match writes {
         [] => "nowhere".to_owned(),
-        writes => writes.iter().map(Written::to_string).collect::<Vec<_>>().join("; "),
+        writes => writes.iter().map(ExecutedWrite::to_string).collect::<Vec<_>>().join("; "),
     }
 }
 
-impl Checks {
+impl Checkers {
     /// Checks everything that has happened in one step of the simulation.
-    pub(crate) fn step(&mut self, world: &World, now: Duration) {
+    pub(crate) fn step(&mut self, world: &SimCluster, now: Duration) {
         for ran in audit::take_ran() {
             self.ownership.ran(world, &ran, &mut self.violations);
             self.note(&ran);
         }
         for said in audit::take_said() {
-            self.commits.said(said);
+            self.commits.record(said);
         }
-        self.commits.look(world, now, &mut self.violations);
-        self.closed.look(world, now, &mut self.violations);
-        self.ownership.look(world, now, &mut self.violations);
-        for what in world.seen_wrong.take() {
+        self.commits.observe(world, now, &mut self.violations);
+        self.closed.observe(world, now, &mut self.violations);
+        self.ownership.observe(world, now, &mut self.violations);
+        for what in world.client_violations.take() {
             self.violated(what);
         }
     }
@@ -129,7 +129,7 @@ impl Checks {
         tracing::trace!(host, slot = %ran.slot, epoch = %ran.epoch, write = ran.write, ?ran.at, "ran");
         if ran.write && !word.is_empty() && word.len() <= WORD_BYTES_MAX {
             let Ran { at, process, slot, epoch, .. } = *ran;
-            let written = Written { at, process, slot, epoch };
+            let written = ExecutedWrite { at, process, slot, epoch };
             let word = String::from_utf8_lossy(word).into_owned();
             self.written.entry(word).or_default().push(written);
         }

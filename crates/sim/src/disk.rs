@@ -5,50 +5,50 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use annulet_cluster::message::Attempt;
-use annulet_cluster::naming::{Decision, SlotRecord, Stored};
+use annulet_cluster::coordinator::{Decision, DurableState, SlotRecord};
+use annulet_cluster::message::AttemptId;
 use annulet_namenode::{MetaStore, StoreError};
 use annulet_net::sim;
 use annulet_ring::{Epoch, NodeRef, Slot};
 
 /// A handle to the disk of a run.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Disk(Arc<Mutex<Content>>);
+pub(crate) struct Disk(Arc<Mutex<DiskContent>>);
 
 /// The content of the disk, and its history.
 #[derive(Debug, Default)]
-pub(crate) struct Content {
+pub(crate) struct DiskContent {
     /// The present content.
-    pub(crate) stored: Option<Stored>,
+    pub(crate) stored: Option<DurableState>,
     /// How often the content was replaced by an earlier state.
-    set_backs: u32,
+    restores: u32,
     /// Whether writes fail.
     pub(crate) full: bool,
     /// Every decision about every slot that was ever durable, including those lost when the disk was set back.
-    pub(crate) decided: BTreeMap<Slot, BTreeMap<Epoch, Decided>>,
+    pub(crate) decided: BTreeMap<Slot, BTreeMap<Epoch, SlotDecision>>,
     /// Every process that was ever declared dead or has left, including those lost when the disk was set back.
     pub(crate) departed: BTreeSet<NodeRef>,
     /// Decisions that gave a slot to a node that had not learned it.
-    pub(crate) resets: Vec<Reset>,
+    pub(crate) resets: Vec<SlotReset>,
     /// Commits that no checker has read yet.
     pub(crate) commits: Vec<Commit>,
     /// Number of slots that changed their owner by a commit.
-    pub(crate) flips: u64,
+    pub(crate) migrations: u64,
     /// Decisions that violate an invariant.
     pub(crate) violations: Vec<String>,
 }
 
 /// One decision about a slot.
 #[derive(Debug, Clone)]
-pub(crate) struct Decided {
+pub(crate) struct SlotDecision {
     pub(crate) owner: Option<NodeRef>,
     /// The attempt whose commit made this node the owner.
-    pub(crate) attempt: Option<Attempt>,
+    pub(crate) attempt: Option<AttemptId>,
     /// The epoch at which the slot was last empty, which identifies its *life*. Writes of one life are not expected in
     /// another.
     pub(crate) life: Epoch,
     /// How often the store had been set back before the decision.
-    set_backs: u32,
+    restores: u32,
     /// Whether a node has received the decision.
     is_heard: bool,
 }
@@ -57,13 +57,13 @@ pub(crate) struct Decided {
 #[derive(Debug, Clone)]
 pub(crate) struct Commit {
     pub(crate) slot: Slot,
-    pub(crate) attempt: Attempt,
+    pub(crate) attempt: AttemptId,
     pub(crate) owner: Option<NodeRef>,
 }
 
 /// A slot that became empty.
 #[derive(Debug, Clone)]
-pub(crate) struct Reset {
+pub(crate) struct SlotReset {
     pub(crate) slot: Slot,
     pub(crate) at: Duration,
     /// The previous owner.
@@ -72,12 +72,12 @@ pub(crate) struct Reset {
 
 impl Disk {
     /// Locks the content. Nothing else runs meanwhile.
-    pub(crate) fn content(&self) -> MutexGuard<'_, Content> {
+    pub(crate) fn content(&self) -> MutexGuard<'_, DiskContent> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Content {
+impl DiskContent {
     /// Returns the life of a slot to which an epoch belongs.
     pub(crate) fn life(&self, slot: Slot, epoch: Epoch) -> Option<Epoch> {
         self.decided.get(&slot)?.get(&epoch).map(|decided| decided.life)
@@ -101,17 +101,17 @@ impl Content {
     }
 
     /// Returns how often a slot has changed its owner by a commit since an epoch.
-    pub(crate) fn flips_since(&self, slot: Slot, epoch: Epoch) -> usize {
+    pub(crate) fn migrations_since(&self, slot: Slot, epoch: Epoch) -> usize {
         let Some(history) = self.decided.get(&slot) else { return 0 };
-        let attempts: BTreeSet<Attempt> =
+        let attempts: BTreeSet<AttemptId> =
             history.range(epoch..).filter_map(|(_, decided)| decided.attempt).collect();
         attempts.len()
     }
 
     /// Replaces the content by an earlier state.
-    pub(crate) fn set_back(&mut self, copy: Stored) {
+    pub(crate) fn restore_backup(&mut self, copy: DurableState) {
         self.stored = Some(copy);
-        self.set_backs += 1;
+        self.restores += 1;
     }
 
     /// Notes that a node has received the decision at an epoch of a slot.
@@ -124,11 +124,11 @@ impl Content {
 
     /// Records a decision about one slot, before it replaces `before` in the store.
     fn note(&mut self, slot: Slot, before: &SlotRecord, after: &SlotRecord) {
-        let set_backs = self.set_backs;
+        let restores = self.restores;
         let history = self.decided.entry(slot).or_default();
         // Decisions that were lost with the store, and that no node had received, do not count.
         history.retain(|&epoch, decided| {
-            epoch < after.epoch || decided.is_heard || decided.set_backs == set_backs
+            epoch < after.epoch || decided.is_heard || decided.restores == restores
         });
         if let Some((&highest, _)) = history.last_key_value()
             && after.epoch <= highest
@@ -143,15 +143,15 @@ impl Content {
         let (owner, attempt, life) = (after.owner.clone(), after.attempt, after.began);
         history.insert(
             after.epoch,
-            Decided { owner: owner.clone(), attempt, life, set_backs, is_heard: false },
+            SlotDecision { owner: owner.clone(), attempt, life, restores, is_heard: false },
         );
         match (attempt, last) {
             (Some(attempt), _) if after.attempt != before.attempt => {
-                self.flips += 1;
+                self.migrations += 1;
                 self.commits.push(Commit { slot, attempt, owner });
             }
             (_, Some(from)) if after.began == after.epoch => {
-                self.resets.push(Reset { slot, at: sim::elapsed(), from });
+                self.resets.push(SlotReset { slot, at: sim::elapsed(), from });
             }
             _ => {}
         }
@@ -159,7 +159,7 @@ impl Content {
 }
 
 impl MetaStore for Disk {
-    fn load(&mut self) -> Result<Option<Stored>, StoreError> {
+    fn load(&mut self) -> Result<Option<DurableState>, StoreError> {
         Ok(self.content().stored.clone())
     }
 

@@ -1,20 +1,20 @@
 //! Causes faults and ends them. Every fault is counted, with the state of moves at that moment.
 
 mod kind;
-mod moves;
+mod migrations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use annulet_cluster::naming::Stored;
+use annulet_cluster::coordinator::DurableState;
 use annulet_net::sim::{self, Random};
 use turmoil::Sim;
 
-pub use kind::Kind;
-pub(crate) use moves::Moment;
-use moves::Moves;
+pub use kind::FaultKind;
+use migrations::ActiveMigrations;
+pub(crate) use migrations::MigrationStage;
 
-use crate::world::{NAMENODE_HOST, Process, TICK, World, node_host, node_name};
+use crate::world::{NAMENODE_HOST, Process, SimCluster, TICK, node_host, node_name};
 
 /// The stream of random numbers for victims and times.
 const FAULT_STREAM: u64 = 0xfa_0172;
@@ -29,7 +29,7 @@ const DELAY_MS_MORE: u64 = 400;
 
 /// The node that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Victim {
+pub(crate) enum FaultTarget {
     Any,
     /// A node that is sending slots at that moment, or any if there is none.
     Source,
@@ -41,9 +41,9 @@ pub(crate) enum Victim {
 #[derive(Debug, Clone)]
 pub(crate) struct Fault {
     pub(crate) at: Duration,
-    pub(crate) moment: Moment,
-    pub(crate) kind: Kind,
-    pub(crate) victim: Victim,
+    pub(crate) stage: MigrationStage,
+    pub(crate) kind: FaultKind,
+    pub(crate) victim: FaultTarget,
     /// Whether the fault affects the link to the NameNode.
     pub(crate) to_namenode: bool,
     /// The fault's duration; random if `None`.
@@ -54,34 +54,34 @@ pub(crate) struct Fault {
 
 /// The action that ends a fault.
 #[derive(Debug, Clone)]
-enum Mend {
-    Link { ends: (String, String), how: Kind },
+enum FaultRepair {
+    Link { ends: (String, String), how: FaultKind },
     Start { name: String },
     Disk,
 }
 
 /// The faults of a run.
-pub(crate) struct Faults {
+pub(crate) struct FaultInjector {
     random: Random,
     to_come: Vec<Fault>,
-    mends: Vec<(Duration, Mend)>,
+    repairs: Vec<(Duration, FaultRepair)>,
     busy: BTreeSet<(String, String)>,
     latency_max: Duration,
     /// Earlier states of the NameNode's disk.
-    copies: Vec<Stored>,
+    copies: Vec<DurableState>,
     /// Names of the hosts that a fault has affected, so that their nodes may be dead or seem so.
     pub(crate) hit: BTreeSet<String>,
     /// Number of faults by kind and moment.
-    pub(crate) fired: BTreeMap<(Kind, Moment), u64>,
+    pub(crate) fired: BTreeMap<(FaultKind, MigrationStage), u64>,
 }
 
-impl Faults {
+impl FaultInjector {
     pub(crate) fn new(seed: u64, mut to_come: Vec<Fault>, latency_max: Duration) -> Self {
         to_come.sort_by_key(|fault| fault.at);
         Self {
             random: Random::new(seed, FAULT_STREAM),
             to_come,
-            mends: Vec::new(),
+            repairs: Vec::new(),
             busy: BTreeSet::new(),
             latency_max,
             copies: Vec::new(),
@@ -94,11 +94,11 @@ impl Faults {
     pub(crate) fn act(
         &mut self,
         sim: &mut Sim<'_>,
-        world: &World,
+        world: &SimCluster,
         nodes: &[usize],
         since: Duration,
     ) {
-        self.mend_due(sim, world);
+        self.repair_due(sim, world);
         // A copy may be needed later; any time is suitable.
         if self.random.below(400) == 0 {
             self.copies.extend(world.disk.content().stored.clone());
@@ -107,14 +107,14 @@ impl Faults {
         if due == 0 {
             return;
         }
-        let moves = Moves::look(world, nodes);
+        let migrations = ActiveMigrations::observe(world, nodes);
         for index in (0..due).rev() {
-            if !moves.moments.contains(&self.to_come[index].moment) {
+            if !migrations.stages.contains(&self.to_come[index].stage) {
                 continue;
             }
             let fault = self.to_come.remove(index);
-            if self.begin(sim, world, (nodes, &moves), &fault) {
-                *self.fired.entry((fault.kind, fault.moment)).or_default() += 1;
+            if self.begin(sim, world, nodes, &migrations, &fault) {
+                *self.fired.entry((fault.kind, fault.stage)).or_default() += 1;
                 if let Some(next) = fault.then {
                     self.to_come.push(Fault { at: since + next.at, ..*next });
                     self.to_come.sort_by_key(|fault| fault.at);
@@ -125,31 +125,32 @@ impl Faults {
 
     /// Returns the largest delay of a message, except those that were held or lost.
     pub(crate) fn delay_max(&self) -> Duration {
-        let is_delayed = self.fired.keys().any(|(kind, _)| *kind == Kind::Delay);
+        let is_delayed = self.fired.keys().any(|(kind, _)| *kind == FaultKind::Delay);
         let slow = if is_delayed { DELAY_MS_MIN + DELAY_MS_MORE } else { 0 };
         self.latency_max.max(Duration::from_millis(slow)) + 2 * TICK
     }
 
     /// Ends all faults, and causes no more.
-    pub(crate) fn end(&mut self, sim: &mut Sim<'_>, world: &World) {
+    pub(crate) fn end(&mut self, sim: &mut Sim<'_>, world: &SimCluster) {
         self.to_come.clear();
-        for (at, _) in &mut self.mends {
+        for (at, _) in &mut self.repairs {
             *at = Duration::ZERO;
         }
-        self.mend_due(sim, world);
+        self.repair_due(sim, world);
     }
 
     fn begin(
         &mut self,
         sim: &mut Sim<'_>,
-        world: &World,
-        (nodes, moves): (&[usize], &Moves),
+        world: &SimCluster,
+        nodes: &[usize],
+        migrations: &ActiveMigrations,
         fault: &Fault,
     ) -> bool {
         let Fault { kind, victim, to_namenode, lasts, .. } = *fault;
         let victims = match victim {
-            Victim::Source if !moves.sources.is_empty() => &moves.sources,
-            Victim::Target if !moves.targets.is_empty() => &moves.targets,
+            FaultTarget::Source if !migrations.sources.is_empty() => &migrations.sources,
+            FaultTarget::Target if !migrations.targets.is_empty() => &migrations.targets,
             _ => nodes,
         };
         let node = victims[self.random.below(victims.len() as u64) as usize];
@@ -158,7 +159,7 @@ impl Faults {
         let until = sim.elapsed() + lasts.unwrap_or(chance);
         tracing::warn!(kind = kind.name(), node = node_name(node), ?until, "a fault");
         match kind {
-            Kind::Delay | Kind::Hold | Kind::Cut | Kind::OneWayCut => {
+            FaultKind::Delay | FaultKind::Hold | FaultKind::Cut | FaultKind::OneWayCut => {
                 let other = match to_namenode {
                     true => NAMENODE_NAME.to_owned(),
                     false => self.other_end(nodes, node),
@@ -169,23 +170,24 @@ impl Faults {
                 };
                 self.begin_link(sim, ends, kind, until)
             }
-            Kind::Stop => {
+            FaultKind::Stop => {
                 let name = node_name(node);
                 let mut is_stopped = false;
                 for other in hosts(nodes).into_iter().filter(|other| *other != name) {
-                    is_stopped |= self.begin_link(sim, (name.clone(), other), Kind::Hold, until);
+                    is_stopped |=
+                        self.begin_link(sim, (name.clone(), other), FaultKind::Hold, until);
                 }
                 is_stopped
             }
-            Kind::Crash => self.crash(sim, world, node_host(node), &node_name(node), until),
-            Kind::NameNodeCrash => self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until),
-            Kind::OldCopy => self.set_back(sim, world, until),
-            Kind::DiskFull => {
+            FaultKind::Crash => self.crash(sim, world, node_host(node), &node_name(node), until),
+            FaultKind::NameNodeCrash => self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until),
+            FaultKind::StaleStore => self.restore_backup(sim, world, until),
+            FaultKind::DiskFull => {
                 world.disk.content().full = true;
-                self.mends.push((until, Mend::Disk));
+                self.repairs.push((until, FaultRepair::Disk));
                 true
             }
-            Kind::Clock => {
+            FaultKind::Clock => {
                 let hour_ms = 3_600_000;
                 world.jumped.set(world.jumped.get().or(Some(sim.elapsed())));
                 sim::set_skew_ms(
@@ -198,7 +200,7 @@ impl Faults {
     }
 
     /// Kills the NameNode, which starts again with an earlier state of its disk.
-    fn set_back(&mut self, sim: &mut Sim<'_>, world: &World, until: Duration) -> bool {
+    fn restore_backup(&mut self, sim: &mut Sim<'_>, world: &SimCluster, until: Duration) -> bool {
         if self.copies.is_empty() {
             return false;
         }
@@ -208,14 +210,14 @@ impl Faults {
         }
         let (generation, version) = (copy.generation.0, copy.version);
         tracing::warn!(generation, version, "the store is set back");
-        world.disk.content().set_back(copy);
+        world.disk.content().restore_backup(copy);
         true
     }
 
     fn crash(
         &mut self,
         sim: &mut Sim<'_>,
-        world: &World,
+        world: &SimCluster,
         host: u32,
         name: &str,
         until: Duration,
@@ -229,7 +231,7 @@ impl Faults {
         if let Some(process) = world.processes.borrow_mut().get_mut(&host) {
             *process = Process { boot: process.boot, ..Process::default() };
         }
-        self.mends.push((until, Mend::Start { name: name.to_owned() }));
+        self.repairs.push((until, FaultRepair::Start { name: name.to_owned() }));
         true
     }
 
@@ -237,7 +239,7 @@ impl Faults {
         &mut self,
         sim: &Sim<'_>,
         ends: (String, String),
-        how: Kind,
+        how: FaultKind,
         until: Duration,
     ) -> bool {
         let pair = ordered(&ends);
@@ -248,50 +250,56 @@ impl Faults {
         tracing::warn!(kind = how.name(), a, b, ?until, "a link");
         self.hit.extend([a.to_owned(), b.to_owned()]);
         match how {
-            Kind::Delay => {
+            FaultKind::Delay => {
                 let latency =
                     Duration::from_millis(DELAY_MS_MIN + self.random.below(DELAY_MS_MORE));
                 sim.set_link_max_message_latency(a, b, latency);
             }
-            Kind::Cut => sim.partition(a, b),
-            Kind::OneWayCut => sim.partition_oneway(a, b),
-            Kind::Hold | Kind::Stop => sim.hold(a, b),
-            Kind::Crash | Kind::NameNodeCrash | Kind::OldCopy | Kind::DiskFull | Kind::Clock => {
+            FaultKind::Cut => sim.partition(a, b),
+            FaultKind::OneWayCut => sim.partition_oneway(a, b),
+            FaultKind::Hold | FaultKind::Stop => sim.hold(a, b),
+            FaultKind::Crash
+            | FaultKind::NameNodeCrash
+            | FaultKind::StaleStore
+            | FaultKind::DiskFull
+            | FaultKind::Clock => {
                 return false;
             }
         }
         self.busy.insert(pair);
-        self.mends.push((until, Mend::Link { ends, how }));
+        self.repairs.push((until, FaultRepair::Link { ends, how }));
         true
     }
 
-    fn mend_due(&mut self, sim: &mut Sim<'_>, world: &World) {
+    fn repair_due(&mut self, sim: &mut Sim<'_>, world: &SimCluster) {
         let now = sim.elapsed();
         let (due, later) =
-            std::mem::take(&mut self.mends).into_iter().partition(|(at, _)| *at <= now);
-        self.mends = later;
-        let due: Vec<(Duration, Mend)> = due;
-        for (_, mend) in due {
-            tracing::warn!(?mend, "mended");
-            match mend {
-                Mend::Link { ends, how } => {
+            std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
+        self.repairs = later;
+        let due: Vec<(Duration, FaultRepair)> = due;
+        for (_, repair) in due {
+            tracing::warn!(?repair, "mended");
+            match repair {
+                FaultRepair::Link { ends, how } => {
                     self.busy.remove(&ordered(&ends));
                     let (a, b) = (ends.0.as_str(), ends.1.as_str());
                     match how {
-                        Kind::Delay => sim.set_link_max_message_latency(a, b, self.latency_max),
-                        Kind::Cut => sim.repair(a, b),
-                        Kind::OneWayCut => sim.repair_oneway(a, b),
-                        Kind::Hold
-                        | Kind::Stop
-                        | Kind::Crash
-                        | Kind::NameNodeCrash
-                        | Kind::OldCopy
-                        | Kind::DiskFull
-                        | Kind::Clock => sim.release(a, b),
+                        FaultKind::Delay => {
+                            sim.set_link_max_message_latency(a, b, self.latency_max)
+                        }
+                        FaultKind::Cut => sim.repair(a, b),
+                        FaultKind::OneWayCut => sim.repair_oneway(a, b),
+                        FaultKind::Hold
+                        | FaultKind::Stop
+                        | FaultKind::Crash
+                        | FaultKind::NameNodeCrash
+                        | FaultKind::StaleStore
+                        | FaultKind::DiskFull
+                        | FaultKind::Clock => sim.release(a, b),
                     }
                 }
-                Mend::Start { name } => sim.bounce(name.as_str()),
-                Mend::Disk => world.disk.content().full = false,
+                FaultRepair::Start { name } => sim.bounce(name.as_str()),
+                FaultRepair::Disk => world.disk.content().full = false,
             }
         }
     }

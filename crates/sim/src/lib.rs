@@ -23,13 +23,13 @@ mod disk;
 mod faults;
 mod history;
 mod plan;
+mod raw_client;
 mod report;
 mod run;
 pub mod trace;
-mod wire;
 mod workload;
 mod world;
 
-pub use faults::Kind;
+pub use faults::FaultKind;
 pub use report::{Report, Summary};
 pub use run::run;

@@ -7,11 +7,11 @@ fn main() {
 }
 
 #[cfg(annulet_sim)]
-mod command;
+mod cli;
 #[cfg(annulet_sim)]
 mod seeds;
 
 #[cfg(annulet_sim)]
 fn main() -> std::process::ExitCode {
-    command::main()
+    cli::main()
 }

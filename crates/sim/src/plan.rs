@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulet_net::sim::Random;
 
-use crate::faults::{Fault, Kind, Moment, Victim};
+use crate::faults::{Fault, FaultKind, FaultTarget, MigrationStage};
 
 /// The stream of random numbers for the plan.
 const PLAN_STREAM: u64 = 0x9a_4711;
@@ -20,44 +20,44 @@ const RACE_GAP: Duration = Duration::from_millis(20);
 
 /// Two faults that would rarely coincide by chance: the second occurs at the next such moment after the first. The
 /// number is the largest duration of each in milliseconds. Links are those to the NameNode.
-type Race = [(Moment, Kind, Victim, u64); 2];
-const RACES: [Race; 5] = [
+type FaultPair = [(MigrationStage, FaultKind, FaultTarget, u64); 2];
+const RACES: [FaultPair; 5] = [
     // The target dies with its copy and returns, empty, while the request to commit is under way.
     [
-        (Moment::Frozen, Kind::Hold, Victim::Source, 1_000),
-        (Moment::InDoubt, Kind::Crash, Victim::Target, 60),
+        (MigrationStage::Frozen, FaultKind::Hold, FaultTarget::Source, 1_000),
+        (MigrationStage::InDoubt, FaultKind::Crash, FaultTarget::Target, 60),
     ],
     // The target dies with its copy and returns, empty, and the source repeats its request on a new link.
     [
-        (Moment::Sealed, Kind::OneWayCut, Victim::Source, 300),
-        (Moment::InDoubt, Kind::Crash, Victim::Target, 60),
+        (MigrationStage::Sealed, FaultKind::OneWayCut, FaultTarget::Source, 300),
+        (MigrationStage::InDoubt, FaultKind::Crash, FaultTarget::Target, 60),
     ],
     // The target and the NameNode die.
     [
-        (Moment::InDoubt, Kind::NameNodeCrash, Victim::Any, 600),
-        (Moment::InDoubt, Kind::Crash, Victim::Target, 600),
+        (MigrationStage::InDoubt, FaultKind::NameNodeCrash, FaultTarget::Any, 600),
+        (MigrationStage::InDoubt, FaultKind::Crash, FaultTarget::Target, 600),
     ],
     // Only one side receives the decision.
     [
-        (Moment::Sealed, Kind::Hold, Victim::Target, 4_000),
-        (Moment::InDoubt, Kind::Delay, Victim::Source, 1_000),
+        (MigrationStage::Sealed, FaultKind::Hold, FaultTarget::Target, 4_000),
+        (MigrationStage::InDoubt, FaultKind::Delay, FaultTarget::Source, 1_000),
     ],
     // The source and the NameNode die.
     [
-        (Moment::Frozen, Kind::NameNodeCrash, Victim::Any, 600),
-        (Moment::InDoubt, Kind::Crash, Victim::Source, 600),
+        (MigrationStage::Frozen, FaultKind::NameNodeCrash, FaultTarget::Any, 600),
+        (MigrationStage::InDoubt, FaultKind::Crash, FaultTarget::Source, 600),
     ],
 ];
 
 /// The plan of a run. Times count from the moment at which the clients begin.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct RunPlan {
     /// Number of nodes of the new cluster.
-    pub(crate) founders: usize,
+    pub(crate) initial_nodes: usize,
     /// The largest latency of the network.
     pub(crate) latency_max: Duration,
     /// Joins and drains.
-    pub(crate) changes: Vec<(Duration, Change)>,
+    pub(crate) changes: Vec<(Duration, MembershipChange)>,
     /// Faults.
     pub(crate) faults: Vec<Fault>,
     /// Approximate number of bytes in each slot, so that copies take some time; 0: few.
@@ -68,55 +68,62 @@ pub(crate) struct Plan {
 
 /// A change of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum MembershipChange {
     /// The DataNode with this number starts for the first time.
     Join(usize),
     /// The DataNode with this number is drained.
     Drain(usize),
 }
 
-impl Plan {
+impl RunPlan {
     /// Creates the plan of a seed, with these kinds of faults only.
-    pub(crate) fn new(seed: u64, kinds: &[Kind]) -> Self {
+    pub(crate) fn new(seed: u64, kinds: &[FaultKind]) -> Self {
         let mut random = Random::new(seed, PLAN_STREAM);
-        let founders = 2 + random.below(2) as usize;
+        let initial_nodes = 2 + random.below(2) as usize;
         let latency_max = Duration::from_millis([1, 2, 5, 15][random.below(4) as usize]);
         let mut changes = Vec::new();
         let mut at = Duration::from_millis(300 + random.below(700));
-        let (mut nodes, mut leavers): (usize, Vec<usize>) = (founders, (0..founders).collect());
+        let (mut nodes, mut leavers): (usize, Vec<usize>) =
+            (initial_nodes, (0..initial_nodes).collect());
         for _ in 0..1 + random.below(3) {
             // Both at the same time, or one after the other.
             if random.percent(60) {
                 at += Duration::from_millis(random.below(2500));
             }
             if nodes < NODES_MAX && (leavers.len() < 2 || random.percent(60)) {
-                changes.push((at, Change::Join(nodes)));
+                changes.push((at, MembershipChange::Join(nodes)));
                 nodes += 1;
             } else {
                 let leaver = leavers.swap_remove(random.below(leavers.len() as u64) as usize);
-                changes.push((at, Change::Drain(leaver)));
+                changes.push((at, MembershipChange::Drain(leaver)));
             }
         }
         let work = at + Duration::from_millis(2500);
-        let faults = Self::faults(&mut random, kinds, (at, work));
+        let faults = Self::faults(&mut random, kinds, at, work);
         let filler_bytes = [0, 20_000, 100_000][random.below(3) as usize];
-        Self { founders, latency_max, changes, faults, filler_bytes, work }
+        Self { initial_nodes, latency_max, changes, faults, filler_bytes, work }
     }
 
     fn faults(
         random: &mut Random,
-        kinds: &[Kind],
-        (last_change, work): (Duration, Duration),
+        kinds: &[FaultKind],
+        last_change: Duration,
+        work: Duration,
     ) -> Vec<Fault> {
-        let moments =
-            [Moment::Any, Moment::Copying, Moment::Frozen, Moment::Sealed, Moment::InDoubt];
-        let victims = [Victim::Any, Victim::Source, Victim::Target];
+        let stages = [
+            MigrationStage::Any,
+            MigrationStage::Exporting,
+            MigrationStage::Frozen,
+            MigrationStage::Sealed,
+            MigrationStage::InDoubt,
+        ];
+        let victims = [FaultTarget::Any, FaultTarget::Source, FaultTarget::Target];
         let count = if kinds.is_empty() { 0 } else { random.below(FAULTS_MAX + 1) };
         let mut faults = Vec::new();
         for _ in 0..count {
             faults.push(Fault {
                 at: Duration::from_millis(random.below(work.as_millis() as u64)),
-                moment: moments[random.below(moments.len() as u64) as usize],
+                stage: stages[random.below(stages.len() as u64) as usize],
                 kind: kinds[random.below(kinds.len() as u64) as usize],
                 victim: victims[random.below(victims.len() as u64) as usize],
                 to_namenode: random.percent(30),
@@ -128,9 +135,9 @@ impl Plan {
             let race = RACES[random.below(RACES.len() as u64) as usize];
             // The fault waits for the next move, if there is one.
             let at = Duration::from_millis(random.below(last_change.as_millis() as u64));
-            let [first, second] = race.map(|(moment, kind, victim, millis)| {
+            let [first, second] = race.map(|(stage, kind, victim, millis)| {
                 let lasts = Some(Duration::from_millis(1 + random.below(millis)));
-                Fault { at, moment, kind, victim, to_namenode: true, lasts, then: None }
+                Fault { at, stage, kind, victim, to_namenode: true, lasts, then: None }
             });
             if kinds.contains(&first.kind) && kinds.contains(&second.kind) {
                 let then = Some(Box::new(Fault { at: RACE_GAP, ..second }));

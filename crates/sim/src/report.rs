@@ -18,7 +18,7 @@ pub struct Report {
     /// Number of acknowledged requests.
     pub acknowledged: usize,
     /// Number of slots that changed their owner by a commit.
-    pub flips: u64,
+    pub migrations: u64,
     /// Number of slots that became empty.
     pub resets: usize,
     /// Number of faults by kind.
@@ -29,11 +29,11 @@ pub struct Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, requests, acknowledged, flips, resets, elapsed, .. } = self;
+        let Self { seed, requests, acknowledged, migrations, resets, elapsed, .. } = self;
         let seconds = elapsed.as_secs_f64();
         write!(
             f,
-            "seed {seed}: {requests} requests, {acknowledged} acknowledged, {flips} flips, {resets} resets, {seconds:.1} s of virtual time"
+            "seed {seed}: {requests} requests, {acknowledged} acknowledged, {migrations} slots migrated, {resets} resets, {seconds:.1} s of virtual time"
         )
     }
 }
@@ -48,7 +48,7 @@ pub struct Summary {
     /// Number of faults by kind.
     pub faults: BTreeMap<String, u64>,
     requests: usize,
-    flips: u64,
+    migrations: u64,
 }
 
 impl Summary {
@@ -60,15 +60,15 @@ impl Summary {
             *self.faults.entry(fault.clone()).or_default() += count;
         }
         self.requests += report.requests;
-        self.flips += report.flips;
+        self.migrations += report.migrations;
     }
 
     /// Returns one line about all runs, which took `took`.
     pub fn line(&self, took: Duration) -> String {
-        let Self { ran, failed, requests, flips, .. } = self;
+        let Self { ran, failed, requests, migrations, .. } = self;
         let a_minute = *ran as f64 / took.as_secs_f64() * 60.0;
         format!(
-            "{ran} seeds, {failed} with violations; {a_minute:.0} seeds a minute; {requests} requests, {flips} flips"
+            "{ran} seeds, {failed} with violations; {a_minute:.0} seeds a minute; {requests} requests, {migrations} slots migrated"
         )
     }
 }

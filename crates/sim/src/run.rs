@@ -9,13 +9,13 @@ use std::time::Duration;
 use annulet_net::sim;
 use turmoil::{Builder, Sim};
 
-use crate::check::{self, Checks};
-use crate::faults::{Faults, Kind};
-use crate::plan::{Change, Plan};
+use crate::check::{self, Checkers};
+use crate::faults::{FaultInjector, FaultKind};
+use crate::plan::{MembershipChange, RunPlan};
+use crate::raw_client::RawClient;
 use crate::report::Report;
-use crate::wire::Wire;
 use crate::workload::{self, APPEND_KEYS, COUNTERS, append_key, counter_key};
-use crate::world::{self, LEFT, Process, TICK, World, node_host, node_name};
+use crate::world::{self, LEFT, Process, SimCluster, TICK, node_host, node_name};
 
 /// Capacity of a connection in segments.
 const TCP_SEGMENTS_MAX: usize = 64;
@@ -37,10 +37,10 @@ const RESTART_PAUSE: Duration = Duration::from_millis(300);
 const CLIENT_HOST_FIRST: u32 = 100;
 
 /// Runs one seed to its end or to the first violation, with these kinds of faults.
-pub fn run(seed: u64, kinds: &[Kind]) -> Report {
+pub fn run(seed: u64, kinds: &[FaultKind]) -> Report {
     sim::begin(seed);
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| {
-        let mut run = Run::new(seed, kinds);
+        let mut run = Simulation::new(seed, kinds);
         run.whole();
         run.report()
     }));
@@ -51,12 +51,12 @@ pub fn run(seed: u64, kinds: &[Kind]) -> Report {
     })
 }
 
-struct Run<'a> {
+struct Simulation<'a> {
     sim: Sim<'a>,
-    world: Rc<World>,
-    plan: Plan,
-    checks: Checks,
-    faults: Faults,
+    world: Rc<SimCluster>,
+    plan: RunPlan,
+    checks: Checkers,
+    faults: FaultInjector,
     /// DataNodes that have been started.
     nodes: Vec<usize>,
     /// Hosts whose software has ended by itself, with the time of its restart.
@@ -64,9 +64,9 @@ struct Run<'a> {
     clients: u32,
 }
 
-impl Run<'_> {
-    fn new(seed: u64, kinds: &[Kind]) -> Self {
-        let plan = Plan::new(seed, kinds);
+impl Simulation<'_> {
+    fn new(seed: u64, kinds: &[FaultKind]) -> Self {
+        let plan = RunPlan::new(seed, kinds);
         tracing::info!(seed, ?plan, "the run");
         let sim = Builder::new()
             .rng_seed(seed)
@@ -76,13 +76,13 @@ impl Run<'_> {
             .tcp_capacity(TCP_SEGMENTS_MAX)
             .enable_random_order()
             .build();
-        let world = World::new(seed, plan.founders);
-        let faults = Faults::new(seed, plan.faults.clone(), plan.latency_max);
+        let world = SimCluster::new(seed, plan.initial_nodes);
+        let faults = FaultInjector::new(seed, plan.faults.clone(), plan.latency_max);
         Self {
             sim,
             world,
             plan,
-            checks: Checks::default(),
+            checks: Checkers::default(),
             faults,
             nodes: Vec::new(),
             restarts: Vec::new(),
@@ -93,7 +93,7 @@ impl Run<'_> {
     fn whole(&mut self) {
         let world = Rc::clone(&self.world);
         self.sim.host("n", move || world::namenode(Rc::clone(&world)));
-        for index in 0..self.plan.founders {
+        for index in 0..self.plan.initial_nodes {
             self.start_node(index);
         }
         if !self.until(FORMATION_MAX, "I25: the cluster has formed", Self::is_formed) {
@@ -107,10 +107,10 @@ impl Run<'_> {
             self.client(move |world, host| workload::fill(world, host, bytes));
         }
         for _ in 0..3 {
-            self.client(workload::by_wire);
+            self.client(workload::by_raw_client);
         }
         self.client(workload::expire);
-        self.client(workload::stay);
+        self.client(workload::scan_stable_keys);
         self.work();
         self.until(SETTLE_MAX, "I25: the cluster is settled", |run| check::is_settled(&run.world));
         self.world.settled.set(Some(self.sim.elapsed()));
@@ -151,7 +151,7 @@ impl Run<'_> {
         self.nodes.push(index);
     }
 
-    fn client<F>(&mut self, work: impl FnOnce(Rc<World>, u32) -> F)
+    fn client<F>(&mut self, work: impl FnOnce(Rc<SimCluster>, u32) -> F)
     where
         F: Future<Output = turmoil::Result> + 'static,
     {
@@ -241,11 +241,11 @@ impl Run<'_> {
         tracing::info!("everything is mended");
     }
 
-    fn change(&mut self, change: Change) {
+    fn change(&mut self, change: MembershipChange) {
         tracing::info!(?change, "a change of the cluster");
         match change {
-            Change::Join(index) => self.start_node(index),
-            Change::Drain(index) => {
+            MembershipChange::Join(index) => self.start_node(index),
+            MembershipChange::Drain(index) => {
                 self.client(move |world, host| workload::drain(world, host, index));
             }
         }
@@ -270,7 +270,7 @@ impl Run<'_> {
             self.nodes.iter().find(ready).map_or_else(String::new, |&index| node_name(index));
         self.client(move |world, host| async move {
             world.boot_client(host);
-            let mut wire = Wire::connect(&format!("{node}:7001")).await?;
+            let mut wire = RawClient::connect(&format!("{node}:7001")).await?;
             let keys = (0..APPEND_KEYS).map(append_key).chain((0..COUNTERS).map(counter_key));
             for key in keys {
                 let answer = match workload::is_list(&key) {
@@ -300,13 +300,13 @@ impl Run<'_> {
             violations: self.checks.violations.lines(),
             requests: history.ops.len(),
             acknowledged: history.ops.iter().filter(done).count(),
-            flips: content.flips,
+            migrations: content.migrations,
             resets: content.resets.len(),
             faults: self
                 .faults
                 .fired
                 .iter()
-                .map(|((kind, moment), count)| (format!("{} at {moment}", kind.name()), *count))
+                .map(|((kind, stage), count)| (format!("{} at {stage}", kind.name()), *count))
                 .collect(),
             elapsed: self.sim.elapsed(),
         }

@@ -12,26 +12,26 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use annulet_cluster::mutant::Mutant;
-use annulet_sim::{Kind, Report};
+use annulet_sim::{FaultKind, Report};
 
 /// The beginning of the report of a seed that has not run to its end.
 pub(crate) const NOT_RUN: &str = "not run";
 
 /// The seeds to run.
 #[derive(Debug, Clone)]
-pub(crate) struct Seeds {
+pub(crate) struct SeedRunner {
     pub(crate) range: Range<u64>,
     /// No further seed is started after this time.
     pub(crate) time: Option<Duration>,
     /// Kinds of faults.
-    pub(crate) faults: Vec<Kind>,
+    pub(crate) faults: Vec<FaultKind>,
     /// Number of concurrent runs.
     pub(crate) jobs: usize,
     /// The wrong variant of the protocol to run, if any.
     pub(crate) mutant: Option<Mutant>,
 }
 
-impl Seeds {
+impl SeedRunner {
     /// Starts the runs. Returns the reports in the order in which the runs end. Dropping the iterator ends the runs.
     ///
     /// # Errors
@@ -44,7 +44,7 @@ impl Seeds {
         for _ in 0..self.jobs {
             let (seeds, program, reports) = (self.clone(), Arc::clone(&program), reports.clone());
             let next = Arc::clone(&next);
-            thread::Builder::new().spawn(move || seeds.work(&program, (&next, until), &reports))?;
+            thread::Builder::new().spawn(move || seeds.work(&program, &next, until, &reports))?;
         }
         Ok(ended.into_iter())
     }
@@ -52,7 +52,8 @@ impl Seeds {
     fn work(
         &self,
         program: &Path,
-        (next, until): (&AtomicU64, Option<Instant>),
+        next: &AtomicU64,
+        until: Option<Instant>,
         reports: &SyncSender<Report>,
     ) {
         loop {

@@ -9,9 +9,9 @@ use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-struct Virtual;
+struct VirtualTimeFormat;
 
-impl FormatTime for Virtual {
+impl FormatTime for VirtualTimeFormat {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
         let micros = sim::elapsed().as_micros();
         write!(w, "{:>4}.{:06}", micros / 1_000_000, micros % 1_000_000)
@@ -21,7 +21,7 @@ impl FormatTime for Virtual {
 /// Writes the events of a run to standard output, selected by `filter` ("info", "annulet_datanode=debug").
 pub fn start(filter: &Targets) {
     let lines = tracing_subscriber::fmt::layer()
-        .with_timer(Virtual)
+        .with_timer(VirtualTimeFormat)
         .with_ansi(false)
         .with_writer(std::io::stdout);
     let filter = filter.clone().with_target("turmoil", LevelFilter::WARN);

@@ -1,12 +1,12 @@
 //! Clients whose writes can all be found again, so that every loss is noticed.
 
 mod append;
-mod caller;
-mod count;
+mod counter;
 mod drain;
 mod expire;
 mod fill;
-mod stay;
+mod recording_client;
+mod stable_keys;
 
 use std::rc::Rc;
 
@@ -14,15 +14,15 @@ use annulet_client::{Client, Error, Options, Value};
 use annulet_net::sim::Random;
 
 use crate::history::{Outcome, Reply};
-use crate::world::World;
+use crate::world::SimCluster;
 
 pub(crate) use append::{by_library, by_pipeline};
-use caller::Caller;
-pub(crate) use count::{COUNTERS, REGISTER_PREFIX, by_wire, counter_key};
+pub(crate) use counter::{COUNTERS, REGISTER_PREFIX, by_raw_client, counter_key};
 pub(crate) use drain::drain;
 pub(crate) use expire::{EXPIRING_PREFIX, expire, millis_of};
 pub(crate) use fill::fill;
-pub(crate) use stay::{STAY_PREFIX, stay};
+use recording_client::RecordingClient;
+pub(crate) use stable_keys::{STABLE_PREFIX, scan_stable_keys};
 
 /// Number of keys to which words are appended; with few slots they cover all of them.
 pub(crate) const APPEND_KEYS: u64 = 48;
@@ -57,7 +57,7 @@ fn outcome(result: Result<Value, Error>) -> Outcome {
 }
 
 /// Connects a client of the library, however long it takes.
-async fn library(world: &Rc<World>, address: &str) -> Option<Client> {
+async fn library(world: &Rc<SimCluster>, address: &str) -> Option<Client> {
     while !world.stop.get() {
         match Options::new().timeout(std::time::Duration::from_secs(6)).connect([address]).await {
             Ok(client) => return Some(client),

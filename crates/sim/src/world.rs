@@ -33,29 +33,29 @@ const WORKERS: usize = 2;
 
 /// The state that all software of a run shares with the run itself.
 #[derive(Debug)]
-pub(crate) struct World {
+pub(crate) struct SimCluster {
     pub(crate) seed: u64,
     pub(crate) disk: Disk,
     pub(crate) history: RefCell<History>,
     pub(crate) processes: RefCell<BTreeMap<u32, Process>>,
     /// Number of nodes of the new cluster.
-    pub(crate) founders: usize,
+    pub(crate) initial_nodes: usize,
     /// Whether clients should finish.
     pub(crate) stop: Cell<bool>,
     /// Keys that are not changed any more, with the time since when.
-    pub(crate) stays: RefCell<BTreeMap<String, Duration>>,
-    pub(crate) listings: RefCell<Vec<Listing>>,
+    pub(crate) stable_since: RefCell<BTreeMap<String, Duration>>,
+    pub(crate) listings: RefCell<Vec<KeyListing>>,
     /// When the cluster was settled after the last fault.
     pub(crate) settled: Cell<Option<Duration>>,
     /// When a wall clock first jumped.
     pub(crate) jumped: Cell<Option<Duration>>,
     /// Violations that clients have seen, until the checkers take them.
-    pub(crate) seen_wrong: RefCell<Vec<String>>,
+    pub(crate) client_violations: RefCell<Vec<String>>,
 }
 
 /// The keys that a cluster port has listed.
 #[derive(Debug)]
-pub(crate) struct Listing {
+pub(crate) struct KeyListing {
     pub(crate) host: u32,
     pub(crate) invoked: Duration,
     pub(crate) ended: Duration,
@@ -75,20 +75,20 @@ pub(crate) struct Process {
     pub(crate) ended: Option<String>,
 }
 
-impl World {
-    pub(crate) fn new(seed: u64, founders: usize) -> Rc<Self> {
+impl SimCluster {
+    pub(crate) fn new(seed: u64, initial_nodes: usize) -> Rc<Self> {
         Rc::new(Self {
             seed,
             disk: Disk::default(),
             history: RefCell::default(),
             processes: RefCell::default(),
-            founders,
+            initial_nodes,
             stop: Cell::new(false),
-            stays: RefCell::default(),
+            stable_since: RefCell::default(),
             listings: RefCell::default(),
             settled: Cell::new(None),
             jumped: Cell::new(None),
-            seen_wrong: RefCell::default(),
+            client_violations: RefCell::default(),
         })
     }
 
@@ -108,8 +108,8 @@ impl World {
     }
 
     /// Adds a violation that a client has seen; `what` begins with the invariant's name and a colon.
-    pub(crate) fn sees_wrong(&self, what: String) {
-        self.seen_wrong.borrow_mut().push(what);
+    pub(crate) fn report_violation(&self, what: String) {
+        self.client_violations.borrow_mut().push(what);
     }
 
     fn change(&self, host: u32, change: impl FnOnce(&mut Process)) {
@@ -135,11 +135,11 @@ pub(crate) fn node_host(index: usize) -> u32 {
 }
 
 /// Runs the software of the NameNode's host.
-pub(crate) async fn namenode(world: Rc<World>) -> turmoil::Result {
+pub(crate) async fn namenode(world: Rc<SimCluster>) -> turmoil::Result {
     world.boot(NAMENODE_HOST);
     let config = annulet_namenode::Config {
         listen: "0.0.0.0:7000".to_owned(),
-        formation_nodes: world.founders,
+        formation_nodes: world.initial_nodes,
         ..annulet_namenode::Config::default()
     };
     let ended = match NameNode::start(config, Box::new(world.disk.clone())).await {
@@ -156,7 +156,7 @@ pub(crate) async fn namenode(world: Rc<World>) -> turmoil::Result {
 }
 
 /// Runs the software of a DataNode's host.
-pub(crate) async fn datanode(world: Rc<World>, index: usize) -> turmoil::Result {
+pub(crate) async fn datanode(world: Rc<SimCluster>, index: usize) -> turmoil::Result {
     let host = node_host(index);
     world.boot(host);
     let ended = match serve(&world, index).await {
@@ -168,7 +168,7 @@ pub(crate) async fn datanode(world: Rc<World>, index: usize) -> turmoil::Result 
     pending().await
 }
 
-async fn serve(world: &World, index: usize) -> Result<String, annulet_datanode::StartError> {
+async fn serve(world: &SimCluster, index: usize) -> Result<String, annulet_datanode::StartError> {
     let config = Config {
         listen: "0.0.0.0:7001".to_owned(),
         announce: Some(node_name(index)),

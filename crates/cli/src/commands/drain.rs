@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use annulet_cluster::coordinator::{NodeRow, Status};
 use annulet_cluster::message::MemberState;
-use annulet_cluster::naming::{NodeRow, Status};
 use annulet_net::clock;
 
 use crate::admin_client::{AdminClient, DepartureReason};

@@ -1,6 +1,6 @@
 //! `annulet nodes`: addresses and load of every node.
 
-use annulet_cluster::naming::NodeRow;
+use annulet_cluster::coordinator::NodeRow;
 
 use crate::admin_client::AdminClient;
 use crate::args::AdminArgs;

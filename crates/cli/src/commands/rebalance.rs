@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulet_cluster::naming::{Rebalance, Status};
+use annulet_cluster::coordinator::{RebalancePlan, Status};
 use annulet_net::clock;
 
 use crate::admin_client::AdminClient;
@@ -24,7 +24,7 @@ pub(crate) async fn run(args: &RebalanceArgs) -> CliResult {
     }
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     let document = namenode.query_json(&command).await?;
-    let rebalance: Rebalance = namenode.parse(&command, &document)?;
+    let rebalance: RebalancePlan = namenode.parse(&command, &document)?;
     match args.admin.json {
         true => print(&document)?,
         false => print(&render(&rebalance, args.dry_run, Style::of_stdout()))?,
@@ -63,7 +63,7 @@ fn describe(status: &Status) -> String {
     format!("{done} of {total} migrated; waiting: {}", status.reasons.join("; "))
 }
 
-fn render(rebalance: &Rebalance, dry_run: bool, style: Style) -> String {
+fn render(rebalance: &RebalancePlan, dry_run: bool, style: Style) -> String {
     let total: usize = rebalance.moves.iter().map(|transfer| transfer.slots).sum();
     let mut nodes = Table::new(&[
         ("NODE", Align::Left),
@@ -110,7 +110,7 @@ fn render(rebalance: &Rebalance, dry_run: bool, style: Style) -> String {
 mod tests {
     use super::*;
 
-    fn rebalance(moves: serde_json::Value, after: [u32; 2]) -> Rebalance {
+    fn rebalance(moves: serde_json::Value, after: [u32; 2]) -> RebalancePlan {
         let document = serde_json::json!({
             "nodes": [
                 {"id": "127.0.0.1:7001", "weight": 100, "slots": 8192, "target": after[0]},

@@ -4,7 +4,7 @@ mod render;
 
 use std::time::Duration;
 
-use annulet_cluster::naming::{NodeRow, Status};
+use annulet_cluster::coordinator::{NodeRow, Status};
 use annulet_net::clock;
 
 use crate::admin_client::AdminClient;

@@ -5,24 +5,24 @@ use std::collections::HashMap;
 use annulet_catalogue::{CommandRoute, Keys, MergePolicy, Route};
 use annulet_ring::Slot;
 
-use super::{Access, Command, Encoded};
+use super::{Access, Command, EncodedCommand};
 use crate::Error;
-use crate::route::{Port, Target};
+use crate::router::{Port, Target};
 
 /// The requests for a command.
 #[derive(Debug)]
-pub(crate) enum Requests {
+pub(crate) enum CommandRequests {
     /// One request.
-    One(Target, Encoded),
+    One(Target, EncodedCommand),
     /// One request per slot, and how to merge their replies.
-    Split { parts: Vec<Part>, keys: usize, merge: MergePolicy },
+    Split { parts: Vec<SlotRequest>, keys: usize, merge: MergePolicy },
 }
 
 /// The part of a split command for one slot.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct SlotRequest {
     pub(crate) slot: Slot,
-    pub(crate) encoded: Encoded,
+    pub(crate) encoded: EncodedCommand,
     /// The indices of the part's keys among all keys of the command.
     pub(crate) positions: Vec<usize>,
 }
@@ -41,11 +41,11 @@ impl Command {
     ///
     /// # Errors
     /// [`Error::CrossSlot`] and [`Error::Refused`].
-    pub(crate) fn into_requests(self) -> Result<Requests, Error> {
+    pub(crate) fn into_requests(self) -> Result<CommandRequests, Error> {
         self.check()?;
         let known = annulet_catalogue::find(&self).unwrap_or(&UNKNOWN);
         let access = if known.writes { Access::Write } else { Access::Read };
-        let one = |target, command: Self| Ok(Requests::One(target, command.encode(access)));
+        let one = |target, command: Self| Ok(CommandRequests::One(target, command.encode(access)));
         let refused = |reason| Err(Error::Refused { command: self.name(), reason });
         match known.route {
             Route::Waiting => refused(BLOCKS),
@@ -73,7 +73,12 @@ impl Command {
     }
 
     /// Returns one request per slot, in the order in which the slots first occur; keys of one slot keep their order.
-    fn split(self, keys: Keys, access: Access, merge: MergePolicy) -> Result<Requests, Error> {
+    fn split(
+        self,
+        keys: Keys,
+        access: Access,
+        merge: MergePolicy,
+    ) -> Result<CommandRequests, Error> {
         let stride = if let Keys::Every { step, .. } = keys { usize::from(step) } else { 1 };
         if !(self.len() - 1).is_multiple_of(stride) {
             let reason = "a key without a value; give it one value for each key";
@@ -95,11 +100,11 @@ impl Command {
             }
             positions.push(position);
         }
-        let parts = parts.into_iter().map(|(slot, command, positions)| Part {
+        let parts = parts.into_iter().map(|(slot, command, positions)| SlotRequest {
             slot,
             encoded: command.encode(access),
             positions,
         });
-        Ok(Requests::Split { parts: parts.collect(), keys: keys.len(), merge })
+        Ok(CommandRequests::Split { parts: parts.collect(), keys: keys.len(), merge })
     }
 }

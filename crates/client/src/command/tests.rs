@@ -3,7 +3,7 @@
 use annulet_ring::Slot;
 
 use super::*;
-use crate::route::{Port, Target};
+use crate::router::{Port, Target};
 
 fn command(text: &str) -> Command {
     let mut words = text.split(' ');
@@ -13,7 +13,7 @@ fn command(text: &str) -> Command {
 #[track_caller]
 fn target(text: &str) -> (Target, Access) {
     match command(text).into_requests() {
-        Ok(Requests::One(target, encoded)) => (target, encoded.access),
+        Ok(CommandRequests::One(target, encoded)) => (target, encoded.access),
         other => panic!("{text}: {other:?}"),
     }
 }
@@ -48,7 +48,8 @@ fn commands_go_to_the_owner_of_their_keys_wherever_these_stand() {
 
 #[test]
 fn a_command_that_says_that_it_only_reads_is_believed() {
-    let Ok(Requests::One(_, encoded)) = command("NOBODY.KNOWS k").reads_only().into_requests()
+    let Ok(CommandRequests::One(_, encoded)) =
+        command("NOBODY.KNOWS k").reads_only().into_requests()
     else {
         panic!("one request")
     };
@@ -65,7 +66,7 @@ fn keys_in_several_slots_are_refused_unless_the_command_can_be_split() {
 
 #[test]
 fn a_split_has_one_part_per_slot_and_keeps_the_order_in_each() {
-    let Ok(Requests::Split { parts, keys, .. }) =
+    let Ok(CommandRequests::Split { parts, keys, .. }) =
         command("MSET {x}1 a {y}1 b {x}2 c {x}1 d").into_requests()
     else {
         panic!("a split")

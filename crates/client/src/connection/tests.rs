@@ -9,10 +9,10 @@ use tokio::io::DuplexStream;
 
 use super::*;
 
-/// Runs `story` over a connection whose other end behaves as `peer`.
+/// Runs `fixture` over a connection whose other end behaves as `peer`.
 fn with_peer<P, S>(
     peer: impl FnOnce(DuplexStream) -> P,
-    story: impl FnOnce(Connection<DuplexStream>) -> S,
+    fixture: impl FnOnce(Connection<DuplexStream>) -> S,
 ) where
     P: Future<Output = ()> + Send + 'static,
     S: Future<Output = ()>,
@@ -22,7 +22,7 @@ fn with_peer<P, S>(
     runtime.block_on(async {
         let (near, far) = tokio::io::duplex(64 * 1024);
         let peer = tokio::spawn(peer(far));
-        story(Connection::over(near).with_call_timeout(Duration::from_millis(50))).await;
+        fixture(Connection::over(near).with_call_timeout(Duration::from_millis(50))).await;
         peer.abort();
     });
 }

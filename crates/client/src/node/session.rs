@@ -15,9 +15,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
 
 use super::describe;
-use crate::reply::{Decoded, ReplyDecoder};
-use crate::route::{NewNode, Request, Router, Unanswered};
-use crate::shared::Shared;
+use crate::reply::{DecodeResult, ReplyDecoder};
+use crate::router::{NewNode, Request, Router, UnansweredRequest};
+use crate::state::ClientState;
 use crate::{ReplyError, Value};
 
 /// Bytes that are taken from the queue before the socket has accepted them.
@@ -29,10 +29,10 @@ const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
 /// A server is silent after this many ticks without sent or received bytes.
 const SILENT_TICKS_MAX: u32 = 4;
 /// How long the connection to a node that has left the cluster waits for the last replies.
-const FAREWELL: Duration = Duration::from_millis(250);
+const CLOSE_GRACE: Duration = Duration::from_millis(250);
 
 /// The result of a connection.
-pub(crate) struct Served {
+pub(crate) struct ConnectionOutcome {
     pub(crate) reason: String,
     /// Whether there was at least one reply.
     pub(crate) was_useful: bool,
@@ -40,16 +40,16 @@ pub(crate) struct Served {
 
 /// Why a connection ends.
 #[derive(Debug)]
-enum End {
+enum CloseReason {
     Io(io::Error),
-    Garbled(ReplyError),
+    MalformedReply(ReplyError),
     Silent(Duration),
     NoMember,
 }
 
 /// The unanswered requests of a connection, and its buffers.
 pub(crate) struct Session {
-    shared: Arc<Shared>,
+    shared: Arc<ClientState>,
     node: NewNode,
     /// Unanswered requests, oldest first, each with the offset in the output at which it begins.
     unanswered: VecDeque<(u64, Request)>,
@@ -68,7 +68,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(shared: Arc<Shared>, node: NewNode) -> Self {
+    pub(crate) fn new(shared: Arc<ClientState>, node: NewNode) -> Self {
         Self {
             decoder: ReplyDecoder::with_limit(shared.options.reply_bytes),
             shared,
@@ -92,7 +92,7 @@ impl Session {
     /// Notes that no connection could be opened.
     pub(crate) fn fail(&self, reason: String) {
         self.shared.route(|router| router.unreachable(self.node.index, reason));
-        self.shared.ask_again();
+        self.shared.request_refresh();
     }
 
     /// Waits until there is something to send; false when the node is not needed any more.
@@ -110,7 +110,7 @@ impl Session {
     }
 
     /// Uses one connection until it ends.
-    pub(crate) async fn run(&mut self, stream: TcpStream) -> Served {
+    pub(crate) async fn run(&mut self, stream: TcpStream) -> ConnectionOutcome {
         let (reader, writer) = stream.into_split();
         self.serve(reader, writer).await
     }
@@ -119,7 +119,7 @@ impl Session {
         &mut self,
         mut reader: impl AsyncRead + Unpin,
         mut writer: impl AsyncWrite + Unpin,
-    ) -> Served {
+    ) -> ConnectionOutcome {
         self.was_useful = false;
         self.is_behind = true;
         self.shared.route(|router| router.connected(self.node.index));
@@ -135,7 +135,7 @@ impl Session {
         &mut self,
         reader: &mut (impl AsyncRead + Unpin),
         writer: &mut (impl AsyncWrite + Unpin),
-    ) -> Result<std::convert::Infallible, End> {
+    ) -> Result<std::convert::Infallible, CloseReason> {
         let silence = self.shared.options.silence;
         let mut ticks = ticks(silence);
         let mut silent_ticks = 0;
@@ -144,22 +144,22 @@ impl Session {
             if self.is_behind && self.output.len() < OUTPUT_BYTES_MAX {
                 let is_member = self.take();
                 if !is_member && farewell.is_none() {
-                    farewell = Some(Box::pin(tokio::time::sleep(FAREWELL)));
+                    farewell = Some(Box::pin(tokio::time::sleep(CLOSE_GRACE)));
                 } else if is_member {
                     farewell = None;
                 }
             }
             tokio::select! {
                 read = reader.read_buf(&mut self.input) => {
-                    if read.map_err(End::Io)? == 0 {
-                        return Err(End::Io(io::ErrorKind::UnexpectedEof.into()));
+                    if read.map_err(CloseReason::Io)? == 0 {
+                        return Err(CloseReason::Io(io::ErrorKind::UnexpectedEof.into()));
                     }
                     silent_ticks = 0;
                     self.receive()?;
                 }
                 written = writer.write_buf(&mut self.output), if !self.output.is_empty() => {
                     let was_owed = self.is_owed();
-                    self.written += written.map_err(End::Io)? as u64;
+                    self.written += written.map_err(CloseReason::Io)? as u64;
                     if !was_owed {
                         silent_ticks = 0;
                     }
@@ -168,10 +168,10 @@ impl Session {
                 _ = ticks.tick() => {
                     silent_ticks = if self.unanswered.is_empty() { 0 } else { silent_ticks + 1 };
                     if silent_ticks > SILENT_TICKS_MAX {
-                        return Err(End::Silent(silence));
+                        return Err(CloseReason::Silent(silence));
                     }
                 }
-                () = over(&mut farewell) => return Err(End::NoMember),
+                () = over(&mut farewell) => return Err(CloseReason::NoMember),
             }
         }
     }
@@ -202,19 +202,19 @@ impl Session {
     }
 
     /// Decodes the received replies and delivers them.
-    fn receive(&mut self) -> Result<(), End> {
+    fn receive(&mut self) -> Result<(), CloseReason> {
         let end = loop {
             match self.decoder.decode(&mut self.input) {
-                Ok(Decoded::Reply(Value::Push(_))) => {}
-                Ok(Decoded::Reply(value)) => match self.unanswered.pop_front() {
+                Ok(DecodeResult::Reply(Value::Push(_))) => {}
+                Ok(DecodeResult::Reply(value)) => match self.unanswered.pop_front() {
                     Some((_, request)) => self.replies.push((request, value)),
-                    None => break Err(End::Garbled(ReplyError::Unexpected)),
+                    None => break Err(CloseReason::MalformedReply(ReplyError::Unexpected)),
                 },
-                Ok(Decoded::Incomplete { missing_bytes_min }) => {
+                Ok(DecodeResult::Incomplete { missing_bytes_min }) => {
                     self.input.reserve(missing_bytes_min.clamp(READ_BYTES, READ_AHEAD_BYTES_MAX));
                     break Ok(());
                 }
-                Err(error) => break Err(End::Garbled(error)),
+                Err(error) => break Err(CloseReason::MalformedReply(error)),
             }
         };
         if !self.replies.is_empty() {
@@ -226,41 +226,43 @@ impl Session {
                 router.counts.moved > before
             });
             if redirected {
-                self.shared.ask_again();
+                self.shared.request_refresh();
             }
         }
         end
     }
 
     /// Returns unanswered requests to the router, and prepares the buffers for the next connection.
-    fn end(&mut self, end: End) -> Served {
+    fn end(&mut self, end: CloseReason) -> ConnectionOutcome {
         let index = self.node.index;
         let mut unanswered = std::mem::take(&mut self.unanswered);
         let garbled = match end {
-            End::Garbled(error) => unanswered.pop_front().map(|(_, request)| (request, error)),
+            CloseReason::MalformedReply(error) => {
+                unanswered.pop_front().map(|(_, request)| (request, error))
+            }
             _ => None,
         };
         let reason = match end {
-            End::Io(error) => describe(&error),
-            End::Garbled(error) => format!("it sent an invalid reply: {error}"),
-            End::Silent(after) => format!("it sent nothing for {after:?}"),
-            End::NoMember => "it is no member of the cluster any more".to_owned(),
+            CloseReason::Io(error) => describe(&error),
+            CloseReason::MalformedReply(error) => format!("it sent an invalid reply: {error}"),
+            CloseReason::Silent(after) => format!("it sent nothing for {after:?}"),
+            CloseReason::NoMember => "it is no member of the cluster any more".to_owned(),
         };
         let written = self.written;
         let unanswered = unanswered
             .into_iter()
-            .map(|(start, request)| Unanswered { request, untouched: start >= written });
+            .map(|(start, request)| UnansweredRequest { request, untouched: start >= written });
         self.shared.route(|router| {
             if let Some((request, error)) = garbled {
-                router.garble(index, request, error);
+                router.fail_malformed(index, request, error);
             }
             router.disconnected(index, unanswered, &reason);
         });
-        self.shared.ask_again();
+        self.shared.request_refresh();
         (self.output_end, self.written) = (0, 0);
         (self.output, self.input) = (BytesMut::new(), BytesMut::new());
         self.decoder = ReplyDecoder::with_limit(self.shared.options.reply_bytes);
-        Served { reason, was_useful: self.was_useful }
+        ConnectionOutcome { reason, was_useful: self.was_useful }
     }
 }
 

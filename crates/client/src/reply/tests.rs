@@ -6,18 +6,23 @@ fn bulk(text: &'static str) -> Value {
     Value::Bulk(Bytes::from_static(text.as_bytes()))
 }
 
-fn decode(input: &[u8]) -> Result<Decoded, ReplyError> {
+fn decode(input: &[u8]) -> Result<DecodeResult, ReplyError> {
     ReplyDecoder::default().decode(&mut BytesMut::from(input))
 }
 
 #[track_caller]
 fn check(input: &[u8], expected: Value) {
-    assert_eq!(decode(input), Ok(Decoded::Reply(expected.clone())), "{}", input.escape_ascii());
+    assert_eq!(
+        decode(input),
+        Ok(DecodeResult::Reply(expected.clone())),
+        "{}",
+        input.escape_ascii()
+    );
     for cut in 0..input.len() {
         let mut decoder = ReplyDecoder::default();
         let mut buffer = BytesMut::from(&input[..cut]);
         let first = decoder.decode(&mut buffer).expect("a part of a reply is no error");
-        let Decoded::Incomplete { missing_bytes_min } = first else {
+        let DecodeResult::Incomplete { missing_bytes_min } = first else {
             panic!("complete after {cut} bytes")
         };
         assert!(
@@ -28,7 +33,7 @@ fn check(input: &[u8], expected: Value) {
         buffer.extend_from_slice(b"+next\r\n");
         assert_eq!(
             decoder.decode(&mut buffer),
-            Ok(Decoded::Reply(expected.clone())),
+            Ok(DecodeResult::Reply(expected.clone())),
             "cut at {cut}"
         );
         assert_eq!(&buffer[..], b"+next\r\n", "the next reply stays untouched");
@@ -92,7 +97,7 @@ fn errors_are_values_even_when_they_quote_binary() {
 #[test]
 fn a_reply_nested_deeper_than_the_limit_is_refused_before_it_is_decoded() {
     let nested = |depth: usize, header: &str| [header.repeat(depth).as_bytes(), b":1\r\n"].concat();
-    assert!(matches!(decode(&nested(32, "*1\r\n")), Ok(Decoded::Reply(_))));
+    assert!(matches!(decode(&nested(32, "*1\r\n")), Ok(DecodeResult::Reply(_))));
     assert_eq!(decode(&nested(33, "*1\r\n")), Err(ReplyError::NestedTooDeep));
     assert_eq!(decode(&nested(1_000_000, "*1\r\n")), Err(ReplyError::NestedTooDeep));
     assert_eq!(decode(&nested(1_000_000, "|0\r\n")), Err(ReplyError::NestedTooDeep));
@@ -112,7 +117,7 @@ fn sizes_are_refused_when_they_are_announced() {
         decode(&[b"+".as_slice(), &vec![b'a'; 70_000]].concat()),
         Err(ReplyError::LineTooLong)
     );
-    let announced = Ok(Decoded::Incomplete { missing_bytes_min: BULK_BYTES_MAX + 2 });
+    let announced = Ok(DecodeResult::Incomplete { missing_bytes_min: BULK_BYTES_MAX + 2 });
     assert_eq!(decode(b"$536870912\r\n"), announced);
 }
 

@@ -16,7 +16,7 @@ pub struct Change {
     /// The version of [`Change::topology`].
     pub to_version: u64,
     /// Slots with a new owner.
-    pub moved: Vec<Moved>,
+    pub moved: Vec<MigratedSlots>,
     /// New members, and those that have started again.
     pub joined: Vec<Member>,
     /// Members that have left.
@@ -30,7 +30,7 @@ pub struct Change {
 /// Slots that have moved from one owner to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Moved {
+pub struct MigratedSlots {
     /// The slots.
     pub slots: SlotSet,
     /// The id of the previous owner, if there was one.
@@ -68,7 +68,7 @@ impl Change {
     }
 }
 
-fn moved(old: &Topology, new: &Topology) -> Vec<Moved> {
+fn moved(old: &Topology, new: &Topology) -> Vec<MigratedSlots> {
     let mut moved: BTreeMap<(Option<&str>, Option<&str>), SlotSet> = BTreeMap::new();
     for slot in Slot::all() {
         let from = old.owner(slot).map(|member| member.id.as_str());
@@ -80,6 +80,6 @@ fn moved(old: &Topology, new: &Topology) -> Vec<Moved> {
     let owned = |id: Option<&str>| id.map(str::to_owned);
     moved
         .into_iter()
-        .map(|((from, to), slots)| Moved { slots, from: owned(from), to: owned(to) })
+        .map(|((from, to), slots)| MigratedSlots { slots, from: owned(from), to: owned(to) })
         .collect()
 }

@@ -13,20 +13,20 @@ use super::{Member, Ownership, Topology};
 #[serde(untagged)]
 pub(crate) enum Message {
     /// The changes after `from_version`. The list of members is always complete.
-    Change { from_version: u64, to_version: u64, changes: Vec<Owned>, members: Vec<Member> },
+    Change { from_version: u64, to_version: u64, changes: Vec<OwnedSlots>, members: Vec<Member> },
     /// The whole topology.
     Whole {
         cluster_id: String,
         generation: u64,
         version: u64,
         members: Vec<Member>,
-        ranges: Vec<Owned>,
+        ranges: Vec<OwnedSlots>,
     },
 }
 
 /// Slots with one owner.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Owned {
+pub(crate) struct OwnedSlots {
     slots: SlotSet,
     owner: Option<String>,
     epoch: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Owned {
 
 /// The result of applying a message to a known topology.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Reception {
+pub(crate) enum ApplyResult {
     /// The new topology.
     New(Topology),
     /// The message has nothing new.
@@ -50,19 +50,19 @@ impl Message {
     }
 
     /// Applies the message to the known topology.
-    pub(crate) fn receive(self, known: &Topology) -> Reception {
+    pub(crate) fn receive(self, known: &Topology) -> ApplyResult {
         match self {
             Self::Whole { cluster_id, generation, version, members, ranges } => {
                 let slots = vec![Ownership::default(); SLOT_COUNT];
                 let whole = assemble(cluster_id, generation, version, members, slots, &ranges);
-                if whole.is_after(known) { Reception::New(whole) } else { Reception::Old }
+                if whole.is_after(known) { ApplyResult::New(whole) } else { ApplyResult::Old }
             }
-            Self::Change { to_version, .. } if to_version <= known.version => Reception::Old,
-            Self::Change { from_version, .. } if from_version > known.version => Reception::Gap,
+            Self::Change { to_version, .. } if to_version <= known.version => ApplyResult::Old,
+            Self::Change { from_version, .. } if from_version > known.version => ApplyResult::Gap,
             Self::Change { to_version, changes, members, .. } => {
                 let slots = renumber(known, &members);
                 let (id, generation) = (known.cluster_id.clone(), known.generation);
-                Reception::New(assemble(id, generation, to_version, members, slots, &changes))
+                ApplyResult::New(assemble(id, generation, to_version, members, slots, &changes))
             }
         }
     }
@@ -90,7 +90,7 @@ fn assemble(
     version: u64,
     members: Vec<Member>,
     mut slots: Vec<Ownership>,
-    changes: &[Owned],
+    changes: &[OwnedSlots],
 ) -> Topology {
     let index_of = indexes(&members);
     for change in changes {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn receive(known: &Topology, json: &serde_json::Value) -> Reception {
+fn receive(known: &Topology, json: &serde_json::Value) -> ApplyResult {
     let message = Message::parse(json.to_string().as_bytes()).expect("a message");
     message.receive(known)
 }
@@ -10,7 +10,7 @@ fn receive(known: &Topology, json: &serde_json::Value) -> Reception {
 #[track_caller]
 fn new(known: &Topology, json: &serde_json::Value) -> Topology {
     match receive(known, json) {
-        Reception::New(topology) => topology,
+        ApplyResult::New(topology) => topology,
         other => panic!("{other:?}"),
     }
 }
@@ -53,12 +53,12 @@ fn a_change_amends_what_is_known_though_the_members_stand_elsewhere() {
 #[test]
 fn what_is_known_already_is_ignored_and_a_gap_is_noticed() {
     let known = new(&Topology::unknown(), &whole(4, 1));
-    assert_eq!(receive(&known, &change(3, 4)), Reception::Old);
-    assert_eq!(receive(&known, &change(5, 6)), Reception::Gap);
-    assert!(matches!(receive(&known, &change(3, 5)), Reception::New(_)), "it overlaps");
-    assert_eq!(receive(&known, &whole(4, 1)), Reception::Old);
-    assert_eq!(receive(&known, &whole(3, 1)), Reception::Old, "never back");
-    assert!(matches!(receive(&known, &whole(1, 2)), Reception::New(_)), "a later generation");
+    assert_eq!(receive(&known, &change(3, 4)), ApplyResult::Old);
+    assert_eq!(receive(&known, &change(5, 6)), ApplyResult::Gap);
+    assert!(matches!(receive(&known, &change(3, 5)), ApplyResult::New(_)), "it overlaps");
+    assert_eq!(receive(&known, &whole(4, 1)), ApplyResult::Old);
+    assert_eq!(receive(&known, &whole(3, 1)), ApplyResult::Old, "never back");
+    assert!(matches!(receive(&known, &whole(1, 2)), ApplyResult::New(_)), "a later generation");
 }
 
 #[test]

@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::{Act, FakeNode, cluster_of, options, send, storing};
+use crate::support::{FakeNode, FakeResponse, cluster_of, options, send, storing};
 use annulet_client::{Error, ReplyError};
 
 #[tokio::test]
 async fn a_read_whose_reply_broke_off_is_repeated() {
     let node = FakeNode::start(|asked| match asked.connection {
-        0 => Act::Close(b"$5\r\nhe".to_vec()),
-        1 => Act::Reset(b"$5\r\n".to_vec()),
+        0 => FakeResponse::Close(b"$5\r\nhe".to_vec()),
+        1 => FakeResponse::Reset(b"$5\r\n".to_vec()),
         _ => send("$5\r\nhello\r\n"),
     });
     let node = node.await;
@@ -22,7 +22,7 @@ async fn a_read_whose_reply_broke_off_is_repeated() {
 #[tokio::test]
 async fn a_write_whose_reply_broke_off_is_indeterminate_and_not_repeated() {
     let node = FakeNode::start(|asked| match asked.connection {
-        0 => Act::Reset(b"+O".to_vec()),
+        0 => FakeResponse::Reset(b"+O".to_vec()),
         _ => send("+OK\r\n"),
     });
     let node = node.await;
@@ -42,7 +42,7 @@ async fn a_write_whose_reply_broke_off_is_indeterminate_and_not_repeated() {
 async fn a_peer_that_never_answers_costs_the_time_out_and_then_its_connection() {
     let node = FakeNode::start(|asked| match (asked.connection, &*asked.text()) {
         (0, "GET k") => send("_\r\n"),
-        (0, _) => Act::Ignore,
+        (0, _) => FakeResponse::Ignore,
         _ => send("+OK\r\n"),
     });
     let node = node.await;
@@ -71,7 +71,7 @@ async fn bytes_that_are_no_reply_end_the_call_and_the_connection_but_not_the_cli
     for (bytes, expected) in cases {
         let bytes = bytes.to_vec();
         let node = FakeNode::start(move |asked| match asked.connection {
-            0 => Act::Send(bytes.clone()),
+            0 => FakeResponse::Send(bytes.clone()),
             _ => send("$2\r\nhi\r\n"),
         });
         let node = node.await;
@@ -121,7 +121,7 @@ async fn a_server_that_does_not_read_stops_its_callers_at_the_bound_and_nobody_i
     const VALUE_BYTES: usize = 100_000;
     let first = AtomicUsize::new(0);
     let node = FakeNode::start(move |_| match first.fetch_add(1, Ordering::Relaxed) {
-        0 => Act::Stall,
+        0 => FakeResponse::Stall,
         _ => send("+OK\r\n"),
     });
     let node = node.await;

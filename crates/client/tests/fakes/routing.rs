@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::namenode::{change, whole};
 use crate::support::{
-    Act, FakeNameNode, FakeNode, cluster_of, options, send, storing, until, wire,
+    FakeNameNode, FakeNode, FakeResponse, cluster_of, options, send, storing, until, wire,
 };
 use annulet_client::{Client, Error};
 
@@ -57,7 +57,7 @@ async fn a_split_write_that_fails_in_part_says_so() {
 async fn a_split_write_of_which_one_part_may_have_run_says_so_whatever_became_of_the_others() {
     let high = FakeNode::start(|asked| match asked.text().as_str() {
         "GET foo" => send("_\r\n"),
-        _ => Act::Reset(Vec::new()),
+        _ => FakeResponse::Reset(Vec::new()),
     });
     let high = high.await;
     // Port 1 is closed.
@@ -180,7 +180,7 @@ async fn a_pipeline_answers_in_order_and_one_error_spoils_nothing() {
 }
 
 /// The reply to CLUSTER SLOTS with one owner, and without a NameNode that could be reached.
-fn slots(owner: &str) -> Act {
+fn slots(owner: &str) -> FakeResponse {
     let (host, port) = owner.rsplit_once(':').expect("host:port");
     send(format!(
         "*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n${}\r\n{host}\r\n:{port}\r\n$2\r\nid\r\n%0\r\n",
@@ -195,7 +195,7 @@ async fn without_a_namenode_datanodes_are_asked_and_a_redirect_makes_the_client_
     let (named, moved) = (said.clone(), owner.address.clone());
     let seed = FakeNode::start(move |asked| match asked.text().as_str() {
         "CLUSTER SLOTS" => slots(&named.lock().unwrap()),
-        "INFO" => Act::Send(wire::bulk(b"# Server\r\nredis_mode:cluster\r\n")),
+        "INFO" => FakeResponse::Send(wire::bulk(b"# Server\r\nredis_mode:cluster\r\n")),
         text if text.starts_with("SET") => {
             let slot = annulet_client::Slot::of_key(&asked.args[1]);
             send(format!("-MOVED {} {moved}\r\n", slot.get()))
@@ -224,7 +224,7 @@ async fn datanode_of(namenode: &str) -> FakeNode {
     let owner = itself.clone();
     let node = FakeNode::start(move |asked| match asked.text().as_str() {
         "CLUSTER SLOTS" => slots(&owner.lock().expect("no panic")),
-        "INFO" => Act::Send(wire::bulk(info.as_bytes())),
+        "INFO" => FakeResponse::Send(wire::bulk(info.as_bytes())),
         _ => send("-ERR unknown command\r\n"),
     });
     let node = node.await;
@@ -301,7 +301,7 @@ async fn count_alone(client: Client, task: usize) {
 
 #[tokio::test]
 async fn a_member_that_left_and_hangs_does_not_hold_its_slots_up() {
-    let hangs = FakeNode::start(|_| Act::Ignore).await;
+    let hangs = FakeNode::start(|_| FakeResponse::Ignore).await;
     let lives = FakeNode::start(storing()).await;
     let addresses = [hangs.address.as_str(), lives.address.as_str()];
     let (namenode, client) = cluster_of(&[&hangs, &lives], options()).await;

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Attempt, BadMessage, Cause, Config, Load, Refusal, SlotsAtEpoch, ToNameNode, ToNode};
+use super::{
+    AbortCause, AttemptId, Config, Load, MalformedMessage, Refusal, SlotsAtEpoch, ToNameNode,
+    ToNode,
+};
 use annulet_ring::{Generation, NodeRef, SlotSet};
 
 /// The longest part of an unknown verb that is shown.
@@ -19,21 +22,21 @@ struct HeartbeatBody {
 
 #[derive(Serialize, Deserialize)]
 struct CommitBody {
-    attempt: Attempt,
+    attempt: AttemptId,
     target: NodeRef,
     slots: Vec<SlotsAtEpoch>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct AbortBody {
-    attempt: Attempt,
+    attempt: AttemptId,
     reason: String,
-    cause: Cause,
+    cause: AbortCause,
 }
 
 #[derive(Serialize, Deserialize)]
 struct QueryBody {
-    attempt: Attempt,
+    attempt: AttemptId,
     slots: Vec<SlotsAtEpoch>,
 }
 
@@ -70,8 +73,8 @@ struct RefusedBody {
 }
 
 #[derive(Serialize, Deserialize)]
-struct MoveBody {
-    attempt: Attempt,
+struct MigrateBody {
+    attempt: AttemptId,
     target: NodeRef,
     slots: SlotSet,
     #[serde(default)]
@@ -118,7 +121,7 @@ impl ToNameNode {
     ///
     /// # Errors
     /// When the verb is unknown or the body is not valid.
-    pub fn decode(verb: &[u8], body: &[u8]) -> Result<Self, BadMessage> {
+    pub fn decode(verb: &[u8], body: &[u8]) -> Result<Self, MalformedMessage> {
         Ok(match verb {
             b"REGISTER" => Self::Register(parse(verb, body)?),
             b"HEARTBEAT" => {
@@ -159,8 +162,8 @@ impl ToNode {
                 ("REFUSED", json(&RefusedBody { refusal, reason }))
             }
             Self::Config(config) => ("CONFIG", json(&config)),
-            Self::Move { attempt, target, slots, overcommit_bytes } => {
-                ("MOVE", json(&MoveBody { attempt, target, slots, overcommit_bytes }))
+            Self::Migrate { attempt, target, slots, overcommit_bytes } => {
+                ("MOVE", json(&MigrateBody { attempt, target, slots, overcommit_bytes }))
             }
             Self::Grant { sequence } => ("GRANT", json(&GrantBody { sequence })),
             Self::Leaving { refused, stay, evicts_bytes } => {
@@ -177,7 +180,7 @@ impl ToNode {
     ///
     /// # Errors
     /// When the verb is unknown or the body is not valid.
-    pub fn decode(verb: &[u8], body: &[u8]) -> Result<Self, BadMessage> {
+    pub fn decode(verb: &[u8], body: &[u8]) -> Result<Self, MalformedMessage> {
         Ok(match verb {
             b"WELCOME" => {
                 let WelcomeBody { cluster_id, generation, hash_seed, heartbeat_ms, config } =
@@ -190,8 +193,8 @@ impl ToNode {
             }
             b"CONFIG" => Self::Config(parse(verb, body)?),
             b"MOVE" => {
-                let MoveBody { attempt, target, slots, overcommit_bytes } = parse(verb, body)?;
-                Self::Move { attempt, target, slots, overcommit_bytes }
+                let MigrateBody { attempt, target, slots, overcommit_bytes } = parse(verb, body)?;
+                Self::Migrate { attempt, target, slots, overcommit_bytes }
             }
             b"GRANT" => Self::Grant { sequence: parse::<GrantBody>(verb, body)?.sequence },
             b"LEAVING" => {
@@ -215,13 +218,13 @@ fn json(body: &impl Serialize) -> String {
     serde_json::to_string(body).expect("our own messages have string keys only")
 }
 
-fn parse<T: DeserializeOwned>(verb: &[u8], body: &[u8]) -> Result<T, BadMessage> {
+fn parse<T: DeserializeOwned>(verb: &[u8], body: &[u8]) -> Result<T, MalformedMessage> {
     serde_json::from_slice(body).map_err(|error| bad(verb, &error.to_string()))
 }
 
-fn bad(verb: &[u8], reason: &str) -> BadMessage {
+fn bad(verb: &[u8], reason: &str) -> MalformedMessage {
     let verb = String::from_utf8_lossy(verb).chars().take(VERB_SHOWN_CHARS_MAX).collect();
-    BadMessage { verb, reason: reason.to_owned() }
+    MalformedMessage { verb, reason: reason.to_owned() }
 }
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
 //! The actions that may happen next in the world, and their effects.
 
-use super::explore::System;
-use super::stream::Stream;
-use super::world::World;
-use crate::handoff::Phase;
-use crate::message::Attempt;
+use super::explore::TransitionSystem;
+use super::migration_stream::MigrationStream;
+use super::world::ModelCluster;
+use crate::coordinator::{LinkId, ProbeId};
+use crate::message::AttemptId;
+use crate::migration::MigrationPhase;
 use crate::mutant::{self, Mutant};
-use crate::naming::{LinkId, ProbeId};
 use crate::slot::Access;
 
 /// Limits for faults and other actions.
 #[derive(Debug, Clone, Copy, Hash)]
-pub(super) struct Budget {
+pub(super) struct FaultBudget {
     /// Writes of clients.
     pub(super) writes: u8,
     /// Faults of all kinds together.
@@ -41,7 +41,7 @@ pub(super) struct Budget {
 }
 
 /// No action at all.
-pub(super) const NOTHING: Budget = Budget {
+pub(super) const NOTHING: FaultBudget = FaultBudget {
     writes: 0,
     faults: 0,
     cuts: 0,
@@ -73,17 +73,17 @@ pub(super) enum Action {
     /// The DataNode's end of a link breaks.
     Cut(LinkId),
     /// The NameNode's end of a link breaks.
-    CutAbove(LinkId),
+    CutAtNameNode(LinkId),
     /// The DataNode notices that the other end is closed.
     Notice(LinkId),
     /// The NameNode notices that the other end is closed.
-    NoticeAbove(LinkId),
+    NoticeAtNameNode(LinkId),
     Connect(usize),
-    Forth(u32),
-    Back(u32),
+    ToTarget(u32),
+    ToSource(u32),
     CutStream(u32),
     /// A batch reaches a time-out, or repeats its request.
-    Tick(usize, Attempt),
+    Tick(usize, AttemptId),
     Probe(ProbeId),
     Crash(usize),
     Restart(usize),
@@ -92,14 +92,14 @@ pub(super) enum Action {
     NameNodeCrash,
     NameNodeStart,
     /// The NameNode starts with a copy of its store that was made before the first move.
-    NameNodeStartOnCopy,
+    NameNodeStartOnBackup,
     /// Pauses end.
     Wait,
 }
 
-impl World {
+impl ModelCluster {
     /// Uses up one of two allowances.
-    fn spend(&mut self, kind: impl Fn(&mut Budget) -> &mut u8) {
+    fn spend(&mut self, kind: impl Fn(&mut FaultBudget) -> &mut u8) {
         self.budget.faults -= 1;
         *kind(&mut self.budget) -= 1;
     }
@@ -125,15 +125,15 @@ impl World {
                 actions.push(Action::Notice(link.id));
             }
             if up && link.name_open && !link.node_open {
-                actions.push(Action::NoticeAbove(link.id));
+                actions.push(Action::NoticeAtNameNode(link.id));
             }
         }
         for stream in &self.streams {
-            if stream.target_open && !stream.forth.is_empty() {
-                actions.push(Action::Forth(stream.id));
+            if stream.target_open && !stream.to_target.is_empty() {
+                actions.push(Action::ToTarget(stream.id));
             }
             if stream.source_open && !stream.back.is_empty() {
-                actions.push(Action::Back(stream.id));
+                actions.push(Action::ToSource(stream.id));
             }
         }
         actions.extend(self.probes.iter().filter(|_| up).map(|(probe, _)| Action::Probe(*probe)));
@@ -150,14 +150,14 @@ impl World {
 
     fn faults(&self, actions: &mut Vec<Action>) {
         let up = self.name_node.is_some();
-        let Budget { name_node_crashes, restores, restores_first, .. } = self.budget;
+        let FaultBudget { name_node_crashes, restores, restores_first, .. } = self.budget;
         let budget = match restores_first && !self.restored {
-            true => Budget { name_node_crashes, restores, ..NOTHING },
+            true => FaultBudget { name_node_crashes, restores, ..NOTHING },
             false => self.budget,
         };
         for link in &self.links {
             if budget.cuts > 0 && link.node_open && link.name_open {
-                actions.extend([Action::Cut(link.id), Action::CutAbove(link.id)]);
+                actions.extend([Action::Cut(link.id), Action::CutAtNameNode(link.id)]);
             }
             if up && link.name_open && !link.up.is_empty() {
                 if budget.name_node_crashes > 0 {
@@ -176,19 +176,19 @@ impl World {
             actions.extend(whole.map(|stream| Action::CutStream(stream.id)));
         }
         for (n, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.running) {
-            for giving in &node.giving {
-                let left = match giving.batch.phase() {
-                    Phase::InDoubt => budget.queries,
+            for outgoing in &node.outgoing {
+                let left = match outgoing.batch.phase() {
+                    MigrationPhase::InDoubt => budget.queries,
                     _ => budget.timeouts,
                 };
-                if left > 0 && giving.batch.wake_ms().is_some() {
-                    actions.push(Action::Tick(n, giving.batch.attempt()));
+                if left > 0 && outgoing.batch.wake_ms().is_some() {
+                    actions.push(Action::Tick(n, outgoing.batch.attempt()));
                 }
             }
             if budget.crashes > 0 {
                 actions.push(Action::Crash(n));
             }
-            if budget.false_deaths > 0 && up && self.could_die(n) && !self.is_outcast(n) {
+            if budget.false_deaths > 0 && up && self.could_die(n) && !self.was_declared_dead(n) {
                 actions.push(Action::DeclareDead(n));
             }
         }
@@ -196,7 +196,7 @@ impl World {
             actions.push(Action::NameNodeCrash);
         }
         if budget.restores > 0 && !up {
-            actions.push(Action::NameNodeStartOnCopy);
+            actions.push(Action::NameNodeStartOnBackup);
         }
         if budget.waits > 0 && up {
             actions.push(Action::Wait);
@@ -227,18 +227,21 @@ impl World {
                 self.spend(|budget| &mut budget.cuts);
                 self.notice(link);
             }
-            Action::CutAbove(link) => {
+            Action::CutAtNameNode(link) => {
                 self.spend(|budget| &mut budget.cuts);
-                self.notice_above(link);
+                self.notice_at_name_node(link);
             }
             Action::Notice(link) => self.notice(link),
-            Action::NoticeAbove(link) => self.notice_above(link),
+            Action::NoticeAtNameNode(link) => self.notice_at_name_node(link),
             Action::Connect(n) => self.connect_link(n),
-            Action::Forth(stream) => self.take_forth(stream),
-            Action::Back(stream) => self.take_back(stream),
+            Action::ToTarget(stream) => self.deliver_to_target(stream),
+            Action::ToSource(stream) => self.deliver_to_source(stream),
             Action::CutStream(id) => {
                 self.spend(|budget| &mut budget.stream_cuts);
-                self.streams.iter_mut().filter(|stream| stream.id == id).for_each(Stream::cut);
+                self.streams
+                    .iter_mut()
+                    .filter(|stream| stream.id == id)
+                    .for_each(MigrationStream::cut);
             }
             Action::Tick(n, attempt) => self.tick_batch(n, attempt),
             Action::Probe(probe) => self.answer_probe(probe),
@@ -258,7 +261,7 @@ impl World {
                 self.name_node_crash();
             }
             Action::NameNodeStart => self.name_node_start(),
-            Action::NameNodeStartOnCopy => {
+            Action::NameNodeStartOnBackup => {
                 self.spend(|budget| &mut budget.restores);
                 self.stored = self.copy.clone();
                 self.restored = true;
@@ -272,20 +275,20 @@ impl World {
         }
     }
 
-    fn tick_batch(&mut self, n: usize, attempt: Attempt) {
-        let giving = self.nodes[n].giving.iter();
-        let in_doubt = giving
-            .filter(|giving| giving.batch.attempt() == attempt)
-            .any(|giving| *giving.batch.phase() == Phase::InDoubt);
+    fn tick_batch(&mut self, n: usize, attempt: AttemptId) {
+        let outgoing = self.nodes[n].outgoing.iter();
+        let in_doubt = outgoing
+            .filter(|outgoing| outgoing.batch.attempt() == attempt)
+            .any(|outgoing| *outgoing.batch.phase() == MigrationPhase::InDoubt);
         self.spend(|budget| match in_doubt {
             true => &mut budget.queries,
             false => &mut budget.timeouts,
         });
-        self.give(n, attempt, crate::handoff::MoveEvent::Tick);
+        self.step_migration(n, attempt, crate::migration::MigrationEvent::Tick);
     }
 }
 
-impl System for World {
+impl TransitionSystem for ModelCluster {
     type Action = Action;
 
     fn actions(&self) -> Vec<Action> {
@@ -299,7 +302,7 @@ impl System for World {
 
     fn after(&self, action: &Action) -> Self {
         let mut next = self.clone();
-        next.story.tell(|| format!("{action:?}"));
+        next.action_log.tell(|| format!("{action:?}"));
         next.act(action);
         next.observe();
         next
@@ -309,17 +312,17 @@ impl System for World {
         self.history.fault.clone()
     }
 
-    fn hopeless(&self) -> Option<String> {
+    fn liveness_violation(&self) -> Option<String> {
         self.clone().heal().err()
     }
 
-    fn narrated(&self) -> Self {
-        let mut narrated = self.clone();
-        narrated.story.begin();
-        narrated
+    fn with_action_log(&self) -> Self {
+        let mut with_action_log = self.clone();
+        with_action_log.action_log.begin();
+        with_action_log
     }
 
-    fn story(&self) -> Vec<String> {
-        self.story.lines()
+    fn action_log(&self) -> Vec<String> {
+        self.action_log.lines()
     }
 }

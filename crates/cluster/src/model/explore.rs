@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::hash::{Hash, Hasher};
 
 /// A system whose states are searched.
-pub(super) trait System: Clone + Hash {
+pub(super) trait TransitionSystem: Clone + Hash {
     /// One possible action.
     type Action;
 
@@ -18,18 +18,18 @@ pub(super) trait System: Clone + Hash {
     fn fault(&self) -> Option<String>;
 
     /// Returns what stays wrong if there are no more faults and all pending work is done.
-    fn hopeless(&self) -> Option<String>;
+    fn liveness_violation(&self) -> Option<String>;
 
     /// Returns a copy that records its actions from here on, one line each.
-    fn narrated(&self) -> Self;
+    fn with_action_log(&self) -> Self;
 
     /// Returns the recorded lines.
-    fn story(&self) -> Vec<String>;
+    fn action_log(&self) -> Vec<String>;
 }
 
 /// The result of a search.
 #[derive(Debug)]
-pub(super) struct Report {
+pub(super) struct SearchReport {
     /// Number of distinct states.
     pub(super) states: usize,
     /// Length of the longest of the shortest ways to a state.
@@ -41,20 +41,20 @@ pub(super) struct Report {
 }
 
 /// One in this many states is checked for liveness, which takes as long as searching many states.
-const HOPE_SAMPLE: u128 = 16;
+const LIVENESS_SAMPLE: u128 = 16;
 
 /// How a state was reached: by the action with this number, from that state.
-struct Step {
+struct ParentEdge {
     from: u32,
     choice: u16,
 }
 
 /// Searches all states that can be reached from `initial`, up to `states_max`, and stops at the first violation.
-pub(super) fn explore<S: System>(initial: &S, states_max: usize) -> Report {
+pub(super) fn explore<S: TransitionSystem>(initial: &S, states_max: usize) -> SearchReport {
     let mut seen = HashSet::from([fingerprint(initial)]);
-    let mut steps = vec![Step { from: 0, choice: 0 }];
+    let mut steps = vec![ParentEdge { from: 0, choice: 0 }];
     let mut level = vec![(0_u32, initial.clone())];
-    let mut report = Report { states: 1, depth: 0, complete: true, fault: None };
+    let mut report = SearchReport { states: 1, depth: 0, complete: true, fault: None };
     while !level.is_empty() {
         let mut next = Vec::new();
         for (number, state) in level {
@@ -64,16 +64,16 @@ pub(super) fn explore<S: System>(initial: &S, states_max: usize) -> Report {
                 if !seen.insert(print) {
                     continue;
                 }
-                steps.push(Step { from: number, choice: choice as u16 });
+                steps.push(ParentEdge { from: number, choice: choice as u16 });
                 let found = (steps.len() - 1) as u32;
-                let hopeless = || match print % HOPE_SAMPLE {
-                    0 => after.hopeless(),
+                let liveness_violation = || match print % LIVENESS_SAMPLE {
+                    0 => after.liveness_violation(),
                     _ => None,
                 };
-                if let Some(fault) = after.fault().or_else(hopeless) {
+                if let Some(fault) = after.fault().or_else(liveness_violation) {
                     report.states = steps.len();
                     report.depth += 1;
-                    report.fault = Some((fault, way_to(initial, &steps, found)));
+                    report.fault = Some((fault, path_to(initial, &steps, found)));
                     return report;
                 }
                 if steps.len() >= states_max {
@@ -92,7 +92,7 @@ pub(super) fn explore<S: System>(initial: &S, states_max: usize) -> Report {
 }
 
 /// Returns the actions that lead from the initial state to this one.
-fn way_to<S: System>(initial: &S, steps: &[Step], to: u32) -> Vec<String> {
+fn path_to<S: TransitionSystem>(initial: &S, steps: &[ParentEdge], to: u32) -> Vec<String> {
     let mut choices = Vec::new();
     let mut at = to;
     while at != 0 {
@@ -100,12 +100,12 @@ fn way_to<S: System>(initial: &S, steps: &[Step], to: u32) -> Vec<String> {
         choices.push(step.choice);
         at = step.from;
     }
-    let mut state = initial.narrated();
+    let mut state = initial.with_action_log();
     for choice in choices.into_iter().rev() {
         let action = state.actions().swap_remove(usize::from(choice));
         state = state.after(&action);
     }
-    state.story()
+    state.action_log()
 }
 
 /// Returns a hash of 128 bits, so that two of many million states do not collide.

@@ -5,14 +5,14 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use annulet_ring::{Generation, NodeRef};
 
-use super::process::Process;
-use super::wire::Shared;
-use super::world::World;
-use crate::message::{Load, ToNameNode, ToNode};
-use crate::naming::{
-    Decision, Effect, Event, LinkId, Naming, Options, PROBE_INTERVAL_MS, ProbeId, ProbeOutcome,
-    SlotRecord, Stored,
+use super::control_link::HashedRc;
+use super::data_node::ModelDataNode;
+use super::world::ModelCluster;
+use crate::coordinator::{
+    Coordinator, Decision, DurableState, Effect, Event, LinkId, Options, PROBE_INTERVAL_MS,
+    ProbeId, ProbeOutcome, SlotRecord,
 };
+use crate::message::{Load, ToNameNode, ToNode};
 
 /// Rounds of probes until a death must be declared, including those of the time after a start.
 const PROBE_ROUNDS_MAX: usize = 40;
@@ -23,12 +23,12 @@ const WAIT_STEP_MS: u64 = 600;
 const GATHER_STEPS_MAX: usize = 20;
 
 /// The machine after a step, and its effects.
-type Decided = (Shared<Naming>, Shared<Vec<Effect>>);
+type StepResult = (HashedRc<Coordinator>, HashedRc<Vec<Effect>>);
 
 thread_local! {
     /// Results of earlier steps: the same step occurs in many states.
-    static DECIDED: RefCell<HashMap<u64, Decided>> = RefCell::default();
-    static STORED: RefCell<HashMap<u64, Shared<Stored>>> = RefCell::default();
+    static DECIDED: RefCell<HashMap<u64, StepResult>> = RefCell::default();
+    static STORED: RefCell<HashMap<u64, HashedRc<DurableState>>> = RefCell::default();
 }
 
 /// Clears the results, which do not hold for another mutant.
@@ -37,17 +37,17 @@ pub(super) fn forget() {
     STORED.with_borrow_mut(HashMap::clear);
 }
 
-fn decide(naming: &Naming, now_ms: u64, event: &Event) -> Decided {
-    let (mut naming, mut effects) = (naming.clone(), Vec::new());
-    naming.step(now_ms, event.clone(), &mut effects);
-    (Shared::new(naming), Shared::new(effects))
+fn decide(coordinator: &Coordinator, now_ms: u64, event: &Event) -> StepResult {
+    let (mut coordinator, mut effects) = (coordinator.clone(), Vec::new());
+    coordinator.step(now_ms, event.clone(), &mut effects);
+    (HashedRc::new(coordinator), HashedRc::new(effects))
 }
 
 pub(super) fn options() -> Options {
     Options::default()
 }
 
-impl World {
+impl ModelCluster {
     /// The NameNode receives a message, stores its decision and publishes it.
     pub(super) fn take_up(&mut self, id: LinkId) {
         if let Some(event) = self.pop_up(id) {
@@ -58,8 +58,10 @@ impl World {
     /// The NameNode dies while it handles a message: its decision is stored and not published, or published and not
     /// stored.
     pub(super) fn take_up_and_crash(&mut self, id: LinkId, durable: bool) {
-        let (Some(event), Some(naming)) = (self.pop_up(id), self.name_node.clone()) else { return };
-        let (_, effects) = self.decide(&naming, event);
+        let (Some(event), Some(coordinator)) = (self.pop_up(id), self.name_node.clone()) else {
+            return;
+        };
+        let (_, effects) = self.decide(&coordinator, event);
         match durable {
             true => self.persist(&effects),
             false => drop(self.perform(&effects)),
@@ -83,12 +85,12 @@ impl World {
         })
     }
 
-    fn decide(&mut self, naming: &Shared<Naming>, event: Event) -> Decided {
-        self.story.tell(|| format!("    NameNode hears {}", heard(&event)));
-        let step = Shared::new((naming.hash_code(), self.now_ms, event));
+    fn decide(&mut self, coordinator: &HashedRc<Coordinator>, event: Event) -> StepResult {
+        self.action_log.tell(|| format!("    NameNode hears {}", heard(&event)));
+        let step = HashedRc::new((coordinator.hash_code(), self.now_ms, event));
         DECIDED.with_borrow_mut(|decided| {
             let known = decided.entry(step.hash_code());
-            known.or_insert_with(|| decide(naming, self.now_ms, &step.2)).clone()
+            known.or_insert_with(|| decide(coordinator, self.now_ms, &step.2)).clone()
         })
     }
 
@@ -96,13 +98,13 @@ impl World {
     fn name_node_step(&mut self, event: Event) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
-            let Some(naming) = self.name_node.take() else { return };
-            let held_back = naming.holds_back();
-            let (naming, effects) = self.decide(&naming, event);
-            if held_back && !naming.holds_back() {
-                self.excuse(&naming);
+            let Some(coordinator) = self.name_node.take() else { return };
+            let held_back = coordinator.are_decisions_paused();
+            let (coordinator, effects) = self.decide(&coordinator, event);
+            if held_back && !coordinator.are_decisions_paused() {
+                self.excuse(&coordinator);
             }
-            self.name_node = Some(naming);
+            self.name_node = Some(coordinator);
             self.persist(&effects);
             events.extend(self.perform(&effects));
         }
@@ -110,9 +112,11 @@ impl World {
 
     /// Notes that the NameNode decides again. If its store is an old copy, and a running node did not report that in
     /// time, two nodes may serve the slot from here on, though not under one epoch.
-    fn excuse(&mut self, naming: &Naming) {
-        let stays_away = |node: &Process| {
-            node.running && !self.history.dead.contains(&node.me) && naming.is_unlinked(&node.me)
+    fn excuse(&mut self, coordinator: &Coordinator) {
+        let stays_away = |node: &ModelDataNode| {
+            node.running
+                && !self.history.dead.contains(&node.me)
+                && coordinator.is_unlinked(&node.me)
         };
         self.history.excused |= self.restored && self.nodes.iter().any(stays_away);
     }
@@ -124,15 +128,15 @@ impl World {
         });
         let mut stored = None;
         for decision in decisions.flatten() {
-            let stored = stored.get_or_insert_with(|| Stored::clone(&self.stored));
+            let stored = stored.get_or_insert_with(|| DurableState::clone(&self.stored));
             let before = stored.slots[self.slot].clone();
             if stored.apply(decision).is_err() {
-                self.history.blame("R1: a decision does not fit the store");
+                self.history.record_violation("R1: a decision does not fit the store");
             }
-            self.witness(&before, decision);
+            self.check_decision(&before, decision);
         }
-        if let Some(stored) = stored.map(Shared::new) {
-            let same = |known: &mut HashMap<u64, Shared<Stored>>| {
+        if let Some(stored) = stored.map(HashedRc::new) {
+            let same = |known: &mut HashMap<u64, HashedRc<DurableState>>| {
                 known.entry(stored.hash_code()).or_insert(stored).clone()
             };
             self.stored = STORED.with_borrow_mut(same);
@@ -140,20 +144,20 @@ impl World {
     }
 
     /// Checks a decision when it becomes durable.
-    fn witness(&mut self, before: &SlotRecord, decision: &Decision) {
+    fn check_decision(&mut self, before: &SlotRecord, decision: &Decision) {
         match decision {
             Decision::Departed(departed) if departed.dead => {
                 self.history.dead.insert(departed.node.clone());
             }
             Decision::Slots { slots, record, .. } if slots.contains(self.slot) => {
                 if record.epoch <= before.epoch {
-                    self.history.blame("I3: an epoch did not rise");
+                    self.history.record_violation("I3: an epoch did not rise");
                 }
                 let latest = self.history.issued.last_key_value();
                 let latest = latest.and_then(|(_, latest)| latest.owner.clone());
                 self.history.issued.insert(record.epoch, record.clone());
                 if latest != record.owner {
-                    self.witness_change(latest.as_ref(), record);
+                    self.check_owner_change(latest.as_ref(), record);
                 }
             }
             _ => {}
@@ -161,20 +165,20 @@ impl World {
     }
 
     /// Checks a decision when a node receives it.
-    pub(super) fn witness_hearing(&mut self, boot: u8, record: SlotRecord) {
+    pub(super) fn check_received_decision(&mut self, boot: u8, record: SlotRecord) {
         let first = (record.clone(), BTreeSet::new());
         let (first, hearers) = self.history.heard.entry(record.epoch).or_insert(first);
         hearers.insert(boot);
         if *first != record {
-            self.history.blame("I3: two decisions have one epoch");
+            self.history.record_violation("I3: two decisions have one epoch");
         }
     }
 
     /// Checks a change of owner: it requires a promise, or that the old owner is gone.
-    fn witness_change(&mut self, before: Option<&NodeRef>, record: &SlotRecord) {
+    fn check_owner_change(&mut self, before: Option<&NodeRef>, record: &SlotRecord) {
         if let (Some(attempt), Some(owner)) = (record.attempt, &record.owner) {
-            if !self.history.promises.contains(&(attempt, owner.clone())) {
-                self.history.blame("I4: a commit without a promise");
+            if !self.history.receipts.contains(&(attempt, owner.clone())) {
+                self.history.record_violation("I4: a commit without a promise");
             }
             return;
         }
@@ -183,7 +187,7 @@ impl World {
                 && self.nodes.iter().any(|node| node.running && node.me == *owner)
         };
         if before.is_some_and(lives) && !self.history.excused {
-            self.history.blame("I5: a slot is taken from an owner that lives");
+            self.history.record_violation("I5: a slot is taken from an owner that lives");
         }
         // The entries of the old owner are lost.
         self.history.lost.get_or_insert(self.history.truth);
@@ -195,33 +199,33 @@ impl World {
         for effect in effects.iter().cloned() {
             match effect {
                 Effect::Publish { links, config } => {
-                    let message = Shared::new(ToNode::Config(config));
+                    let message = HashedRc::new(ToNode::Config(config));
                     links.into_iter().for_each(|link| self.send_down(link, message.clone()));
                 }
-                Effect::Send { link, message } => self.send_down(link, Shared::new(message)),
+                Effect::Send { link, message } => self.send_down(link, HashedRc::new(message)),
                 Effect::CloseLink(id) => {
-                    if self.close_above(id) {
+                    if self.close_at_name_node(id) {
                         events.push(Event::LinkLost { link: id });
                     }
                 }
                 Effect::Probe { probe, expected, .. } => self.probes.push((probe, expected)),
-                Effect::Note(text) | Effect::Warning(text) | Effect::Detail(text) => {
-                    self.story.tell(|| format!("    NameNode: {text}"))
+                Effect::LogInfo(text) | Effect::LogWarning(text) | Effect::LogDebug(text) => {
+                    self.action_log.tell(|| format!("    NameNode: {text}"))
                 }
-                Effect::Persist(_) | Effect::Answer { .. } => {}
+                Effect::Persist(_) | Effect::AdminReply { .. } => {}
             }
         }
         events
     }
 
-    fn send_down(&mut self, id: LinkId, message: Shared<ToNode>) {
+    fn send_down(&mut self, id: LinkId, message: HashedRc<ToNode>) {
         let link = self.links.iter_mut().find(|link| link.id == id);
         if let Some(link) = link.filter(|link| link.node_open && link.name_open) {
             link.down.push_back(message);
         }
     }
 
-    fn close_above(&mut self, id: LinkId) -> bool {
+    fn close_at_name_node(&mut self, id: LinkId) -> bool {
         let Some(link) = self.links.iter_mut().find(|link| link.id == id && link.name_open) else {
             return false;
         };
@@ -232,8 +236,8 @@ impl World {
     }
 
     /// Closes the NameNode's end of a link.
-    pub(super) fn notice_above(&mut self, id: LinkId) {
-        if self.close_above(id) {
+    pub(super) fn notice_at_name_node(&mut self, id: LinkId) {
+        if self.close_at_name_node(id) {
             self.name_node_step(Event::LinkLost { link: id });
         }
     }
@@ -249,12 +253,13 @@ impl World {
     }
 
     pub(super) fn name_node_start(&mut self) {
-        let mut stored = Stored::clone(&self.stored);
+        let mut stored = DurableState::clone(&self.stored);
         stored.generation = Generation(stored.generation.0 + 1);
         self.name_nodes += 1;
-        let naming = Naming::new(stored.clone(), options(), self.name_nodes.into(), self.now_ms);
-        self.name_node = Some(Shared::new(naming));
-        self.stored = Shared::new(stored);
+        let coordinator =
+            Coordinator::new(stored.clone(), options(), self.name_nodes.into(), self.now_ms);
+        self.name_node = Some(HashedRc::new(coordinator));
+        self.stored = HashedRc::new(stored);
     }
 
     /// Answers a probe: a process at the address, or no one.
@@ -269,8 +274,8 @@ impl World {
 
     /// Whether the NameNode does not hear this member, so that it may declare it dead.
     pub(super) fn could_die(&self, n: usize) -> bool {
-        let Some(naming) = &self.name_node else { return false };
-        naming.is_unlinked(&self.nodes[n].me)
+        let Some(coordinator) = &self.name_node else { return false };
+        coordinator.is_unlinked(&self.nodes[n].me)
     }
 
     /// Fails the probes of this node until it is declared dead; the others answer normally.
@@ -300,10 +305,11 @@ impl World {
 
     /// Lets all pauses end, and the time after a start; running members are heard meanwhile.
     pub(super) fn wait(&mut self) {
-        let holds_back =
-            |world: &Self| world.name_node.as_ref().is_some_and(|naming| naming.holds_back());
+        let are_decisions_paused = |world: &Self| {
+            world.name_node.as_ref().is_some_and(|coordinator| coordinator.are_decisions_paused())
+        };
         for step in 0..GATHER_STEPS_MAX {
-            if step >= WAIT_STEPS && !holds_back(self) {
+            if step >= WAIT_STEPS && !are_decisions_paused(self) {
                 return;
             }
             self.pass(WAIT_STEP_MS);

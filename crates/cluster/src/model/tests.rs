@@ -5,16 +5,16 @@
 
 use std::time::Instant;
 
-use super::action::{Budget, NOTHING};
-use super::explore::{Report, explore};
-use super::world::World;
+use super::action::{FaultBudget, NOTHING};
+use super::explore::{SearchReport, explore};
+use super::world::ModelCluster;
 use crate::mutant::{self, Mutant};
 
 /// Two writes and no faults.
-const QUIET: Budget = Budget { writes: 2, ..NOTHING };
+const QUIET: FaultBudget = FaultBudget { writes: 2, ..NOTHING };
 
 /// The NameNode dies, and starts with a copy of its store that was made before the move.
-const OLD_COPY: Budget = Budget {
+const OLD_COPY: FaultBudget = FaultBudget {
     writes: 1,
     faults: 2,
     name_node_crashes: 1,
@@ -24,9 +24,9 @@ const OLD_COPY: Budget = Budget {
 };
 
 /// A kind of fault and its limit.
-type Kind = (&'static str, fn(&mut Budget) -> &mut u8);
+type FaultKind = (&'static str, fn(&mut FaultBudget) -> &mut u8);
 
-const KINDS: [Kind; 9] = [
+const KINDS: [FaultKind; 9] = [
     ("a link breaks", |budget| &mut budget.cuts),
     ("a stream breaks", |budget| &mut budget.stream_cuts),
     ("a node dies", |budget| &mut budget.crashes),
@@ -39,8 +39,8 @@ const KINDS: [Kind; 9] = [
 ];
 
 /// Allows one fault for each named kind; a kind that is named twice may occur twice.
-fn faults(kinds: &[Kind]) -> Budget {
-    let mut budget = Budget { writes: 1, ..NOTHING };
+fn faults(kinds: &[FaultKind]) -> FaultBudget {
+    let mut budget = FaultBudget { writes: 1, ..NOTHING };
     for (_, of_kind) in kinds {
         budget.faults += 1;
         *of_kind(&mut budget) += 1;
@@ -53,10 +53,10 @@ const STATES_MAX: usize = 3_000_000;
 /// Limit for each pair of faults, which takes two minutes and 1 GB. `ANNULET_MODEL_STATES` sets another one.
 const PAIR_STATES_MAX: usize = 1_000_000;
 
-fn search(name: &str, budget: Budget, states_max: usize) -> Report {
+fn search(name: &str, budget: FaultBudget, states_max: usize) -> SearchReport {
     let began = Instant::now();
-    let report = explore(&World::new(budget), states_max);
-    let Report { states, depth, complete, fault } = &report;
+    let report = explore(&ModelCluster::new(budget), states_max);
+    let SearchReport { states, depth, complete, fault } = &report;
     let seconds = began.elapsed().as_secs_f64();
     let extent = match complete {
         true => format!("all, the longest way has {depth} steps"),
@@ -70,23 +70,23 @@ fn search(name: &str, budget: Budget, states_max: usize) -> Report {
 }
 
 /// Searches up to the limit, and finds no violation.
-fn assert_clean_within(name: &str, budget: Budget, states_max: usize) -> Report {
+fn assert_clean_within(name: &str, budget: FaultBudget, states_max: usize) -> SearchReport {
     let report = search(name, budget, states_max);
-    if let Some((fault, story)) = &report.fault {
-        panic!("{fault}\n{}", story.join("\n"));
+    if let Some((fault, action_log)) = &report.fault {
+        panic!("{fault}\n{}", action_log.join("\n"));
     }
     report
 }
 
 /// Searches all states, and finds no violation.
-fn assert_clean(name: &str, budget: Budget) {
+fn assert_clean(name: &str, budget: FaultBudget) {
     let report = assert_clean_within(name, budget, STATES_MAX);
     assert!(report.complete, "{name}: there are more than {STATES_MAX} states");
 }
 
 /// Returns the number of actions on the way to the violation.
-fn steps(story: &[String]) -> usize {
-    story.iter().filter(|line| !line.starts_with(' ')).count()
+fn steps(action_log: &[String]) -> usize {
+    action_log.iter().filter(|line| !line.starts_with(' ')).count()
 }
 
 #[test]
@@ -106,16 +106,16 @@ fn no_single_fault_breaks_an_invariant() {
 #[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
 fn a_name_node_on_an_old_copy_takes_nothing_from_an_owner_that_lives() {
     assert_clean("an old copy", OLD_COPY);
-    let late = Budget { writes: 0, faults: 3, waits: 1, ..OLD_COPY };
+    let late = FaultBudget { writes: 0, faults: 3, waits: 1, ..OLD_COPY };
     assert_clean("an old copy, and somebody stays away", late);
 }
 
 #[test]
 #[ignore = "the long form: scripts/model --long"]
 fn a_name_node_on_an_old_copy_survives_one_fault_more() {
-    let late = Budget { faults: 4, waits: 1, queries: 1, ..OLD_COPY };
+    let late = FaultBudget { faults: 4, waits: 1, queries: 1, ..OLD_COPY };
     assert_clean("an old copy, and somebody stays away who asks again later", late);
-    let dead = Budget { faults: 3, crashes: 1, ..OLD_COPY };
+    let dead = FaultBudget { faults: 3, crashes: 1, ..OLD_COPY };
     assert_clean("an old copy, and somebody dies", dead);
 }
 
@@ -144,29 +144,29 @@ fn no_two_faults_break_an_invariant() {
 #[test]
 #[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
 fn every_mutant_is_found() {
-    let one = |budget: Budget| Budget { writes: 2, faults: 1, ..budget };
+    let one = |budget: FaultBudget| FaultBudget { writes: 2, faults: 1, ..budget };
     let mutants = [
         (Mutant::M1, QUIET, "I1"),
-        (Mutant::M2, one(Budget { queries: 1, ..NOTHING }), "I"),
-        (Mutant::M5, one(Budget { cuts: 1, ..NOTHING }), "I"),
+        (Mutant::M2, one(FaultBudget { queries: 1, ..NOTHING }), "I"),
+        (Mutant::M5, one(FaultBudget { cuts: 1, ..NOTHING }), "I"),
         // A decision that was published and lost is reported by the nodes that know it: they have to stay away.
         (
             Mutant::M10,
-            Budget { faults: 3, name_node_crashes: 1, waits: 1, queries: 1, ..NOTHING },
+            FaultBudget { faults: 3, name_node_crashes: 1, waits: 1, queries: 1, ..NOTHING },
             "I",
         ),
-        (Mutant::M11, one(Budget { crashes: 1, ..NOTHING }), "I"),
-        (Mutant::M12, one(Budget { crashes: 1, ..NOTHING }), "I"),
+        (Mutant::M11, one(FaultBudget { crashes: 1, ..NOTHING }), "I"),
+        (Mutant::M12, one(FaultBudget { crashes: 1, ..NOTHING }), "I"),
         (Mutant::M13, QUIET, "I8"),
     ];
     for (mutant, budget, invariant) in mutants {
         mutant::choose(Some(mutant));
         let report = search(&format!("{mutant:?}"), budget, STATES_MAX);
         mutant::choose(None);
-        let (fault, story) = report.fault.unwrap_or_else(|| panic!("{mutant:?} is not found"));
-        println!("    after {} steps", steps(&story));
+        let (fault, action_log) = report.fault.unwrap_or_else(|| panic!("{mutant:?} is not found"));
+        println!("    after {} steps", steps(&action_log));
         if std::env::var("ANNULET_MODEL_STORIES").is_ok() {
-            story.iter().for_each(|line| println!("    {line}"));
+            action_log.iter().for_each(|line| println!("    {line}"));
         }
         assert!(fault.starts_with(invariant), "{mutant:?}: {fault}");
     }

@@ -4,25 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Ring, SLOT_COUNT, Slot};
 
-use super::action::Budget;
-use super::process::Process;
-use super::stream::Stream;
-use super::wire::{Content, Link, Shared, Story};
+use super::action::FaultBudget;
+use super::control_link::{ActionLog, ControlLink, HashedRc, SlotContent};
+use super::data_node::ModelDataNode;
+use super::migration_stream::MigrationStream;
+use crate::coordinator::{Coordinator, DurableState, LinkId, ProbeId, SlotRecord, StoredMember};
 use crate::message::{
-    Addresses, Attempt, ClusterId, MemberInfo, MemberState, PROTOCOL_VERSION, Registration,
+    Addresses, AttemptId, ClusterId, MemberInfo, MemberState, PROTOCOL_VERSION, Registration,
     ToNameNode,
 };
 use crate::mutant::{self, Mutant};
-use crate::naming::{LinkId, Naming, ProbeId, SlotRecord, Stored, StoredMember};
 use crate::slot::Access;
 
 /// The history of the slot, as seen by an observer of all processes.
 #[derive(Debug, Clone, Default, Hash)]
-pub(super) struct History {
+pub(super) struct SlotHistory {
     /// All acknowledged writes since the slot was last empty.
-    pub(super) truth: Content,
+    pub(super) truth: SlotContent,
     /// The content that was lost with its owner, until a node serves the slot again.
-    pub(super) lost: Option<Content>,
+    pub(super) lost: Option<SlotContent>,
     pub(super) writes: u8,
     /// The process that has served the slot at each epoch (I1).
     served: BTreeMap<Epoch, u8>,
@@ -31,7 +31,7 @@ pub(super) struct History {
     /// The decisions that nodes have received, and by which processes (I3).
     pub(super) heard: BTreeMap<Epoch, (SlotRecord, BTreeSet<u8>)>,
     /// The promises of targets (I4).
-    pub(super) promises: BTreeSet<(Attempt, NodeRef)>,
+    pub(super) receipts: BTreeSet<(AttemptId, NodeRef)>,
     /// Incarnations that were declared dead; their writes may be lost (R15).
     pub(super) dead: BTreeSet<NodeRef>,
     /// A NameNode with an old copy has decided although a running node was missing: the content of the slot is not
@@ -40,8 +40,8 @@ pub(super) struct History {
     pub(super) fault: Option<String>,
 }
 
-impl History {
-    pub(super) fn blame(&mut self, text: impl Into<String>) {
+impl SlotHistory {
+    pub(super) fn record_violation(&mut self, text: impl Into<String>) {
         self.fault.get_or_insert_with(|| text.into());
     }
 
@@ -54,35 +54,35 @@ impl History {
 }
 
 #[derive(Debug, Clone, Hash)]
-pub(super) struct World {
+pub(super) struct ModelCluster {
     pub(super) now_ms: u64,
     /// The slot that moves.
     pub(super) slot: Slot,
-    pub(super) budget: Budget,
-    pub(super) nodes: Vec<Process>,
-    pub(super) links: Vec<Link>,
+    pub(super) budget: FaultBudget,
+    pub(super) nodes: Vec<ModelDataNode>,
+    pub(super) links: Vec<ControlLink>,
     pub(super) links_made: u64,
-    pub(super) streams: Vec<Stream>,
+    pub(super) streams: Vec<MigrationStream>,
     pub(super) streams_made: u32,
     pub(super) incarnations: u8,
-    pub(super) name_node: Option<Shared<Naming>>,
-    pub(super) stored: Shared<Stored>,
+    pub(super) name_node: Option<HashedRc<Coordinator>>,
+    pub(super) stored: HashedRc<DurableState>,
     /// A copy of the store from before the first move.
-    pub(super) copy: Shared<Stored>,
+    pub(super) copy: HashedRc<DurableState>,
     /// Whether the NameNode was started with that copy.
     pub(super) restored: bool,
     pub(super) name_nodes: u8,
     pub(super) probes: Vec<(ProbeId, NodeRef)>,
-    pub(super) history: History,
-    pub(super) story: Story,
+    pub(super) history: SlotHistory,
+    pub(super) action_log: ActionLog,
 }
 
 /// The source and the target of the move.
 const NAMES: [&str; 2] = ["a", "b"];
 
-impl World {
+impl ModelCluster {
     /// Creates a settled cluster in which the first node has one slot too many and has just been asked to move it.
-    pub(super) fn new(budget: Budget) -> Self {
+    pub(super) fn new(budget: FaultBudget) -> Self {
         super::name_node::forget();
         let node = |n: usize| NodeRef { id: id(NAMES[n]), inc: Incarnation(n as u128 + 1) };
         let owner = |slot: Slot| usize::from(slot.index() > SLOT_COUNT / 2);
@@ -103,35 +103,35 @@ impl World {
             };
             (node(n).id, StoredMember { info, stay: false })
         });
-        let mut stored = Stored {
+        let mut stored = DurableState {
             cluster_id: Self::cluster_id(),
             version: 1,
             generation: Generation(1),
             ring: Ring::of_owners(|slot| Some(node(owner(slot)).id)),
             members: members.collect(),
-            ..Stored::default()
+            ..DurableState::default()
         };
         Slot::all().for_each(|slot| stored.slots[slot] = record(slot));
         let now_ms = 1_000_000;
-        let naming = Naming::new(stored.clone(), super::name_node::options(), 1, now_ms);
+        let coordinator = Coordinator::new(stored.clone(), super::name_node::options(), 1, now_ms);
         let mut world = Self {
             now_ms,
             slot: Slot::FIRST,
             budget,
-            nodes: (0..NAMES.len()).map(|n| Process::new(n as u8, node(n))).collect(),
+            nodes: (0..NAMES.len()).map(|n| ModelDataNode::new(n as u8, node(n))).collect(),
             links: Vec::new(),
             links_made: 0,
             streams: Vec::new(),
             streams_made: 0,
             incarnations: NAMES.len() as u8,
-            name_node: Some(Shared::new(naming)),
-            copy: Shared::new(stored.clone()),
+            name_node: Some(HashedRc::new(coordinator)),
+            copy: HashedRc::new(stored.clone()),
             restored: false,
-            stored: Shared::new(stored),
+            stored: HashedRc::new(stored),
             name_nodes: 1,
             probes: Vec::new(),
-            history: History::default(),
-            story: Story::default(),
+            history: SlotHistory::default(),
+            action_log: ActionLog::default(),
         };
         for n in (0..NAMES.len()).rev() {
             world.connect_link(n);
@@ -152,7 +152,7 @@ impl World {
         use crate::message::ToNode;
         let asked =
             self.links.iter().flat_map(|link| &link.down).find_map(|message| match &**message {
-                ToNode::Move { slots, .. } => Some(slots.clone()),
+                ToNode::Migrate { slots, .. } => Some(slots.clone()),
                 _ => None,
             });
         let asked = asked.expect("the shares differ by two");
@@ -186,9 +186,9 @@ impl World {
 
     pub(super) fn connect_link(&mut self, n: usize) {
         self.links_made += 1;
-        let mut link = Link::new(LinkId(self.links_made), n);
+        let mut link = ControlLink::new(LinkId(self.links_made), n);
         let registration = self.nodes[n].registration();
-        link.up.push_back(Shared::new(ToNameNode::Register(registration)));
+        link.up.push_back(HashedRc::new(ToNameNode::Register(registration)));
         self.nodes[n].link = Some(link.id);
         self.links.push(link);
     }
@@ -197,13 +197,13 @@ impl World {
         self.history.writes += 1;
         let write = self.history.writes;
         self.nodes[n].write(write);
-        if !self.is_outcast(n) {
+        if !self.was_declared_dead(n) {
             self.history.truth.push(write);
         }
     }
 
     /// Whether a node was declared dead: it may serve until it knows that, and its writes are lost (R15).
-    pub(super) fn is_outcast(&self, n: usize) -> bool {
+    pub(super) fn was_declared_dead(&self, n: usize) -> bool {
         self.history.dead.contains(&self.nodes[n].me)
     }
 
@@ -219,13 +219,13 @@ impl World {
         }
         self.streams.retain(|stream| stream.source_open || stream.target_open);
         let node = &mut self.nodes[n];
-        *node = Process { running: false, ..Process::new(node.boot, node.me.clone()) };
+        *node = ModelDataNode { running: false, ..ModelDataNode::new(node.boot, node.me.clone()) };
         if self.restored {
             self.forget();
         }
     }
 
-    /// Notes that the store was set back: see [`History::forget`].
+    /// Notes that the store was set back: see [`SlotHistory::forget`].
     pub(super) fn forget(&mut self) {
         let living: Vec<u8> =
             self.nodes.iter().filter(|node| node.running).map(|node| node.boot).collect();
@@ -239,7 +239,7 @@ impl World {
             false => Incarnation(self.incarnations.into()),
         };
         let me = NodeRef { id: id(NAMES[n]), inc };
-        self.nodes[n] = Process::new(self.incarnations, me);
+        self.nodes[n] = ModelDataNode::new(self.incarnations, me);
     }
 
     /// Checks what every node would do with a command now.
@@ -257,9 +257,9 @@ impl World {
             let (boot, epoch, content) = (node.boot, node.slot.epoch(), node.content);
             let first = *self.history.served.entry(epoch).or_insert(boot);
             if first != boot {
-                self.history.blame(format!("I1: two processes served at epoch {epoch}"));
+                self.history.record_violation(format!("I1: two processes served at epoch {epoch}"));
             }
-            if self.is_outcast(n) || self.history.excused {
+            if self.was_declared_dead(n) || self.history.excused {
                 continue;
             }
             writers += usize::from(writes);
@@ -267,7 +267,9 @@ impl World {
                 // I7: the content is empty, or an earlier state of the lost one. It is never anything else.
                 match content.is_prefix_of(lost) {
                     true => self.history.truth = content,
-                    false => self.history.blame("I7: a death lost more than the latest writes"),
+                    false => self
+                        .history
+                        .record_violation("I7: a death lost more than the latest writes"),
                 }
             }
             if content != self.history.truth {
@@ -276,11 +278,11 @@ impl World {
                 } else {
                     "I8: a read is stale"
                 };
-                self.history.blame(format!("{what} on {name}"));
+                self.history.record_violation(format!("{what} on {name}"));
             }
         }
         if writers > 1 {
-            self.history.blame("I2: two nodes write at the same time");
+            self.history.record_violation("I2: two nodes write at the same time");
         }
     }
 
@@ -297,7 +299,7 @@ impl World {
         let Some(link) = self.links.iter_mut().find(|link| link.id == id) else { return };
         let n = link.node;
         if let Some(message) = link.down.pop_front() {
-            self.obey(n, &message);
+            self.handle_message(n, &message);
         }
     }
 }

@@ -4,8 +4,8 @@ use annulet_ring::{Generation, Incarnation, NodeId};
 
 use super::*;
 
-fn attempt(number: u64) -> Attempt {
-    Attempt { generation: Generation(1), number }
+fn attempt(number: u64) -> AttemptId {
+    AttemptId { generation: Generation(1), number }
 }
 
 fn target() -> NodeRef {
@@ -30,19 +30,22 @@ fn owner() -> Slot {
 fn a_slot_is_handed_over_and_the_source_keeps_nothing() {
     let mut slot = owner();
     assert_eq!(
-        step(&mut slot, SlotEvent::Move { attempt: attempt(1), target: target(), epoch: Epoch(3) }),
+        step(
+            &mut slot,
+            SlotEvent::StartExport { attempt: attempt(1), target: target(), epoch: Epoch(3) }
+        ),
         [SlotEffect::StartLog]
     );
     assert_eq!((slot.access(false), slot.access(true)), (Access::Run, Access::Run));
     assert_eq!(step(&mut slot, SlotEvent::Freeze { attempt: attempt(1) }), []);
     assert_eq!((slot.access(false), slot.access(true)), (Access::Run, Access::Wait));
-    assert_eq!(step(&mut slot, SlotEvent::Ask { attempt: attempt(1) }), []);
+    assert_eq!(step(&mut slot, SlotEvent::PrepareCommit { attempt: attempt(1) }), []);
     assert_eq!((slot.access(false), slot.access(true)), (Access::Wait, Access::Wait));
     assert_eq!(
         step(&mut slot, config(4, false, Some(1))),
         [SlotEffect::StopLog, SlotEffect::DropData, SlotEffect::Wake]
     );
-    assert_eq!(slot.access(false), Access::Elsewhere);
+    assert_eq!(slot.access(false), Access::NotOwner);
 }
 
 #[test]
@@ -62,7 +65,10 @@ fn doubt_ends_by_a_higher_epoch_and_by_nothing_else() {
 fn a_source_may_give_up_before_it_asked_and_serves_on() {
     for frozen in [false, true] {
         let mut slot = owner();
-        step(&mut slot, SlotEvent::Move { attempt: attempt(1), target: target(), epoch: Epoch(3) });
+        step(
+            &mut slot,
+            SlotEvent::StartExport { attempt: attempt(1), target: target(), epoch: Epoch(3) },
+        );
         if frozen {
             step(&mut slot, SlotEvent::Freeze { attempt: attempt(1) });
         }
@@ -77,7 +83,10 @@ fn a_source_may_give_up_before_it_asked_and_serves_on() {
 #[test]
 fn a_target_serves_what_it_learned_only_after_the_commit_of_its_attempt() {
     let mut slot = Slot::default();
-    assert_eq!(step(&mut slot, SlotEvent::Learn { attempt: attempt(1), epoch: Epoch(3) }), []);
+    assert_eq!(
+        step(&mut slot, SlotEvent::StartImport { attempt: attempt(1), epoch: Epoch(3) }),
+        []
+    );
     assert!(!slot.serves());
     step(&mut slot, SlotEvent::Seal { attempt: attempt(1) });
     assert!(!slot.serves(), "ready is not yet owner (mutant M1)");
@@ -88,11 +97,12 @@ fn a_target_serves_what_it_learned_only_after_the_commit_of_its_attempt() {
 #[test]
 fn a_half_copy_is_dropped_when_the_source_dies_and_the_target_inherits_the_slot() {
     let mut slot = Slot::default();
-    step(&mut slot, SlotEvent::Learn { attempt: attempt(1), epoch: Epoch(3) });
+    step(&mut slot, SlotEvent::StartImport { attempt: attempt(1), epoch: Epoch(3) });
     assert_eq!(step(&mut slot, config(4, true, None)), [SlotEffect::DropData, SlotEffect::Wake]);
     assert_eq!(slot.state(), &SlotState::Owner);
 
-    let mut sealed = Slot::new(Epoch(3), SlotState::Learner { attempt: attempt(1), sealed: true });
+    let mut sealed =
+        Slot::new(Epoch(3), SlotState::Importing { attempt: attempt(1), sealed: true });
     assert_eq!(step(&mut sealed, config(4, true, None)), [SlotEffect::DropData, SlotEffect::Wake]);
 }
 
@@ -101,16 +111,16 @@ fn an_owner_without_the_copy_of_its_attempt_is_never_silent() {
     let mut nothing = Slot::new(Epoch(3), SlotState::None);
     assert_eq!(
         step(&mut nothing, config(4, true, Some(1))),
-        [SlotEffect::CopyMissing, SlotEffect::Wake],
+        [SlotEffect::ImportLost, SlotEffect::Wake],
         "what the source held is lost"
     );
     assert_eq!(nothing.state(), &SlotState::Owner);
 
     for (of, sealed) in [(2, true), (1, false)] {
-        let state = SlotState::Learner { attempt: attempt(of), sealed };
+        let state = SlotState::Importing { attempt: attempt(of), sealed };
         assert_eq!(
             step(&mut Slot::new(Epoch(3), state), config(4, true, Some(1))),
-            [SlotEffect::DropData, SlotEffect::CopyMissing, SlotEffect::Wake]
+            [SlotEffect::DropData, SlotEffect::ImportLost, SlotEffect::Wake]
         );
     }
 
@@ -121,16 +131,19 @@ fn an_owner_without_the_copy_of_its_attempt_is_never_silent() {
 #[test]
 fn late_and_repeated_messages_of_an_old_attempt_change_nothing() {
     let mut slot = owner();
-    step(&mut slot, SlotEvent::Move { attempt: attempt(2), target: target(), epoch: Epoch(3) });
+    step(
+        &mut slot,
+        SlotEvent::StartExport { attempt: attempt(2), target: target(), epoch: Epoch(3) },
+    );
     let before = slot.clone();
     for late in [
         SlotEvent::Freeze { attempt: attempt(1) },
-        SlotEvent::Ask { attempt: attempt(1) },
+        SlotEvent::PrepareCommit { attempt: attempt(1) },
         SlotEvent::Cancel { attempt: attempt(1) },
-        SlotEvent::Learn { attempt: attempt(1), epoch: Epoch(3) },
+        SlotEvent::StartImport { attempt: attempt(1), epoch: Epoch(3) },
         SlotEvent::Seal { attempt: attempt(1) },
-        SlotEvent::Forget { attempt: attempt(1) },
-        SlotEvent::Move { attempt: attempt(1), target: target(), epoch: Epoch(3) },
+        SlotEvent::DiscardImport { attempt: attempt(1) },
+        SlotEvent::StartExport { attempt: attempt(1), target: target(), epoch: Epoch(3) },
     ] {
         assert_eq!(step(&mut slot, late), [SlotEffect::Refuse]);
         assert_eq!(slot, before);
@@ -140,23 +153,23 @@ fn late_and_repeated_messages_of_an_old_attempt_change_nothing() {
 #[test]
 fn a_newer_attempt_replaces_a_learner_and_an_older_one_does_not() {
     let mut slot = Slot::default();
-    step(&mut slot, SlotEvent::Learn { attempt: attempt(5), epoch: Epoch(3) });
+    step(&mut slot, SlotEvent::StartImport { attempt: attempt(5), epoch: Epoch(3) });
     assert_eq!(
-        step(&mut slot, SlotEvent::Learn { attempt: attempt(4), epoch: Epoch(3) }),
+        step(&mut slot, SlotEvent::StartImport { attempt: attempt(4), epoch: Epoch(3) }),
         [SlotEffect::Refuse]
     );
     assert_eq!(
-        step(&mut slot, SlotEvent::Learn { attempt: attempt(6), epoch: Epoch(3) }),
+        step(&mut slot, SlotEvent::StartImport { attempt: attempt(6), epoch: Epoch(3) }),
         [SlotEffect::DropData]
     );
-    assert_eq!(slot.state(), &SlotState::Learner { attempt: attempt(6), sealed: false });
+    assert_eq!(slot.state(), &SlotState::Importing { attempt: attempt(6), sealed: false });
 }
 
 #[test]
 fn nobody_learns_from_a_source_that_is_behind() {
     let mut slot = Slot::new(Epoch(9), SlotState::None);
     assert_eq!(
-        step(&mut slot, SlotEvent::Learn { attempt: attempt(1), epoch: Epoch(8) }),
+        step(&mut slot, SlotEvent::StartImport { attempt: attempt(1), epoch: Epoch(8) }),
         [SlotEffect::Refuse]
     );
 }
@@ -165,7 +178,7 @@ fn nobody_learns_from_a_source_that_is_behind() {
 fn a_slot_that_was_decided_about_since_the_batch_was_made_does_not_move() {
     let mut slot = owner();
     step(&mut slot, config(4, true, None));
-    let late = SlotEvent::Move { attempt: attempt(1), target: target(), epoch: Epoch(3) };
+    let late = SlotEvent::StartExport { attempt: attempt(1), target: target(), epoch: Epoch(3) };
     assert_eq!(step(&mut slot, late), [SlotEffect::Refuse]);
     assert_eq!(slot.access(true), Access::Run);
 }
@@ -173,9 +186,9 @@ fn a_slot_that_was_decided_about_since_the_batch_was_made_does_not_move() {
 #[test]
 fn a_learner_survives_the_decision_that_its_source_had_heard_first() {
     let mut slot = Slot::new(Epoch(3), SlotState::None);
-    step(&mut slot, SlotEvent::Learn { attempt: attempt(1), epoch: Epoch(4) });
+    step(&mut slot, SlotEvent::StartImport { attempt: attempt(1), epoch: Epoch(4) });
     assert_eq!(step(&mut slot, config(4, false, None)), []);
-    assert_eq!(slot.state(), &SlotState::Learner { attempt: attempt(1), sealed: false });
+    assert_eq!(slot.state(), &SlotState::Importing { attempt: attempt(1), sealed: false });
 }
 
 #[test]

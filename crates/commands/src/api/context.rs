@@ -8,7 +8,7 @@ mod slot;
 use std::ops::Range;
 use std::sync::Arc;
 
-use annulet_resp::{Args, Attached, Error, Reply};
+use annulet_resp::{Args, Attachments, Error, Reply};
 use annulet_store::value::{AnyCollection, Collection};
 use annulet_store::{
     CollectionEditor, Db, Entries, EntryRef, UnixMillis, Value, WatchToken, WrongType,
@@ -186,7 +186,7 @@ impl<'a> Context<'a> {
             return Ok(false);
         };
         let value = entry.value().as_string().ok_or(Error::WrongType)?;
-        if !Attached::is_worth(value.len()) {
+        if !Attachments::is_worth(value.len()) {
             reply.bulk(value);
         } else if let Some(shared) = entry.shared_value() {
             reply.shared_bulk(shared);

@@ -9,7 +9,7 @@ use annulet_commands::{
     LatencyHistogram, Mode, Outcome, PartialResult, Run, ScanArgs, ScanPage, ScriptCache, Server,
     Session, SessionContext, SlotContext, SlowLogEntry, UnblockMode, resolve,
 };
-use annulet_resp::metrics::Lines;
+use annulet_resp::metrics::InfoWriter;
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use annulet_ring::{Slot, SlotSet};
 use annulet_store::{Db, Keyspace, UnixMillis};
@@ -185,7 +185,7 @@ impl Server for Node {
 
     /// Two usual sections and two that have to be asked for.
     fn info(&self, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
-        let mut lines = Lines::default();
+        let mut lines = InfoWriter::default();
         for (heading, is_usual) in
             [("Server", true), ("Modules", true), ("Commandstats", false), ("Keyspace", true)]
         {

@@ -65,7 +65,7 @@ pub(crate) fn lock<'n>(node: &'n Node, slots: &[Slot], write: bool) -> Lock<'n> 
     match guard.companion().access(write) {
         Access::Run => Lock::Ready(LockedSlots::new(node, SmallVec::from_buf([guard]))),
         Access::Wait => Lock::Wait,
-        Access::Elsewhere => Lock::Elsewhere,
+        Access::NotOwner => Lock::Elsewhere,
     }
 }
 
@@ -104,7 +104,7 @@ fn lock_many<'n>(
             Access::Run => {}
             Access::Wait => is_closed = true,
             // Waiting would not bring a slot back that another node owns.
-            Access::Elsewhere => return Lock::Elsewhere,
+            Access::NotOwner => return Lock::Elsewhere,
         }
         guards.push(guard);
     }

@@ -2,7 +2,7 @@
 
 use annulet_cluster::slot::Access;
 use annulet_commands::{CrossDbTransfer, PartialResult, Run, SlotContext, Spec};
-use annulet_resp::{Args, Attached, Error, OwnedArgs, Reply, Version, reply_too_large};
+use annulet_resp::{Args, Attachments, Error, OwnedArgs, Reply, Version, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
 use bytes::BytesMut;
@@ -129,7 +129,7 @@ pub(crate) fn run_keys_apart(
         false => None,
     };
     let args = owned.as_ref().map_or(args, OwnedArgs::as_args);
-    let (start, mut attached) = (out.len(), Attached::default());
+    let (start, mut attached) = (out.len(), Attachments::default());
     let mut reply = Reply::attaching(out, &mut attached, version);
     let ran = run_keys(node, command, at, args, slots, &mut reply);
     if attached.is_empty() {
@@ -191,7 +191,7 @@ pub(crate) fn run_slot(
     match guard.companion().access(spec.is_write()) {
         Access::Run => {}
         Access::Wait => return Err(Hurdle::Closed),
-        Access::Elsewhere => return Err(Hurdle::Elsewhere),
+        Access::NotOwner => return Err(Hurdle::Elsewhere),
     }
     #[cfg(annulet_sim)]
     let before = guard.entries().sequence();

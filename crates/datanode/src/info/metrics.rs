@@ -13,7 +13,7 @@ mod pages;
 mod server;
 mod stats;
 
-use annulet_resp::metrics::{Exposition, Lines, Metric};
+use annulet_resp::metrics::{Exposition, InfoWriter, Metric};
 
 pub(crate) use self::commands::latency_histograms;
 pub(crate) use self::figures::Figures;
@@ -33,7 +33,7 @@ struct Section {
     is_usual: bool,
     rows: &'static [Figure],
     /// Writes the lines whose names depend on the data, such as those of each database.
-    write_more: fn(&Figures, &mut Lines),
+    write_more: fn(&Figures, &mut InfoWriter),
 }
 
 impl Section {
@@ -41,7 +41,7 @@ impl Section {
         Self { heading, is_usual: true, rows, write_more: |_, _| {} }
     }
 
-    const fn labelled(heading: &'static str, write_more: fn(&Figures, &mut Lines)) -> Self {
+    const fn labelled(heading: &'static str, write_more: fn(&Figures, &mut InfoWriter)) -> Self {
         Self { heading, is_usual: true, rows: &[], write_more }
     }
 
@@ -77,7 +77,7 @@ fn rows() -> impl Iterator<Item = &'static Figure> {
 /// whether INFO without arguments shows the section.
 pub(crate) fn info(figures: &Figures, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
     let forgotten = figures.node.stats.forgotten();
-    let mut lines = Lines::default();
+    let mut lines = InfoWriter::default();
     for section in SECTIONS.iter().filter(|it| is_wanted(it.heading, it.is_usual)) {
         lines.heading(section.heading);
         for row in section.rows {

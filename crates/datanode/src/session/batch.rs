@@ -13,7 +13,7 @@ use annulet_commands::{
 };
 use annulet_net::{LogRateLimiter, clock};
 use annulet_resp::{
-    Args, Batch, Error, Foreign, Limits, Progress, ProtocolError, Reply, RequestParser,
+    Args, Batch, Error, ForeignProtocol, Limits, Progress, ProtocolError, Reply, RequestParser,
 };
 use annulet_ring::Slot;
 use annulet_store::{KeyHash, UnixMillis};
@@ -276,7 +276,7 @@ impl Connection {
         let ReceivedRequest { args, encoded, now_micros } = arrived;
         let Some(spec) = parsed.spec else {
             if annulet_resp::is_http(args.name()) {
-                self.turn_away(Foreign::Http);
+                self.turn_away(ForeignProtocol::Http);
                 return BatchFlow::Continue;
             }
             // Resolved again to get the text of the error.
@@ -445,7 +445,7 @@ impl Connection {
     }
 
     /// Closes the connection of a client that speaks another protocol. It gets no reply.
-    fn turn_away(&mut self, protocol: Foreign) {
+    fn turn_away(&mut self, protocol: ForeignProtocol) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         if let Some(suppressed) = LOG.check() {
             tracing::warn!(client = %self.session.remote, suppressed, "closed a connection to a client port: {protocol}");

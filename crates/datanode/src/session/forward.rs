@@ -213,7 +213,7 @@ fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
 /// Whether this node holds a complete copy of the slot that the NameNode has not confirmed yet.
 fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
     let guard = shared.node.keyspace().lock(slot);
-    matches!(guard.companion().state(), SlotState::Learner { sealed: true, .. })
+    matches!(guard.companion().state(), SlotState::Importing { sealed: true, .. })
 }
 
 /// Runs a waiting command on this node if possible, and stores its reply.

@@ -126,7 +126,7 @@ async fn go_on_for_one(
     scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
     let (node, db) = (&shared.node, command.head.db);
-    while scan_local(node, db, scan, Slot::LAST, scanned).await == Access::Elsewhere
+    while scan_local(node, db, scan, Slot::LAST, scanned).await == Access::NotOwner
         && let Some(cursor) = scanned.next
     {
         if let Some(last) = end_of_given_away(node, cursor.slot()) {

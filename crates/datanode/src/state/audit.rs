@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::sync::Weak;
 use std::time::Duration;
 
-use annulet_cluster::handoff::Promise;
-use annulet_cluster::message::Attempt;
+use annulet_cluster::message::AttemptId;
+use annulet_cluster::migration::ImportReceipt;
 use annulet_cluster::slot::Slot as SlotRole;
 use annulet_net::sim;
 use annulet_resp::Args;
@@ -74,14 +74,14 @@ pub enum Said {
     /// The source has sent all of it.
     Sent {
         /// The attempt.
-        attempt: Attempt,
+        attempt: AttemptId,
         /// Digest of everything that was sent.
         digest: u64,
     },
     /// The target holds all of it: READY.
     Ready {
         /// The READY that was sent.
-        promise: Promise,
+        promise: ImportReceipt,
         /// Number and start of the simulated host of the target.
         process: (u32, u32),
         /// The slots of the batch.
@@ -95,12 +95,12 @@ pub fn take_said() -> Vec<Said> {
 }
 
 /// Notes that a source has sent a whole batch.
-pub(crate) fn sent(attempt: Attempt, digest: u64) {
+pub(crate) fn sent(attempt: AttemptId, digest: u64) {
     SAID.with_borrow_mut(|all| all.push(Said::Sent { attempt, digest }));
 }
 
 /// Notes that a target holds a whole batch.
-pub(crate) fn ready(promise: &Promise, slots: &[Slot]) {
+pub(crate) fn ready(promise: &ImportReceipt, slots: &[Slot]) {
     let process = (sim::host(), sim::boot_number());
     let said = Said::Ready { promise: promise.clone(), process, slots: slots.to_vec() };
     SAID.with_borrow_mut(|all| all.push(said));

@@ -138,7 +138,7 @@ impl Node {
                     || self.occupied.has(&[slot])
                     || self.channels.has_backpressure()
             }
-            Some(Access::Elsewhere) => false,
+            Some(Access::NotOwner) => false,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 
-use annulet_cluster::message::Attempt;
+use annulet_cluster::message::AttemptId;
 use annulet_ring::{NodeRef, SlotSet};
 use parking_lot::Mutex;
 
@@ -19,7 +19,7 @@ pub(crate) struct MigrationState {
     pub(crate) scripts_sent: Mutex<BTreeMap<NodeRef, u64>>,
     pub(crate) recently_migrated: RecentlyMigrated,
     /// Batches of slots that are leaving this node.
-    pub(crate) attempts: Mutex<BTreeSet<Attempt>>,
+    pub(crate) attempts: Mutex<BTreeSet<AttemptId>>,
     /// Held by the one batch that may freeze its slots and commit them: so few slots are closed for writes at any
     /// moment, also while the NameNode is down (R2).
     pub(crate) freeze_lock: tokio::sync::Mutex<()>,

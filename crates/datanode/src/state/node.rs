@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use annulet_cluster::message::{
-    Attempt, ClusterId, Config as Topology, ToNameNode, UnevictableMemory,
+    AttemptId, ClusterId, Config as Topology, ToNameNode, UnevictableMemory,
 };
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent};
-use annulet_cluster::view::{Unusable, View};
+use annulet_cluster::view::{View, ViewUpdateError};
 use annulet_commands::ScriptCache;
 use annulet_net::secret::{self, Secret};
 use annulet_net::{clock, process, random};
@@ -252,7 +252,7 @@ impl Node {
                     SlotEffect::StartLog => guard.entries().start_export(),
                     SlotEffect::StopLog => guard.entries().stop_export(),
                     SlotEffect::DropData => detached = Some(guard.entries().detach()),
-                    SlotEffect::CopyMissing | SlotEffect::Wake | SlotEffect::Refuse => {}
+                    SlotEffect::ImportLost | SlotEffect::Wake | SlotEffect::Refuse => {}
                 }
             }
             !effects.contains(&SlotEffect::Refuse)
@@ -268,7 +268,7 @@ impl Node {
     ///
     /// # Errors
     /// When the configuration does not follow the known one; nothing is changed then.
-    pub(crate) fn configure(&self, topology: &Topology) -> Result<Vec<Detached>, Unusable> {
+    pub(crate) fn configure(&self, topology: &Topology) -> Result<Vec<Detached>, ViewUpdateError> {
         let _one_at_a_time = self.configuring.lock();
         let before = self.view();
         let view = before.apply(topology)?;
@@ -281,7 +281,7 @@ impl Node {
             for slot in change.slots.iter() {
                 let mut guard = self.keyspace().lock(slot);
                 effects.clear();
-                let is_elsewhere = |role: &SlotRole| role.access(false) == Access::Elsewhere;
+                let is_elsewhere = |role: &SlotRole| role.access(false) == Access::NotOwner;
                 let was_here = !is_elsewhere(guard.companion());
                 guard.companion_mut().step(SlotEvent::config(change, &me), &mut effects);
                 if was_here && is_elsewhere(guard.companion()) {
@@ -291,7 +291,7 @@ impl Node {
                     match effect {
                         SlotEffect::StopLog => guard.entries().stop_export(),
                         SlotEffect::DropData => dropped.push(guard.entries().detach()),
-                        SlotEffect::CopyMissing => {
+                        SlotEffect::ImportLost => {
                             stats::add(&self.stats.copies_missing, 1);
                             tracing::error!(%slot, attempt = ?change.attempt, "this node owns a slot by an attempt whose copy it does not hold: the slot starts empty, its keys are lost");
                         }
@@ -370,9 +370,9 @@ impl Node {
     }
 
     /// Returns the attempts that are in doubt, with their slots.
-    pub(crate) fn doubts(&self) -> Vec<(Attempt, Vec<(Slot, annulet_ring::Epoch)>)> {
+    pub(crate) fn doubts(&self) -> Vec<(AttemptId, Vec<(Slot, annulet_ring::Epoch)>)> {
         use annulet_cluster::slot::SlotState;
-        let mut doubts: Vec<(Attempt, Vec<_>)> = Vec::new();
+        let mut doubts: Vec<(AttemptId, Vec<_>)> = Vec::new();
         for slot in Slot::all() {
             let guard = self.keyspace().lock(slot);
             let role = guard.companion();

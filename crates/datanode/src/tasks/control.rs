@@ -8,7 +8,7 @@ use std::time::Duration;
 use annulet_cluster::message::{
     Config, Load, PROTOCOL_VERSION, Refusal, Registration, SlotsAtEpoch, ToNameNode, ToNode,
 };
-use annulet_cluster::view::Unusable;
+use annulet_cluster::view::ViewUpdateError;
 use annulet_net::secret::ClientHandshake;
 use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use annulet_net::{Backoff, FrameError, FrameReader, FrameWriter, clock, process, tcp};
@@ -117,7 +117,7 @@ struct Link<'a> {
 }
 
 /// The result of a configuration that is being applied.
-type Applying = oneshot::Receiver<Result<Vec<Detached>, Unusable>>;
+type Applying = oneshot::Receiver<Result<Vec<Detached>, ViewUpdateError>>;
 type Reader = FrameReader<OwnedReadHalf>;
 type Writer = FrameWriter<OwnedWriteHalf>;
 
@@ -342,7 +342,7 @@ impl Link<'_> {
     /// Carries out a message other than a configuration.
     fn obey(&self, message: ToNode) -> Result<(), Ended> {
         match message {
-            ToNode::Move { attempt, target, slots, overcommit_bytes } => {
+            ToNode::Migrate { attempt, target, slots, overcommit_bytes } => {
                 migration::source::start(self.node, attempt, target, slots, overcommit_bytes);
             }
             ToNode::Leaving { refused: Some(reason), .. } => {
@@ -421,7 +421,7 @@ async fn receive(reader: &mut Reader) -> Result<ToNode, Ended> {
 
 #[cfg(test)]
 mod tests {
-    use annulet_cluster::message::Attempt;
+    use annulet_cluster::message::AttemptId;
     use annulet_ring::Generation;
 
     use super::*;
@@ -429,7 +429,7 @@ mod tests {
     #[tokio::test]
     async fn a_link_that_takes_nothing_breaks() {
         let (ours, _nobody_reads) = tokio::io::duplex(1);
-        let attempt = Attempt { generation: Generation(1), number: 1 };
+        let attempt = AttemptId { generation: Generation(1), number: 1 };
         let query = ToNameNode::Query { attempt, slots: Vec::new() };
 
         let sent = send(&mut FrameWriter::new(ours), &query).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulet_cluster::message::ToNameNode;
 use annulet_net::tcp::{TcpListener, TcpStream};
 use annulet_net::{LogRateLimiter, process};
-use annulet_resp::Foreign;
+use annulet_resp::ForeignProtocol;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
@@ -80,7 +80,7 @@ async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
         &format!("annulet DataNode {}: k = drain and leave, s = status, q = close", me.id),
     )
     .await?;
-    let mut lines = Lines::default();
+    let mut lines = InfoWriter::default();
     loop {
         let line = match tokio::time::timeout(IDLE_TIMEOUT, lines.next(&mut stream)).await {
             Ok(line) => line?,
@@ -105,8 +105,8 @@ async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
                 "q" => return Ok(()),
                 "" => {}
                 line if !is_typed(line) => {
-                    let what = match Foreign::of_line(line.as_bytes()) {
-                        Some(Foreign::Http) => "this is not an HTTP port",
+                    let what = match ForeignProtocol::of_line(line.as_bytes()) {
+                        Some(ForeignProtocol::Http) => "this is not an HTTP port",
                         Some(_) | None => "the commands are k, s and q",
                     };
                     return say(&mut stream, &format!("closed: {what}")).await;
@@ -227,11 +227,11 @@ enum Line {
 
 /// Telnet input, line by line.
 #[derive(Default)]
-struct Lines {
+struct InfoWriter {
     buffer: Vec<u8>,
 }
 
-impl Lines {
+impl InfoWriter {
     async fn next(&mut self, stream: &mut TcpStream) -> std::io::Result<Line> {
         loop {
             if let Some(end) = self.buffer.iter().position(|&byte| byte == b'\n') {

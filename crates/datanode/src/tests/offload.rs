@@ -125,7 +125,7 @@ async fn the_time_of_a_long_command_counts_neither_for_it_nor_for_those_behind_i
     tokio::time::sleep(Duration::from_millis(timeout_ms + 1)).await;
     let slot = Slot::of_key(b"b");
     for event in [
-        SlotEvent::Move { attempt: ATTEMPT, target: another(), epoch: EPOCH },
+        SlotEvent::StartExport { attempt: ATTEMPT, target: another(), epoch: EPOCH },
         SlotEvent::Freeze { attempt: ATTEMPT },
     ] {
         assert!(member.node.slot_event(slot, event));

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use annulet_net::tcp::{self, DetachedStream, TcpStream};
-use annulet_resp::{Attached, LargeArg, Reply, Version};
+use annulet_resp::{Attachments, LargeArg, Reply, Version};
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -46,7 +46,7 @@ pub(crate) struct Socket {
     /// Bytes to be sent after the backlog.
     pub(crate) output: BytesMut,
     /// Shared values to be sent at given places of the output.
-    attached: Attached,
+    attached: Attachments,
     /// Bytes to be sent before the output: what the kernel has not taken yet.
     backlog: Backlog,
     pub(crate) traffic: Traffic,
@@ -103,7 +103,7 @@ impl Socket {
             input: BytesMut::new(),
             reads_more: false,
             output: BytesMut::new(),
-            attached: Attached::default(),
+            attached: Attachments::default(),
             backlog: Backlog::default(),
             traffic: Traffic::default(),
         }

@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use annulet_cluster::naming::{
-    Conflict, Decision, Departed, SlotRecord, Stored, StoredMember, remember,
+use annulet_cluster::coordinator::{
+    Decision, DepartedNode, DurableState, EpochConflict, SlotRecord, StoredMember, record_departure,
 };
 use annulet_ring::Slot;
 use redb::{
@@ -70,7 +70,7 @@ impl RedbStore {
         Ok(self.database.insert(database))
     }
 
-    fn read(&mut self) -> Result<Option<Stored>, StoreError> {
+    fn read(&mut self) -> Result<Option<DurableState>, StoreError> {
         let path = self.path.clone();
         let failed = |error: redb::Error| unavailable(&path)(error);
         let read = self.database()?.begin_read().map_err(|error| failed(error.into()))?;
@@ -89,7 +89,7 @@ impl RedbStore {
         }
         let missing =
             || StoreError::Corrupt { path: path.clone(), reason: "it has no identity".to_owned() };
-        let mut stored = Stored {
+        let mut stored = DurableState {
             cluster_id: value(&path, &meta, "cluster_id")?.ok_or_else(missing)?,
             hash_seed: value(&path, &meta, "hash_seed")?.ok_or_else(missing)?,
             generation: value(&path, &meta, "generation")?.ok_or_else(missing)?,
@@ -98,7 +98,7 @@ impl RedbStore {
             ring: value(&path, &meta, "ring")?.unwrap_or_default(),
             departed: value(&path, &meta, "departed")?.unwrap_or_default(),
             settings: value(&path, &meta, "settings")?.unwrap_or_default(),
-            ..Stored::default()
+            ..DurableState::default()
         };
         let storage = |error: redb::StorageError| failed(error.into());
         for entry in members.iter().map_err(storage)? {
@@ -125,7 +125,7 @@ impl RedbStore {
 }
 
 impl MetaStore for RedbStore {
-    fn load(&mut self) -> Result<Option<Stored>, StoreError> {
+    fn load(&mut self) -> Result<Option<DurableState>, StoreError> {
         self.read()
     }
 
@@ -170,9 +170,9 @@ fn write_all(
                 members.remove(id.as_str()).map_err(unavailable(path))?;
             }
             Decision::Departed(departed) => {
-                let mut list: VecDeque<Departed> =
+                let mut list: VecDeque<DepartedNode> =
                     value(path, &meta, "departed")?.unwrap_or_default();
-                remember(&mut list, departed.clone());
+                record_departure(&mut list, departed.clone());
                 put(path, &mut meta, "departed", &list)?;
             }
             Decision::Slots { slots: set, expected, record } => {
@@ -188,7 +188,7 @@ fn write_all(
                     }
                     if before.epoch != *expected {
                         let (expected, found) = (*expected, before.epoch);
-                        return Err(Conflict { slot, expected, found }.into());
+                        return Err(EpochConflict { slot, expected, found }.into());
                     }
                     slots.insert(slot.get(), bytes.as_slice()).map_err(unavailable(path))?;
                 }

@@ -132,10 +132,10 @@ impl Client {
 
 /// The state of a fake DataNode, as tests see it.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct FakeNodeState {
     pub(crate) view: View,
     pub(crate) welcomes: u32,
-    pub(crate) moves: u32,
+    pub(crate) migrations: u32,
     pub(crate) leaving: Option<ToNode>,
     pub(crate) drained: bool,
     pub(crate) refused: Option<String>,
@@ -144,7 +144,7 @@ pub(crate) struct Seen {
 /// A fake DataNode: answers probes, commits every move at once, and reconnects when its link breaks.
 pub(crate) struct FakeNode {
     pub(crate) node: NodeRef,
-    pub(crate) seen: Arc<Mutex<Seen>>,
+    pub(crate) seen: Arc<Mutex<FakeNodeState>>,
     say: mpsc::Sender<ToNameNode>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -156,7 +156,7 @@ impl FakeNode {
             NodeRef { id: NodeId::new(id).expect("an id"), inc: Incarnation(random::u128()) };
         let listener = tcp::listen(peer).expect("a free port");
         let peer = listener.local_addr().expect("it listens").to_string();
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let seen = Arc::new(Mutex::new(FakeNodeState::default()));
         let (say, said) = mpsc::channel(16);
         let link = Link {
             name_node: name_node.to_owned(),
@@ -206,7 +206,7 @@ struct Link {
     name_node: String,
     node: NodeRef,
     peer: String,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<FakeNodeState>>,
     said: mpsc::Receiver<ToNameNode>,
 }
 
@@ -302,8 +302,8 @@ impl Link {
                 }
             }
             ToNode::Config(config) => seen.view = seen.view.apply(&config).expect("no gap"),
-            ToNode::Move { attempt, target, slots, .. } => {
-                seen.moves += 1;
+            ToNode::Migrate { attempt, target, slots, .. } => {
+                seen.migrations += 1;
                 let at = |slot| SlotsAtEpoch {
                     slots: SlotSet::from_iter([slot]),
                     epoch: seen.view.epoch(slot),

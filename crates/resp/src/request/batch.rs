@@ -4,14 +4,14 @@ use bytes::BytesMut;
 
 use super::{Form, RequestParser};
 use crate::Args;
-use crate::args::Span;
-use crate::large::SharedArg;
+use crate::args::ArgSpan;
+use crate::large_arg::SharedArg;
 
 /// Positions of complete requests in one input. Reused, it allocates nothing.
 #[derive(Debug, Default)]
 pub struct Batch {
-    requests: Vec<Located>,
-    spans: Vec<Span>,
+    requests: Vec<RequestPosition>,
+    spans: Vec<ArgSpan>,
     /// The arguments of inline requests, whose quotes and escapes are resolved.
     words: Vec<u8>,
     /// A request with an argument that has a buffer of its own ends the batch.
@@ -20,7 +20,7 @@ pub struct Batch {
 
 /// One request of a batch.
 #[derive(Clone, Copy, Debug)]
-struct Located {
+struct RequestPosition {
     form: Form,
     /// Position in the input, or in `words`, from which the request's spans count.
     base: usize,
@@ -42,7 +42,11 @@ impl Batch {
         };
         self.spans.extend_from_slice(&parser.spans);
         self.apart = parser.shared.take().map(|apart| (self.requests.len(), apart));
-        self.requests.push(Located { form: parser.form, base, spans_end: self.spans.len() });
+        self.requests.push(RequestPosition {
+            form: parser.form,
+            base,
+            spans_end: self.spans.len(),
+        });
     }
 
     /// Returns the arguments of a request, read from the input that held it.

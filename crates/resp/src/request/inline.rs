@@ -8,11 +8,11 @@
 
 use memchr::memchr;
 
-use crate::args::Span;
+use crate::args::ArgSpan;
 use crate::{Limits, ProtocolError};
 
 /// Where the line ends, without and with its end.
-pub(super) struct Line {
+pub(super) struct LineEnd {
     pub(super) end: usize,
     pub(super) next: usize,
 }
@@ -22,13 +22,13 @@ pub(super) fn find_line(
     input: &[u8],
     searched: usize,
     limits: &Limits,
-) -> Result<Option<Line>, ProtocolError> {
+) -> Result<Option<LineEnd>, ProtocolError> {
     let window = &input[..input.len().min(limits.inline_bytes_max + 1)];
     match memchr(b'\n', window.get(searched..).unwrap_or_default()) {
         Some(offset) => {
             let newline = searched + offset;
             let end = if input[..newline].ends_with(b"\r") { newline - 1 } else { newline };
-            Ok(Some(Line { end, next: newline + 1 }))
+            Ok(Some(LineEnd { end, next: newline + 1 }))
         }
         None if input.len() > limits.inline_bytes_max => Err(ProtocolError::InlineTooBig),
         None => Ok(None),
@@ -39,13 +39,13 @@ pub(super) fn find_line(
 pub(super) fn split_words(
     line: &[u8],
     words: &mut Vec<u8>,
-    spans: &mut Vec<Span>,
+    spans: &mut Vec<ArgSpan>,
 ) -> Result<(), ProtocolError> {
     let mut rest = skip_space(line);
     while !rest.is_empty() {
         let start = words.len();
         rest = skip_space(read_word(rest, words)?);
-        spans.push(Span::new(start, words.len()));
+        spans.push(ArgSpan::new(start, words.len()));
     }
     Ok(())
 }

@@ -5,12 +5,12 @@ mod inline;
 mod multibulk;
 
 pub use self::batch::Batch;
-use self::multibulk::{Multibulk, Step};
+use self::multibulk::{Multibulk, MultibulkProgress};
 use bytes::BytesMut;
 
-use crate::args::Span;
-use crate::large::{LARGE_ARG_BYTES_MIN, SharedArg};
-use crate::{Args, Foreign, LargeArg, Limits, ProtocolError};
+use crate::args::ArgSpan;
+use crate::large_arg::{LARGE_ARG_BYTES_MIN, SharedArg};
+use crate::{Args, ForeignProtocol, LargeArg, Limits, ProtocolError};
 
 /// Lowest limit for lines with a number, in bytes: each of them fits.
 const LINE_BYTES_MIN: usize = 32;
@@ -62,7 +62,7 @@ pub struct RequestParser {
     /// Bytes of the inline request under way that are known to hold no line feed.
     inline_searched: usize,
     /// Where the arguments lie: in the input, or in `words` for an inline request.
-    spans: Vec<Span>,
+    spans: Vec<ArgSpan>,
     words: Vec<u8>,
     /// An argument of the request under way that is read into a buffer of its own.
     large: Option<LargeArg>,
@@ -123,15 +123,17 @@ impl RequestParser {
             Some(&first) => {
                 self.form = Form::Inline;
                 // Checked at the first byte: clients of binary protocols may wait for an answer before they send a line feed.
-                if let Some(foreign) = Foreign::of_first_byte(first) {
+                if let Some(foreign) = ForeignProtocol::of_first_byte(first) {
                     return Err(ProtocolError::Foreign(foreign));
                 }
                 self.read_inline(input)?
             }
         };
         Ok(match step {
-            Step::Incomplete { missing_bytes_min } => Progress::Incomplete { missing_bytes_min },
-            Step::Complete { length } => {
+            MultibulkProgress::Incomplete { missing_bytes_min } => {
+                Progress::Incomplete { missing_bytes_min }
+            }
+            MultibulkProgress::Complete { length } => {
                 self.completed = true;
                 self.shared = self.large.take().map(LargeArg::into_shared);
                 Progress::Request { length, form: self.form }
@@ -158,7 +160,7 @@ impl RequestParser {
     }
 
     /// Moves the current argument out of the input, into a buffer of its own. Its rest is to be read into
-    /// [`RequestParser::large`], and the bytes after it into the input again. Call it only when
+    /// [`RequestParser::large_arg`], and the bytes after it into the input again. Call it only when
     /// [`RequestParser::large_argument`] has found an argument. Such an argument does not count in the length of its request.
     pub fn set_apart(&mut self, input: &mut BytesMut) {
         let Some((start, length)) = self.multibulk.argument() else { return };
@@ -175,21 +177,21 @@ impl RequestParser {
     /// Returns the memory that the current request takes beside the input, in bytes.
     pub fn held_bytes(&self) -> usize {
         let large = self.large.as_ref().map_or(0, LargeArg::held_bytes);
-        large + self.words.capacity() + self.spans.capacity() * size_of::<Span>()
+        large + self.words.capacity() + self.spans.capacity() * size_of::<ArgSpan>()
     }
 
-    fn read_inline(&mut self, input: &[u8]) -> Result<Step, ProtocolError> {
+    fn read_inline(&mut self, input: &[u8]) -> Result<MultibulkProgress, ProtocolError> {
         let Some(line) = inline::find_line(input, self.inline_searched, &self.limits)? else {
             self.inline_searched = input.len();
-            return Ok(Step::Incomplete { missing_bytes_min: 1 });
+            return Ok(MultibulkProgress::Incomplete { missing_bytes_min: 1 });
         };
-        if let Some(foreign) = Foreign::of_line(&input[..line.end]) {
+        if let Some(foreign) = ForeignProtocol::of_line(&input[..line.end]) {
             return Err(ProtocolError::Foreign(foreign));
         }
         self.words.clear();
         self.spans.clear();
         inline::split_words(&input[..line.end], &mut self.words, &mut self.spans)?;
-        Ok(Step::Complete { length: line.next })
+        Ok(MultibulkProgress::Complete { length: line.next })
     }
 
     /// Forgets the completed request, and the memory that an unusually large one took.

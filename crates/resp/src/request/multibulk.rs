@@ -5,7 +5,7 @@
 
 use memchr::memchr;
 
-use crate::args::Span;
+use crate::args::ArgSpan;
 use crate::{Limits, ProtocolError, parse_integer};
 
 /// The place in a multibulk request where reading goes on.
@@ -26,15 +26,15 @@ pub(super) struct Multibulk {
 /// Arguments whose positions do not count in the length of a request.
 const UNCOUNTED_ARGS: usize = 1 << 20;
 /// Bytes that each position beyond these counts: its size, twice because of how its list grows.
-const POSITION_BYTES: usize = 2 * size_of::<Span>();
+const POSITION_BYTES: usize = 2 * size_of::<ArgSpan>();
 
 /// The result of a call of [`Multibulk::read`].
-pub(super) enum Step {
+pub(super) enum MultibulkProgress {
     Incomplete { missing_bytes_min: usize },
     Complete { length: usize },
 }
 
-const LINE_INCOMPLETE: Step = Step::Incomplete { missing_bytes_min: 1 };
+const LINE_INCOMPLETE: MultibulkProgress = MultibulkProgress::Incomplete { missing_bytes_min: 1 };
 
 /// A line that carries a number, read whole.
 struct NumberLine {
@@ -46,7 +46,7 @@ struct NumberLine {
 /// Reads a request that is complete and has short lines, as nearly all do; returns its length. After `None`, [`Multibulk`] has
 /// to read the request, and the spans that were pushed are invalid.
 #[inline]
-pub(super) fn read_whole(input: &[u8], limits: &Limits, spans: &mut Vec<Span>) -> Option<usize> {
+pub(super) fn read_whole(input: &[u8], limits: &Limits, spans: &mut Vec<ArgSpan>) -> Option<usize> {
     let (count, mut at) = short_number(input, 1)?;
     if count > limits.args_max {
         return None;
@@ -60,7 +60,7 @@ pub(super) fn read_whole(input: &[u8], limits: &Limits, spans: &mut Vec<Span>) -
         if length > limits.bulk_bytes_max || input.get(end..end + 2)? != b"\r\n" {
             return None;
         }
-        spans.push(Span::new(start, end));
+        spans.push(ArgSpan::new(start, end));
         at = end + 2;
     }
     (at <= limits.request_bytes_max).then_some(at)
@@ -99,8 +99,8 @@ impl Multibulk {
         &mut self,
         input: &[u8],
         limits: &Limits,
-        spans: &mut Vec<Span>,
-    ) -> Result<Step, ProtocolError> {
+        spans: &mut Vec<ArgSpan>,
+    ) -> Result<MultibulkProgress, ProtocolError> {
         let mut args_left = match self.args_left {
             Some(args_left) => args_left,
             None => match self.read_count(input, limits)? {
@@ -120,18 +120,20 @@ impl Multibulk {
             let end = self.cursor + length;
             let Some(terminator) = input.get(end..end + 2) else {
                 self.length = Some(length);
-                return Ok(Step::Incomplete { missing_bytes_min: end + 2 - input.len() });
+                return Ok(MultibulkProgress::Incomplete {
+                    missing_bytes_min: end + 2 - input.len(),
+                });
             };
             if terminator != b"\r\n" {
                 self.length = Some(length);
                 return Err(ProtocolError::InvalidLineEnd);
             }
-            spans.push(Span::new(self.cursor, end));
+            spans.push(ArgSpan::new(self.cursor, end));
             self.cursor = end + 2;
             self.length = None;
             args_left -= 1;
         }
-        Ok(Step::Complete { length: self.cursor })
+        Ok(MultibulkProgress::Complete { length: self.cursor })
     }
 
     /// Returns the start and the length of the current argument, if its length is known.

@@ -129,8 +129,8 @@ fn only_misplaced_slots_move() {
         1..=16381 => Some(&a),
         _ => Some(&b),
     };
-    let step = |number, from, to| Move { slot: Slot::new(number).unwrap(), from, to };
+    let step = |number, from, to| SlotMigration { slot: Slot::new(number).unwrap(), from, to };
     let expected = [step(0, None, &a), step(16381, Some(&a), &b)];
-    assert_eq!(moves(owner, &target).collect::<Vec<_>>(), expected);
-    assert_eq!(moves(owner, &Ring::new()).next(), None);
+    assert_eq!(migrations(owner, &target).collect::<Vec<_>>(), expected);
+    assert_eq!(migrations(owner, &Ring::new()).next(), None);
 }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{Epoch, Slot};
 
-use super::{Checks, Written, list};
+use super::{Checkers, ExecutedWrite, list};
 use crate::history::{Op, Outcome, Reply};
 use crate::workload::is_list;
-use crate::world::World;
+use crate::world::SimCluster;
 
 /// Compares the replies to clients with the final values of all keys.
-pub(crate) fn check(checks: &mut Checks, world: &World, values: &BTreeMap<String, String>) {
+pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, values: &BTreeMap<String, String>) {
     let history = world.history.borrow();
     let mut by_key: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history.ops.iter().filter(|op| op.command == "APPEND") {
@@ -22,8 +22,8 @@ pub(crate) fn check(checks: &mut Checks, world: &World, values: &BTreeMap<String
             continue;
         };
         let mut key = Key::new(key, value, world);
-        key.look_for_strangers(checks, &ops);
-        key.look_at_order(checks, &ops);
+        key.check_unknown_words(checks, &ops);
+        key.check_order(checks, &ops);
         for op in ops {
             key.check(checks, op);
         }
@@ -36,13 +36,13 @@ struct Key<'a> {
     value: &'a str,
     /// The words of the value, each with the length of the value up to its end, as the reply has it.
     ends: BTreeMap<&'a str, usize>,
-    world: &'a World,
+    world: &'a SimCluster,
     /// The life of the slot in which the value was read.
     life: Option<Epoch>,
 }
 
 impl<'a> Key<'a> {
-    fn new(name: &'a str, value: &'a str, world: &'a World) -> Self {
+    fn new(name: &'a str, value: &'a str, world: &'a SimCluster) -> Self {
         let slot = Slot::of_key(name.as_bytes());
         let life = world.disk.content().present(slot).map(|record| record.began);
         let mut ends = BTreeMap::new();
@@ -54,7 +54,7 @@ impl<'a> Key<'a> {
         Self { name, slot, value, ends, world, life }
     }
 
-    fn look_for_strangers(&self, checks: &mut Checks, ops: &[&Op]) {
+    fn check_unknown_words(&self, checks: &mut Checkers, ops: &[&Op]) {
         let known: BTreeSet<&str> = ops.iter().map(|op| op.value.as_str()).collect();
         let mut seen = BTreeSet::new();
         for word in self.value.split_inclusive(';') {
@@ -70,7 +70,7 @@ impl<'a> Key<'a> {
     }
 
     /// I18: the acknowledged words of one client have the order in which they were sent.
-    fn look_at_order(&self, checks: &mut Checks, ops: &[&Op]) {
+    fn check_order(&self, checks: &mut Checkers, ops: &[&Op]) {
         let mut latest: BTreeMap<&str, (&str, usize)> = BTreeMap::new();
         for op in ops {
             let word = op.value.as_str();
@@ -89,9 +89,9 @@ impl<'a> Key<'a> {
         }
     }
 
-    fn check(&mut self, checks: &mut Checks, op: &Op) {
+    fn check(&mut self, checks: &mut Checkers, op: &Op) {
         let word = op.value.as_str();
-        let ran: Vec<Written> = checks.written.get(word).cloned().unwrap_or_default();
+        let ran: Vec<ExecutedWrite> = checks.written.get(word).cloned().unwrap_or_default();
         if ran.len() > 1 {
             checks.violated(format!(
                 "I22: {word:?} of {} ran {} times: {}",
@@ -141,7 +141,7 @@ impl<'a> Key<'a> {
         }
     }
 
-    fn life_of(&self, ran: &Written) -> Option<Epoch> {
+    fn life_of(&self, ran: &ExecutedWrite) -> Option<Epoch> {
         self.world.disk.content().life(ran.slot, ran.epoch)
     }
 }

@@ -3,43 +3,48 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulet_cluster::handoff::Promise;
-use annulet_cluster::message::Attempt;
+use annulet_cluster::message::AttemptId;
+use annulet_cluster::migration::ImportReceipt;
 use annulet_datanode::audit::Said;
 use annulet_ring::{NodeRef, Slot};
 
 use super::Violations;
 use crate::disk::Commit;
-use crate::world::World;
+use crate::world::SimCluster;
 
 /// The reports of both sides of each attempt.
 #[derive(Debug, Default)]
-pub(super) struct Commits {
-    sent: BTreeMap<Attempt, u64>,
-    ready: BTreeMap<Attempt, Ready>,
+pub(super) struct CommitChecker {
+    sent: BTreeMap<AttemptId, u64>,
+    ready: BTreeMap<AttemptId, ReadyTarget>,
     /// Number of missing copies in each process at the last check.
     missing: BTreeMap<(u32, u32), u64>,
 }
 
 #[derive(Debug)]
-struct Ready {
-    promise: Promise,
+struct ReadyTarget {
+    promise: ImportReceipt,
     process: (u32, u32),
     slots: Vec<Slot>,
 }
 
-impl Commits {
-    pub(super) fn said(&mut self, said: Said) {
+impl CommitChecker {
+    pub(super) fn record(&mut self, said: Said) {
         match said {
             Said::Sent { attempt, digest } => drop(self.sent.insert(attempt, digest)),
             Said::Ready { promise, process, slots } => {
-                self.ready.insert(promise.attempt, Ready { promise, process, slots });
+                self.ready.insert(promise.attempt, ReadyTarget { promise, process, slots });
             }
         }
     }
 
     /// Checks the commits since the last call, and the missing copies.
-    pub(super) fn look(&mut self, world: &World, now: Duration, violations: &mut Violations) {
+    pub(super) fn observe(
+        &mut self,
+        world: &SimCluster,
+        now: Duration,
+        violations: &mut Violations,
+    ) {
         let commits = std::mem::take(&mut world.disk.content().commits);
         for commit in commits {
             if let Err(fault) = self.check(world, &commit) {
@@ -61,9 +66,9 @@ impl Commits {
         }
     }
 
-    fn check(&self, world: &World, commit: &Commit) -> Result<(), String> {
+    fn check(&self, world: &SimCluster, commit: &Commit) -> Result<(), String> {
         let ready = self.ready.get(&commit.attempt).ok_or("nobody was ready")?;
-        let Promise { target, digest, .. } = &ready.promise;
+        let ImportReceipt { target, digest, .. } = &ready.promise;
         if commit.owner.as_ref() != Some(target) {
             return Err(format!("{target} was ready"));
         }
@@ -82,7 +87,7 @@ impl Commits {
 }
 
 /// Returns the process of a node.
-fn process_of(world: &World, node: &NodeRef) -> Option<(u32, u32)> {
+fn process_of(world: &SimCluster, node: &NodeRef) -> Option<(u32, u32)> {
     let processes = world.processes.borrow();
     let is_it = |process: &crate::world::Process| {
         process.audit.as_ref().and_then(|audit| audit.me()).as_ref() == Some(node)

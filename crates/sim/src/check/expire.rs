@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use annulet_ring::Slot;
 
-use super::{Checks, Written};
+use super::{Checkers, ExecutedWrite};
 use crate::history::{Op, Outcome, Reply};
 use crate::workload::{EXPIRING_PREFIX, millis_of};
-use crate::world::{TICK, World};
+use crate::world::{SimCluster, TICK};
 
 /// Checks every key with a time to live. A move extends it by `delay_max` at most.
-pub(crate) fn check(checks: &mut Checks, world: &World, delay_max: Duration) {
+pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, delay_max: Duration) {
     let history = world.history.borrow();
     let mut by_key: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history.ops.iter().filter(|op| op.key.starts_with(EXPIRING_PREFIX)) {
@@ -31,7 +31,7 @@ pub(crate) fn check(checks: &mut Checks, world: &World, delay_max: Duration) {
 
 struct Key<'a> {
     name: &'a str,
-    set: Written,
+    set: ExecutedWrite,
     /// The time at which the key should expire, or slightly later.
     deadline: Duration,
     lateness: Duration,
@@ -49,8 +49,8 @@ struct Key<'a> {
 impl<'a> Key<'a> {
     /// Returns `None` when the key was not set, as far as its client knows.
     fn new(
-        checks: &Checks,
-        world: &World,
+        checks: &Checkers,
+        world: &SimCluster,
         name: &'a str,
         ops: &[&Op],
         delay_max: Duration,
@@ -62,7 +62,7 @@ impl<'a> Key<'a> {
         let set = checks.written.get(&set.value)?.first()?.clone();
         let slot = Slot::of_key(name.as_bytes());
         let content = world.disk.content();
-        let flips = content.flips_since(slot, set.epoch) as u32;
+        let migrations = content.migrations_since(slot, set.epoch) as u32;
         let deletion = ops.iter().find(|op| op.command == "DEL");
         let deleted = deletion.and_then(|op| match &op.ended {
             Some((at, Outcome::Done(_))) => Some(*at),
@@ -71,7 +71,7 @@ impl<'a> Key<'a> {
         Some(Self {
             name,
             deadline: set.at + Duration::from_millis(millis_of(name)?),
-            lateness: delay_max * flips,
+            lateness: delay_max * migrations,
             set,
             deletion: deletion.map(|op| op.invoked),
             deleted,

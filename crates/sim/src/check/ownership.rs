@@ -8,16 +8,16 @@ use annulet_datanode::audit::Ran;
 use annulet_ring::{Epoch, Incarnation, NodeRef, Slot};
 
 use super::Violations;
-use crate::world::World;
+use crate::world::SimCluster;
 
 /// Periods with beginning and end.
-type Times = Vec<(Duration, Option<Duration>)>;
+type TimeRanges = Vec<(Duration, Option<Duration>)>;
 
 /// A process under one incarnation. It gets another one when it was declared dead and starts over.
 type Server = ((u32, u32), Incarnation);
 
 #[derive(Debug, Default)]
-pub(crate) struct Ownership {
+pub(crate) struct OwnershipChecker {
     /// The server of each slot and epoch.
     served: BTreeMap<(Slot, Epoch), Server>,
     /// The highest number of an effect in each life of a slot, as seen by commands.
@@ -27,16 +27,17 @@ pub(crate) struct Ownership {
     /// The highest epoch of each slot in each process.
     epochs: BTreeMap<((u32, u32), Slot), Epoch>,
     /// The periods in which each host served a slot; the last one may be open.
-    shown: BTreeMap<(u32, Slot), Times>,
+    shown: BTreeMap<(u32, Slot), TimeRanges>,
 }
 
-impl Ownership {
+impl OwnershipChecker {
     /// Whether a host may have served a slot at some moment between two times.
     pub(crate) fn may_have_shown(
         &self,
         host: u32,
         slot: Slot,
-        (from, to): (Duration, Duration),
+        from: Duration,
+        to: Duration,
     ) -> bool {
         let times = self.shown.get(&(host, slot));
         times
@@ -59,7 +60,7 @@ impl Ownership {
     }
 
     /// Checks I1 and R5 for a command that ran.
-    pub(super) fn ran(&mut self, world: &World, ran: &Ran, violations: &mut Violations) {
+    pub(super) fn ran(&mut self, world: &SimCluster, ran: &Ran, violations: &mut Violations) {
         let content = world.disk.content();
         let decided = content.decided.get(&ran.slot).and_then(|all| all.get(&ran.epoch));
         if decided.is_none_or(|decided| decided.owner.as_ref() != Some(&ran.node)) {
@@ -94,7 +95,12 @@ impl Ownership {
     }
 
     /// Checks I2 and I3 when a node has begun or ceased to serve a slot.
-    pub(super) fn look(&mut self, world: &World, now: Duration, violations: &mut Violations) {
+    pub(super) fn observe(
+        &mut self,
+        world: &SimCluster,
+        now: Duration,
+        violations: &mut Violations,
+    ) {
         let processes = world.processes.borrow();
         let running = processes.iter().filter_map(|(&host, process)| {
             let audit = process.audit.as_ref()?;

@@ -2,7 +2,7 @@
 
 /// The kinds of faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FaultKind {
     /// A link becomes slow.
     Delay,
     /// A link delivers nothing for a while, in either direction, and then everything.
@@ -18,14 +18,14 @@ pub enum Kind {
     /// The NameNode dies and returns with its store.
     NameNodeCrash,
     /// The NameNode dies and returns with an older copy of its store.
-    OldCopy,
+    StaleStore,
     /// The NameNode's disk accepts no writes for a while.
     DiskFull,
     /// The wall clock of a host jumps.
     Clock,
 }
 
-impl Kind {
+impl FaultKind {
     /// All kinds.
     pub const ALL: [Self; 10] = [
         Self::Delay,
@@ -35,7 +35,7 @@ impl Kind {
         Self::OneWayCut,
         Self::Crash,
         Self::NameNodeCrash,
-        Self::OldCopy,
+        Self::StaleStore,
         Self::DiskFull,
         Self::Clock,
     ];
@@ -50,7 +50,7 @@ impl Kind {
             Self::OneWayCut => "one-way-cut",
             Self::Crash => "crash",
             Self::NameNodeCrash => "namenode-crash",
-            Self::OldCopy => "old-copy",
+            Self::StaleStore => "old-copy",
             Self::DiskFull => "disk-full",
             Self::Clock => "clock",
         }

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use annulet_net::sim::Random;
 
-use super::stay::{STAY_KEYS, stay_key};
+use super::stable_keys::{STABLE_KEYS, stable_key};
 use super::{APPEND_KEYS, append_key, appending, library, outcome, think};
 use crate::history::Outcome;
-use crate::wire::{Answer, Wire};
-use crate::world::{NAMENODE, World, node_name};
+use crate::raw_client::{RawClient, RawReply};
+use crate::world::{NAMENODE, SimCluster, node_name};
 
 /// The largest number of requests in a pipeline.
 const PIPELINE_REQUESTS_MAX: u64 = 12;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Sends one request at a time through the client library.
-pub(crate) async fn by_library(world: Rc<World>, host: u32) -> turmoil::Result {
+pub(crate) async fn by_library(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
     let Some(client) = library(&world, NAMENODE).await else { return Ok(()) };
@@ -34,13 +34,13 @@ pub(crate) async fn by_library(world: Rc<World>, host: u32) -> turmoil::Result {
 }
 
 /// Sends pipelines to the sharded port of one node after another.
-pub(crate) async fn by_pipeline(world: Rc<World>, host: u32) -> turmoil::Result {
+pub(crate) async fn by_pipeline(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
     let mut count = 0;
     while !world.stop.get() {
-        let node = node_name(random.below(world.founders as u64) as usize);
-        match Wire::connect(&format!("{node}:7001")).await {
+        let node = node_name(random.below(world.initial_nodes as u64) as usize);
+        match RawClient::connect(&format!("{node}:7001")).await {
             Ok(mut wire) => {
                 // Some pipelines on one connection, then on another.
                 for _ in 0..20 + random.below(100) {
@@ -60,7 +60,7 @@ pub(crate) async fn by_pipeline(world: Rc<World>, host: u32) -> turmoil::Result 
 }
 
 /// An expected reply of a pipeline.
-enum Due {
+enum ExpectedReply {
     /// To this operation of the history.
     Op(usize),
     /// To ECHO, with this text.
@@ -69,9 +69,9 @@ enum Due {
 
 /// Sends one pipeline. False: the connection is unusable.
 async fn pipeline(
-    world: &Rc<World>,
+    world: &Rc<SimCluster>,
     random: &mut Random,
-    wire: &mut Wire,
+    wire: &mut RawClient,
     host: u32,
     count: &mut u64,
 ) -> bool {
@@ -80,20 +80,22 @@ async fn pipeline(
     for _ in 0..1 + random.below(PIPELINE_REQUESTS_MAX) {
         *count += 1;
         let word = format!("{host}.{count};");
-        let (key, stays) =
-            (append_key(random.below(APPEND_KEYS)), stay_key(random.below(STAY_KEYS)));
+        let (key, stable_since) =
+            (append_key(random.below(APPEND_KEYS)), stable_key(random.below(STABLE_KEYS)));
         let request = match random.below(10) {
             // Runs at once, but must be answered after earlier requests.
             0 => vec!["ECHO".to_owned(), word.clone()],
-            1..3 => vec!["GET".to_owned(), stays],
+            1..3 => vec!["GET".to_owned(), stable_since],
             _ => vec![appending(&key).to_owned(), key, word.clone()],
         };
         due.push(match request.as_slice() {
-            [_, key, word] => Due::Op(world.history.borrow_mut().invoke("APPEND", key, word)),
-            [command, key] if command == "GET" => {
-                Due::Op(world.history.borrow_mut().invoke("GET", key, ""))
+            [_, key, word] => {
+                ExpectedReply::Op(world.history.borrow_mut().invoke("APPEND", key, word))
             }
-            _ => Due::Words(word),
+            [command, key] if command == "GET" => {
+                ExpectedReply::Op(world.history.borrow_mut().invoke("GET", key, ""))
+            }
+            _ => ExpectedReply::Words(word),
         });
         requests.push(request);
     }
@@ -104,14 +106,16 @@ async fn pipeline(
             None => wire.receive().await.inspect_err(|reason| failure = Some(reason.clone())),
         };
         match (due, answer) {
-            (Due::Op(op), answer) => {
-                let outcome = answer.map_or_else(Outcome::Unknown, Answer::outcome);
+            (ExpectedReply::Op(op), answer) => {
+                let outcome = answer.map_or_else(Outcome::Unknown, RawReply::outcome);
                 world.history.borrow_mut().end(op, outcome);
             }
-            (Due::Words(word), Ok(answer)) if answer != Answer::Bulk(word.clone().into_bytes()) => {
-                world.sees_wrong(format!("I18: ECHO {word} is answered {answer:?}"));
+            (ExpectedReply::Words(word), Ok(answer))
+                if answer != RawReply::Bulk(word.clone().into_bytes()) =>
+            {
+                world.report_violation(format!("I18: ECHO {word} is answered {answer:?}"));
             }
-            (Due::Words(_), _) => {}
+            (ExpectedReply::Words(_), _) => {}
         }
     }
     failure.is_none()

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use annulet_net::sim::Random;
 
-use super::{Caller, think};
+use super::{RecordingClient, think};
 use crate::history::Outcome;
-use crate::world::World;
+use crate::world::SimCluster;
 
 /// Prefix of the keys; the rest is unique, and ends with the time to live in milliseconds.
 pub(crate) const EXPIRING_PREFIX: &str = "expiring:";
@@ -23,19 +23,19 @@ pub(crate) fn millis_of(key: &str) -> Option<u64> {
 }
 
 /// Sets keys through one node and reads them through another.
-pub(crate) async fn expire(world: Rc<World>, host: u32) -> turmoil::Result {
+pub(crate) async fn expire(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
     let (mut keys, mut count) = (Vec::new(), 0_u64);
     while !world.stop.get() {
         let (one, other) = (
-            Caller::connect(&world, &mut random).await,
-            Caller::connect(&world, &mut random).await,
+            RecordingClient::connect(&world, &mut random).await,
+            RecordingClient::connect(&world, &mut random).await,
         );
         if let (Ok(mut one), Ok(mut other)) = (one, other) {
             for _ in 0..10 + random.below(60) {
                 if world.stop.get()
-                    || round(&mut one, &mut other, &mut keys, (host, &mut count), &mut random)
+                    || round(&mut one, &mut other, &mut keys, host, &mut count, &mut random)
                         .await
                         .is_none()
                 {
@@ -51,10 +51,11 @@ pub(crate) async fn expire(world: Rc<World>, host: u32) -> turmoil::Result {
 
 /// Sends one request. `None`: the connections are unusable.
 async fn round(
-    one: &mut Caller<'_>,
-    other: &mut Caller<'_>,
+    one: &mut RecordingClient<'_>,
+    other: &mut RecordingClient<'_>,
     keys: &mut Vec<String>,
-    (host, count): (u32, &mut u64),
+    host: u32,
+    count: &mut u64,
     random: &mut Random,
 ) -> Option<Outcome> {
     if keys.is_empty() || random.percent(20) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use annulet_net::sim::Random;
 use annulet_ring::SLOT_COUNT;
 
-use crate::wire::Wire;
-use crate::world::{World, node_name};
+use crate::raw_client::RawClient;
+use crate::world::{SimCluster, node_name};
 
 /// Bytes of one value.
 const VALUE_BYTES: u64 = 10_000;
@@ -15,12 +15,12 @@ const VALUE_BYTES: u64 = 10_000;
 const PIPELINE_REQUESTS_MAX: usize = 20;
 
 /// Writes `slot_bytes` for each slot, spread over all slots.
-pub(crate) async fn fill(world: Rc<World>, host: u32, slot_bytes: u64) -> turmoil::Result {
+pub(crate) async fn fill(world: Rc<SimCluster>, host: u32, slot_bytes: u64) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
     let count = slot_bytes * SLOT_COUNT as u64 / VALUE_BYTES;
-    let node = node_name(random.below(world.founders as u64) as usize);
-    let Ok(mut wire) = Wire::connect(&format!("{node}:7001")).await else { return Ok(()) };
+    let node = node_name(random.below(world.initial_nodes as u64) as usize);
+    let Ok(mut wire) = RawClient::connect(&format!("{node}:7001")).await else { return Ok(()) };
     let value = "x".repeat(VALUE_BYTES as usize);
     let keys: Vec<u64> = (0..count).collect();
     for keys in keys.chunks(PIPELINE_REQUESTS_MAX) {

@@ -1,7 +1,7 @@
 //! Formats the status of the cluster for one screen.
 
+use annulet_cluster::coordinator::{DatabaseRow, MigrationProgress, NodeLoss, NodeRow, Status};
 use annulet_cluster::message::MemberState;
-use annulet_cluster::naming::{DatabaseRow, Loss, Moves, NodeRow, Status};
 use annulet_ring::SLOT_COUNT;
 
 use crate::output::{
@@ -60,7 +60,7 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
 }
 
 /// Returns which node died when, and what it held.
-fn describe_loss(loss: &Loss) -> String {
+fn describe_loss(loss: &NodeLoss) -> String {
     let ago = match loss.seconds_ago {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7200 => format!("{} min", seconds / 60),
@@ -101,7 +101,7 @@ fn databases(databases: &[DatabaseRow], style: Style) -> String {
 }
 
 /// Returns the progress of the resize.
-fn resize(moves: &Moves, style: Style) -> String {
+fn resize(moves: &MigrationProgress, style: Style) -> String {
     let (done, total) = (moves.done as u64, moves.total as u64);
     let mut text = format!(
         "migrating  {}  {}  {done} of {}, {} in progress",

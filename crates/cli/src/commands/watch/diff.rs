@@ -1,6 +1,6 @@
 //! Describes the difference between two topologies in words.
 
-use annulet_client::{Change, Member, MemberState, Moved, SlotSet, Topology};
+use annulet_client::{Change, Member, MemberState, MigratedSlots, SlotSet, Topology};
 use annulet_ring::Slot;
 
 use crate::admin_client::DepartureReason;
@@ -151,7 +151,7 @@ fn left(member: &Member, departure: DepartureReason, from_version: u64) -> Colou
     }
 }
 
-fn describe_migration(moved: &Moved) -> String {
+fn describe_migration(moved: &MigratedSlots) -> String {
     let name = |id: &Option<String>| id.clone().unwrap_or_else(|| "unassigned".to_owned());
     let total = count(moved.slots.len() as u64, "slot");
     format!("{total} {} -> {} ({})", name(&moved.from), name(&moved.to), ranges(&moved.slots))

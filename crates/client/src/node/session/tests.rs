@@ -7,10 +7,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::call::{self, Ticket};
 use crate::command::Access;
 use crate::options::Options;
-use crate::route::Target;
+use crate::reply_channel::{self, ReplyFuture};
+use crate::router::Target;
 use crate::topology::Topology;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -18,18 +18,18 @@ const SECOND: Duration = Duration::from_secs(1);
 const STREAM_BYTES: usize = 64 * 1024;
 
 /// A session with the only node of a cluster, and the two ends of its connection.
-struct Story {
-    shared: Arc<Shared>,
+struct Fixture {
+    shared: Arc<ClientState>,
     session: Session,
     near: DuplexStream,
     far: DuplexStream,
     _open: watch::Sender<()>,
 }
 
-impl Story {
+impl Fixture {
     fn new() -> Self {
         let (open, closed) = watch::channel(());
-        let shared = Arc::new(Shared::new(Options::new(), closed));
+        let shared = Arc::new(ClientState::new(Options::new(), closed));
         let document = format!(
             r#"{{"cluster_id": "c", "generation": 1, "version": 1,
                 "members": [{{"id": "a", "cluster": "a:1"}}],
@@ -49,18 +49,18 @@ impl Story {
 }
 
 /// Submits a write of this many bytes.
-fn write(shared: &Arc<Shared>, bytes: usize) -> Ticket {
-    let (ticket, promise) = call::pair();
+fn write(shared: &Arc<ClientState>, bytes: usize) -> ReplyFuture {
+    let (ticket, reply_sender) = reply_channel::pair();
     let (target, wire) = (Target::Slot(Slot::of_key(b"k")), Bytes::from(vec![b'x'; bytes]));
     shared.route(|router| {
-        router.submit(Request::new(target, Access::Write, wire, promise, None));
+        router.submit(Request::new(target, Access::Write, wire, reply_sender, None));
     });
     ticket
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_is_still_taking_a_request_owes_no_reply_to_it() {
-    let Story { shared, mut session, near, mut far, _open } = Story::new();
+    let Fixture { shared, mut session, near, mut far, _open } = Fixture::new();
     let ticket = write(&shared, 20 * STREAM_BYTES);
     let (reader, writer) = tokio::io::split(near);
     let slow = async {
@@ -79,7 +79,7 @@ async fn a_server_that_is_still_taking_a_request_owes_no_reply_to_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_owes_a_reply_is_given_up_however_much_more_it_takes() {
-    let Story { shared, mut session, near, mut far, _open } = Story::new();
+    let Fixture { shared, mut session, near, mut far, _open } = Fixture::new();
     let (reader, writer) = tokio::io::split(near);
     let start = Instant::now();
     let mut tickets = vec![write(&shared, 1)];
@@ -99,7 +99,7 @@ async fn a_server_that_owes_a_reply_is_given_up_however_much_more_it_takes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_takes_nothing_more_of_a_request_is_given_up() {
-    let Story { shared, mut session, near, far, _open } = Story::new();
+    let Fixture { shared, mut session, near, far, _open } = Fixture::new();
     let _ticket = write(&shared, 2 * STREAM_BYTES);
     let (reader, writer) = tokio::io::split(near);
     let served = session.serve(reader, writer).await;

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 pub(crate) use namenode::FakeNameNode;
 
 /// The reaction of a node to a request.
-pub(crate) enum Act {
+pub(crate) enum FakeResponse {
     /// Sends these bytes.
     Send(Vec<u8>),
     /// Sends nothing, and continues to read.
@@ -30,24 +30,24 @@ pub(crate) enum Act {
 }
 
 /// Returns the reaction that sends this text.
-pub(crate) fn send(text: impl AsRef<[u8]>) -> Act {
-    Act::Send(text.as_ref().to_vec())
+pub(crate) fn send(text: impl AsRef<[u8]>) -> FakeResponse {
+    FakeResponse::Send(text.as_ref().to_vec())
 }
 
 /// A request: the number of its connection, counted from 0, and its arguments.
-pub(crate) struct Asked<'a> {
+pub(crate) struct ReceivedRequest<'a> {
     pub(crate) connection: usize,
     pub(crate) args: &'a [Vec<u8>],
 }
 
-impl Asked<'_> {
+impl ReceivedRequest<'_> {
     /// Returns the arguments as text, for comparisons.
     pub(crate) fn text(&self) -> String {
         self.args.iter().map(|arg| String::from_utf8_lossy(arg)).collect::<Vec<_>>().join(" ")
     }
 }
 
-type Answer = dyn Fn(&Asked<'_>) -> Act + Send + Sync;
+type Responder = dyn Fn(&ReceivedRequest<'_>) -> FakeResponse + Send + Sync;
 
 /// A server with one port. It answers greetings itself and does not count them.
 pub(crate) struct FakeNode {
@@ -60,21 +60,23 @@ pub(crate) struct FakeNode {
 
 impl FakeNode {
     /// Listens on a free port.
-    pub(crate) async fn start(answer: impl Fn(&Asked<'_>) -> Act + Send + Sync + 'static) -> Self {
+    pub(crate) async fn start(
+        answer: impl Fn(&ReceivedRequest<'_>) -> FakeResponse + Send + Sync + 'static,
+    ) -> Self {
         Self::start_at("127.0.0.1:0", answer).await
     }
 
     /// Listens on a given port.
     pub(crate) async fn start_at(
         address: &str,
-        answer: impl Fn(&Asked<'_>) -> Act + Send + Sync + 'static,
+        answer: impl Fn(&ReceivedRequest<'_>) -> FakeResponse + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind(address).await.expect("a port");
         let address = listener.local_addr().expect("its address").to_string();
         let heard = Arc::<Mutex<Vec<String>>>::default();
         let open = Arc::new(tokio::sync::watch::Sender::new(0));
         let go_on = Arc::new(tokio::sync::Notify::new());
-        let answer: Arc<Answer> = Arc::new(answer);
+        let answer: Arc<Responder> = Arc::new(answer);
         let accepting = tokio::spawn({
             let (heard, open, go_on) = (heard.clone(), open.clone(), go_on.clone());
             async move {
@@ -125,7 +127,7 @@ impl Drop for FakeNode {
 async fn talk(
     mut stream: TcpStream,
     connection: usize,
-    answer: &Answer,
+    answer: &Responder,
     heard: &Mutex<Vec<String>>,
     go_on: &tokio::sync::Notify,
 ) -> io::Result<()> {
@@ -136,18 +138,18 @@ async fn talk(
                 stream.write_all(b"%1\r\n$5\r\nproto\r\n:3\r\n").await?;
                 continue;
             }
-            let asked = Asked { connection, args: &args };
+            let asked = ReceivedRequest { connection, args: &args };
             heard.lock().expect("no panic").push(asked.text());
             match answer(&asked) {
-                Act::Send(bytes) => stream.write_all(&bytes).await?,
-                Act::Ignore => {}
-                Act::Close(bytes) => return stream.write_all(&bytes).await,
-                Act::Reset(bytes) => {
+                FakeResponse::Send(bytes) => stream.write_all(&bytes).await?,
+                FakeResponse::Ignore => {}
+                FakeResponse::Close(bytes) => return stream.write_all(&bytes).await,
+                FakeResponse::Reset(bytes) => {
                     stream.write_all(&bytes).await?;
                     // With a linger time of zero, closing resets the connection.
                     return stream.set_zero_linger();
                 }
-                Act::Stall => {
+                FakeResponse::Stall => {
                     go_on.notified().await;
                     stream.write_all(b"+OK\r\n").await?;
                 }
@@ -160,14 +162,14 @@ async fn talk(
 }
 
 /// The behaviour of a node that stores strings: SET, GET, MGET, MSET, DEL, INCR and PING.
-pub(crate) fn storing() -> impl Fn(&Asked<'_>) -> Act + Send + Sync + 'static {
+pub(crate) fn storing() -> impl Fn(&ReceivedRequest<'_>) -> FakeResponse + Send + Sync + 'static {
     let keys = Mutex::new(HashMap::<Vec<u8>, Vec<u8>>::new());
     move |asked| {
         let mut keys = keys.lock().expect("no panic");
         let args = asked.args;
         let bulk =
             |value: Option<&Vec<u8>>| value.map_or(b"_\r\n".to_vec(), |value| wire::bulk(value));
-        Act::Send(match args[0].to_ascii_uppercase().as_slice() {
+        FakeResponse::Send(match args[0].to_ascii_uppercase().as_slice() {
             b"PING" => b"+PONG\r\n".to_vec(),
             b"GET" => bulk(keys.get(&args[1])),
             b"MGET" => {

@@ -13,14 +13,14 @@ use tokio::task::JoinHandle;
 
 /// The published state: the document for new subscribers, and every message so far.
 #[derive(Clone, Default)]
-struct Published {
+struct PublishedState {
     document: String,
     messages: Vec<String>,
 }
 
 pub(crate) struct FakeNameNode {
     pub(crate) address: String,
-    published: Arc<watch::Sender<Published>>,
+    published: Arc<watch::Sender<PublishedState>>,
     subscriptions: Arc<AtomicUsize>,
     accepting: JoinHandle<()>,
 }
@@ -33,7 +33,7 @@ impl FakeNameNode {
     pub(crate) async fn start_at(address: &str, document: &Value) -> Self {
         let listener = TcpListener::bind(address).await.expect("a port");
         let address = listener.local_addr().expect("its address").to_string();
-        let published = Published { document: document.to_string(), messages: Vec::new() };
+        let published = PublishedState { document: document.to_string(), messages: Vec::new() };
         let published = Arc::new(watch::Sender::new(published));
         let subscriptions = Arc::<AtomicUsize>::default();
         let accepting = tokio::spawn({
@@ -79,11 +79,11 @@ impl Drop for FakeNameNode {
 
 async fn talk(
     mut stream: TcpStream,
-    mut published: watch::Receiver<Published>,
+    mut published: watch::Receiver<PublishedState>,
     subscriptions: &AtomicUsize,
 ) -> std::io::Result<()> {
     let mut input = Vec::new();
-    let mut subscription: Option<(watch::Receiver<Published>, usize)> = None;
+    let mut subscription: Option<(watch::Receiver<PublishedState>, usize)> = None;
     loop {
         while let Some(args) = wire::take_request(&mut input) {
             let reply = match args[0].to_ascii_uppercase().as_slice() {

@@ -24,8 +24,8 @@ fn slots(numbers: &[u16]) -> SlotSet {
     numbers.iter().map(|&number| Slot::new(number).expect("a valid slot")).collect()
 }
 
-fn attempt() -> Attempt {
-    Attempt { generation: Generation(7), number: u64::MAX }
+fn attempt() -> AttemptId {
+    AttemptId { generation: Generation(7), number: u64::MAX }
 }
 
 fn config() -> Config {
@@ -97,7 +97,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
         ToNameNode::Abort {
             attempt: attempt(),
             reason: "line\r\nbreak".into(),
-            cause: Cause::TargetFull,
+            cause: AbortCause::TargetFull,
         },
         ToNameNode::Query { attempt: attempt(), slots: at_epoch },
         ToNameNode::Leave { stay: true },
@@ -119,7 +119,7 @@ fn all_to_node() -> Vec<ToNode> {
         },
         ToNode::Refused { refusal: Refusal::IdTaken, reason: "choose another id".into() },
         ToNode::Config(config()),
-        ToNode::Move {
+        ToNode::Migrate {
             attempt: attempt(),
             target: node("b:2", 5),
             slots: slots(&[1, 2, 3]),

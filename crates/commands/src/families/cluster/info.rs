@@ -2,7 +2,7 @@
 //!
 //! The state of the cluster in numbers, `name:value` line by line.
 
-use annulet_resp::metrics::Lines;
+use annulet_resp::metrics::InfoWriter;
 use annulet_ring::SLOT_COUNT;
 
 use super::{CLUSTER_FLAGS, require_cluster};
@@ -27,7 +27,7 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
     let owners = members.iter().filter(|member| !member.slots.is_empty()).count();
     let own_epoch = members.iter().find(|member| member.myself).map_or(0, |member| member.epoch);
 
-    let mut lines = Lines::default();
+    let mut lines = InfoWriter::default();
     lines.line("cluster_state", if assigned == SLOT_COUNT { "ok" } else { "fail" });
     lines.same(&["cluster_slots_assigned", "cluster_slots_ok"], assigned);
     lines.same(&["cluster_slots_pfail", "cluster_slots_fail"], 0);

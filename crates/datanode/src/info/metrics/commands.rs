@@ -1,7 +1,7 @@
 //! Statistics of each command and of each kind of error.
 
 use annulet_commands::LatencyHistogram;
-use annulet_resp::metrics::{Exposition, Kind, Lines};
+use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
 use super::Figures;
 use crate::state::node::Node;
@@ -18,7 +18,7 @@ const FIRST_POWER: u32 = 10;
 const NANOS_PER_MICRO: f64 = 1000.0;
 
 /// Appends the lines of Commandstats.
-pub(super) fn write_calls(figures: &Figures, lines: &mut Lines) {
+pub(super) fn write_calls(figures: &Figures, lines: &mut InfoWriter) {
     for it in figures.node.stats.calls.figures() {
         let mean = it.micros as f64 / it.calls.max(1) as f64;
         lines.line(
@@ -32,14 +32,14 @@ pub(super) fn write_calls(figures: &Figures, lines: &mut Lines) {
 }
 
 /// Appends the lines of Errorstats.
-pub(super) fn write_errors(figures: &Figures, lines: &mut Lines) {
+pub(super) fn write_errors(figures: &Figures, lines: &mut InfoWriter) {
     for (code, count) in figures.node.stats.errors.counts() {
         lines.line(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
 /// Appends the lines of Latencystats.
-pub(super) fn write_latencies(figures: &Figures, lines: &mut Lines) {
+pub(super) fn write_latencies(figures: &Figures, lines: &mut InfoWriter) {
     for it in figures.node.stats.calls.figures() {
         let Some(latencies) = it.latencies else { continue };
         let percentiles = PERCENTILES.map(|(name, percent)| {

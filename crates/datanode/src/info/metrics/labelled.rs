@@ -2,13 +2,13 @@
 
 use annulet_commands::{Mode, REDIS_VERSION};
 use annulet_net::process;
-use annulet_resp::metrics::{Exposition, Kind, Lines};
+use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
 use super::Figures;
 use crate::state::slot_stats::Database;
 
 /// Appends one line for each database of the client's keyspace that holds keys.
-pub(super) fn write_databases(figures: &Figures, lines: &mut Lines) {
+pub(super) fn write_databases(figures: &Figures, lines: &mut InfoWriter) {
     for (name, Database { keys, expires }) in databases(figures, figures.mode) {
         lines.line(&name, format_args!("keys={keys},expires={expires},avg_ttl=0"));
     }

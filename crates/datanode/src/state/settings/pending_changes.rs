@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::ToNameNode;
-use annulet_cluster::naming::AMNESIA_MS;
 use annulet_cluster::settings::Settings;
 use annulet_resp::Error;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use crate::state::node::Node;
 /// How long a change may wait for the link to the NameNode.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the NameNode may take to answer then: after a start it decides nothing for a while.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(AMNESIA_MS + 1000);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(RECOVERY_WAIT_MS + 1000);
 
 /// Changes that clients wait for.
 #[derive(Default)]

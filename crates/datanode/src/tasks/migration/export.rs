@@ -1,6 +1,6 @@
 //! Sends the slots of a batch: a copy of each slot, its changes, and the end.
 
-use annulet_cluster::message::{Attempt, SlotsAtEpoch};
+use annulet_cluster::message::{AttemptId, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
@@ -21,7 +21,7 @@ const FREEZE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The slots of a batch that are being sent.
 pub(super) struct BatchExport<'a> {
     node: &'a Node,
-    attempt: Attempt,
+    attempt: AttemptId,
     slots: Vec<ExportedSlot>,
     /// Index of the next slot of this round.
     next: usize,
@@ -43,7 +43,7 @@ struct ExportedSlot {
 }
 
 impl<'a> BatchExport<'a> {
-    pub(super) fn new(node: &'a Node, attempt: Attempt, slots: &SlotSet) -> Self {
+    pub(super) fn new(node: &'a Node, attempt: AttemptId, slots: &SlotSet) -> Self {
         let leaving = |slot| ExportedSlot {
             slot,
             epoch: node.keyspace().lock(slot).companion().epoch(),
@@ -72,7 +72,8 @@ impl<'a> BatchExport<'a> {
     pub(super) fn start(&self, target: &NodeRef) -> Result<(), String> {
         for leaving in &self.slots {
             let (slot, epoch) = (leaving.slot, leaving.epoch);
-            let event = SlotEvent::Move { attempt: self.attempt, target: target.clone(), epoch };
+            let event =
+                SlotEvent::StartExport { attempt: self.attempt, target: target.clone(), epoch };
             if !self.node.slot_event(slot, event) {
                 return Err(format!("this node does not own slot {slot} any more"));
             }
@@ -174,7 +175,9 @@ impl<'a> BatchExport<'a> {
 
     /// Puts every slot in doubt. False: the NameNode has decided about one of them meanwhile.
     pub(super) fn ask(&self) -> bool {
-        self.each(|slot| self.node.slot_event(slot, SlotEvent::Ask { attempt: self.attempt }))
+        self.each(|slot| {
+            self.node.slot_event(slot, SlotEvent::PrepareCommit { attempt: self.attempt })
+        })
     }
 
     /// Ends the attempt: the slots that it still has are served again.
@@ -241,9 +244,9 @@ fn now() -> UnixMillis {
     UnixMillis(clock::unix_millis())
 }
 
-fn check(state: &SlotState, expected: Attempt, slot: Slot) -> Result<(), String> {
+fn check(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), String> {
     match state {
-        SlotState::Copying { attempt, .. } if *attempt == expected => Ok(()),
+        SlotState::Exporting { attempt, .. } if *attempt == expected => Ok(()),
         _ => Err(format!("slot {slot} has changed its state meanwhile")),
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes and decodes the frames of a hand-off. Their meaning is documented in the [module](super).
 
-use annulet_cluster::handoff::Promise;
-use annulet_cluster::message::{Attempt, Cause};
+use annulet_cluster::message::{AbortCause, AttemptId};
+use annulet_cluster::migration::ImportReceipt;
 use annulet_resp::{Args, write_request};
 use annulet_ring::{Epoch, Generation, Slot, SlotSet};
 use annulet_store::{Digest, UnixMillis};
@@ -23,7 +23,7 @@ pub(super) struct Offer {
 /// `LEARN attempt now-ms overcommit (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Learn {
-    pub(super) attempt: Attempt,
+    pub(super) attempt: AttemptId,
     pub(super) now: UnixMillis,
     /// Bytes by which the target may exceed its memory limit.
     pub(super) overcommit_bytes: u64,
@@ -191,8 +191,8 @@ pub(super) fn encode_mark(verb: &str, mark: u64, out: &mut BytesMut) {
 }
 
 /// `READY attempt id inc digest`
-pub(super) fn encode_ready(promise: &Promise, out: &mut BytesMut) {
-    let Promise { attempt, target, digest } = promise;
+pub(super) fn encode_ready(promise: &ImportReceipt, out: &mut BytesMut) {
+    let ImportReceipt { attempt, target, digest } = promise;
     let words = [attempt.to_string(), target.id.to_string(), target.inc.to_string()];
     let [attempt, id, inc] = words.each_ref().map(String::as_bytes);
     write_request(out, [b"READY".as_slice(), attempt, id, inc, digest.to_string().as_bytes()]);
@@ -203,22 +203,22 @@ pub(super) fn encode_ready(promise: &Promise, out: &mut BytesMut) {
 pub(super) enum TargetResponse {
     Learning,
     Marked(u64),
-    Ready(Promise),
+    Ready(ImportReceipt),
     Refused(Refusal),
 }
 
 /// `REFUSED cause reason`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal {
-    pub(super) cause: Cause,
+    pub(super) cause: AbortCause,
     pub(super) reason: String,
 }
 
 impl Refusal {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let cause: &[u8] = match self.cause {
-            Cause::Trouble => b"trouble",
-            Cause::TargetFull => b"full",
+            AbortCause::Other => b"trouble",
+            AbortCause::TargetFull => b"full",
         };
         write_request(out, [b"REFUSED".as_slice(), cause, self.reason.as_bytes()]);
     }
@@ -226,7 +226,7 @@ impl Refusal {
 
 impl From<String> for Refusal {
     fn from(reason: String) -> Self {
-        Self { cause: Cause::Trouble, reason }
+        Self { cause: AbortCause::Other, reason }
     }
 }
 
@@ -235,15 +235,15 @@ impl TargetResponse {
         match (args.name(), args.len()) {
             (b"LEARNING", 1) => Some(Self::Learning),
             (b"MARKED", 2) => Some(Self::Marked(number(args.at(1))?)),
-            (b"READY", 5) => Some(Self::Ready(Promise {
+            (b"READY", 5) => Some(Self::Ready(ImportReceipt {
                 attempt: decode_attempt(args.at(1))?,
                 target: wire::node_ref(args.at(2), args.at(3))?,
                 digest: number(args.at(4))?,
             })),
             (b"REFUSED", 3) => {
                 let cause = match args.at(1) {
-                    b"full" => Cause::TargetFull,
-                    b"trouble" => Cause::Trouble,
+                    b"full" => AbortCause::TargetFull,
+                    b"trouble" => AbortCause::Other,
                     _ => return None,
                 };
                 let reason = String::from_utf8_lossy(args.at(2)).into_owned();
@@ -254,9 +254,12 @@ impl TargetResponse {
     }
 }
 
-fn decode_attempt(bytes: &[u8]) -> Option<Attempt> {
+fn decode_attempt(bytes: &[u8]) -> Option<AttemptId> {
     let (generation, number) = wire::text(bytes)?.split_once('.')?;
-    Some(Attempt { generation: Generation(generation.parse().ok()?), number: number.parse().ok()? })
+    Some(AttemptId {
+        generation: Generation(generation.parse().ok()?),
+        number: number.parse().ok()?,
+    })
 }
 
 fn decode_slot(bytes: &[u8]) -> Option<Slot> {

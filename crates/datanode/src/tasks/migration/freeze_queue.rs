@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_cluster::naming::BUSY_COMMANDS_PER_SECOND;
+use annulet_cluster::coordinator::BUSY_COMMANDS_PER_SECOND;
 use annulet_net::clock;
 use tokio::sync::MutexGuard;
 

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_cluster::message::Cause;
+use annulet_cluster::message::AbortCause;
 
 use super::frames::Refusal;
 use crate::state::memory::capacity::Capacity;
@@ -56,7 +56,7 @@ impl<'a> Reservation<'a> {
     pub(super) fn cover_arrivals(&mut self) -> Result<(), Refusal> {
         if Capacity::is_system_exhausted(self.node) {
             let reason = "it has no memory for more: its machine or container is full".to_owned();
-            return Err(Refusal { cause: Cause::TargetFull, reason });
+            return Err(Refusal { cause: AbortCause::TargetFull, reason });
         }
         if self.memory_bytes <= self.granted_bytes {
             return Ok(());
@@ -87,7 +87,7 @@ impl<'a> Reservation<'a> {
             Some(reserved + granted)
         });
         outcome.map_err(|reserved| Refusal {
-            cause: Cause::TargetFull,
+            cause: AbortCause::TargetFull,
             reason: format!(
                 "it has no memory for {} bytes: keys that cannot be evicted take {used} of {limit}, and {reserved} are reserved for other migrations",
                 needed.saturating_add(self.memory_bytes)

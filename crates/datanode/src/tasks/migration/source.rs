@@ -1,11 +1,13 @@
-//! The sending side of a hand-off. [`Batch`] decides what to do and when; this module does it.
+//! The sending side of a hand-off. [`MigrationSource`] decides what to do and when; this module does it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::handoff::{Batch, MoveEffect, MoveEvent, Phase};
-use annulet_cluster::message::{Attempt, Cause, ToNameNode};
+use annulet_cluster::message::{AbortCause, AttemptId, ToNameNode};
+use annulet_cluster::migration::{
+    MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource,
+};
 use annulet_net::clock;
 use annulet_resp::{Progress, RequestParser, write_request};
 use annulet_ring::{NodeRef, SlotSet};
@@ -37,7 +39,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// `overcommit_bytes`.
 pub(crate) fn start(
     node: &Arc<Node>,
-    attempt: Attempt,
+    attempt: AttemptId,
     target: NodeRef,
     slots: SlotSet,
     overcommit_bytes: u64,
@@ -50,7 +52,7 @@ pub(crate) fn start(
 
 async fn run(
     node: Arc<Node>,
-    attempt: Attempt,
+    attempt: AttemptId,
     target: NodeRef,
     slots: SlotSet,
     overcommit_bytes: u64,
@@ -78,7 +80,7 @@ async fn run(
 
 struct Source<'a> {
     stream: Stream<'a>,
-    attempt: Attempt,
+    attempt: AttemptId,
     slots: usize,
     admission: Admission<'a>,
 }
@@ -88,7 +90,8 @@ impl Source<'_> {
         let node = self.stream.node;
         let mut effects = Vec::new();
         let target = self.stream.target.clone();
-        let mut batch = Batch::new(self.attempt, target, clock::boot_millis(), &mut effects);
+        let mut batch =
+            MigrationSource::new(self.attempt, target, clock::boot_millis(), &mut effects);
         let (mut standing, mut changes) = (node.standing.subscribe(), node.changes());
         let mut stop = node.stop.subscribe();
         loop {
@@ -101,22 +104,22 @@ impl Source<'_> {
                 continue;
             }
             let is_in_doubt = match batch.phase() {
-                Phase::Over => return,
-                Phase::InDoubt => true,
-                Phase::Connecting
-                | Phase::Copying
-                | Phase::CatchingUp(_)
-                | Phase::Frozen { .. }
-                | Phase::Asking => false,
+                MigrationPhase::Done => return,
+                MigrationPhase::InDoubt => true,
+                MigrationPhase::Connecting
+                | MigrationPhase::Exporting
+                | MigrationPhase::CatchingUp(_)
+                | MigrationPhase::Frozen { .. }
+                | MigrationPhase::Preparing => false,
             };
             changes.mark_unchanged();
             let event = if is_in_doubt && self.stream.outgoing.doubts().is_empty() {
-                MoveEvent::Settled { committed: self.stream.outgoing.is_gone() }
+                MigrationEvent::Decided { committed: self.stream.outgoing.is_gone() }
             } else {
                 tokio::select! {
                     event = self.stream.work() => event,
-                    () = self.admission.granted() => MoveEvent::Admitted,
-                    () = until(batch.wake_ms()) => MoveEvent::Tick,
+                    () = self.admission.granted() => MigrationEvent::Admitted,
+                    () = until(batch.wake_ms()) => MigrationEvent::Tick,
                     _ = changes.changed(), if is_in_doubt => continue,
                     // Also if the link is back already: the NameNode cancels moves whose slots are not in doubt.
                     _ = standing.changed(), if !is_in_doubt => {
@@ -131,37 +134,39 @@ impl Source<'_> {
     }
 
     /// Carries out an effect of the state machine. Returns an event if the outcome is known at once.
-    async fn perform(&mut self, effect: MoveEffect) -> Option<MoveEvent> {
+    async fn perform(&mut self, effect: MigrationEffect) -> Option<MigrationEvent> {
         let (node, stream) = (self.stream.node, &mut self.stream);
         match effect {
-            MoveEffect::Connect => stream.task = Task::Connect,
-            MoveEffect::Copy => {
+            MigrationEffect::Connect => stream.task = Task::Connect,
+            MigrationEffect::Export => {
                 stream.backpressure.adjust(0);
                 if let Err(reason) = stream.outgoing.start(&stream.target) {
                     return Some(failed(reason));
                 }
                 stream.begin(None);
             }
-            MoveEffect::SendChanges { mark } => stream.begin(Some(mark)),
-            MoveEffect::Admit => self.admission.ask(node, self.slots),
-            MoveEffect::Withdraw => self.admission.withdraw(),
-            MoveEffect::Freeze => {
+            MigrationEffect::SendChanges { mark } => stream.begin(Some(mark)),
+            MigrationEffect::Admit => self.admission.ask(node, self.slots),
+            MigrationEffect::Withdraw => self.admission.withdraw(),
+            MigrationEffect::Freeze => {
                 self.admission.hold_copies();
                 let frozen = stream.freeze();
                 #[cfg(annulet_sim)]
-                if let MoveEvent::Finished { digest } = frozen {
+                if let MigrationEvent::Finished { digest } = frozen {
                     crate::state::audit::sent(self.attempt, digest);
                 }
                 return Some(frozen);
             }
-            MoveEffect::Ask => return Some(MoveEvent::Asked { all: stream.outgoing.ask() }),
-            MoveEffect::Commit => {
+            MigrationEffect::PrepareCommit => {
+                return Some(MigrationEvent::Prepared { all: stream.outgoing.ask() });
+            }
+            MigrationEffect::Commit => {
                 let (target, slots) = (stream.target.clone(), stream.outgoing.groups());
                 // The control link sends it as soon as it is up; the node holds the receiver.
                 let commit = ToNameNode::Commit { attempt: self.attempt, target, slots };
                 let _ = node.control.send(commit).await;
             }
-            MoveEffect::Query => {
+            MigrationEffect::Query => {
                 // Without a link the question would only be queued; each new link begins with it anyway.
                 let slots = stream.outgoing.doubts();
                 if *node.standing.borrow() == ControlLinkState::Linked && !slots.is_empty() {
@@ -169,13 +174,13 @@ impl Source<'_> {
                         node.control.try_send(ToNameNode::Query { attempt: self.attempt, slots });
                 }
             }
-            MoveEffect::GiveUp { reason, cause } => self.give_up(reason, cause).await,
-            MoveEffect::End { committed } => self.end(committed),
+            MigrationEffect::Abort { reason, cause } => self.give_up(reason, cause).await,
+            MigrationEffect::End { committed } => self.end(committed),
         }
         None
     }
 
-    async fn give_up(&mut self, reason: String, cause: Cause) {
+    async fn give_up(&mut self, reason: String, cause: AbortCause) {
         let (node, stream) = (self.stream.node, &mut self.stream);
         stream.outgoing.cancel();
         stream.backpressure.release();
@@ -239,19 +244,19 @@ impl Stream<'_> {
         self.task = Task::Send(mark);
     }
 
-    fn freeze(&mut self) -> MoveEvent {
+    fn freeze(&mut self) -> MigrationEvent {
         self.task = Task::Nothing;
         let Some(socket) = &mut self.socket else {
             return failed("there is no connection".to_owned());
         };
         match self.outgoing.freeze(&mut socket.output) {
-            Ok(digest) => MoveEvent::Finished { digest },
+            Ok(digest) => MigrationEvent::Finished { digest },
             Err(reason) => failed(reason),
         }
     }
 
     /// Works until there is an event. Cancel safe, except that connecting begins again.
-    async fn work(&mut self) -> MoveEvent {
+    async fn work(&mut self) -> MigrationEvent {
         if self.task == Task::Connect {
             self.socket = None;
             let connected = self.connect().await;
@@ -273,7 +278,7 @@ impl Stream<'_> {
 
     /// # Errors
     /// When the connection is broken or the target has refused.
-    async fn go_on(&mut self) -> Result<MoveEvent, String> {
+    async fn go_on(&mut self) -> Result<MigrationEvent, String> {
         let Some(socket) = &mut self.socket else {
             return Err("there is no connection".to_owned());
         };
@@ -299,7 +304,7 @@ impl Stream<'_> {
                     Ok(false) => {}
                     Ok(true) => {
                         self.task = Task::Nothing;
-                        let Some(mark) = mark else { return Ok(MoveEvent::Copied) };
+                        let Some(mark) = mark else { return Ok(MigrationEvent::Exported) };
                         self.outgoing.write_mark(mark, &mut socket.output);
                     }
                     Err(reason) => return Ok(failed(reason)),
@@ -322,13 +327,13 @@ impl Stream<'_> {
                 return Err("the target closed the connection".to_owned());
             }
             if socket.unsent_bytes() < unsent {
-                return Ok(MoveEvent::Progress);
+                return Ok(MigrationEvent::Progress);
             }
         }
     }
 
     /// Connects to the target: reuses the connection of an earlier batch if it still works, or opens a new one.
-    async fn connect(&mut self) -> Result<MoveEvent, String> {
+    async fn connect(&mut self) -> Result<MigrationEvent, String> {
         if let Some(socket) = self.node.migration.sockets.take(&self.target) {
             let answer = tokio::time::timeout(IDLE_ANSWER_TIMEOUT, self.learn(socket)).await;
             if let Ok(Ok(event)) = answer {
@@ -342,7 +347,7 @@ impl Stream<'_> {
         self.learn(socket).await
     }
 
-    async fn learn(&mut self, socket: Socket) -> Result<MoveEvent, String> {
+    async fn learn(&mut self, socket: Socket) -> Result<MigrationEvent, String> {
         let socket = self.socket.insert(socket);
         // Scripts go ahead of the slots, so that EVALSHA works at the target at once.
         let sent = &self.node.migration.scripts_sent;
@@ -389,23 +394,23 @@ fn take_answer(socket: &mut Socket) -> Result<Option<TargetResponse>, String> {
     }
 }
 
-fn event(answer: TargetResponse, outgoing: &BatchExport<'_>) -> MoveEvent {
+fn event(answer: TargetResponse, outgoing: &BatchExport<'_>) -> MigrationEvent {
     match answer {
-        TargetResponse::Learning => MoveEvent::Learning,
-        TargetResponse::Marked(mark) => MoveEvent::Marked {
+        TargetResponse::Learning => MigrationEvent::Accepted,
+        TargetResponse::Marked(mark) => MigrationEvent::Marked {
             mark,
             sent_bytes: outgoing.round_bytes(),
             left_bytes: outgoing.unsent_bytes(),
         },
-        TargetResponse::Ready(promise) => MoveEvent::Ready(promise),
+        TargetResponse::Ready(promise) => MigrationEvent::Ready(promise),
         TargetResponse::Refused(Refusal { cause, reason }) => {
-            MoveEvent::Failed { reason: format!("the target refused: {reason}"), cause }
+            MigrationEvent::Failed { reason: format!("the target refused: {reason}"), cause }
         }
     }
 }
 
-fn failed(reason: String) -> MoveEvent {
-    MoveEvent::Failed { reason, cause: Cause::Trouble }
+fn failed(reason: String) -> MigrationEvent {
+    MigrationEvent::Failed { reason, cause: AbortCause::Other }
 }
 
 async fn until(wake_ms: Option<u64>) {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::handoff::{Promise, STALL_MS_MAX};
-use annulet_cluster::message::Attempt;
+use annulet_cluster::message::AttemptId;
+use annulet_cluster::migration::{ImportReceipt, STALL_MS_MAX};
 use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
 use annulet_commands::Mode;
 use annulet_net::{clock, task};
@@ -71,7 +71,7 @@ struct Learner<'a> {
 
 /// The slots that are being received.
 struct Batch<'a> {
-    attempt: Attempt,
+    attempt: AttemptId,
     /// Slots without FIN, with the digest of their DATA so far.
     open: BTreeMap<Slot, Digest>,
     sealed: Vec<Slot>,
@@ -187,7 +187,7 @@ impl Learner<'_> {
         });
         let mut refused = None;
         for offer in &learn.offers {
-            let event = SlotEvent::Learn { attempt, epoch: offer.epoch };
+            let event = SlotEvent::StartImport { attempt, epoch: offer.epoch };
             match self.node.slot_event(offer.slot, event) {
                 true => drop(batch.open.insert(offer.slot, Digest::default())),
                 false => refused = Some(offer.slot),
@@ -257,7 +257,7 @@ impl Learner<'_> {
     }
 
     /// Compares a slot with its FIN. Returns the promise for READY when it was the last slot of the batch.
-    fn fin(&mut self, fin: Fin) -> Result<Option<Promise>, String> {
+    fn fin(&mut self, fin: Fin) -> Result<Option<ImportReceipt>, String> {
         let (batch, slot) = (self.batch.as_mut().ok_or("FIN without LEARN")?, fin.slot);
         let learned = *batch.open.get(&slot).ok_or("FIN for a slot that is not being learned")?;
         if learned != fin.digest {
@@ -292,7 +292,7 @@ impl Learner<'_> {
         self.node.migration.slots_arriving.fetch_sub(batch.sealed.len() as u64, Relaxed);
         batch.reservation.release();
         let (attempt, digest) = (batch.attempt, batch.digest.0);
-        let promise = Promise { attempt, target: self.node.me(), digest };
+        let promise = ImportReceipt { attempt, target: self.node.me(), digest };
         #[cfg(annulet_sim)]
         crate::state::audit::ready(&promise, &batch.sealed);
         Ok(Some(promise))
@@ -315,7 +315,7 @@ impl Learner<'_> {
                 .fetch_sub((batch.open.len() + batch.sealed.len()) as u64, Relaxed);
         }
         for slot in batch.open.into_keys().chain(batch.sealed) {
-            self.node.slot_event(slot, SlotEvent::Forget { attempt: batch.attempt });
+            self.node.slot_event(slot, SlotEvent::DiscardImport { attempt: batch.attempt });
             task::preemption_point();
         }
     }
@@ -331,9 +331,9 @@ impl Batch<'_> {
 }
 
 /// Returns an error unless the slot is being received by this attempt.
-fn check_learner(state: &SlotState, expected: Attempt, slot: Slot) -> Result<(), String> {
+fn check_learner(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), String> {
     match state {
-        SlotState::Learner { attempt, sealed: false } if *attempt == expected => Ok(()),
+        SlotState::Importing { attempt, sealed: false } if *attempt == expected => Ok(()),
         _ => Err(format!("slot {slot} has changed its state meanwhile")),
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    Attempt, Config as Topology, MemberInfo, MemberState, SlotsConfig, ToNameNode,
+    AttemptId, Config as Topology, MemberInfo, MemberState, SlotsConfig, ToNameNode,
 };
 use annulet_cluster::settings::Settings;
 use annulet_cluster::slot::SlotState;
@@ -98,14 +98,14 @@ impl Member {
     }
 }
 
-const ATTEMPT: Attempt = Attempt { generation: Generation(1), number: 5 };
-const NEXT: Attempt = Attempt { number: 6, ..ATTEMPT };
+const ATTEMPT: AttemptId = AttemptId { generation: Generation(1), number: 5 };
+const NEXT: AttemptId = AttemptId { number: 6, ..ATTEMPT };
 
 /// Tells all members that `owner` owns these slots.
 fn decide(
     members: &[&Member],
     slots: &SlotSet,
-    (epoch, owner, by): (u64, &Member, Option<Attempt>),
+    (epoch, owner, by): (u64, &Member, Option<AttemptId>),
 ) {
     let infos: Vec<MemberInfo> = members.iter().map(|member| member.info.clone()).collect();
     let owner = Some(owner.node.me());
@@ -136,7 +136,7 @@ fn slots_of(keys: &[&str]) -> SlotSet {
     keys.iter().map(|key| Slot::of_key(key.as_bytes())).collect()
 }
 
-fn start(source: &Member, target: &NodeRef, attempt: Attempt, slots: &SlotSet) {
+fn start(source: &Member, target: &NodeRef, attempt: AttemptId, slots: &SlotSet) {
     let node = Arc::clone(&source.node);
     super::source::start(&node, attempt, target.clone(), slots.clone(), 0);
 }

@@ -5,7 +5,7 @@ use std::io::IoSlice;
 use std::ops::Range;
 use std::sync::Arc;
 
-use annulet_resp::{Attached, Attachment};
+use annulet_resp::{Attachment, Attachments};
 use bytes::{Buf, BytesMut};
 use smallvec::SmallVec;
 
@@ -93,7 +93,7 @@ impl Backlog {
     }
 
     /// Moves `output` up to the last attached value to the backlog, with each value in its place.
-    pub(super) fn take_attached(&mut self, output: &mut BytesMut, attached: &mut Attached) {
+    pub(super) fn take_attached(&mut self, output: &mut BytesMut, attached: &mut Attachments) {
         let mut from = 0;
         for Attachment { position, value, range } in attached.take() {
             let between = &output[from..position];
@@ -155,7 +155,7 @@ mod tests {
         let mut expected = Vec::new();
         let (mut backlog, mut output) = (Backlog::default(), BytesMut::new());
         for value in &values {
-            let mut attached = Attached::default();
+            let mut attached = Attachments::default();
             let mut reply = Reply::attaching(&mut output, &mut attached, Version::Resp2);
             for _ in 0..3 {
                 reply.ok();

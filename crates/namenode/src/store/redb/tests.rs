@@ -1,6 +1,6 @@
 //! Tests that applied decisions are read again, and nothing else.
 
-use annulet_cluster::message::{Addresses, Attempt, MemberInfo, MemberState};
+use annulet_cluster::message::{Addresses, AttemptId, MemberInfo, MemberState};
 use annulet_cluster::settings::Settings;
 use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Ring, Slot};
 
@@ -21,7 +21,7 @@ fn member(id: &str) -> StoredMember {
 }
 
 fn slots(text: &str, expected: u64, epoch: u64, owner: Option<&str>) -> Decision {
-    let attempt = Some(Attempt { generation: Generation(1), number: epoch });
+    let attempt = Some(AttemptId { generation: Generation(1), number: epoch });
     let record =
         SlotRecord { epoch: Epoch(epoch), owner: owner.map(node), attempt, began: Epoch(1) };
     Decision::Slots { slots: text.parse().unwrap(), expected: Epoch(expected), record }
@@ -51,7 +51,7 @@ fn groups() -> Vec<Vec<Decision>> {
         vec![slots("5,7-9", 1, 2, Some("b")), slots("7", 2, 3, None), Decision::Version(2)],
         vec![
             Decision::MemberGone(NodeId::new("b").unwrap()),
-            Decision::Departed(Departed { node: node("b"), dead: true }),
+            Decision::Departed(DepartedNode { node: node("b"), dead: true }),
             Decision::EpochFloor(Epoch(40)),
             Decision::Settings(settings()),
             Decision::Generation(Generation(2)),
@@ -82,7 +82,7 @@ fn a_conflict_leaves_nothing_of_its_group() {
     let before = store.load().unwrap();
     let group = [slots("1", 1, 2, None), Decision::Version(99), slots("5", 1, 9, None)];
     match store.apply(&group) {
-        Err(StoreError::Conflict(conflict)) => {
+        Err(StoreError::EpochConflict(conflict)) => {
             assert_eq!(
                 (conflict.slot.get(), conflict.expected, conflict.found),
                 (5, Epoch(1), Epoch(2))
@@ -141,12 +141,13 @@ fn only_the_latest_departed_are_remembered() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = RedbStore::open(directory.path()).unwrap();
     store.apply(&groups()[0]).unwrap();
-    let many = annulet_cluster::naming::DEPARTED_NODES_MAX + 3;
-    let departed = |n| Decision::Departed(Departed { node: node(&format!("n{n}")), dead: false });
+    let many = annulet_cluster::coordinator::DEPARTED_NODES_MAX + 3;
+    let departed =
+        |n| Decision::Departed(DepartedNode { node: node(&format!("n{n}")), dead: false });
     let group: Vec<Decision> = (0..many).map(departed).collect();
     store.apply(&group[..5]).unwrap();
     store.apply(&group[5..]).unwrap();
     let kept = store.load().unwrap().unwrap().departed;
-    assert_eq!(kept.len(), annulet_cluster::naming::DEPARTED_NODES_MAX);
+    assert_eq!(kept.len(), annulet_cluster::coordinator::DEPARTED_NODES_MAX);
     assert_eq!(kept.front().map(|departed| departed.node.id.to_string()), Some("n3".to_owned()));
 }

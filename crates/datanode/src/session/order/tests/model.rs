@@ -110,7 +110,7 @@ struct World {
 enum Access {
     Run,
     Wait,
-    Elsewhere,
+    NotOwner,
 }
 
 impl World {
@@ -124,7 +124,7 @@ impl World {
             true if self.decisions[latest][usize::from(known.slot)] != node => Access::Wait,
             true if self.closed[usize::from(known.slot)] => Access::Wait,
             true => Access::Run,
-            false => Access::Elsewhere,
+            false => Access::NotOwner,
         }
     }
 
@@ -154,8 +154,8 @@ impl World {
             let hindrance = stopped.before(&slots).or_else(|| match self.access(node, known) {
                 Access::Run => None,
                 Access::Wait => Some(closed),
-                Access::Elsewhere if self.heard[node] < frame.topology => Some(closed),
-                Access::Elsewhere => Some(DeferReason::Elsewhere),
+                Access::NotOwner if self.heard[node] < frame.topology => Some(closed),
+                Access::NotOwner => Some(DeferReason::Elsewhere),
             });
             match hindrance {
                 None => verdicts.push((index, Some(self.run(number)))),
@@ -185,7 +185,7 @@ impl Executor<usize> for World {
                 Attempt::Settled
             }
             Access::Wait => Attempt::Blocked(WaitReason::Closed),
-            Access::Elsewhere => Attempt::Elsewhere(Route {
+            Access::NotOwner => Attempt::Elsewhere(Route {
                 owner: self.owner(0, known.slot),
                 topology: self.heard[0] as u64,
             }),

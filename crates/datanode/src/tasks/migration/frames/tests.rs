@@ -7,7 +7,7 @@ use bytes::Buf;
 use super::*;
 use crate::peer::wire::LIMITS;
 
-const ATTEMPT: Attempt = Attempt { generation: Generation(3), number: 17 };
+const ATTEMPT: AttemptId = AttemptId { generation: Generation(3), number: 17 };
 
 fn slot(number: u16) -> Slot {
     Slot::new(number).expect("a slot")
@@ -89,12 +89,12 @@ fn answers_and_fin_read_as_they_were_written() {
     let frame = written(|out| Fin { sequence: SEQUENCE_MAX + 1, ..fin }.encode(out));
     assert_eq!(Fin::decode(frame.as_args()), None, "nobody could count on from there");
     let target = NodeRef { id: NodeId::new("a:1").expect("an id"), inc: Incarnation(5) };
-    let promise = Promise { attempt: ATTEMPT, target, digest: 12 };
+    let promise = ImportReceipt { attempt: ATTEMPT, target, digest: 12 };
     let ready = written(|out| encode_ready(&promise, out));
     assert_eq!(TargetResponse::decode(ready.as_args()), Some(TargetResponse::Ready(promise)));
     let marked = written(|out| encode_mark("MARKED", 4, out));
     assert_eq!(TargetResponse::decode(marked.as_args()), Some(TargetResponse::Marked(4)));
-    for cause in [Cause::Trouble, Cause::TargetFull] {
+    for cause in [AbortCause::Other, AbortCause::TargetFull] {
         let refusal = Refusal { cause, reason: "because".to_owned() };
         let frame = written(|out| refusal.encode(out));
         assert_eq!(TargetResponse::decode(frame.as_args()), Some(TargetResponse::Refused(refusal)));

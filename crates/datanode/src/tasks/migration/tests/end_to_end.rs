@@ -82,7 +82,7 @@ async fn the_connection_of_a_batch_serves_the_next_one() {
     let (mut source, target) = pair();
     for (number, key) in ["{a}", "{b}", "{c}"].into_iter().enumerate() {
         source.put(key, b"value");
-        let attempt = Attempt { number: number as u64, ..ATTEMPT };
+        let attempt = AttemptId { number: number as u64, ..ATTEMPT };
         start(&source, &target.node.me(), attempt, &slots_of(&[key]));
         assert!(matches!(source.says().await, ToNameNode::Commit { .. }));
         decide(&[&target, &source], &slots_of(&[key]), (2, &target, Some(attempt)));
@@ -136,7 +136,7 @@ async fn one_batch_at_a_time_has_its_slots_in_doubt() {
         (first..first + 8).filter_map(Slot::new).collect()
     };
     for number in 0..4 {
-        let attempt = Attempt { number, ..ATTEMPT };
+        let attempt = AttemptId { number, ..ATTEMPT };
         start(&source, &target.node.me(), attempt, &batch(number));
     }
     for _ in 0..4 {
@@ -146,7 +146,8 @@ async fn one_batch_at_a_time_has_its_slots_in_doubt() {
                 break attempt;
             }
         };
-        let learner = |slot| matches!(target.state(slot), SlotState::Learner { sealed: true, .. });
+        let learner =
+            |slot| matches!(target.state(slot), SlotState::Importing { sealed: true, .. });
         assert!(batch(attempt.number).iter().all(learner));
         assert_eq!(crate::state::stats::get(&source.node.migration.slots_in_doubt), 8);
         let closed = Slot::all().filter(|slot| {

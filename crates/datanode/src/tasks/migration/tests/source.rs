@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_cluster::naming::BUSY_COMMANDS_PER_SECOND;
+use annulet_cluster::coordinator::BUSY_COMMANDS_PER_SECOND;
 
 use super::*;
 use crate::tasks::migration::freeze_queue::{Admission, STAND_BACK_MS_MAX};
@@ -24,7 +24,7 @@ impl World {
         World { source, target, listener, slots: slots_of(&["{a}"]) }
     }
 
-    fn start(&self, attempt: Attempt) {
+    fn start(&self, attempt: AttemptId) {
         start(&self.source, &self.target.node.me(), attempt, &self.slots);
     }
 
@@ -52,7 +52,7 @@ async fn a_move_that_is_asked_for_twice_is_made_once() {
     hand.send(&["LEARNING"]).await;
     hand.until("MARK").await;
     let slot = Slot::of_key(b"{a}");
-    assert!(matches!(world.source.state(slot), SlotState::Copying { .. }), "it goes on");
+    assert!(matches!(world.source.state(slot), SlotState::Exporting { .. }), "it goes on");
     let second = tokio::time::timeout(Duration::from_millis(100), world.listener.accept()).await;
     assert!(second.is_err(), "nobody else calls");
 }
@@ -130,7 +130,7 @@ async fn nothing_freezes_before_the_target_has_marked_what_was_sent() {
     let fin = Fin::decode(hand.until("FIN").await.as_args()).expect("FIN");
     assert_eq!((fin.keys, fin.sequence), (101, 101));
     assert!(!world.source.node.keyspace().lock(Slot::of_key(b"{a}")).companion().may_write());
-    let promise = annulet_cluster::handoff::Promise {
+    let promise = annulet_cluster::migration::ImportReceipt {
         attempt: ATTEMPT,
         target: world.target.node.me(),
         digest: 12,

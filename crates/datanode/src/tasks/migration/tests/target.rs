@@ -21,7 +21,7 @@ fn put<'a>(key: &'a str, value: &'a [u8], expires_at: Option<UnixMillis>) -> Eff
 }
 
 impl Hand {
-    async fn learn(&mut self, attempt: Attempt, now: u64, offers: Vec<Offer>) {
+    async fn learn(&mut self, attempt: AttemptId, now: u64, offers: Vec<Offer>) {
         Learn { attempt, now: UnixMillis(now), overcommit_bytes: 0, offers }
             .encode(&mut self.0.output);
         self.flush().await;
@@ -96,7 +96,7 @@ async fn what_does_not_agree_with_its_fin_is_refused() {
     for (number, (keys, digest)) in
         [(2, digest), (1, Digest(1)), (1, digest)].into_iter().enumerate()
     {
-        let attempt = Attempt { number: number as u64, ..ATTEMPT };
+        let attempt = AttemptId { number: number as u64, ..ATTEMPT };
         hand.learn(attempt, now(), vec![offer("{a}", 1)]).await;
         hand.answer_is(&["LEARNING"]).await;
         hand.data(now(), slot, &stream).await;
@@ -123,7 +123,7 @@ async fn what_does_not_agree_with_its_fin_is_refused() {
         }
     }
     assert_eq!((refused, target.keys()), (2, 1));
-    assert!(matches!(target.state(slot), SlotState::Learner { sealed: true, .. }));
+    assert!(matches!(target.state(slot), SlotState::Importing { sealed: true, .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,7 +138,7 @@ async fn a_source_that_is_gone_before_all_is_promised_leaves_nothing_behind() {
     hand.data(now(), slot, &stream).await;
     Fin { slot, keys: 1, sequence: 1, digest }.encode(&mut hand.0.output);
     hand.flush().await;
-    let is_sealed = || matches!(target.state(slot), SlotState::Learner { sealed: true, .. });
+    let is_sealed = || matches!(target.state(slot), SlotState::Importing { sealed: true, .. });
     until("the first of two slots is complete", is_sealed).await;
     drop(hand);
     until("its copy is forgotten", || target.state(slot) == SlotState::None).await;

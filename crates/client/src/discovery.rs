@@ -1,0 +1,180 @@
+//! Keeps the topology up to date: by the NameNode's channel, and while that is closed by asking DataNodes.
+
+mod poll;
+mod subscription;
+
+use std::sync::Arc;
+
+use crate::options::Options;
+use crate::router::Router;
+use crate::state::ClientState;
+use crate::topology::Topology;
+use crate::{CallError, Connection, Error, ServerError, node};
+
+pub(crate) use poll::poll_when_stale;
+pub(crate) use subscription::listen;
+
+/// The kind of server at an address.
+enum DiscoveredServer {
+    /// A NameNode, with its topology.
+    NameNode(Topology),
+    /// A DataNode, with its knowledge of the cluster and the NameNode that it names.
+    DataNode { topology: Topology, is_sharded: bool, namenode: Option<NameNode> },
+}
+
+/// The address of a NameNode.
+#[derive(Debug, Clone)]
+pub(crate) struct NameNode {
+    address: String,
+    /// The id of the NameNode's cluster, if a DataNode has named the address: from here it may lead to another machine.
+    cluster_id: Option<String>,
+}
+
+impl NameNode {
+    /// Creates an address that the user has given.
+    fn at(address: String) -> Self {
+        Self { address, cluster_id: None }
+    }
+
+    /// Whether the topology may be from this NameNode.
+    fn is_of(&self, topology: &Topology) -> bool {
+        self.cluster_id.as_ref().is_none_or(|id| id == topology.cluster_id())
+    }
+}
+
+/// The addresses at which the client can ask about the cluster.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SeedAddresses {
+    /// The known NameNodes.
+    pub(crate) namenodes: Vec<NameNode>,
+    /// DataNodes that were given by the user.
+    pub(crate) datanodes: Vec<String>,
+    /// DataNode addresses that are sharded ports.
+    pub(crate) sharded: Vec<String>,
+}
+
+/// Asks each address until one belongs to a cluster; the others are kept for later.
+///
+/// # Errors
+/// [`Error::NoCluster`] with the reason for each address.
+pub(crate) async fn find(
+    shared: &Arc<ClientState>,
+    addresses: Vec<String>,
+) -> Result<SeedAddresses, Error> {
+    let mut tried = Vec::new();
+    let mut sources = SeedAddresses::default();
+    let mut untried = addresses.into_iter();
+    for address in untried.by_ref() {
+        let found = match identify(&address, &shared.options).await {
+            Ok(found) => found,
+            Err(error) => {
+                tried.push((address.clone(), error.to_string()));
+                // It may be either kind, and it may return.
+                sources.namenodes.push(NameNode::at(address.clone()));
+                sources.datanodes.push(address);
+                continue;
+            }
+        };
+        let (DiscoveredServer::NameNode(topology) | DiscoveredServer::DataNode { topology, .. }) =
+            &found;
+        // The NameNode shows a port that is off as empty, CLUSTER SLOTS as port 0.
+        if topology.members().iter().any(|it| it.cluster.is_empty() || it.cluster.ends_with(":0")) {
+            let reason =
+                "a node has cluster_listen = \"off\", and this client needs the cluster port";
+            tried.push((address, reason.to_owned()));
+            continue;
+        }
+        match found {
+            DiscoveredServer::NameNode(topology) => {
+                sources.namenodes.insert(0, NameNode::at(address));
+                accept(shared, topology);
+            }
+            DiscoveredServer::DataNode { topology, is_sharded, namenode } => {
+                if is_sharded {
+                    sources.sharded.push(address.clone());
+                }
+                sources.datanodes.insert(0, address);
+                match ask_namenode(namenode.as_ref(), &shared.options).await {
+                    Some(topology) => accept(shared, topology),
+                    None => apply_node_report(shared, topology, 0, &sources.sharded),
+                }
+                // The NameNode may be down for now.
+                sources.namenodes.splice(0..0, namenode);
+            }
+        }
+        for address in untried {
+            sources.namenodes.push(NameNode::at(address.clone()));
+            sources.datanodes.push(address);
+        }
+        return Ok(sources);
+    }
+    Err(Error::NoCluster { tried })
+}
+
+/// Finds out which kind of server listens at an address.
+async fn identify(address: &str, options: &Options) -> Result<DiscoveredServer, CallError> {
+    let mut connection = connect(address, options).await?;
+    match connection.call(&["TOPOLOGY"]).await {
+        Ok(document) => {
+            let topology = document.as_bytes().and_then(Topology::from_json);
+            Ok(DiscoveredServer::NameNode(topology.ok_or(crate::ReplyError::Malformed)?))
+        }
+        Err(CallError::Server(_)) => poll::identify_datanode(&mut connection).await,
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the topology of the NameNode that a DataNode has named, if that can be reached from here and is the right
+/// one.
+async fn ask_namenode(namenode: Option<&NameNode>, options: &Options) -> Option<Topology> {
+    let namenode = namenode?;
+    match identify(&namenode.address, options).await {
+        Ok(DiscoveredServer::NameNode(topology)) => {
+            Some(topology).filter(|topology| namenode.is_of(topology))
+        }
+        _ => None,
+    }
+}
+
+/// Connects to a NameNode or a DataNode, to ask about the cluster.
+async fn connect(address: &str, options: &Options) -> Result<Connection, CallError> {
+    let connection = Connection::connect(address, options.connect_timeout).await?;
+    let mut connection = connection.with_call_timeout(options.connect_timeout);
+    if let Some(secret) = &options.secret {
+        match connection.prove(secret).await {
+            Ok(()) => {}
+            // DataNodes have no cluster secret: they do not know the request.
+            Err(CallError::Server(error)) if is_unknown(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    node::handshake(connection, options).await
+}
+
+fn is_unknown(error: &ServerError) -> bool {
+    error.message.to_ascii_lowercase().starts_with("unknown command")
+}
+
+/// Applies the NameNode's topology: first to the routes, then to the watchers.
+fn accept(shared: &Arc<ClientState>, topology: Topology) {
+    shared.route(|router| router.apply(&topology));
+    shared.topology.send_replace(Arc::new(topology));
+}
+
+/// Applies what DataNodes report: to the routes as a hint, and to the topology only until a NameNode has answered.
+fn apply_node_report(
+    shared: &Arc<ClientState>,
+    topology: Topology,
+    asked_at: u64,
+    sharded: &[String],
+) {
+    shared.route(|router: &mut Router| router.apply_hints(&topology, asked_at, sharded));
+    shared.topology.send_if_modified(|known| {
+        let is_new = known.generation() == 0
+            && (known.members != topology.members || known.slots != topology.slots);
+        if is_new {
+            *known = Arc::new(Topology { version: known.version() + 1, ..topology });
+        }
+        is_new
+    });
+}

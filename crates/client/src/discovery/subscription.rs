@@ -1,0 +1,81 @@
+//! Listens to the NameNode's channel, and subscribes again whenever the connection breaks.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_net::Backoff;
+
+use super::{NameNode, SeedAddresses, accept, connect};
+use crate::state::ClientState;
+use crate::topology::{ApplyResult, Message, Topology};
+use crate::{CallError, Connection, ReplyError};
+
+/// The channel on which the NameNode publishes the topology.
+const CHANNEL: &str = "topology";
+/// First and longest pause before connecting again.
+const RECONNECT_FIRST_MS: u64 = 50;
+const RECONNECT_MS_MAX: u64 = 2_000;
+/// After this time without a message the NameNode is sent a PING.
+const QUIET: Duration = Duration::from_secs(5);
+
+/// Follows the topology until the client is closed. While no NameNode can be reached the last topology stays valid.
+pub(crate) async fn listen(shared: Arc<ClientState>, sources: SeedAddresses) {
+    let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
+    loop {
+        for namenode in &sources.namenodes {
+            let mut heard = false;
+            let Err(error) = follow(&shared, namenode, &mut heard).await;
+            shared.set_listening(false);
+            let address = &namenode.address;
+            if heard {
+                tracing::warn!("lost the NameNode at {address}: {error}; connecting again");
+                backoff.reset();
+            } else {
+                tracing::debug!(%address, %error, "not listening to the NameNode");
+            }
+        }
+        tokio::time::sleep(backoff.next_wait()).await;
+    }
+}
+
+/// Follows one subscription until it ends.
+async fn follow(
+    shared: &Arc<ClientState>,
+    namenode: &NameNode,
+    heard: &mut bool,
+) -> Result<std::convert::Infallible, CallError> {
+    let mut connection = subscribe(shared, &namenode.address).await?;
+    loop {
+        let push = match tokio::time::timeout(QUIET, connection.next_push()).await {
+            Ok(push) => push?,
+            // A NameNode sends a document at once. Another server may accept the subscription and never send a message.
+            Err(_) if !*heard => return Err(CallError::TimedOut(QUIET)),
+            Err(_) => {
+                connection.call(&["PING"]).await?;
+                continue;
+            }
+        };
+        let Some(message) = push.as_message() else { continue };
+        let known: Arc<Topology> = shared.topology.borrow().clone();
+        let message = Message::parse(&message.payload).ok_or(ReplyError::Malformed)?;
+        match message.receive(&known) {
+            ApplyResult::New(topology) if !namenode.is_of(&topology) => {
+                let other = format!("it is of another cluster: {}", topology.cluster_id());
+                return Err(io::Error::other(other).into());
+            }
+            ApplyResult::New(topology) => accept(shared, topology),
+            ApplyResult::Old => {}
+            // A new subscription begins with the whole document.
+            ApplyResult::Gap => connection = subscribe(shared, &namenode.address).await?,
+        }
+        *heard = true;
+        shared.set_listening(true);
+    }
+}
+
+async fn subscribe(shared: &Arc<ClientState>, address: &str) -> Result<Connection, CallError> {
+    let mut connection = connect(address, &shared.options).await?;
+    connection.subscribe(CHANNEL).await?;
+    Ok(connection)
+}

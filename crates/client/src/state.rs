@@ -1,0 +1,104 @@
+//! State that a client's handles and tasks share.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, Semaphore, watch};
+
+use crate::node;
+use crate::options::Options;
+use crate::router::Router;
+use crate::topology::Topology;
+
+/// How often pausing lanes are checked, while there are any.
+const TICK: Duration = Duration::from_millis(2);
+
+#[derive(Debug)]
+pub(crate) struct ClientState {
+    pub(crate) options: Options,
+    router: Mutex<Router>,
+    /// Permits for the bytes of requests.
+    pub(crate) room: Arc<Semaphore>,
+    pub(crate) topology: watch::Sender<Arc<Topology>>,
+    /// Notified when lanes pause and need ticks.
+    waiting: Notify,
+    /// Notified when the owners of slots should be requested from DataNodes.
+    pub(crate) stale: Notify,
+    /// Whether the NameNode's channel is open.
+    listening: AtomicBool,
+    /// Ends when the last handle of the client is dropped.
+    closed: watch::Receiver<()>,
+}
+
+impl ClientState {
+    pub(crate) fn new(options: Options, closed: watch::Receiver<()>) -> Self {
+        Self {
+            router: Mutex::new(Router::new()),
+            room: Arc::new(Semaphore::new(options.queue_bytes)),
+            topology: watch::Sender::new(Arc::new(Topology::unknown())),
+            waiting: Notify::new(),
+            stale: Notify::new(),
+            listening: AtomicBool::new(false),
+            closed,
+            options,
+        }
+    }
+
+    /// Calls `f` with the router, then delivers outcomes and starts tasks for new nodes.
+    pub(crate) fn route<R>(self: &Arc<Self>, f: impl FnOnce(&mut Router) -> R) -> R {
+        let (result, (decided, new), waits) = {
+            // After a panic at worst a request has no place any more, and its caller gets a time-out.
+            let mut router = self.router.lock().unwrap_or_else(PoisonError::into_inner);
+            let result = f(&mut router);
+            (result, router.drain(), router.is_waiting())
+        };
+        for (reply_sender, outcome) in decided {
+            reply_sender.fulfil(outcome);
+        }
+        for node in new {
+            self.spawn(node::serve(self.clone(), node));
+        }
+        if waits {
+            self.waiting.notify_one();
+        }
+        result
+    }
+
+    /// Requests the owners of slots from DataNodes, unless the NameNode's channel is open.
+    pub(crate) fn request_refresh(&self) {
+        self.stale.notify_one();
+    }
+
+    pub(crate) fn set_listening(&self, listening: bool) {
+        if self.listening.swap(listening, Ordering::Relaxed) && !listening {
+            self.request_refresh();
+        }
+    }
+
+    pub(crate) fn is_listening(&self) -> bool {
+        self.listening.load(Ordering::Relaxed)
+    }
+
+    /// Calls [`Router::tick`] while lanes pause.
+    pub(crate) async fn run_ticks(self: Arc<Self>) {
+        loop {
+            self.waiting.notified().await;
+            while self.route(|router| router.is_waiting()) {
+                tokio::time::sleep(TICK).await;
+                self.route(Router::tick);
+            }
+        }
+    }
+
+    /// Runs a task until the client is closed.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut closed = self.closed.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = task => {}
+                _ = closed.changed() => {}
+            }
+        });
+    }
+}

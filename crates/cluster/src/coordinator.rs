@@ -1,0 +1,318 @@
+//! The state machine of the NameNode: members, owners of slots, and moves.
+//!
+//! [`Coordinator::step`] handles one event and has no side effects. The NameNode carries out the effects in order, and none
+//! that follows a [`Effect::Persist`] before that is durable.
+//!
+//! ```text
+//!               register               its share has arrived            drain             no slot is left
+//!   (unknown) -----------> Joining ---------------------------> Active -------> Draining -----------------> (gone)
+//!                             \______________ drain ________________________________^  \___ stay ___> Drained
+//!                    three probes fail, in any state: dead, its slots go, empty, to the ring successors
+//! ```
+//!
+//! Invariants
+//! - only [`Coordinator::step`] assigns epochs, each slot's rise strictly, and none is published before it is durable (R1,
+//!   I3);
+//! - a slot changes its owner only by a commit of the old one, or when the old one is dead, or when there was none;
+//! - a commit names the attempt, the target with its incarnation, and the epoch of every slot, or it is void (R1);
+//! - an incarnation that was declared dead, or that has left, never returns (R9);
+//! - no member is declared dead because of silence alone: three probes have to fail.
+
+mod drain;
+mod durable_state;
+mod empty_store;
+mod event;
+mod failure_detector;
+mod member;
+mod migrations;
+mod node_losses;
+mod node_reports;
+mod placement;
+mod plan;
+mod rebalance;
+mod registration;
+mod settings;
+mod slot_table;
+mod stale_store;
+mod status;
+mod step_output;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use annulet_ring::{Epoch, Generation, NodeId, Ring, SLOT_COUNT};
+
+use crate::message::{ClusterId, ToNameNode};
+use crate::settings::Settings;
+
+pub use durable_state::{
+    DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, SlotRecord,
+    StoredMember, record_departure,
+};
+pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
+pub use node_losses::{LossTotals, NodeLoss};
+pub use rebalance::{PlannedMigration, RebalancePlan, SlotShare};
+pub use status::{DatabaseRow, DepartedRow, MigrationProgress, NodeRow, Status};
+
+use failure_detector::PendingProbes;
+use member::{HealthCheck, Member};
+use node_losses::LossHistory;
+use plan::{BootstrapState, MigrationPlan};
+use registration::IdTakeover;
+use settings::PendingSettingsChange;
+use slot_table::SlotTable;
+use stale_store::StoreRecovery;
+use status::PendingStatusRequest;
+use step_output::StepOutput;
+
+/// The largest number of members: the number of the ring's arcs grows with its square.
+pub const MEMBERS_MAX: usize = 1000;
+/// The largest weight: a member's share may be this many times that of one with weight 1.
+pub const WEIGHT_MAX: u32 = 10_000;
+/// The largest number of slots in a batch; this many are in doubt when the NameNode fails in the middle of a commit.
+/// 128, and in a simulation with few slots [`SLOTS_PER_BUSY_BATCH_MAX`].
+pub const SLOTS_PER_BATCH_MAX: usize = match SLOT_COUNT / 128 {
+    few if few < SLOTS_PER_BUSY_BATCH_MAX => SLOTS_PER_BUSY_BATCH_MAX,
+    enough => enough,
+};
+/// The largest number of slots in a batch while its source is busy: writes to them wait while they change hands, so
+/// that smaller batches affect fewer clients.
+pub const SLOTS_PER_BUSY_BATCH_MAX: usize = 32;
+/// Commands per second above which a source is busy.
+pub const BUSY_COMMANDS_PER_SECOND: u64 = 1000;
+/// Target for the bytes of a batch, estimated from the average slot of its source: less has to be repeated after a
+/// failure.
+pub const BATCH_BYTES: u64 = 16 * 1024 * 1024;
+/// The largest number of batches that one source sends at a time: one is committed, one waits for its turn, one is
+/// copied. More would cost memory for logs, and clients would wait longer for frozen slots.
+pub const BATCHES_IN_FLIGHT_PER_SOURCE: usize = 3;
+/// The largest number of batches that one target receives at a time, from all sources together. Each needs a connection
+/// and reserved memory. Never below [`BATCHES_IN_FLIGHT_PER_SOURCE`].
+pub const BATCHES_IN_FLIGHT_PER_TARGET: usize = 8;
+const _: () = assert!(BATCHES_IN_FLIGHT_PER_TARGET >= BATCHES_IN_FLIGHT_PER_SOURCE);
+/// A move that takes longer is logged.
+pub const MIGRATION_OVERDUE_MS: u64 = 120_000;
+/// First pause after a move between two nodes was given up; it doubles with each further one.
+pub const MIGRATION_BACKOFF_FIRST_MS: u64 = 1000;
+/// Longest pause after a move between two nodes was given up.
+pub const MIGRATION_BACKOFF_MAX_MS: u64 = 60_000;
+/// Longest pause of moves during a drain, which may have little time.
+pub const DRAIN_BACKOFF_MAX_MS: u64 = 4 * MIGRATION_BACKOFF_FIRST_MS;
+/// A linked member without a heartbeat for this long is suspected: that is five heartbeats.
+pub const SILENCE_MS: u64 = 1000;
+/// Pause between two trials of a member that answers probes but has no link.
+pub const RECHECK_MS: u64 = 1000;
+/// Time for members to connect to a NameNode that has started or was suspended, before any is suspected.
+pub const GRACE_MS: u64 = 1500;
+/// After a start the NameNode waits for its members at most this long. If one of them shows that the store is an old
+/// copy, members have at least this long to report what they know. Nodes find a NameNode that was away in less time.
+pub const RECOVERY_WAIT_MS: u64 = 5000;
+/// A longer pause between two ticks means that the NameNode itself was suspended.
+pub const PROCESS_STALL_MS: u64 = 1000;
+/// How long a probe may take.
+pub const PROBE_TIMEOUT_MS: u64 = 150;
+/// From the start of a probe to the start of the next one of the same trial.
+pub const PROBE_INTERVAL_MS: u64 = 150;
+/// The number of consecutive failed probes that prove a death.
+pub const PROBE_FAILURES_MAX: u32 = 3;
+/// The largest number of status requests that may wait for probes.
+pub const STATUS_REQUESTS_MAX: usize = 64;
+
+/// The options of a NameNode.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Options {
+    /// How long a new cluster waits after the first registration, so that nodes that are started together share the
+    /// slots.
+    pub formation_ms: u64,
+    /// A new cluster waits no longer when this many nodes have registered; 0: it waits the whole time.
+    pub formation_nodes: usize,
+    /// How often members send heartbeats, in milliseconds.
+    pub heartbeat_ms: u64,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { formation_ms: 1000, formation_nodes: 0, heartbeat_ms: 200 }
+    }
+}
+
+/// The identity of this NameNode and its cluster.
+#[derive(Debug, Clone, Hash)]
+struct Identity {
+    cluster_id: ClusterId,
+    generation: Generation,
+    /// Random number of this start.
+    instance: u64,
+    hash_seed: u64,
+}
+
+/// The state machine of a NameNode; see the module's documentation.
+#[derive(Debug, Clone, Hash)]
+pub struct Coordinator {
+    options: Options,
+    identity: Identity,
+    /// The topology version; rises with every published change.
+    version: u64,
+    epoch_floor: Epoch,
+    members: BTreeMap<NodeId, Member>,
+    /// The control links of members; messages on other links are ignored.
+    links: BTreeMap<LinkId, NodeId>,
+    departed: VecDeque<DepartedNode>,
+    /// New processes of members, which wait until it is known whether the old process is running.
+    takeovers: BTreeMap<NodeId, IdTakeover>,
+    slots: SlotTable,
+    /// The target owners of all slots.
+    ring: Ring,
+    bootstrap: BootstrapState,
+    plan: MigrationPlan,
+    probes: PendingProbes,
+    losses: LossHistory,
+    status_requests: Vec<PendingStatusRequest>,
+    recovery: StoreRecovery,
+    /// The settings of the whole cluster.
+    settings: Settings,
+    /// Requested changes of settings that wait until decisions are allowed.
+    pending_settings: Vec<PendingSettingsChange>,
+    /// The store was found empty: until this time it waits for nodes of its former cluster.
+    survivors_until_ms: Option<u64>,
+    last_tick_ms: u64,
+    output: StepOutput,
+}
+
+impl Coordinator {
+    /// Creates the machine for a start. `stored.generation` is that of this start, and durable; `instance` is random.
+    pub fn new(stored: DurableState, options: Options, instance: u64, now_ms: u64) -> Self {
+        let is_new = stored.slots.iter().all(|record| record.epoch == Epoch::default());
+        let awaits_members = !stored.members.is_empty();
+        let member = |stored| Member::new(stored, now_ms + GRACE_MS);
+        let mut coordinator = Self {
+            options,
+            identity: Identity {
+                cluster_id: stored.cluster_id,
+                generation: stored.generation,
+                instance,
+                hash_seed: stored.hash_seed,
+            },
+            version: stored.version,
+            epoch_floor: stored.epoch_floor,
+            members: stored.members.into_iter().map(|(id, stored)| (id, member(stored))).collect(),
+            links: BTreeMap::new(),
+            departed: stored.departed,
+            takeovers: BTreeMap::new(),
+            slots: SlotTable::new(stored.slots),
+            ring: stored.ring,
+            bootstrap: BootstrapState::new(is_new),
+            plan: MigrationPlan::default(),
+            probes: PendingProbes::default(),
+            losses: LossHistory::default(),
+            status_requests: Vec::new(),
+            recovery: StoreRecovery::new(now_ms, awaits_members),
+            settings: stored.settings,
+            pending_settings: Vec::new(),
+            survivors_until_ms: None,
+            last_tick_ms: now_ms,
+            output: StepOutput::default(),
+        };
+        coordinator.plan_migrations();
+        coordinator
+    }
+
+    /// Handles one event: changes the state and appends the effects. `now_ms` must never go back.
+    pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
+        self.detect_stall(now_ms);
+        match event {
+            Event::Tick => self.tick(now_ms),
+            Event::Registered { link, registration } => self.register(now_ms, link, registration),
+            Event::Message { link, message } => self.receive(now_ms, link, message),
+            Event::LinkLost { link } => self.lose_link(now_ms, link),
+            Event::ProbeAnswered { probe, outcome } => self.probe_answered(now_ms, probe, outcome),
+            Event::Drain { request, id, stay } => self.drain_requested(request, &id, stay),
+            Event::Rebalance { request, weights, dry_run } => {
+                self.rebalance_requested(request, &weights, dry_run)
+            }
+            Event::Status { request } => self.status_requested(request),
+        }
+        self.end_startup_wait(now_ms);
+        self.finish_recovery(now_ms);
+        if !self.are_decisions_paused() {
+            self.declare_failed_members_dead(now_ms);
+            self.conclude_takeovers(now_ms);
+        }
+        if !self.are_decisions_paused() {
+            self.finish_bootstrap(now_ms);
+            self.promote();
+            self.finish_drains();
+            self.start_migrations(now_ms);
+        }
+        self.apply_pending_settings();
+        self.finish(effects);
+    }
+
+    fn tick(&mut self, now_ms: u64) {
+        self.suspect(now_ms);
+        self.probe_takeovers(now_ms);
+        self.log_overdue_migrations(now_ms);
+    }
+
+    fn receive(&mut self, now_ms: u64, link: LinkId, message: ToNameNode) {
+        if let ToNameNode::Register(registration) = message {
+            return self.register(now_ms, link, registration);
+        }
+        // The link was replaced: its node uses another one now.
+        let Some(member) = self.links.get(&link).and_then(|id| self.members.get_mut(id)) else {
+            return;
+        };
+        member.heard_ms = Some(now_ms);
+        let node = member.node().clone();
+        match message {
+            ToNameNode::Register(_) => {}
+            ToNameNode::Heartbeat { sequence, version, load } => {
+                self.heartbeat(link, &node, sequence, version, load)
+            }
+            // Sources in doubt repeat their requests.
+            ToNameNode::Commit { .. } | ToNameNode::Abort { .. } | ToNameNode::Query { .. }
+                if self.are_decisions_paused() => {}
+            ToNameNode::Commit { attempt, target, slots } => {
+                self.commit(now_ms, link, &node, attempt, &target, &slots)
+            }
+            ToNameNode::Abort { attempt, reason, cause } => {
+                self.abort(now_ms, &node, attempt, &reason, cause)
+            }
+            ToNameNode::Query { attempt, slots } => self.query(link, &node, attempt, &slots),
+            ToNameNode::Leave { stay } => self.leave(link, &node.id, stay),
+            ToNameNode::Change { number, settings } => {
+                self.change_requested(link, number, settings)
+            }
+        }
+    }
+
+    /// Returns the topology version.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns the generation of this NameNode.
+    pub fn generation(&self) -> Generation {
+        self.identity.generation
+    }
+
+    /// Returns the id of the cluster.
+    pub fn cluster_id(&self) -> &str {
+        &self.identity.cluster_id
+    }
+
+    /// Returns the target owners of all slots.
+    pub fn ring(&self) -> &Ring {
+        &self.ring
+    }
+
+    /// Whether the node is a member that this NameNode has no link to.
+    #[cfg(test)]
+    pub(crate) fn is_unlinked(&self, node: &annulet_ring::NodeRef) -> bool {
+        self.members
+            .get(&node.id)
+            .is_some_and(|member| member.node() == node && member.link.is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,130 @@
+//! Drains: a member's slots move away, and it leaves when every other member knows where they are.
+
+use annulet_ring::NodeId;
+
+use super::{AdminReply, Coordinator, Effect, LinkId, RequestId};
+use crate::message::{MemberState, ToNode};
+
+impl Coordinator {
+    /// Handles an administrator's request. A drain that is under way or finished is not an error.
+    pub(super) fn drain_requested(&mut self, request: RequestId, id: &NodeId, stay: bool) {
+        let started = self.drain(id, stay);
+        let link = self.members.get(id).and_then(|member| member.link);
+        if let (Ok(true), Some(link)) = (&started, link) {
+            let evicts_bytes = self.evicted_by_drain(id);
+            self.send(link, ToNode::Leaving { refused: None, stay, evicts_bytes });
+        }
+        let answer = started.map(drop);
+        self.then(Effect::AdminReply { request, answer: AdminReply::Drain(answer) });
+    }
+
+    /// Handles a node's own request, which may be repeated.
+    pub(super) fn leave(&mut self, link: LinkId, id: &NodeId, stay: bool) {
+        let refused = self.drain(id, stay).err();
+        let finished =
+            self.members.get(id).is_some_and(|member| member.info.state == MemberState::Drained);
+        let evicts_bytes = if refused.is_none() { self.evicted_by_drain(id) } else { 0 };
+        self.send(link, ToNode::Leaving { refused, stay, evicts_bytes });
+        if finished {
+            self.send(link, ToNode::Drained);
+        }
+    }
+
+    /// Starts a drain; `false` when it is under way or finished already.
+    fn drain(&mut self, id: &NodeId, stay: bool) -> Result<bool, String> {
+        if let Some(reason) = self.stale_store_reason() {
+            return Err(reason);
+        }
+        let others = self.members.iter().any(|(other, member)| other != id && member.has_share());
+        let Some(member) = self.members.get_mut(id) else {
+            return Err(format!("there is no node {id}; \"annulet nodes\" lists them"));
+        };
+        match member.info.state {
+            MemberState::Draining | MemberState::Drained if member.stay == stay => {
+                return Ok(false);
+            }
+            MemberState::Joining | MemberState::Active if !others => {
+                return Err(format!(
+                    "{id} is the last DataNode: its keys would have nowhere to go; start another one first"
+                ));
+            }
+            MemberState::Joining
+            | MemberState::Active
+            | MemberState::Draining
+            | MemberState::Drained => {}
+        }
+        member.info.state = MemberState::Draining;
+        member.stay = stay;
+        member.empty_at_version = None;
+        let info = member.info.clone();
+        self.put_member(&info, stay);
+        let (node, slots) = (&info.node, self.slots.owned(id));
+        self.log_info(match self.evicted_by_drain(id) {
+            0 => format!("{node}: drains; {slots} slots have to leave it"),
+            bytes => format!(
+                "{node}: drains; {slots} slots have to leave it, and about {} MB of keys will be evicted: the other nodes are full",
+                bytes.div_ceil(1_000_000)
+            ),
+        });
+        // Pauses after earlier failures may be longer than the time for the drain.
+        self.plan.reset_backoffs();
+        self.replan();
+        Ok(true)
+    }
+
+    /// Returns approximately how many bytes of keys will be evicted when the slots of a member move to the others in
+    /// equal shares.
+    pub(super) fn evicted_by_drain(&self, id: &NodeId) -> u64 {
+        let Some(leaving) = self.members.get(id) else { return 0 };
+        let others =
+            self.members.iter().filter(|(other, member)| *other != id && member.has_share());
+        let share = leaving.load.used_bytes / others.clone().count().max(1) as u64;
+        let missing = |free: Option<u64>| free.map_or(0, |free| share.saturating_sub(free));
+        others.map(|(_, member)| missing(member.load.free_bytes)).sum()
+    }
+
+    /// Lets members leave that own no slots any more, as soon as every other connected member has applied the
+    /// configuration that says so: after that no one asks them for a key.
+    pub(super) fn finish_drains(&mut self) {
+        let version = self.version + u64::from(self.output.is_topology_change());
+        let mut emptied = Vec::new();
+        for (id, member) in &mut self.members {
+            let is_empty = self.slots.owned(id) == 0 && !self.plan.touches(id);
+            if member.info.state == MemberState::Draining && is_empty {
+                emptied.push((id.clone(), *member.empty_at_version.get_or_insert(version)));
+            }
+        }
+        for (id, version) in emptied {
+            let mut others = self
+                .members
+                .iter()
+                .filter(|(other, member)| **other != id && member.link.is_some());
+            if others.all(|(_, member)| member.acknowledged >= version) {
+                self.finish_drain(&id);
+            }
+        }
+    }
+
+    fn finish_drain(&mut self, id: &NodeId) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        // Without a link it gets no message; it returns, or is declared dead.
+        let Some(link) = member.link else { return };
+        if !member.stay && member.load.serves_clients {
+            // It needs the topology to answer their last commands.
+            return;
+        }
+        let node = member.node().clone();
+        if member.stay {
+            member.info.state = MemberState::Drained;
+            let info = member.info.clone();
+            self.put_member(&info, true);
+            self.log_info(format!("{node}: drained; it stays without slots"));
+        } else {
+            self.members.remove(id);
+            self.links.remove(&link);
+            self.remove_member(&node, false);
+            self.log_info(format!("{node}: drained; it is no member any more"));
+        }
+        self.send(link, ToNode::Drained);
+    }
+}

@@ -1,0 +1,196 @@
+//! The durable state of the NameNode, and the decisions that change it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+
+use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
+use serde::{Deserialize, Serialize};
+
+use crate::message::{AttemptId, ClusterId, MemberInfo};
+use crate::settings::Settings;
+
+/// The largest number of former members that are stored.
+pub const DEPARTED_NODES_MAX: usize = 1024;
+
+/// The durable record of one slot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SlotRecord {
+    /// Rises with every decision about the slot; 0 before the first one.
+    pub epoch: Epoch,
+    /// The owner.
+    pub owner: Option<NodeRef>,
+    /// The attempt whose commit made this node the owner, if one did. An abort of a later move does not change it: the
+    /// owner may not have received its own commit yet, and keeps what it has learned under this attempt only.
+    pub attempt: Option<AttemptId>,
+    /// The epoch at which the slot was last given to a node without a copy.
+    #[serde(default)]
+    pub began: Epoch,
+}
+
+/// The durable record of one member.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StoredMember {
+    /// The node's published data.
+    pub info: MemberInfo,
+    /// Whether the node stays a member without slots after a drain.
+    pub stay: bool,
+}
+
+/// An incarnation that may not become a member again.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DepartedNode {
+    /// The node's id and incarnation.
+    pub node: NodeRef,
+    /// Whether the node was declared dead; else it left after a drain.
+    pub dead: bool,
+}
+
+/// One change of the stored state. A group of them is applied as a whole or not at all.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Decision {
+    /// The identity of the cluster; stored once, when the store is new.
+    Identity {
+        /// The cluster.
+        cluster_id: ClusterId,
+        /// Seed of the key hash on all nodes.
+        hash_seed: u64,
+    },
+    /// The generation of a NameNode that has started.
+    Generation(Generation),
+    /// The topology version after all decisions so far.
+    Version(u64),
+    /// A new record for slots whose epoch is `expected`; another epoch is a conflict.
+    Slots {
+        /// The slots.
+        slots: SlotSet,
+        /// The slots' epoch before the decision.
+        expected: Epoch,
+        /// The slots' new record.
+        record: SlotRecord,
+    },
+    /// A new or changed member.
+    MemberPut(StoredMember),
+    /// Removes a member.
+    MemberGone(NodeId),
+    /// An incarnation that may not return.
+    Departed(DepartedNode),
+    /// The target of the plan.
+    Ring(Ring),
+    /// Epochs up to this one may not be issued any more.
+    EpochFloor(Epoch),
+    /// All settings of the whole cluster.
+    Settings(Settings),
+}
+
+/// The error for a decision that does not fit the stored state: another process has written to the store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EpochConflict {
+    /// The slot.
+    pub slot: Slot,
+    /// The epoch that the decision requires.
+    pub expected: Epoch,
+    /// The stored epoch.
+    pub found: Epoch,
+}
+
+impl fmt::Display for EpochConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { slot, expected, found } = self;
+        write!(
+            f,
+            "slot {slot} is stored at epoch {found}, not {expected}; does another NameNode use the same store?"
+        )
+    }
+}
+
+impl std::error::Error for EpochConflict {}
+
+/// The whole stored state. A [`super::Coordinator`] is created from it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct DurableState {
+    /// The cluster.
+    pub cluster_id: ClusterId,
+    /// Seed of the key hash on all nodes.
+    pub hash_seed: u64,
+    /// The generation of the NameNode that started last.
+    pub generation: Generation,
+    /// The topology version.
+    pub version: u64,
+    /// Epochs up to this one may not be issued.
+    pub epoch_floor: Epoch,
+    /// The target of the plan.
+    pub ring: Ring,
+    /// The members.
+    pub members: BTreeMap<NodeId, StoredMember>,
+    /// Incarnations that may not return, the latest last.
+    pub departed: VecDeque<DepartedNode>,
+    /// One record for each slot.
+    pub slots: SlotMap<SlotRecord>,
+    /// The settings of the whole cluster.
+    pub settings: Settings,
+}
+
+impl Default for DurableState {
+    /// Returns the state of a new store: no identity, no member, slots without owners.
+    fn default() -> Self {
+        Self {
+            cluster_id: ClusterId::new(),
+            hash_seed: 0,
+            generation: Generation::default(),
+            version: 0,
+            epoch_floor: Epoch::default(),
+            ring: Ring::new(),
+            members: BTreeMap::new(),
+            departed: VecDeque::new(),
+            slots: SlotMap::filled(SlotRecord::default()),
+            settings: Settings::default(),
+        }
+    }
+}
+
+impl DurableState {
+    /// Applies a decision.
+    ///
+    /// # Errors
+    /// When a slot is at another epoch than the decision requires; nothing is changed then.
+    pub fn apply(&mut self, decision: &Decision) -> Result<(), EpochConflict> {
+        match decision {
+            Decision::Identity { cluster_id, hash_seed } => {
+                self.cluster_id.clone_from(cluster_id);
+                self.hash_seed = *hash_seed;
+            }
+            Decision::Generation(generation) => self.generation = *generation,
+            Decision::Version(version) => self.version = *version,
+            Decision::Slots { slots, expected, record } => {
+                for slot in slots.iter() {
+                    let found = self.slots[slot].epoch;
+                    if found != *expected {
+                        return Err(EpochConflict { slot, expected: *expected, found });
+                    }
+                }
+                for slot in slots.iter() {
+                    self.slots[slot] = record.clone();
+                }
+            }
+            Decision::MemberPut(member) => {
+                self.members.insert(member.info.node.id.clone(), member.clone());
+            }
+            Decision::MemberGone(id) => {
+                self.members.remove(id);
+            }
+            Decision::Departed(departed) => record_departure(&mut self.departed, departed.clone()),
+            Decision::Ring(ring) => self.ring = ring.clone(),
+            Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
+            Decision::Settings(settings) => self.settings.clone_from(settings),
+        }
+        Ok(())
+    }
+}
+
+/// Adds a former member to the list, and removes the oldest beyond [`DEPARTED_NODES_MAX`].
+pub fn record_departure(list: &mut VecDeque<DepartedNode>, departed: DepartedNode) {
+    list.push_back(departed);
+    while list.len() > DEPARTED_NODES_MAX {
+        list.pop_front();
+    }
+}

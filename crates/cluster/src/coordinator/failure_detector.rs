@@ -1,0 +1,248 @@
+//! Detects dead members by heartbeats and three probes, and handles their death.
+
+use std::collections::BTreeMap;
+
+use annulet_ring::{NodeId, NodeRef, without_crashed};
+
+use super::{
+    Coordinator, Effect, GRACE_MS, HealthCheck, LinkId, PROCESS_STALL_MS, ProbeId, ProbeOutcome,
+    RECHECK_MS,
+};
+use crate::message::{Load, ToNode};
+
+/// Probes that are under way.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct PendingProbes {
+    sent: u64,
+    under_way: BTreeMap<ProbeId, (ProbePurpose, NodeRef)>,
+    /// Whether so few members are heard that none is declared dead.
+    pub(super) is_partitioned: bool,
+}
+
+/// The reason for a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum ProbePurpose {
+    /// The member was silent for a while.
+    Suspicion,
+    /// Another process wants to use the member's id.
+    IdTakeover,
+    /// An administrator has asked for the status.
+    Status,
+}
+
+impl Coordinator {
+    pub(super) fn heartbeat(
+        &mut self,
+        link: LinkId,
+        node: &NodeRef,
+        sequence: u64,
+        version: u64,
+        load: Load,
+    ) {
+        if let Some(member) = self.members.get_mut(&node.id) {
+            member.acknowledged = version;
+            member.load = load;
+            member.health_check = None;
+            member.absence_noted = false;
+        }
+        self.send(link, ToNode::Grant { sequence });
+    }
+
+    pub(super) fn lose_link(&mut self, now_ms: u64, link: LinkId) {
+        self.forget_takeover(link);
+        let Some(id) = self.links.remove(&link) else { return };
+        let Some(member) = self.members.get_mut(&id) else { return };
+        member.link = None;
+        member.trusted_until_ms = member.trusted_until_ms.max(now_ms);
+        let node = member.node().clone();
+        self.log_info(format!("{node}: its link is lost"));
+        self.suspect(now_ms);
+    }
+
+    /// Starts trials of silent members, and sends the probes that are due.
+    pub(super) fn suspect(&mut self, now_ms: u64) {
+        self.last_tick_ms = now_ms;
+        let mut suspects = Vec::new();
+        let mut due = Vec::new();
+        for (id, member) in &mut self.members {
+            if member.is_connected(now_ms) {
+                member.health_check = None;
+                continue;
+            }
+            // While another process wants to use its id, that probe decides.
+            if self.takeovers.contains_key(id) || now_ms < member.trusted_until_ms {
+                continue;
+            }
+            if member.health_check.is_none() {
+                member.health_check = Some(HealthCheck::new(now_ms));
+                if !member.absence_noted {
+                    suspects.push(member.node().clone());
+                }
+            }
+            if member
+                .health_check
+                .as_mut()
+                .is_some_and(|health_check| health_check.take_probe(now_ms))
+            {
+                due.push((member.info.addresses.peer.clone(), member.node().clone()));
+            }
+        }
+        for node in suspects {
+            self.log_info(format!("{node}: not heard; probing it"));
+        }
+        for (address, node) in due {
+            self.probe(ProbePurpose::Suspicion, address, node);
+        }
+    }
+
+    /// Detects that this NameNode itself was suspended. It heard no member meanwhile, and probes timed out: all trials
+    /// start over, before waiting events are handled.
+    pub(super) fn detect_stall(&mut self, now_ms: u64) {
+        if now_ms <= self.last_tick_ms + PROCESS_STALL_MS {
+            return;
+        }
+        self.log_info(format!(
+            "no time passed here for {} ms; suspicion starts over",
+            now_ms - self.last_tick_ms
+        ));
+        self.reset_failure_detector(now_ms);
+        self.last_tick_ms = now_ms;
+    }
+
+    fn reset_failure_detector(&mut self, now_ms: u64) {
+        for member in self.members.values_mut() {
+            member.heard_ms = member.heard_ms.map(|_| now_ms);
+            member.trusted_until_ms = now_ms + GRACE_MS;
+            member.health_check = None;
+        }
+    }
+
+    pub(super) fn probe(
+        &mut self,
+        purpose: ProbePurpose,
+        address: String,
+        expected: NodeRef,
+    ) -> ProbeId {
+        self.probes.sent += 1;
+        let probe = ProbeId(self.probes.sent);
+        self.probes.under_way.insert(probe, (purpose, expected.clone()));
+        self.then(Effect::Probe { probe, address, expected });
+        probe
+    }
+
+    pub(super) fn probe_answered(&mut self, now_ms: u64, probe: ProbeId, outcome: ProbeOutcome) {
+        let Some((purpose, node)) = self.probes.under_way.remove(&probe) else { return };
+        let lives = matches!(&outcome, ProbeOutcome::Alive(found) if *found == node);
+        match purpose {
+            ProbePurpose::Suspicion if lives => self.clear_suspicion(now_ms, &node),
+            ProbePurpose::Suspicion => {
+                let member = self.members.get_mut(&node.id).filter(|member| *member.node() == node);
+                if let Some(health_check) = member.and_then(|member| member.health_check.as_mut()) {
+                    health_check.fail(outcome);
+                }
+            }
+            ProbePurpose::IdTakeover => self.takeover_probed(&node, lives, outcome),
+            ProbePurpose::Status => self.status_probed(probe, &node, lives),
+        }
+    }
+
+    fn clear_suspicion(&mut self, now_ms: u64, node: &NodeRef) {
+        let member = self.members.get_mut(&node.id).filter(|member| member.node() == node);
+        let Some(member) = member else { return };
+        if member.health_check.take().is_none() {
+            return;
+        }
+        member.answered_ms = Some(now_ms);
+        member.trusted_until_ms = now_ms + RECHECK_MS;
+        if !std::mem::replace(&mut member.absence_noted, true) {
+            self.log_info(format!("{node}: answers the probe; it lives, but is not connected"));
+        }
+    }
+
+    /// Returns the trial of a member if it has failed, whether it may be declared dead or not.
+    fn failed_health_check(&self, id: &NodeId) -> Option<&HealthCheck> {
+        match self.takeovers.get(id) {
+            Some(takeover) => takeover.is_predecessor_dead().then_some(&takeover.health_check),
+            None => self
+                .members
+                .get(id)?
+                .health_check
+                .as_ref()
+                .filter(|health_check| health_check.is_over()),
+        }
+    }
+
+    /// Whether a member has failed a whole trial.
+    pub(super) fn is_lost(&self, id: &NodeId) -> bool {
+        self.failed_health_check(id).is_some()
+    }
+
+    /// Whether a member is certainly dead: its port is closed, or another process uses it.
+    pub(super) fn is_gone(&self, id: &NodeId) -> bool {
+        self.failed_health_check(id).is_some_and(HealthCheck::has_proof)
+    }
+
+    /// Declares members dead that have failed their trials, unless this NameNode may be the one that is cut off.
+    pub(super) fn declare_failed_members_dead(&mut self, now_ms: u64) {
+        let mut condemned = Vec::new();
+        let mut silent = Vec::new();
+        let mut is_partitioned = false;
+        for (id, member) in &self.members {
+            let over = member.health_check.as_ref().filter(|health_check| health_check.is_over());
+            let Some(health_check) = over.filter(|_| !self.takeovers.contains_key(id)) else {
+                continue;
+            };
+            let sentences = if health_check.has_proof() { &mut condemned } else { &mut silent };
+            sentences.push((id.clone(), health_check.reason()));
+            is_partitioned |=
+                !health_check.has_proof() && !self.reaches_half_since(health_check.began_ms);
+        }
+        let was_cut_off = std::mem::replace(&mut self.probes.is_partitioned, is_partitioned);
+        match (was_cut_off, is_partitioned) {
+            (false, false) => condemned.append(&mut silent),
+            (false, true) => self.log_info(
+                "more than half of the members are silent at once: this NameNode may be cut off, so none of them is declared dead"
+                    .to_owned(),
+            ),
+            (true, false) => {
+                self.log_info("at least half of the members are heard again; suspicion starts over".to_owned());
+                self.reset_failure_detector(now_ms);
+            }
+            (true, true) => {}
+        }
+        for (id, reason) in condemned {
+            self.declare_dead(&id, &reason);
+        }
+    }
+
+    /// Whether at least half of the members were heard since a trial began, which is long enough for a heartbeat of
+    /// each. Silent members without slots do not count: they may have left since an old copy of the store was made.
+    fn reaches_half_since(&self, began_ms: u64) -> bool {
+        let (reached, silent): (Vec<_>, Vec<_>) =
+            self.members.iter().partition(|(_, member)| member.is_reached_since(began_ms));
+        let silent_owners = silent.iter().filter(|(id, _)| self.slots.owned(id) > 0).count();
+        reached.len() >= silent_owners
+    }
+
+    /// Declares a member dead. Its slots go, empty, to the ring successors at once, its moves are void, and a rebalance
+    /// is planned.
+    fn declare_dead(&mut self, id: &NodeId, reason: &str) {
+        let Some(member) = self.members.remove(id) else { return };
+        let node = member.node().clone();
+        if let Some(link) = member.link {
+            self.links.remove(&link);
+            self.then(Effect::CloseLink(link));
+        }
+        self.remove_member(&node, true);
+        self.abort_migrations_of(&node);
+        let slots = self.slots.slots_of(Some(&node));
+        let text = format!(
+            "{node}: dead: {reason}; its {} slots go, empty, to their ring successors",
+            slots.len()
+        );
+        self.record_death(text, &member, slots.len());
+        self.set_ring(without_crashed(&self.ring, id));
+        self.assign(&slots);
+        self.replan();
+    }
+}

@@ -1,0 +1,144 @@
+//! A member as the NameNode knows it: its published data, and its connection.
+
+use annulet_ring::NodeRef;
+
+use super::{
+    LinkId, PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, SILENCE_MS, StoredMember,
+};
+use crate::message::{Load, MemberInfo, MemberState};
+
+/// A member of the cluster, as the NameNode sees it.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Member {
+    pub(super) info: MemberInfo,
+    /// Whether the node stays a member without slots after a drain.
+    pub(super) stay: bool,
+    pub(super) link: Option<LinkId>,
+    /// When the node last registered or sent a heartbeat; `None` if never since this NameNode started.
+    pub(super) heard_ms: Option<u64>,
+    /// When the node last answered a probe of a trial.
+    pub(super) answered_ms: Option<u64>,
+    pub(super) load: Load,
+    /// The topology version that the node has applied.
+    pub(super) acknowledged: u64,
+    /// The time until which the node is not suspected although it is not connected.
+    pub(super) trusted_until_ms: u64,
+    /// The probes that decide whether the node is running, while there is doubt.
+    pub(super) health_check: Option<HealthCheck>,
+    /// Whether the log already says that the node is running but not connected.
+    pub(super) absence_noted: bool,
+    /// The topology version at which a node that drains had no slots any more.
+    pub(super) empty_at_version: Option<u64>,
+}
+
+impl Member {
+    pub(super) fn new(stored: StoredMember, trusted_until_ms: u64) -> Self {
+        Self {
+            info: stored.info,
+            stay: stored.stay,
+            link: None,
+            heard_ms: None,
+            answered_ms: None,
+            // Treated as busy until its first heartbeat, so that a restart of the NameNode does not disturb its
+            // clients.
+            load: Load { commands_per_second: u64::MAX, ..Load::default() },
+            acknowledged: 0,
+            trusted_until_ms,
+            health_check: None,
+            absence_noted: false,
+            empty_at_version: None,
+        }
+    }
+
+    pub(super) fn node(&self) -> &NodeRef {
+        &self.info.node
+    }
+
+    /// Whether the node should have a share of the slots.
+    pub(super) fn has_share(&self) -> bool {
+        match self.info.state {
+            MemberState::Joining | MemberState::Active => true,
+            MemberState::Draining | MemberState::Drained => false,
+        }
+    }
+
+    /// Whether the node has a link and a recent heartbeat.
+    pub(super) fn is_connected(&self, now_ms: u64) -> bool {
+        self.link.is_some() && self.heard_ms.is_some_and(|heard_ms| now_ms < heard_ms + SILENCE_MS)
+    }
+
+    /// Whether the node has been heard since then, or a probe has reached its machine.
+    pub(super) fn is_reached_since(&self, since_ms: u64) -> bool {
+        let later = |then_ms: Option<u64>| then_ms.is_some_and(|then_ms| then_ms >= since_ms);
+        let reached = self.health_check.as_ref().is_some_and(HealthCheck::has_proof);
+        later(self.heard_ms) || later(self.answered_ms) || reached
+    }
+
+    /// Whether the node may take part in a new move.
+    pub(super) fn can_migrate(&self) -> bool {
+        self.link.is_some() && self.health_check.is_none()
+    }
+}
+
+/// Consecutive probes that decide whether a process is running; it fails after [`PROBE_FAILURES_MAX`]. Until the member
+/// is declared dead, probes continue, and a late answer still counts.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct HealthCheck {
+    pub(super) began_ms: u64,
+    failures: u32,
+    /// The outcome of the latest probe.
+    latest: ProbeOutcome,
+    waiting: bool,
+    next_ms: u64,
+}
+
+impl HealthCheck {
+    /// Creates a trial whose first probe is due now.
+    pub(super) fn new(now_ms: u64) -> Self {
+        let latest = ProbeOutcome::Silent;
+        Self { began_ms: now_ms, failures: 0, latest, waiting: false, next_ms: now_ms }
+    }
+
+    /// Returns whether to send a probe now, and counts it as sent.
+    pub(super) fn take_probe(&mut self, now_ms: u64) -> bool {
+        let due = !self.waiting && now_ms >= self.next_ms;
+        if due {
+            self.waiting = true;
+            self.next_ms = now_ms + PROBE_INTERVAL_MS;
+        }
+        due
+    }
+
+    /// Notes that the process did not answer a probe.
+    pub(super) fn fail(&mut self, found: ProbeOutcome) {
+        self.waiting = false;
+        self.failures = PROBE_FAILURES_MAX.min(self.failures + 1);
+        self.latest = found;
+    }
+
+    /// Whether enough probes have failed.
+    pub(super) fn is_over(&self) -> bool {
+        self.failures >= PROBE_FAILURES_MAX
+    }
+
+    /// Whether another process has the address.
+    pub(super) fn found_another(&self) -> bool {
+        matches!(self.latest, ProbeOutcome::Alive(_))
+    }
+
+    /// Whether the last probe proved the death, instead of finding only silence.
+    pub(super) fn has_proof(&self) -> bool {
+        self.latest != ProbeOutcome::Silent
+    }
+
+    /// Returns the reason for declaring a death.
+    pub(super) fn reason(&self) -> String {
+        match &self.latest {
+            ProbeOutcome::Alive(other) => format!("{other} answers at its address"),
+            ProbeOutcome::Refused => {
+                format!("{PROBE_FAILURES_MAX} probes failed, nobody listens at its address")
+            }
+            ProbeOutcome::Silent => format!("{PROBE_FAILURES_MAX} probes failed"),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Records which members have died since the NameNode started, and what was lost with them.
+
+use std::collections::VecDeque;
+use std::hash::{Hash, Hasher};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Coordinator, Member};
+
+/// The largest number of losses that the status shows.
+const LOSSES_MAX: usize = 10;
+/// How long the status shows a loss, in seconds.
+const LOSS_SHOWN_S: u64 = 24 * 60 * 60;
+
+/// The death of a member, as `STATUS` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeLoss {
+    /// The id of the node, which another process may have by now.
+    pub node: String,
+    /// Seconds since the node was declared dead.
+    pub seconds_ago: u64,
+    /// Number of slots that became empty.
+    pub slots: usize,
+    /// Keys of both keyspaces in the node's last heartbeat; `None` if it died before it reached this NameNode.
+    pub keys: Option<u64>,
+    /// The unsharded databases that had keys in the node's last heartbeat.
+    pub databases: Vec<u8>,
+}
+
+/// Sums of all losses since the NameNode started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LossTotals {
+    /// Number of members that were declared dead.
+    pub dead_nodes: u64,
+    /// Number of keys in their last heartbeats.
+    pub lost_keys: u64,
+}
+
+#[derive(Debug, Clone)]
+struct LossRecord {
+    at_ms: u64,
+    loss: NodeLoss,
+}
+
+/// The latest losses, newest first, and the sums of all.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LossHistory {
+    latest: VecDeque<LossRecord>,
+    totals: LossTotals,
+}
+
+/// No decision depends on the history, so the model check need not tell states apart by it.
+impl Hash for LossHistory {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+impl Coordinator {
+    /// Records the death of a member that owned `slots` slots. Logs `text`, as a warning if keys are lost.
+    pub(super) fn record_death(&mut self, text: String, member: &Member, slots: usize) {
+        let keys = if slots > 0 { member.load.keys } else { 0 };
+        match keys {
+            0 => self.log_info(text),
+            _ => self.log_warning(format!("{text}; {keys} keys are lost")),
+        }
+        let databases = member.load.databases.iter().filter(|it| it.keys > 0 && slots > 0);
+        let loss = NodeLoss {
+            node: member.node().id.to_string(),
+            seconds_ago: 0,
+            slots,
+            keys: member.heard_ms.map(|_| keys),
+            databases: databases.map(|database| database.db).collect(),
+        };
+        let LossHistory { latest, totals } = &mut self.losses;
+        latest.push_front(LossRecord { at_ms: self.last_tick_ms, loss });
+        latest.truncate(LOSSES_MAX);
+        totals.dead_nodes += 1;
+        totals.lost_keys = totals.lost_keys.saturating_add(keys);
+    }
+
+    /// Returns the losses of the last day, newest first.
+    pub(super) fn recent_losses(&self) -> Vec<NodeLoss> {
+        let aged = self.losses.latest.iter().map(|record| NodeLoss {
+            seconds_ago: self.last_tick_ms.saturating_sub(record.at_ms) / 1000,
+            ..record.loss.clone()
+        });
+        aged.filter(|loss| loss.seconds_ago < LOSS_SHOWN_S).collect()
+    }
+
+    /// Returns the sums of all losses since this NameNode started.
+    pub fn loss_totals(&self) -> LossTotals {
+        self.losses.totals
+    }
+}

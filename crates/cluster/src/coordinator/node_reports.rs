@@ -1,0 +1,95 @@
+//! Compares registrations with the store, and learns from them if the store is an old copy (R10).
+
+use super::{Coordinator, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember};
+use crate::message::{MemberInfo, Registration, SlotsConfig};
+
+impl Coordinator {
+    /// Returns a part of the registration that this store's NameNode has never decided, if there is one.
+    pub(super) fn stale_store_evidence(&self, registration: &Registration) -> Option<String> {
+        let Registration { generation_max, version, epoch_max, known, settings, .. } = registration;
+        if self.is_outranked_by(registration) {
+            return Some(format!("has obeyed generation {generation_max} of another NameNode"));
+        }
+        if *version > self.version_floor() {
+            return Some(format!("has applied version {version}"));
+        }
+        if *epoch_max > self.slots.epoch_max().max(self.epoch_floor) {
+            return Some(format!("has seen epoch {epoch_max}"));
+        }
+        if let Some(name) = self.settings.later_in(settings) {
+            return Some(format!("obeys a later value of the setting {name}"));
+        }
+        let slots = known.iter().flat_map(|part| part.slots.iter().map(|slot| (slot, part.epoch)));
+        let mut later = slots.filter(|&(slot, epoch)| epoch > self.slots.get(slot).epoch);
+        later.next().map(|(slot, epoch)| format!("knows slot {slot} at epoch {epoch}"))
+    }
+
+    /// Adopts members of a later version than that of the store, so that they are waited for and probed. Members that
+    /// are missing there stay: they answer, or fail their trials.
+    pub(super) fn adopt_members(&mut self, now_ms: u64, registration: &Registration) {
+        let Registration { version, members, .. } = registration;
+        if *version <= self.version.max(self.recovery.members_version) {
+            return;
+        }
+        self.recovery.members_version = *version;
+        for info in members {
+            let is_member = |id| self.members.get(id).is_some_and(|it| *it.node() == info.node);
+            let has_departed = self.departed.iter().any(|left| left.node == info.node);
+            if is_member(&info.node.id) || has_departed || self.members.len() >= MEMBERS_MAX {
+                continue;
+            }
+            self.insert_reported_member(info, now_ms + GRACE_MS);
+        }
+    }
+
+    /// Adds a member that is not in the store, and replaces one with the same id.
+    fn insert_reported_member(&mut self, info: &MemberInfo, trusted_until_ms: u64) {
+        if let Some(old) = self.members.get(&info.node.id) {
+            let (old, link) = (old.node().clone(), old.link);
+            self.remove_member(&old, true);
+            self.recovery.reporters.remove(&old.id);
+            if let Some(link) = link {
+                self.links.remove(&link);
+                self.then(Effect::CloseLink(link));
+            }
+        }
+        self.put_member(info, false);
+        let stored = StoredMember { info: info.clone(), stay: false };
+        self.members.insert(info.node.id.clone(), Member::new(stored, trusted_until_ms));
+    }
+
+    /// While decisions are missing: whether this process is, or has become, the member with its id.
+    pub(super) fn is_known_process(&mut self, now_ms: u64, registration: &Registration) -> bool {
+        let Registration { node, addresses, version, .. } = registration;
+        let Some(member) = self.members.get(&node.id) else { return *version > 0 };
+        if member.node() == node {
+            return true;
+        }
+        if member.info.addresses.peer != addresses.peer {
+            return false;
+        }
+        // Another process uses its address, so the known one is gone and has no data.
+        self.recovery.reporters.insert(node.id.clone());
+        if *version == 0 {
+            return false;
+        }
+        self.insert_reported_member(&super::registration::member_info(registration), now_ms);
+        true
+    }
+
+    pub(super) fn merge_report(&mut self, registration: &Registration) {
+        self.recovery.reporters.insert(registration.node.id.clone());
+        self.recovery.settings.learn(&registration.settings);
+        for SlotsConfig { slots, epoch, owner, attempt, began } in &registration.known {
+            for slot in slots.iter() {
+                let known = self.recovery.known.get(&slot).unwrap_or_else(|| self.slots.get(slot));
+                let speaks_for_itself = owner.as_ref() == Some(&registration.node);
+                if *epoch > known.epoch || (*epoch == known.epoch && speaks_for_itself) {
+                    let (epoch, attempt, began) = (*epoch, *attempt, *began);
+                    let record = SlotRecord { epoch, owner: owner.clone(), attempt, began };
+                    self.recovery.known.insert(slot, record);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Corrects a balanced ring so that every node has memory for the unevictable keys of its slots.
+//!
+//! Sizes come from heartbeats and may be out of date. That is safe: a target checks its memory itself, and each refusal
+//! leads to a new plan.
+
+mod bin_packing;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulet_ring::{NodeId, Ring, Slot, SlotSet, balance};
+
+use self::bin_packing::{BinPacking, NodeBin, SizedSlot};
+use super::{Coordinator, Member};
+use crate::message::{MemberState, SlotSize};
+
+/// If possible, 1/16 of a node's memory is left free, so that it still takes writes.
+const HEADROOM_SHARE: u64 = 16;
+/// A drain may be planned to exceed a limit by 1/32: a node that answers OOM is just above its own.
+const PLANNED_OVERCOMMIT_SHARE: u64 = 32;
+/// During a drain a target tolerates 1/8 above its limit: slots grow, and a copy may be laid out less tightly.
+const OVERCOMMIT_SHARE: u64 = 8;
+/// Reported sizes are cut to this many bytes, so that no sum over all slots overflows.
+const BYTES_MAX: u64 = 1 << 48;
+
+/// What the memory of the nodes means for the moves of a plan.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Placement {
+    /// Slots that move first, each in a batch of its own.
+    pub(super) large: SlotSet,
+    /// Slots for which no node has room. They move last.
+    pub(super) unplaced: SlotSet,
+    /// Nodes that have room for their new slots only after they have given others away.
+    pub(super) vacating: BTreeSet<NodeId>,
+    /// The number of slots that go elsewhere than the weights say, or stay.
+    pub(super) redirected: usize,
+    /// The most that a node has been above its limit during the present drains, in bytes.
+    excess_bytes: u64,
+}
+
+impl Coordinator {
+    /// Returns the ring for the members, with these weights instead of their own.
+    pub(super) fn place(&self, weights: &BTreeMap<NodeId, u32>) -> (Ring, Placement) {
+        let places = self.projected_ring();
+        let ring = balance(&places, &self.ring_members(weights));
+        let ring_members = self.members.iter().filter(|(_, member)| member.has_share());
+        let ids: Vec<&NodeId> = ring_members.map(|(id, _)| id).collect();
+        let items = self.sized_slots(&ids, &places, &ring, SlotSize::total_bytes);
+        let mut placement = Placement { excess_bytes: self.excess_bytes(), ..Placement::default() };
+        if items.is_empty() {
+            return (ring, placement);
+        }
+        let mut packing = self.pack(&ids, &items, placement.excess_bytes);
+        let unevictable;
+        if packing.choices.contains(&None) {
+            // As a last resort, databases lose their evictable keys.
+            unevictable = self.sized_slots(&ids, &places, &ring, |size| size.bytes.max(1));
+            packing = self.pack(&ids, &unevictable, placement.excess_bytes);
+        }
+        let mut redirected = BTreeMap::new();
+        for (item, bin) in packing.items.iter().zip(&packing.choices) {
+            placement.large.extend(item.is_large.then_some(item.slot));
+            placement.unplaced.extend(bin.is_none().then_some(item.slot));
+            // A slot without room is still offered: the sizes may be wrong.
+            let bin = bin.unwrap_or_else(|| packing.last_resort(item));
+            if bin != item.preferred {
+                redirected.insert(item.slot, ids[bin]);
+            }
+        }
+        placement.vacating = packing.vacating().map(|bin| ids[bin].clone()).collect();
+        placement.redirected = redirected.len();
+        let owner = |slot| redirected.get(&slot).copied().or_else(|| ring.owner(slot)).cloned();
+        (Ring::of_owners(owner), placement)
+    }
+
+    /// Returns the slots that need room, the largest first. Bins are indices into `ids`. `needed_bytes` gives the room
+    /// for a large slot.
+    fn sized_slots(
+        &self,
+        ids: &[&NodeId],
+        places: &Ring,
+        ring: &Ring,
+        needed_bytes: fn(&SlotSize) -> u64,
+    ) -> Vec<SizedSlot> {
+        // From all members: the new owner of a slot may not have reported it yet.
+        let large = self.members.values().flat_map(|member| &member.load.unevictable.large_slots);
+        let large: BTreeMap<Slot, SlotSize> = large.map(|size| (size.slot, *size)).collect();
+        let bin = |ring: &Ring, slot| ids.binary_search(&ring.owner(slot)?).ok();
+        let item = |slot| {
+            let owner = self.members.get(&self.slots.get(slot).owner.as_ref()?.id)?;
+            let size = large.get(&slot);
+            let bytes = size.map_or(owner.load.unevictable.slot_bytes, needed_bytes);
+            let preferred = bin(ring, slot)?;
+            // Policies may differ: a node that evicts nothing needs room for slots whose owner would evict them.
+            let needs_room = self.members[ids[preferred]].load.unevictable.slot_bytes > 0;
+            let bytes = bytes.max(u64::from(needs_room));
+            Some(SizedSlot {
+                slot,
+                bytes: (bytes > 0).then_some(bytes.min(BYTES_MAX))?,
+                total_bytes: size.map_or(bytes, SlotSize::total_bytes).min(BYTES_MAX),
+                is_large: size.is_some(),
+                current: bin(places, slot),
+                preferred,
+            })
+        };
+        let mut items: Vec<SizedSlot> = Slot::all().filter_map(item).collect();
+        items.sort_by_key(|item| std::cmp::Reverse((item.is_large, item.bytes, item.total_bytes)));
+        items
+    }
+
+    /// Packs slots with headroom if possible, else up to the limits and somewhat beyond. If that fails too, places as
+    /// many as fit.
+    fn pack<'a>(
+        &self,
+        ids: &[&NodeId],
+        items: &'a [SizedSlot],
+        excess_bytes: u64,
+    ) -> BinPacking<'a> {
+        let bins = |scale: &dyn Fn(u64) -> u64| -> Vec<NodeBin> {
+            let bin = |id: &&NodeId| NodeBin {
+                limit_bytes: scale(limit_bytes(&self.members[*id])),
+                free_bytes: self.members[*id].load.free_bytes.unwrap_or(u64::MAX),
+                is_refusing: self.plan.is_refusing(self.last_tick_ms, id),
+            };
+            ids.iter().map(bin).collect()
+        };
+        let roomy = bins(&|limit| limit - limit / HEADROOM_SHARE);
+        if items.iter().all(|item| item.current.is_some()) {
+            return BinPacking::greedy(items, &roomy);
+        }
+        let full = bins(&|limit| limit + limit / PLANNED_OVERCOMMIT_SHARE);
+        let overfull =
+            bins(&|limit| limit + limit / PLANNED_OVERCOMMIT_SHARE + excess_bytes.min(limit));
+        let complete = [&roomy, &full, &overfull]
+            .into_iter()
+            .find_map(|bins| BinPacking::complete(items, bins));
+        complete.unwrap_or_else(|| BinPacking::greedy(items, &overfull))
+    }
+
+    /// Returns the most that a node has been above its limit during the present drains, in bytes. A node of the same size
+    /// can hold as much.
+    fn excess_bytes(&self) -> u64 {
+        let excess = |member: &Member| {
+            let recovery = &member.load.unevictable;
+            let slots = self.slots.owned(&member.node().id) as u64;
+            let large = recovery.large_slots.iter().map(|size| size.bytes);
+            let bytes = large.fold(recovery.slot_bytes.saturating_mul(slots), u64::saturating_add);
+            bytes.saturating_sub(limit_bytes(member)).max(self.plan.placement.excess_bytes)
+        };
+        let draining = self.members.values().filter(|it| it.info.state == MemberState::Draining);
+        draining.map(excess).max().unwrap_or(0)
+    }
+
+    /// Returns by how many bytes `target` may exceed its limit for `slots` of `source`: only in a drain that can succeed,
+    /// or whose keys would be lost otherwise.
+    pub(super) fn overcommit_bytes(
+        &self,
+        source: &Member,
+        target: &Member,
+        slots: &SlotSet,
+    ) -> u64 {
+        let placement = &self.plan.placement;
+        let helps = placement.unplaced.is_empty() || source.load.is_stopping;
+        let limit = target.load.unevictable.limit_bytes.min(BYTES_MAX);
+        // The target reserves a whole database, since it can evict from it only after the migration.
+        let large = source.load.unevictable.large_slots.iter();
+        let moving = large.filter(|size| slots.contains(size.slot));
+        let evictable = moving.map(|size| size.evictable_bytes).fold(0, u64::saturating_add);
+        match source.info.state == MemberState::Draining && helps {
+            true => {
+                limit / OVERCOMMIT_SHARE
+                    + placement.excess_bytes.min(limit)
+                    + evictable.min(BYTES_MAX)
+            }
+            false => 0,
+        }
+    }
+}
+
+/// Returns a member's room for unevictable keys, in bytes. One that has not reported it is expected to take anything.
+fn limit_bytes(member: &Member) -> u64 {
+    let recovery = &member.load.unevictable;
+    if recovery.is_unknown() { BYTES_MAX } else { recovery.limit_bytes.min(BYTES_MAX) }
+}

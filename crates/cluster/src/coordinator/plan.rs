@@ -1,0 +1,436 @@
+//! The plan: the target ring for the members, and the difference between it and the slot table.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulet_ring::{NodeId, NodeRef, Ring, Slot, SlotSet, migrations};
+
+use super::placement::Placement;
+use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Decision, MIGRATION_BACKOFF_FIRST_MS};
+use crate::message::{AbortCause, AttemptId, MemberState, ToNode};
+
+/// A target counts as permanently full when its pause has grown to this length: after three refusals in a row.
+const FULL_BACKOFF_MS: u64 = DRAIN_BACKOFF_MAX_MS;
+
+/// The state of the first assignment of slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum BootstrapState {
+    /// No node has registered yet.
+    Empty,
+    /// Waiting for more nodes until this time.
+    WaitingUntil(u64),
+    /// The slots were assigned.
+    Done,
+}
+
+impl BootstrapState {
+    pub(super) fn new(is_new: bool) -> Self {
+        if is_new { Self::Empty } else { Self::Done }
+    }
+
+    /// Starts the waiting time, if it has not started yet.
+    pub(super) fn start(&mut self, until_ms: u64) {
+        if *self == Self::Empty {
+            *self = Self::WaitingUntil(until_ms);
+        }
+    }
+}
+
+/// Waiting moves, moves under way, and their progress.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct MigrationPlan {
+    /// Slots by source and target; no set is empty.
+    pub(super) waiting: BTreeMap<(NodeId, NodeId), SlotSet>,
+    pub(super) under_way: BTreeMap<AttemptId, MigrationBatch>,
+    /// Pairs of nodes with a move that was given up recently.
+    backoffs: BTreeMap<(NodeId, NodeId), RetryBackoff>,
+    /// Targets that recently had no memory for a batch.
+    full: BTreeMap<NodeId, RetryBackoff>,
+    /// Slots of moves that were given up, with the number of the last one. They move after all others of their pair,
+    /// one by one, and those that failed last at the end, so that a slot that cannot move does not delay others.
+    pub(super) failed_slots: BTreeMap<Slot, u64>,
+    pub(super) placement: Placement,
+    /// Number of attempts of this generation.
+    pub(super) attempts: u64,
+    /// Number of slots moved since the plan was last empty.
+    pub(super) done: usize,
+    /// Number of slots to move since then, including those that have moved.
+    pub(super) total: usize,
+}
+
+/// Slots that are moving from one node to another under one attempt.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct MigrationBatch {
+    pub(super) source: NodeRef,
+    pub(super) target: NodeRef,
+    pub(super) slots: SlotSet,
+    pub(super) started_ms: u64,
+    pub(super) overdue_noted: bool,
+}
+
+impl MigrationBatch {
+    pub(super) fn pair(&self) -> (NodeId, NodeId) {
+        (self.source.id.clone(), self.target.id.clone())
+    }
+}
+
+/// A pause of moves between two nodes, or to one node.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct RetryBackoff {
+    length_ms: u64,
+    until_ms: u64,
+    /// Why the last move was given up, escaped for printing.
+    pub(super) reason: String,
+}
+
+impl RetryBackoff {
+    /// Returns a pause twice as long as the one before. Moves that are given up during a pause failed together, and
+    /// count once.
+    fn after(before: Option<&Self>, now_ms: u64, max_ms: u64, reason: String) -> Self {
+        if let Some(backoff) = before.filter(|backoff| now_ms < backoff.until_ms) {
+            return backoff.clone();
+        }
+        let length_ms = before.map_or(MIGRATION_BACKOFF_FIRST_MS, |backoff| backoff.length_ms * 2);
+        let length_ms = length_ms.min(max_ms);
+        Self { length_ms, until_ms: now_ms + length_ms, reason }
+    }
+}
+
+impl MigrationPlan {
+    /// Removes all moves, waiting or under way.
+    pub(super) fn clear_migrations(&mut self) {
+        self.under_way.clear();
+        self.waiting.clear();
+        self.failed_slots.clear();
+    }
+
+    /// Takes the slots of the next batch of a pair, up to `slots_max`.
+    pub(super) fn take_waiting(&mut self, pair: &(NodeId, NodeId), slots_max: usize) -> SlotSet {
+        let Some(waiting) = self.waiting.get_mut(pair) else { return SlotSet::new() };
+        let Placement { large, unplaced, .. } = &self.placement;
+        let untroubled = || waiting.iter().filter(|slot| !self.failed_slots.contains_key(slot));
+        let placed = || untroubled().filter(|slot| !unplaced.contains(*slot));
+        let is_ready = |slot: &Slot| {
+            waiting.contains(*slot)
+                && !unplaced.contains(*slot)
+                && !self.failed_slots.contains_key(slot)
+        };
+        let mut slots: SlotSet = large.iter().filter(is_ready).take(1).collect();
+        if slots.is_empty() {
+            slots.extend(placed().take(slots_max));
+        }
+        if slots.is_empty() {
+            slots.extend(untroubled().filter(|slot| !large.contains(*slot)).take(slots_max));
+        }
+        if slots.is_empty() {
+            slots.extend(
+                waiting
+                    .iter()
+                    .min_by_key(|slot| (unplaced.contains(*slot), self.failed_slots.get(slot))),
+            );
+        }
+        waiting.difference_with(&slots);
+        if waiting.is_empty() {
+            self.waiting.remove(pair);
+        }
+        slots
+    }
+
+    /// Notes the slots of a move that was given up, with the pause after it. If earlier moves had failed too, the slots
+    /// are not the cause but the nodes, and are not noted.
+    pub(super) fn record_failure(&mut self, attempt: AttemptId, slots: &SlotSet, backoff_ms: u64) {
+        for slot in slots.iter() {
+            if backoff_ms <= MIGRATION_BACKOFF_FIRST_MS || self.failed_slots.contains_key(&slot) {
+                self.failed_slots.insert(slot, attempt.number);
+            }
+        }
+    }
+
+    /// Returns the number of slots that wait to be moved.
+    pub(super) fn planned(&self) -> usize {
+        self.waiting.values().map(SlotSet::len).sum()
+    }
+
+    /// Returns the number of slots that are being moved.
+    pub(super) fn moving(&self) -> usize {
+        self.under_way.values().map(|batch| batch.slots.len()).sum()
+    }
+
+    /// Whether a move to or from this node is under way.
+    pub(super) fn touches(&self, id: &NodeId) -> bool {
+        self.under_way.values().any(|batch| batch.source.id == *id || batch.target.id == *id)
+    }
+
+    /// Begins a pause after a move was given up, each time twice as long: for the pair, or for all moves to a target
+    /// that is full. Returns its duration, which is at most `max_ms`.
+    pub(super) fn backoff(
+        &mut self,
+        now_ms: u64,
+        pair: (NodeId, NodeId),
+        cause: AbortCause,
+        max_ms: u64,
+        reason: String,
+    ) -> u64 {
+        let backoff = match cause {
+            AbortCause::Other => {
+                let backoff = RetryBackoff::after(self.backoffs.get(&pair), now_ms, max_ms, reason);
+                self.backoffs.entry(pair).insert_entry(backoff).get().until_ms
+            }
+            AbortCause::TargetFull => {
+                let backoff = RetryBackoff::after(self.full.get(&pair.1), now_ms, max_ms, reason);
+                self.full.entry(pair.1).insert_entry(backoff).get().until_ms
+            }
+        };
+        backoff - now_ms
+    }
+
+    /// Whether moves between the two nodes are paused.
+    pub(super) fn is_paused(&self, now_ms: u64, pair: &(NodeId, NodeId)) -> bool {
+        let lasts = |backoff: &RetryBackoff| now_ms < backoff.until_ms;
+        self.backoffs.get(pair).is_some_and(lasts) || self.full.get(&pair.1).is_some_and(lasts)
+    }
+
+    /// Whether a target has just refused slots twice in a row for lack of memory, although the plan had room for all.
+    pub(super) fn is_refusing(&self, now_ms: u64, target: &NodeId) -> bool {
+        let lasts = |backoff: &RetryBackoff| now_ms < backoff.until_ms + FULL_BACKOFF_MS;
+        self.full
+            .get(target)
+            .is_some_and(|backoff| backoff.length_ms > MIGRATION_BACKOFF_FIRST_MS && lasts(backoff))
+            && self.placement.unplaced.is_empty()
+    }
+
+    /// Whether a node is still giving away slots to make room for those of a draining one.
+    pub(super) fn is_vacating(&self, now_ms: u64, id: &NodeId) -> bool {
+        self.placement.vacating.contains(id)
+            && (self.under_way.values().any(|batch| batch.source.id == *id)
+                || self.waiting.keys().any(|pair| pair.0 == *id && !self.is_paused(now_ms, pair)))
+    }
+
+    /// Removes the pause of a pair after a move between the two was committed.
+    pub(super) fn reset_backoff(&mut self, pair: &(NodeId, NodeId)) {
+        self.backoffs.remove(pair);
+        self.full.remove(&pair.1);
+    }
+
+    /// Removes all pauses, so that failed moves are tried again at once.
+    pub(super) fn reset_backoffs(&mut self) {
+        self.failed_slots.clear();
+        self.backoffs.clear();
+        self.full.clear();
+    }
+
+    /// Returns why a node cannot give its slots away: all of their targets have had no memory for so long that waiting
+    /// does not help.
+    pub(super) fn blocked_reason(&self, source: &NodeId) -> Option<&str> {
+        if self.under_way.values().any(|batch| batch.source.id == *source) {
+            return None;
+        }
+        let targets = self.waiting.keys().filter(|(from, _)| from == source).map(|(_, to)| to);
+        let is_full = |backoff: &&RetryBackoff| backoff.length_ms >= FULL_BACKOFF_MS;
+        let mut reason = None;
+        for target in targets {
+            reason = Some(self.full.get(target).filter(is_full)?.reason.as_str());
+        }
+        reason
+    }
+
+    /// Returns the pairs with waiting slots after a move was given up.
+    pub(super) fn blocked_pairs(&self) -> impl Iterator<Item = (&(NodeId, NodeId), &RetryBackoff)> {
+        self.waiting.keys().filter_map(|pair| {
+            Some((pair, self.full.get(&pair.1).or_else(|| self.backoffs.get(pair))?))
+        })
+    }
+}
+
+impl Coordinator {
+    /// Ends the formation of a new cluster when its time has come.
+    pub(super) fn finish_bootstrap(&mut self, now_ms: u64) {
+        let BootstrapState::WaitingUntil(until_ms) = self.bootstrap else { return };
+        let nodes = self.members.values().filter(|member| member.has_share()).count();
+        let enough = self.options.formation_nodes > 0 && nodes >= self.options.formation_nodes;
+        if now_ms < until_ms && !enough {
+            return;
+        }
+        if nodes == 0 {
+            self.bootstrap = BootstrapState::Empty;
+            return;
+        }
+        self.bootstrap = BootstrapState::Done;
+        let plural = if nodes == 1 { "" } else { "s" };
+        self.log_info(format!("the cluster is formed by {nodes} node{plural}"));
+        self.replan();
+    }
+
+    /// Computes the ring for the members, assigns slots without an owner, and plans the moves. Moves under way continue
+    /// (R14), waiting ones are replaced.
+    pub(super) fn replan(&mut self) {
+        if self.bootstrap != BootstrapState::Done || self.are_decisions_paused() {
+            return;
+        }
+        self.cancel_drains_without_target();
+        let (ring, placement) = self.place(&BTreeMap::new());
+        if placement.redirected > 0 && ring != self.ring {
+            self.log_info(format!(
+                "{} slots are not placed by the weights: the nodes for them lack memory",
+                placement.redirected
+            ));
+        }
+        self.plan.placement = placement;
+        self.set_ring(ring);
+        self.assign(&self.slots.slots_of(None));
+        self.plan_migrations();
+    }
+
+    /// Returns the members that should have slots, with these weights instead of their own.
+    pub(super) fn ring_members(
+        &self,
+        weights: &BTreeMap<NodeId, u32>,
+    ) -> Vec<annulet_ring::Member> {
+        let ring_members = self.members.iter().filter(|(_, member)| member.has_share());
+        let sharer = |(id, member): (&NodeId, &super::Member)| annulet_ring::Member {
+            id: id.clone(),
+            weight: weights.get(id).copied().unwrap_or(member.info.weight),
+        };
+        ring_members.map(sharer).collect()
+    }
+
+    /// Returns the ring as it would be after the moves under way. The next plan starts from it, so that a slot does not
+    /// move to the target of an earlier plan only to move on from there.
+    pub(super) fn projected_ring(&self) -> Ring {
+        let mut arriving: BTreeMap<Slot, &NodeId> = BTreeMap::new();
+        for batch in self.plan.under_way.values() {
+            arriving.extend(batch.slots.iter().map(|slot| (slot, &batch.target.id)));
+        }
+        Ring::of_owners(|slot| {
+            let owner = || self.slots.get(slot).owner.as_ref().map(|node| &node.id);
+            arriving.get(&slot).copied().or_else(owner).or_else(|| self.ring.owner(slot)).cloned()
+        })
+    }
+
+    pub(super) fn set_ring(&mut self, ring: Ring) {
+        if self.ring != ring {
+            self.persist(Decision::Ring(ring.clone()));
+            self.ring = ring;
+        }
+    }
+
+    /// Assigns slots, empty, to their owners on the ring, without a move.
+    pub(super) fn assign(&mut self, slots: &SlotSet) {
+        for slot in slots.iter() {
+            let member = self.ring.owner(slot).and_then(|id| self.members.get(id));
+            let owner = member.map(|member| member.node().clone());
+            if owner.is_some() || self.slots.get(slot).owner.is_some() {
+                self.assign_empty(slot, owner);
+            }
+        }
+    }
+
+    /// Computes the waiting moves: the difference between ring and slot table, without the moves under way.
+    pub(super) fn plan_migrations(&mut self) {
+        let was_idle = self.plan.done >= self.plan.total;
+        let mut busy = SlotSet::new();
+        for batch in self.plan.under_way.values() {
+            busy.union_with(&batch.slots);
+        }
+        let owner = |slot: Slot| self.slots.get(slot).owner.as_ref().map(|node| &node.id);
+        let mut waiting: BTreeMap<(&NodeId, &NodeId), SlotSet> = BTreeMap::new();
+        for step in migrations(owner, &self.ring) {
+            if let Some(from) = step.from.filter(|_| !busy.contains(step.slot)) {
+                waiting.entry((from, step.to)).or_default().insert(step.slot);
+            }
+        }
+        let waiting = waiting.into_iter();
+        self.plan.waiting =
+            waiting.map(|((from, to), slots)| ((from.clone(), to.clone()), slots)).collect();
+        if was_idle {
+            self.plan.done = 0;
+            self.plan.failed_slots.clear();
+        }
+        self.plan.total = self.plan.done + self.plan.planned() + self.plan.moving();
+        if was_idle && self.plan.total > 0 {
+            let text = format!("{} slots have to move", self.plan.total);
+            self.log_info(text);
+        }
+        let members = &self.members;
+        self.plan
+            .backoffs
+            .retain(|(from, to), _| members.contains_key(from) && members.contains_key(to));
+        self.plan.full.retain(|target, _| members.contains_key(target));
+    }
+
+    /// Makes members active whose share has arrived.
+    pub(super) fn promote(&mut self) {
+        if self.bootstrap != BootstrapState::Done {
+            return;
+        }
+        let mut promoted = Vec::new();
+        let on_the_way: BTreeSet<&NodeId> = self
+            .plan
+            .waiting
+            .keys()
+            .map(|(_, target)| target)
+            .chain(self.plan.under_way.values().map(|batch| &batch.target.id))
+            .collect();
+        for (id, member) in &mut self.members {
+            if member.info.state == MemberState::Joining && !on_the_way.contains(id) {
+                member.info.state = MemberState::Active;
+                promoted.push(member.info.clone());
+            }
+        }
+        for info in promoted {
+            self.put_member(&info, false);
+            self.log_info(format!(
+                "{}: active with {} slots",
+                info.node,
+                self.slots.owned(&info.node.id)
+            ));
+        }
+    }
+
+    /// Cancels a drain if no other node is left that could own slots, because the others have died.
+    fn cancel_drains_without_target(&mut self) {
+        if self.members.values().any(super::Member::has_share) {
+            return;
+        }
+        for id in self.draining() {
+            self.cancel_drain(&id, "no other DataNode is left that could take its keys");
+        }
+    }
+
+    /// Cancels drains whose slots no node has memory for; the keys stay where they are. A node that is stopping
+    /// would lose them, so it goes on trying.
+    pub(super) fn cancel_stuck_drains(&mut self) {
+        let stuck: Vec<(NodeId, String)> = self
+            .draining()
+            .into_iter()
+            .filter(|id| !self.members[id].load.is_stopping)
+            .filter_map(|id| Some((id.clone(), self.plan.blocked_reason(&id)?.to_owned())))
+            .collect();
+        for (id, reason) in &stuck {
+            let reason = format!("the other nodes have no memory for its keys ({reason})");
+            self.cancel_drain(id, &reason);
+        }
+        if !stuck.is_empty() {
+            self.replan();
+        }
+    }
+
+    pub(super) fn draining(&self) -> Vec<NodeId> {
+        let draining = |member: &super::Member| member.info.state == MemberState::Draining;
+        let members = self.members.iter().filter(|(_, member)| draining(member));
+        members.map(|(id, _)| id.clone()).collect()
+    }
+
+    fn cancel_drain(&mut self, id: &NodeId, reason: &str) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        member.info.state = MemberState::Active;
+        member.empty_at_version = None;
+        let stay = std::mem::take(&mut member.stay);
+        let (info, link) = (member.info.clone(), member.link);
+        self.put_member(&info, false);
+        let reason = format!("the drain of {id} is called off: {reason}");
+        self.log_warning(reason.clone());
+        if let Some(link) = link {
+            self.send(link, ToNode::Leaving { refused: Some(reason), stay, evicts_bytes: 0 });
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! A new plan on request: shows what would move, perhaps with other weights, or moves it.
+
+use std::collections::BTreeMap;
+
+use annulet_ring::{NodeId, Ring, Slot, migrations};
+use serde::{Deserialize, Serialize};
+
+use super::plan::BootstrapState;
+use super::{AdminReply, Coordinator, Effect, RequestId, WEIGHT_MAX};
+
+/// The moves of a rebalance.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RebalancePlan {
+    /// Every member, by id.
+    pub nodes: Vec<SlotShare>,
+    /// Number of slots for each source and target, including moves that are under way.
+    pub moves: Vec<PlannedMigration>,
+}
+
+/// A member's slots before and after a rebalance.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SlotShare {
+    /// The member.
+    pub id: NodeId,
+    /// The node's weight, or the new one.
+    pub weight: u32,
+    /// Number of slots that the member owns now.
+    pub slots: usize,
+    /// Number of slots that the member will own afterwards.
+    pub target: usize,
+}
+
+/// Slots that move from one member to another.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PlannedMigration {
+    /// The source.
+    pub from: NodeId,
+    /// The target.
+    pub to: NodeId,
+    /// Number of slots.
+    pub slots: usize,
+}
+
+impl Coordinator {
+    pub(super) fn rebalance_requested(
+        &mut self,
+        request: RequestId,
+        weights: &BTreeMap<NodeId, u32>,
+        dry_run: bool,
+    ) {
+        let answer = self.rebalance(weights, dry_run);
+        self.then(Effect::AdminReply { request, answer: AdminReply::Rebalance(answer) });
+    }
+
+    /// Changes weights and computes a new plan from the present owners. Moves that were given up are tried again at
+    /// once. A dry run changes nothing.
+    fn rebalance(
+        &mut self,
+        weights: &BTreeMap<NodeId, u32>,
+        dry_run: bool,
+    ) -> Result<RebalancePlan, String> {
+        if let Some(reason) = self.stale_store_reason() {
+            return Err(reason);
+        }
+        if self.bootstrap != BootstrapState::Done {
+            return Err("the cluster is still forming; every node gets its share then".to_owned());
+        }
+        for (id, weight) in weights {
+            if !self.members.contains_key(id) {
+                return Err(format!("there is no node {id}; \"annulet nodes\" lists them"));
+            }
+            if !(1..=WEIGHT_MAX).contains(weight) {
+                return Err(format!(
+                    "a weight of {weight} is out of range; choose 1 to {WEIGHT_MAX}, 100 is usual"
+                ));
+            }
+        }
+        let (ring, _) = self.place(weights);
+        let rebalance = self.changes(&ring, weights);
+        if !dry_run {
+            for (id, &weight) in weights {
+                self.set_weight(id, weight);
+            }
+            self.plan.reset_backoffs();
+            self.replan();
+        }
+        Ok(rebalance)
+    }
+
+    fn set_weight(&mut self, id: &NodeId, weight: u32) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        let before = std::mem::replace(&mut member.info.weight, weight);
+        if before != weight {
+            let (info, stay) = (member.info.clone(), member.stay);
+            self.put_member(&info, stay);
+            self.log_info(format!("{}: its weight is {weight} now, it was {before}", info.node));
+        }
+    }
+
+    /// Returns the difference between the slot table and `ring`.
+    fn changes(&self, ring: &Ring, weights: &BTreeMap<NodeId, u32>) -> RebalancePlan {
+        let shares = ring.shares();
+        let share = |(id, member): (&NodeId, &super::Member)| SlotShare {
+            id: id.clone(),
+            weight: weights.get(id).copied().unwrap_or(member.info.weight),
+            slots: self.slots.owned(id),
+            target: shares.get(id).copied().unwrap_or(0),
+        };
+        let owner = |slot: Slot| self.slots.get(slot).owner.as_ref().map(|node| &node.id);
+        let mut transfers: BTreeMap<(&NodeId, &NodeId), usize> = BTreeMap::new();
+        for step in migrations(owner, ring) {
+            if let Some(from) = step.from {
+                *transfers.entry((from, step.to)).or_default() += 1;
+            }
+        }
+        let transfer = |((from, to), slots): ((&NodeId, &NodeId), usize)| PlannedMigration {
+            from: from.clone(),
+            to: to.clone(),
+            slots,
+        };
+        RebalancePlan {
+            nodes: self.members.iter().map(share).collect(),
+            moves: transfers.into_iter().map(transfer).collect(),
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! Registration of nodes: new ones, ones that reconnect, and new processes that replace an old one.
+
+use std::net::IpAddr;
+
+use annulet_ring::{NodeId, NodeRef};
+
+use super::failure_detector::ProbePurpose;
+use super::{
+    Coordinator, Decision, Effect, HealthCheck, LinkId, MEMBERS_MAX, Member, ProbeOutcome,
+    StoredMember, WEIGHT_MAX,
+};
+use crate::message::{MemberInfo, MemberState, PROTOCOL_VERSION, Refusal, Registration, ToNode};
+
+/// Higher epochs in a registration are not valid: there would be too few left above them.
+const EPOCH_REPORTED_MAX: u64 = 1 << 62;
+
+/// A new process of a member, which waits until it is known whether the old one is running.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct IdTakeover {
+    link: LinkId,
+    registration: Registration,
+    /// The incarnation that the new process would replace.
+    old: NodeRef,
+    pub(super) health_check: HealthCheck,
+}
+
+impl IdTakeover {
+    /// Whether the old process is gone. Another process at its address proves that.
+    pub(super) fn is_predecessor_dead(&self) -> bool {
+        self.health_check.is_over() || self.health_check.found_another()
+    }
+}
+
+impl Coordinator {
+    pub(super) fn register(&mut self, now_ms: u64, link: LinkId, registration: Registration) {
+        if registration.protocol == PROTOCOL_VERSION {
+            self.adopt_cluster(&registration);
+        }
+        if let Some((refusal, reason)) = self.rejection_reason(now_ms, &registration) {
+            return self.refuse(link, &registration.node, refusal, reason);
+        }
+        if self.is_too_early(now_ms, &registration) {
+            return self.then(Effect::CloseLink(link));
+        }
+        let is_welcome = self.take_report(now_ms, link, &registration);
+        self.raise_epoch_floor(&registration);
+        if !is_welcome {
+            // It registers again later, when it may be known which process has the id.
+            return self.then(Effect::CloseLink(link));
+        }
+        let node = &registration.node;
+        let left = self.departed.iter().find(|departed| departed.node == *node);
+        match (self.members.get(&node.id), left) {
+            (_, Some(departed)) if departed.dead => {
+                let reason = format!(
+                    "{node} was declared dead and its slots were given away; restart the process, it then joins as a new one"
+                );
+                self.refuse(link, &registration.node, Refusal::DeclaredDead, reason);
+            }
+            (_, Some(_)) => self.resend_drained(link),
+            (Some(member), None) if member.node() == node => {
+                self.readmit(now_ms, link, &registration)
+            }
+            (Some(member), None) => {
+                let takeover = IdTakeover {
+                    link,
+                    old: member.node().clone(),
+                    registration,
+                    health_check: HealthCheck::new(now_ms),
+                };
+                self.begin_takeover(now_ms, takeover);
+            }
+            (None, None) => self.admit(now_ms, link, &registration),
+        }
+    }
+
+    /// Returns why the registration is not valid, whoever sends it.
+    fn rejection_reason(
+        &self,
+        now_ms: u64,
+        registration: &Registration,
+    ) -> Option<(Refusal, String)> {
+        let Registration { protocol, cluster_id, addresses, weight, generation_max, .. } =
+            registration;
+        if *protocol != PROTOCOL_VERSION {
+            let reason = format!(
+                "the node speaks version {protocol} of the control protocol and this NameNode version {PROTOCOL_VERSION}; run the same release on both"
+            );
+            return Some((Refusal::OtherProtocol, reason));
+        }
+        if let Some(theirs) =
+            cluster_id.as_ref().filter(|&theirs| *theirs != self.identity.cluster_id)
+        {
+            let reason = format!(
+                "the node belongs to cluster {theirs} and this NameNode serves cluster {}; check the NameNode's address, or restart the node to join this one",
+                self.identity.cluster_id
+            );
+            return Some((Refusal::OtherCluster, reason));
+        }
+        let ours = self.identity.generation;
+        let invalid = if self.is_superseded_by(now_ms, registration) {
+            format!(
+                "the node has obeyed generation {generation_max} of another NameNode and this one is {ours}: two NameNodes run; stop the wrong one"
+            )
+        } else if let Some(address) = [&addresses.cluster, &addresses.unsharded, &addresses.drain]
+            .into_iter()
+            .filter(|optional| !optional.is_empty())
+            .chain([&addresses.client, &addresses.peer])
+            .find(|address| !is_host_and_port(address))
+        {
+            format!("{address:?} is no address that others can use; announce host:port")
+        } else if let Some(elsewhere) = self.member_beyond_loopback(&addresses.peer) {
+            format!(
+                "it announces {}, which only its own machine can reach, and {elsewhere} is a member; use --listen or --announce with an address that the other nodes can reach",
+                addresses.peer
+            )
+        } else if !(1..=WEIGHT_MAX).contains(weight) {
+            format!("a weight of {weight} is out of range; choose 1 to {WEIGHT_MAX}, 100 is usual")
+        } else if let Some(epoch) = registration.epochs().find(|epoch| epoch.0 > EPOCH_REPORTED_MAX)
+        {
+            format!("epoch {epoch} was never issued; restart the node")
+        } else if self.members.len() >= MEMBERS_MAX
+            && !self.members.contains_key(&registration.node.id)
+        {
+            format!("the cluster has {MEMBERS_MAX} members, which is the limit; drain one first")
+        } else {
+            return None;
+        };
+        Some((Refusal::Invalid, invalid))
+    }
+
+    /// Returns the address of a member that does not use loopback, if `peer` is a loopback address.
+    fn member_beyond_loopback(&self, peer: &str) -> Option<&str> {
+        let addresses = self.members.values().map(|member| member.info.addresses.peer.as_str());
+        let mut beyond = addresses.filter(|address| is_loopback(address) == Some(false));
+        beyond.next().filter(|_| is_loopback(peer) == Some(true))
+    }
+
+    fn refuse(&mut self, link: LinkId, node: &NodeRef, refusal: Refusal, reason: String) {
+        self.log_info(format!("{node}: refused: {reason}"));
+        self.send(link, ToNode::Refused { refusal, reason });
+        self.then(Effect::CloseLink(link));
+    }
+
+    /// Notes a reported epoch above all known ones: it was issued by a NameNode whose decisions are missing here (R10).
+    fn raise_epoch_floor(&mut self, registration: &Registration) {
+        let reported = registration.epoch_max;
+        if reported > self.slots.epoch_max().max(self.epoch_floor) {
+            self.epoch_floor = reported;
+            self.persist(Decision::EpochFloor(reported));
+            self.log_info(format!(
+                "{} has seen epoch {reported}, which this NameNode's store does not know: the store is an old copy; new epochs start above it",
+                registration.node
+            ));
+        }
+    }
+
+    /// Repeats DRAINED to a node that has left and may not have received it.
+    fn resend_drained(&mut self, link: LinkId) {
+        self.welcome(link);
+        self.send(link, ToNode::Drained);
+    }
+
+    fn admit(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
+        let info = member_info(registration);
+        self.put_member(&info, false);
+        self.log_info(format!("{}: joins at {}", info.node, info.addresses.client));
+        let member = Member::new(StoredMember { info, stay: false }, now_ms);
+        self.members.insert(registration.node.id.clone(), member);
+        self.attach(now_ms, link, &registration.node);
+        self.replan();
+    }
+
+    /// Accepts a known process on a new link. Messages about its moves may have been lost with the old link: they are
+    /// aborted, which the raised epochs in its WELCOME show.
+    fn readmit(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
+        let node = &registration.node;
+        let Some(member) = self.members.get_mut(&node.id) else { return };
+        // The weight may have changed since the process started.
+        let MemberInfo { state, weight, .. } = member.info;
+        let fresh = MemberInfo { state, weight, ..member_info(registration) };
+        if member.info != fresh {
+            member.info = fresh.clone();
+            let stay = member.stay;
+            self.put_member(&fresh, stay);
+        }
+        self.abort_where(|batch| batch.source == *node);
+        self.attach(now_ms, link, node);
+        self.log_info(format!("{node}: is back"));
+        let Some(member) = self.members.get(&node.id) else { return };
+        let stay = member.stay;
+        match member.info.state {
+            MemberState::Joining | MemberState::Active => {}
+            MemberState::Draining => {
+                let evicts_bytes = self.evicted_by_drain(&node.id);
+                self.send(link, ToNode::Leaving { refused: None, stay, evicts_bytes });
+            }
+            MemberState::Drained => self.send(link, ToNode::Drained),
+        }
+        self.replan();
+    }
+
+    /// Makes `link` the link of a member and welcomes the node on it.
+    fn attach(&mut self, now_ms: u64, link: LinkId, node: &NodeRef) {
+        self.bootstrap.start(now_ms + self.options.formation_ms);
+        self.recovery.obeyed |= !self.is_store_stale();
+        let Some(member) = self.members.get_mut(&node.id) else { return };
+        member.heard_ms = Some(now_ms);
+        member.acknowledged = 0;
+        member.health_check = None;
+        member.absence_noted = false;
+        let replaced = member.link.replace(link).filter(|&old| old != link);
+        // If the connection had registered as another node, it is not that one's link any more.
+        if let Some(other) =
+            self.links.insert(link, node.id.clone()).filter(|other| *other != node.id)
+            && let Some(other) = self.members.get_mut(&other)
+        {
+            other.link = None;
+        }
+        if let Some(old) = replaced {
+            self.links.remove(&old);
+            self.then(Effect::CloseLink(old));
+        }
+        self.welcome(link);
+    }
+
+    fn begin_takeover(&mut self, now_ms: u64, takeover: IdTakeover) {
+        let id = takeover.registration.node.id.clone();
+        self.log_info(format!(
+            "{}: wants the place of {}; checking whether that process still runs",
+            takeover.registration.node, takeover.old
+        ));
+        let link = takeover.link;
+        if let Some(earlier) =
+            self.takeovers.insert(id, takeover).filter(|earlier| earlier.link != link)
+        {
+            self.then(Effect::CloseLink(earlier.link));
+        }
+        self.probe_takeovers(now_ms);
+    }
+
+    /// Sends the probes that are due to old processes of members with a new one.
+    pub(super) fn probe_takeovers(&mut self, now_ms: u64) {
+        let due: Vec<NodeRef> = self
+            .takeovers
+            .values_mut()
+            .filter_map(|takeover| {
+                takeover.health_check.take_probe(now_ms).then(|| takeover.old.clone())
+            })
+            .collect();
+        for old in due {
+            if let Some(address) =
+                self.members.get(&old.id).map(|member| member.info.addresses.peer.clone())
+            {
+                self.probe(ProbePurpose::IdTakeover, address, old);
+            }
+        }
+    }
+
+    /// Handles the outcome of a probe of the old process.
+    pub(super) fn takeover_probed(&mut self, old: &NodeRef, lives: bool, outcome: ProbeOutcome) {
+        let Some(takeover) =
+            self.takeovers.get_mut(&old.id).filter(|takeover| takeover.old == *old)
+        else {
+            return;
+        };
+        if !lives {
+            return takeover.health_check.fail(outcome);
+        }
+        let Some(IdTakeover { link, registration, .. }) = self.takeovers.remove(&old.id) else {
+            return;
+        };
+        let reason = format!(
+            "a process that lives at {} holds the id {}; choose another one with --id, or stop that process",
+            self.members
+                .get(&old.id)
+                .map_or("another address", |member| &member.info.addresses.client),
+            old.id
+        );
+        self.refuse(link, &registration.node, Refusal::IdTaken, reason);
+    }
+
+    /// Accepts new processes whose predecessors are gone.
+    pub(super) fn conclude_takeovers(&mut self, now_ms: u64) {
+        let concluded: Vec<NodeId> = self
+            .takeovers
+            .iter()
+            .filter(|(_, takeover)| takeover.is_predecessor_dead())
+            .map(|(id, _)| id.clone())
+            .collect();
+        for id in concluded {
+            let Some(IdTakeover { link, registration, old, .. }) = self.takeovers.remove(&id)
+            else {
+                continue;
+            };
+            if self.members.get(&id).is_some_and(|member| *member.node() == old) {
+                self.replace(now_ms, link, &registration);
+            } else {
+                self.register(now_ms, link, registration);
+            }
+        }
+    }
+
+    /// Replaces a dead process by the new one (R9). That takes its place on the ring and its slots, empty, under higher
+    /// epochs; no slot has to move.
+    fn replace(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
+        let Some(member) = self.members.remove(&registration.node.id) else { return };
+        let old = member.node().clone();
+        if let Some(old_link) = member.link {
+            self.links.remove(&old_link);
+            self.then(Effect::CloseLink(old_link));
+        }
+        self.remove_member(&old, true);
+        self.abort_migrations_of(&old);
+        let slots = self.slots.slots_of(Some(&old));
+        for slot in slots.iter() {
+            self.assign_empty(slot, Some(registration.node.clone()));
+        }
+        let text = format!(
+            "{old}: dead, another process took its place; its {} slots start again empty",
+            slots.len()
+        );
+        self.record_death(text, &member, slots.len());
+        self.admit(now_ms, link, registration);
+    }
+
+    /// Drops the registration that waits on a link, since the link is closed.
+    pub(super) fn forget_takeover(&mut self, link: LinkId) {
+        self.takeovers.retain(|_, takeover| takeover.link != link);
+    }
+}
+
+pub(super) fn member_info(registration: &Registration) -> MemberInfo {
+    MemberInfo {
+        node: registration.node.clone(),
+        addresses: registration.addresses.clone(),
+        state: MemberState::Joining,
+        weight: registration.weight,
+        pid: registration.pid,
+    }
+}
+
+/// Whether `host:port` is a loopback address; `None` for a name that would have to be resolved.
+fn is_loopback(address: &str) -> Option<bool> {
+    let (host, _) = address.rsplit_once(':')?;
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    if host == "localhost" { Some(true) } else { Some(ip.ok()?.to_canonical().is_loopback()) }
+}
+
+fn is_host_and_port(address: &str) -> bool {
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    let host_is_usable =
+        !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c.is_control());
+    host_is_usable && port.parse::<u16>().is_ok_and(|port| port != 0)
+}

@@ -1,0 +1,78 @@
+//! Settings of the whole cluster: a node asks for a change, the NameNode decides, and every node applies it.
+
+use std::collections::BTreeMap;
+
+use super::{Coordinator, LinkId};
+use crate::message::ToNode;
+
+/// The largest number of changes that may wait until decisions are allowed.
+const PENDING_SETTINGS_MAX: usize = 256;
+
+/// A requested change of settings.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct PendingSettingsChange {
+    link: LinkId,
+    number: u64,
+    settings: BTreeMap<String, String>,
+}
+
+impl Coordinator {
+    /// Handles a request to change settings. [`Coordinator::apply_pending_settings`] decides about it in the same step, if decisions
+    /// are allowed.
+    pub(super) fn change_requested(
+        &mut self,
+        link: LinkId,
+        number: u64,
+        settings: BTreeMap<String, String>,
+    ) {
+        if self.pending_settings.len() < PENDING_SETTINGS_MAX {
+            return self.pending_settings.push(PendingSettingsChange { link, number, settings });
+        }
+        let refused = Some("too many changes wait already".to_owned());
+        self.send(link, ToNode::Changed { number, refused });
+    }
+
+    /// Decides about requested changes. After a start they wait until it is known whether the store is an old copy; if
+    /// it is, they are refused.
+    pub(super) fn apply_pending_settings(&mut self) {
+        let stale_store_reason = self.stale_store_reason();
+        if self.pending_settings.is_empty()
+            || (self.are_decisions_paused() && stale_store_reason.is_none())
+        {
+            return;
+        }
+        for PendingSettingsChange { link, number, settings } in
+            std::mem::take(&mut self.pending_settings)
+        {
+            // A client whose node has lost its link has been told that the outcome is unknown.
+            if !self.links.contains_key(&link) {
+                continue;
+            }
+            let refused = match &stale_store_reason {
+                Some(reason) => Some(reason.clone()),
+                None => self.change(settings).err(),
+            };
+            self.send(link, ToNode::Changed { number, refused });
+        }
+    }
+
+    fn change(&mut self, settings: BTreeMap<String, String>) -> Result<(), String> {
+        let text: Vec<_> =
+            settings.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
+        self.settings.set(settings, self.version_floor() + 1)?;
+        self.publish_settings();
+        self.log_info(format!("the settings of the cluster change: {}", text.join(", ")));
+        Ok(())
+    }
+
+    /// Adopts reported settings that an old copy of the store does not have (R10). All settings count as decided now,
+    /// so that every node applies the same ones.
+    pub(super) fn recover_settings(&mut self) {
+        let known = std::mem::take(&mut self.recovery.settings);
+        self.settings.learn(&known);
+        if !self.settings.is_empty() {
+            self.settings.decide_anew(self.version_floor() + 1);
+            self.publish_settings();
+        }
+    }
+}

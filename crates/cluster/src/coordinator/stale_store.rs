@@ -1,0 +1,257 @@
+//! Restores decisions from the nodes when the NameNode's store is an old copy (R10).
+//!
+//! A store does not show that it is an old copy, and neither does a node without later decisions. So after a start
+//! nothing is decided about slots until every member has returned or failed its trial, or [`RECOVERY_WAIT_MS`] have passed.
+//!
+//! A registration shows that the store is an old copy if the node has obeyed a NameNode that started later than this
+//! one, or knows a version, an epoch or an owner that was never issued here. From then on nothing is decided and no
+//! configuration is sent; nodes serve as before. When enough members have reported what they know
+//! ([`Coordinator::finish_recovery`]), the latest decision about each slot holds again, under an epoch, a version and a generation
+//! above all that were reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Slot};
+
+use super::{Coordinator, Decision, Effect, GRACE_MS, LinkId, RECOVERY_WAIT_MS, SlotRecord};
+use crate::message::Registration;
+use crate::settings::Settings;
+
+/// Higher generations in a registration are not valid, as with epochs.
+const GENERATION_REPORTED_MAX: u64 = 1 << 62;
+
+/// More epochs than can be issued for one slot between a copy of the store and its loss: half a year with one each
+/// second.
+const EPOCHS_SKIPPED: u64 = 1 << 24;
+
+/// The reports of nodes, and whether this NameNode may rely on its own store.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct StoreRecovery {
+    started_ms: u64,
+    /// Whether this NameNode has just started, and not all members have returned.
+    awaits_members: bool,
+    /// Whether a node obeys this NameNode since its start.
+    pub(super) obeyed: bool,
+    /// While decisions are missing: the members that have reported.
+    pub(super) reporters: BTreeSet<NodeId>,
+    /// The latest reported decisions that are not in the store.
+    pub(super) known: BTreeMap<Slot, SlotRecord>,
+    /// The latest reported settings.
+    pub(super) settings: Settings,
+    /// The owners of all slots, with reported decisions. Updated with each report, since every heartbeat needs them.
+    owners: BTreeSet<NodeRef>,
+    /// When the NameNode learned that decisions are missing; `None` if none are.
+    lost_ms: Option<u64>,
+    /// The highest topology version that a node has reported.
+    version_seen: u64,
+    /// The highest version whose members were adopted from a report.
+    pub(super) members_version: u64,
+}
+
+/// Counts of the reports, while decisions are missing.
+struct ReportCounts {
+    /// Members and known owners.
+    expected: usize,
+    /// Members and known owners that have not reported and may still do so.
+    absent: usize,
+    /// Whether all absent nodes have failed their trials.
+    all_lost: bool,
+}
+
+impl StoreRecovery {
+    /// `awaits_members`: there are members that may return.
+    pub(super) fn new(now_ms: u64, awaits_members: bool) -> Self {
+        Self {
+            started_ms: now_ms,
+            awaits_members,
+            obeyed: false,
+            reporters: BTreeSet::new(),
+            known: BTreeMap::new(),
+            settings: Settings::default(),
+            owners: BTreeSet::new(),
+            lost_ms: None,
+            version_seen: 0,
+            members_version: 0,
+        }
+    }
+}
+
+impl Coordinator {
+    /// Whether decisions are missing, so that no new ones are allowed.
+    pub(super) fn is_store_stale(&self) -> bool {
+        self.recovery.lost_ms.is_some()
+    }
+
+    /// Whether no decisions are allowed now: some are missing, or it is not known yet whether some are.
+    pub(crate) fn are_decisions_paused(&self) -> bool {
+        self.recovery.awaits_members || self.is_store_stale()
+    }
+
+    /// Ends the time after a start.
+    pub(super) fn end_startup_wait(&mut self, now_ms: u64) {
+        let is_in_time = now_ms < self.recovery.started_ms + RECOVERY_WAIT_MS;
+        let absent = || self.members.iter().filter(|(_, member)| member.link.is_none());
+        let awaited = || absent().any(|(id, _)| !self.is_lost(id));
+        if !self.recovery.awaits_members || (is_in_time && awaited()) {
+            return;
+        }
+        let is_complete = absent().next().is_none();
+        self.recovery.awaits_members = false;
+        if !is_complete {
+            self.skip_epochs();
+        }
+        self.replan();
+    }
+
+    /// Skips epochs that absent nodes may have received from decisions that are missing here, so that none is issued
+    /// twice.
+    fn skip_epochs(&mut self) {
+        let highest = self.slots.epoch_max().max(self.epoch_floor);
+        self.epoch_floor = Epoch(highest.0 + EPOCHS_SKIPPED);
+        self.persist(Decision::EpochFloor(self.epoch_floor));
+    }
+
+    /// Returns why nothing is decided, as text for people.
+    pub(super) fn stale_store_reason(&self) -> Option<String> {
+        self.recovery.lost_ms?;
+        Some(format!(
+            "the NameNode's store is an old copy; nothing is decided until enough of {} members have said what they know, and {} have",
+            self.report_counts().expected,
+            self.recovery.reporters.len()
+        ))
+    }
+
+    /// Returns a version that the next published one has to exceed.
+    pub(super) fn version_floor(&self) -> u64 {
+        self.version.max(self.recovery.version_seen)
+    }
+
+    /// Whether another NameNode has taken over: the node obeys one that started later, or at the same time, although
+    /// this one has already been obeyed since its start, so that it is not an old copy that was just started.
+    pub(super) fn is_superseded_by(&self, now_ms: u64, registration: &Registration) -> bool {
+        let is_fresh = !self.recovery.obeyed
+            || self.recovery.awaits_members
+            || now_ms < self.recovery.started_ms + GRACE_MS;
+        self.is_outranked_by(registration) && !is_fresh && !self.is_store_stale()
+    }
+
+    pub(super) fn is_outranked_by(&self, registration: &Registration) -> bool {
+        let ours = (self.identity.generation, self.identity.instance);
+        let theirs = (registration.generation_max, registration.instance);
+        theirs.0 > ours.0 || (theirs.0 == ours.0 && theirs.1 != ours.1)
+    }
+
+    /// Stores what a node reports. If that shows that decisions are missing here, nothing is decided from now on.
+    /// Returns whether the node may be accepted.
+    pub(super) fn take_report(
+        &mut self,
+        now_ms: u64,
+        link: LinkId,
+        registration: &Registration,
+    ) -> bool {
+        if let Some(sign) = self.stale_store_evidence(registration)
+            && !self.is_store_stale()
+        {
+            self.recovery.lost_ms = Some(now_ms);
+            self.recovery.awaits_members = false;
+            self.plan.clear_migrations();
+            self.close_other_links(link);
+            self.log_info(format!(
+                "{} {sign}, which this NameNode's store does not know: the store is an old copy; nothing is decided until enough of the members have said what they know",
+                registration.node
+            ));
+        }
+        self.recovery.version_seen = self.recovery.version_seen.max(registration.version);
+        if !self.is_store_stale() {
+            return true;
+        }
+        if self.is_outranked_by(registration) {
+            let above = registration.generation_max.0.min(GENERATION_REPORTED_MAX) + 1;
+            self.identity.generation = Generation(above);
+            self.persist(Decision::Generation(self.identity.generation));
+        }
+        self.adopt_members(now_ms, registration);
+        let is_welcome = self.is_known_process(now_ms, registration);
+        if is_welcome {
+            self.merge_report(registration);
+        }
+        self.recovery.owners = self.latest_owners();
+        is_welcome
+    }
+
+    /// Closes the links of other members, so that they register again and report what they know.
+    fn close_other_links(&mut self, link: LinkId) {
+        let others: Vec<LinkId> =
+            self.links.keys().copied().filter(|&other| other != link).collect();
+        for other in others {
+            let id = self.links.remove(&other);
+            if let Some(member) = id.and_then(|id| self.members.get_mut(&id)) {
+                member.link = None;
+            }
+            self.then(Effect::CloseLink(other));
+        }
+    }
+
+    fn latest_owners(&self) -> BTreeSet<NodeRef> {
+        let latest = |slot| self.recovery.known.get(&slot).unwrap_or_else(|| self.slots.get(slot));
+        let owners: BTreeSet<&NodeRef> =
+            Slot::all().filter_map(|slot| latest(slot).owner.as_ref()).collect();
+        owners.into_iter().cloned().collect()
+    }
+
+    /// Counts the members that have reported, and those that still have to.
+    fn report_counts(&self) -> ReportCounts {
+        let departed: BTreeSet<&NodeRef> = self.departed.iter().map(|left| &left.node).collect();
+        // Owners that are known to be dead or gone are not waited for.
+        let awaited = self.recovery.owners.iter().filter(|owner| !departed.contains(owner));
+        let owning: BTreeSet<&NodeId> = awaited.map(|owner| &owner.id).collect();
+        // A member that does not answer and owns no slots has left since the copy was made.
+        let has_left = |id: &NodeId| self.is_lost(id) && !owning.contains(id);
+        let members = self.members.keys().filter(|id| !has_left(id));
+        let expected: BTreeSet<&NodeId> = members.chain(owning.iter().copied()).collect();
+        let is_absent =
+            |id: &&&NodeId| !self.recovery.reporters.contains(**id) && !self.is_gone(id);
+        let absent = || expected.iter().filter(is_absent);
+        ReportCounts {
+            expected: expected.len(),
+            absent: absent().count(),
+            all_lost: absent().all(|id| self.is_lost(id)),
+        }
+    }
+
+    /// Ends the amnesia when all members have reported, or, after [`RECOVERY_WAIT_MS`], more than half. Exactly half are
+    /// enough when the others have failed their trials, as for declaring a death: the NameNode must not be cut off from
+    /// most of the members.
+    pub(super) fn finish_recovery(&mut self, now_ms: u64) {
+        let Some(lost_ms) = self.recovery.lost_ms else { return };
+        let ReportCounts { expected, absent, all_lost } = self.report_counts();
+        let is_partitioned = absent * 2 > expected || (absent * 2 == expected && !all_lost);
+        let had_time = now_ms >= lost_ms + RECOVERY_WAIT_MS;
+        let enough = absent == 0 || (had_time && !is_partitioned);
+        let reported = self.recovery.reporters.len();
+        if reported == 0 || !enough {
+            return;
+        }
+        self.log_info(format!(
+            "{reported} of {expected} members have said what they know: {} slots were decided about since the copy was made",
+            self.recovery.known.len()
+        ));
+        self.recovery.lost_ms = None;
+        self.recovery.obeyed = true;
+        self.recovery.reporters.clear();
+        self.recovery.owners.clear();
+        self.skip_epochs();
+        for (slot, record) in std::mem::take(&mut self.recovery.known) {
+            let lives = |owner: &NodeRef| {
+                self.members.get(&owner.id).is_some_and(|member| member.node() == owner)
+            };
+            match record.owner.as_ref().is_some_and(lives) {
+                true => self.decide(slot, record),
+                false => self.assign_empty(slot, None),
+            }
+        }
+        self.recover_settings();
+        self.publish_all();
+        self.replan();
+    }
+}

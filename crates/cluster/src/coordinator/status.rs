@@ -1,0 +1,390 @@
+//! Answers about the cluster: whether it is settled, its members, and the progress of moves.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulet_ring::{Generation, NodeId, NodeRef, SLOT_COUNT};
+use serde::{Deserialize, Serialize};
+
+use super::failure_detector::ProbePurpose;
+use super::plan::BootstrapState;
+use super::{
+    AdminReply, Coordinator, DepartedNode, Effect, NodeLoss, ProbeId, RequestId,
+    STATUS_REQUESTS_MAX,
+};
+use crate::message::{Addresses, ClusterId, DatabaseLoad, Load, MemberState, RecentErrors};
+
+/// Whether the cluster is settled, and why not.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Status {
+    /// Whether every member answers, none is pending, no slot moves, and every slot is served.
+    pub settled: bool,
+    /// Why the cluster is not settled, one sentence each.
+    pub reasons: Vec<String>,
+    /// Problems that do not keep the cluster from being settled, one sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The cluster.
+    pub cluster_id: ClusterId,
+    /// The topology version.
+    pub version: u64,
+    /// The NameNode's generation.
+    pub generation: Generation,
+    /// Number of members.
+    pub members: usize,
+    /// Number of slots with an owner.
+    pub slots_assigned: usize,
+    /// Progress of moves.
+    pub moves: MigrationProgress,
+    /// The unsharded databases that have an owner, by number.
+    #[serde(default)]
+    pub databases: Vec<DatabaseRow>,
+    /// Recent deaths of members, newest first.
+    #[serde(default)]
+    pub losses: Vec<NodeLoss>,
+    /// The settings that CONFIG SET has changed for the cluster.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+}
+
+/// One unsharded database as `STATUS` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DatabaseRow {
+    /// The database's number and size.
+    #[serde(flatten)]
+    pub load: DatabaseLoad,
+    /// The id of the node that owns the database.
+    pub node: String,
+    /// The memory limit of that node in bytes; 0: none.
+    pub memory_bytes_max: u64,
+}
+
+/// Numbers of slots that move, counted since the plan was last empty.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MigrationProgress {
+    /// Number of slots that wait to be moved.
+    pub planned: usize,
+    /// Number of slots that are being copied or committed.
+    pub under_way: usize,
+    /// Number of slots that have moved.
+    pub done: usize,
+    /// Number of slots that wait, are being moved, or have moved.
+    pub total: usize,
+    /// Keys that all sources together sent in the last second.
+    #[serde(default)]
+    pub keys_per_second: u64,
+    /// Bytes that all sources together sent in the last second.
+    #[serde(default)]
+    pub bytes_per_second: u64,
+    /// Estimated time for the rest at this rate, if slots are moving.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seconds_left: Option<u64>,
+}
+
+/// One member as `NODES` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeRow {
+    /// The node's id.
+    pub id: String,
+    /// The node's state.
+    pub state: MemberState,
+    /// Number of slots that the node owns.
+    pub slots: usize,
+    /// The node's load, from its last heartbeat.
+    #[serde(flatten)]
+    pub load: Load,
+    /// Time since the node's last heartbeat; not shown if there was none since the NameNode started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub heartbeat_age_ms: Option<u64>,
+    /// Whether the node's link to the NameNode is open.
+    pub connected: bool,
+    /// The node's share of the slots relative to other members.
+    pub weight: u32,
+    /// The node's process id.
+    pub pid: u32,
+    /// The node's addresses.
+    #[serde(flatten)]
+    pub addresses: Addresses,
+    /// The node's incarnation, 32 hexadecimal digits.
+    pub incarnation: String,
+}
+
+/// A former member, as `DEPARTED` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DepartedRow {
+    /// The node's id, which another process may have by now.
+    pub id: String,
+    /// The node's incarnation, 32 hexadecimal digits.
+    pub incarnation: String,
+    /// Whether the node was declared dead, and its keys are lost; else it left after a drain.
+    pub dead: bool,
+}
+
+/// A status request that waits for its probes.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct PendingStatusRequest {
+    request: RequestId,
+    waiting: BTreeSet<ProbeId>,
+    silent: Vec<NodeRef>,
+}
+
+impl Coordinator {
+    pub(super) fn status_requested(&mut self, request: RequestId) {
+        if self.status_requests.len() >= STATUS_REQUESTS_MAX {
+            let reason = format!(
+                "{STATUS_REQUESTS_MAX} others are asking for the status just now; ask again"
+            );
+            return self.answer_status(request, &[], Some(reason));
+        }
+        let nodes: Vec<_> = self
+            .members
+            .values()
+            .map(|member| (member.info.addresses.peer.clone(), member.node().clone()))
+            .collect();
+        if nodes.is_empty() {
+            return self.answer_status(request, &[], None);
+        }
+        let waiting = nodes
+            .into_iter()
+            .map(|(address, node)| self.probe(ProbePurpose::Status, address, node))
+            .collect();
+        self.status_requests.push(PendingStatusRequest { request, waiting, silent: Vec::new() });
+    }
+
+    pub(super) fn status_probed(&mut self, probe: ProbeId, node: &NodeRef, alive: bool) {
+        let Some(index) =
+            self.status_requests.iter().position(|round| round.waiting.contains(&probe))
+        else {
+            return;
+        };
+        let round = &mut self.status_requests[index];
+        round.waiting.remove(&probe);
+        if !alive {
+            round.silent.push(node.clone());
+        }
+        if round.waiting.is_empty() {
+            let PendingStatusRequest { request, silent, .. } =
+                self.status_requests.swap_remove(index);
+            self.answer_status(request, &silent, None);
+        }
+    }
+
+    fn answer_status(&mut self, request: RequestId, silent: &[NodeRef], unprobed: Option<String>) {
+        let mut reasons = self.unsettled_reasons();
+        // Members that were declared dead or have left meanwhile do not count.
+        let silent: Vec<String> = silent
+            .iter()
+            .filter(|node| self.members.get(&node.id).is_some_and(|member| member.node() == *node))
+            .map(|node| node.id.to_string())
+            .collect();
+        if !silent.is_empty() {
+            let (members, answer) = (self.members.len(), self.members.len() - silent.len());
+            let verb = if silent.len() == 1 { "does" } else { "do" };
+            reasons.push(format!(
+                "{answer} of {members} members answer; {} {verb} not",
+                silent.join(", ")
+            ));
+        }
+        reasons.extend(unprobed);
+        let status = Status {
+            settled: reasons.is_empty(),
+            reasons,
+            warnings: self.warnings(),
+            cluster_id: self.identity.cluster_id.clone(),
+            version: self.version,
+            generation: self.identity.generation,
+            members: self.members.len(),
+            slots_assigned: self.slots.assigned(),
+            moves: self.migration_progress(),
+            databases: self.databases(),
+            losses: self.recent_losses(),
+            settings: self.settings.overrides(),
+        };
+        self.then(Effect::AdminReply { request, answer: AdminReply::Status(status) });
+    }
+
+    /// Returns the unsharded databases with their owners. The size is from the owner's last heartbeat, or just after a
+    /// migration from that of the previous owner.
+    fn databases(&self) -> Vec<DatabaseRow> {
+        let row = |db: u8| {
+            let owner = self.slots.get(annulet_ring::Slot::of_database(db)?).owner.as_ref()?;
+            let owner = self.members.get(&owner.id)?;
+            let members = std::iter::once(owner).chain(self.members.values());
+            let load = members.flat_map(|member| &member.load.databases).find(|it| it.db == db);
+            Some(DatabaseRow {
+                load: load.copied().unwrap_or(DatabaseLoad { db, keys: 0, bytes: 0 }),
+                node: owner.node().id.to_string(),
+                memory_bytes_max: owner.load.memory_bytes_max,
+            })
+        };
+        (0..annulet_ring::DATABASES).filter_map(row).collect()
+    }
+
+    /// Returns warnings about members that are full, refuse commands, or cannot be reached by others.
+    fn warnings(&self) -> Vec<String> {
+        let lost = |from: &NodeId, to: &NodeId| {
+            self.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
+        };
+        let mut warnings = Vec::new();
+        let has_cluster_port = |member: &super::Member| !member.info.addresses.cluster.is_empty();
+        let serves_cluster_clients = self.members.values().any(has_cluster_port);
+        for (from, member) in &self.members {
+            warnings.extend(load_warnings(from, &member.load));
+            if serves_cluster_clients && !has_cluster_port(member) {
+                warnings.push(format!(
+                    "the cluster port of {from} is off: cluster clients cannot reach its keys"
+                ));
+            }
+            for to in member.load.unreachable.iter().filter(|to| self.members.contains_key(*to)) {
+                match lost(to, from) {
+                    true if from < to => {
+                        warnings.push(format!("{from} and {to} cannot reach each other"));
+                    }
+                    true => {}
+                    false => warnings.push(format!("{from} cannot reach {to}")),
+                }
+            }
+        }
+        warnings
+    }
+
+    /// Returns why the cluster is not settled, as far as it is known without probes.
+    pub fn unsettled_reasons(&self) -> Vec<String> {
+        let mut reasons: Vec<String> = self.stale_store_reason().into_iter().collect();
+        if self.probes.is_partitioned {
+            reasons
+                .push("most members are silent: this NameNode may be cut off from them".to_owned());
+        }
+        match self.bootstrap {
+            BootstrapState::Done if self.members.is_empty() => {
+                reasons.push("no DataNode is left".to_owned())
+            }
+            BootstrapState::Empty => {
+                reasons.push(
+                    "no DataNode has joined yet; start one with \"annulet datanode\"".to_owned(),
+                );
+            }
+            BootstrapState::WaitingUntil(_) => {
+                reasons.push(format!(
+                    "the cluster is forming; {} nodes have registered",
+                    self.members.len()
+                ));
+            }
+            BootstrapState::Done => {}
+        }
+        let unowned = SLOT_COUNT - self.slots.assigned();
+        if unowned > 0 {
+            reasons.push(format!("{unowned} slots have no owner"));
+        }
+        for member in self.members.values() {
+            let id = &member.info.node.id;
+            if member.link.is_none() {
+                reasons.push(format!(
+                    "{id} has no link to this NameNode, so that nothing can move to or from it"
+                ));
+            }
+            match member.info.state {
+                MemberState::Joining => reasons.push(format!("{id} is joining")),
+                MemberState::Draining => {
+                    reasons.push(format!(
+                        "{id} is draining; {} slots are left on it",
+                        self.slots.owned(id)
+                    ));
+                }
+                MemberState::Active | MemberState::Drained => {}
+            }
+        }
+        for id in self.takeovers.keys() {
+            reasons.push(format!("a new process asks for the place of {id}"));
+        }
+        let MigrationProgress { planned, under_way, .. } = self.migration_progress();
+        if planned + under_way > 0 {
+            reasons.push(format!("{} slots still to move", planned + under_way));
+        }
+        for ((from, to), backoff) in self.plan.blocked_pairs() {
+            let reason = &backoff.reason;
+            reasons.push(format!("the last move from {from} to {to} was given up: {reason}"));
+        }
+        reasons
+    }
+
+    /// Returns the progress of moves.
+    pub fn migration_progress(&self) -> MigrationProgress {
+        let sum = |rate: fn(&Load) -> u64| self.members.values().map(|it| rate(&it.load)).sum();
+        let bytes_per_second = sum(|load| load.sent_bytes_per_second);
+        let left = self.bytes_to_migrate();
+        MigrationProgress {
+            planned: self.plan.planned(),
+            under_way: self.plan.moving(),
+            done: self.plan.done,
+            total: self.plan.total,
+            keys_per_second: sum(|load| load.sent_keys_per_second),
+            bytes_per_second,
+            seconds_left: (left > 0 && bytes_per_second > 0)
+                .then(|| left.div_ceil(bytes_per_second)),
+        }
+    }
+
+    /// Estimates how many bytes still have to be copied, from the average slot of each source.
+    fn bytes_to_migrate(&self) -> u64 {
+        let waiting = self.plan.waiting.iter().map(|((source, _), slots)| (source, slots.len()));
+        let batches = self.plan.under_way.values();
+        let under_way = batches.map(|batch| (&batch.source.id, batch.slots.len()));
+        let bytes = |(source, slots): (&NodeId, usize)| {
+            let used_bytes = self.members.get(source).map_or(0, |it| it.load.used_bytes);
+            used_bytes / self.slots.owned(source).max(1) as u64 * slots as u64
+        };
+        waiting.chain(under_way).map(bytes).sum()
+    }
+
+    /// Returns every member, by id.
+    pub fn nodes(&self, now_ms: u64) -> Vec<NodeRow> {
+        let databases = self.databases();
+        let databases_of = |id: &NodeId| {
+            databases.iter().filter(|row| row.node == id.as_str()).map(|row| row.load).collect()
+        };
+        let row = |member: &super::Member| NodeRow {
+            id: member.info.node.id.to_string(),
+            state: member.info.state,
+            slots: self.slots.owned(&member.info.node.id),
+            load: Load { databases: databases_of(&member.info.node.id), ..member.load.clone() },
+            heartbeat_age_ms: member.heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms)),
+            connected: member.link.is_some(),
+            weight: member.info.weight,
+            pid: member.info.pid,
+            addresses: member.info.addresses.clone(),
+            incarnation: member.info.node.inc.to_string(),
+        };
+        self.members.values().map(row).collect()
+    }
+
+    /// Returns former members, the latest last; only [`super::DEPARTED_NODES_MAX`] are stored.
+    pub fn departed(&self) -> Vec<DepartedRow> {
+        let row = |departed: &DepartedNode| DepartedRow {
+            id: departed.node.id.to_string(),
+            incarnation: departed.node.inc.to_string(),
+            dead: departed.dead,
+        };
+        self.departed.iter().map(row).collect()
+    }
+
+    /// Returns the number of slots with an owner.
+    pub fn slots_assigned(&self) -> usize {
+        self.slots.assigned()
+    }
+}
+
+/// Returns the warnings that follow from the last heartbeat of a member.
+fn load_warnings(id: &NodeId, load: &Load) -> impl Iterator<Item = String> {
+    let full = load.is_full.then(|| {
+        format!("{id} is full, or nearly, of keys that are not evicted; remove keys, raise maxmemory or change maxmemory-policy")
+    });
+    let oom = load.oom_errors.map(|RecentErrors { count, seconds_ago }| {
+        format!(
+            "{id} was full and refused writes (OOM errors: {count}, the latest {seconds_ago} s ago)"
+        )
+    });
+    let crossslot = load.crossslot_errors.map(|RecentErrors { count, seconds_ago }| {
+        format!("{id} refused commands (CROSSSLOT errors: {count}, the latest {seconds_ago} s ago); job queues, locks and scripts need the unsharded port")
+    });
+    [full, oom, crossslot].into_iter().flatten()
+}

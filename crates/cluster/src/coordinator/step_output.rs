@@ -1,0 +1,213 @@
+//! Collects the decisions and messages of one step and puts them in order: durable first, then published, then the
+//! rest.
+
+use std::collections::BTreeMap;
+
+use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
+
+use super::{
+    Coordinator, Decision, DepartedNode, Effect, LinkId, SlotRecord, StoredMember, durable_state,
+};
+use crate::message::{Config, MemberInfo, ToNode};
+
+/// The decisions and messages of one step.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct StepOutput {
+    /// The changed slots with their epochs before the step.
+    before: BTreeMap<Slot, Epoch>,
+    /// All decisions except those about slots and the version.
+    decisions: Vec<Decision>,
+    members_changed: bool,
+    settings_changed: bool,
+    /// Whether the configuration names every slot, changed or not.
+    publishes_all: bool,
+    /// Links that get the complete configuration.
+    welcomes: Vec<LinkId>,
+    /// Links that get the configuration of these slots.
+    asked: Vec<(LinkId, SlotSet)>,
+    /// Effects that follow after everything else.
+    after: Vec<Effect>,
+}
+
+impl StepOutput {
+    /// Whether the step leads to a new topology version.
+    pub(super) fn is_topology_change(&self) -> bool {
+        self.members_changed
+            || self.settings_changed
+            || self.publishes_all
+            || !self.before.is_empty()
+    }
+}
+
+impl Coordinator {
+    /// Returns the next epoch of a slot. No other function issues epochs.
+    fn next_epoch(&mut self, slot: Slot) -> Epoch {
+        let before = self.slots.get(slot).epoch;
+        self.output.before.entry(slot).or_insert(before);
+        before.max(self.epoch_floor).next()
+    }
+
+    /// Sets the record of a slot, under the next epoch.
+    pub(super) fn decide(&mut self, slot: Slot, record: SlotRecord) {
+        let epoch = self.next_epoch(slot);
+        self.slots.set(slot, SlotRecord { epoch, ..record });
+    }
+
+    /// Gives a slot, empty, to `owner`: copies of it that nodes hold are void.
+    pub(super) fn assign_empty(&mut self, slot: Slot, owner: Option<NodeRef>) {
+        let epoch = self.next_epoch(slot);
+        self.slots.set(slot, SlotRecord { epoch, owner, attempt: None, began: epoch });
+    }
+
+    /// Raises the epoch of a slot without changing its owner, so that moves of it are void.
+    pub(super) fn raise_epoch(&mut self, slot: Slot) {
+        let record = self.slots.get(slot).clone();
+        self.decide(slot, record);
+    }
+
+    /// Stores and publishes the present data of a member.
+    pub(super) fn put_member(&mut self, info: &MemberInfo, stay: bool) {
+        self.output.members_changed = true;
+        self.persist(Decision::MemberPut(StoredMember { info: info.clone(), stay }));
+    }
+
+    /// Stores and publishes the present settings of the cluster.
+    pub(super) fn publish_settings(&mut self) {
+        self.output.settings_changed = true;
+        self.persist(Decision::Settings(self.settings.clone()));
+    }
+
+    /// Removes a member for good and keeps its incarnation from returning.
+    pub(super) fn remove_member(&mut self, node: &NodeRef, dead: bool) {
+        self.output.members_changed = true;
+        let departed = DepartedNode { node: node.clone(), dead };
+        durable_state::record_departure(&mut self.departed, departed.clone());
+        self.persist(Decision::MemberGone(node.id.clone()));
+        self.persist(Decision::Departed(departed));
+    }
+
+    /// Stores a decision that is not published.
+    pub(super) fn persist(&mut self, decision: Decision) {
+        self.output.decisions.push(decision);
+    }
+
+    pub(super) fn send(&mut self, link: LinkId, message: ToNode) {
+        self.then(Effect::Send { link, message });
+    }
+
+    pub(super) fn log_info(&mut self, text: String) {
+        self.then(Effect::LogInfo(text));
+    }
+
+    /// Logs a warning: keys are lost, or an administrator has to act.
+    pub(super) fn log_warning(&mut self, text: String) {
+        self.then(Effect::LogWarning(text));
+    }
+
+    /// Logs a line of detail.
+    pub(super) fn log_debug(&mut self, text: String) {
+        self.then(Effect::LogDebug(text));
+    }
+
+    /// Adds an effect that is carried out when the decisions of this step are durable and published.
+    pub(super) fn then(&mut self, effect: Effect) {
+        self.output.after.push(effect);
+    }
+
+    /// Sends WELCOME with the complete configuration after this step.
+    pub(super) fn welcome(&mut self, link: LinkId) {
+        self.output.welcomes.push(link);
+    }
+
+    /// Sends CONFIG for these slots as they are after this step, changed or not.
+    pub(super) fn send_slot_config(&mut self, link: LinkId, slots: SlotSet) {
+        self.output.asked.push((link, slots));
+    }
+
+    /// Ends the step and appends its effects in order.
+    pub(super) fn finish(&mut self, effects: &mut Vec<Effect>) {
+        let output = std::mem::take(&mut self.output);
+        let from_version = self.version;
+        // While decisions are missing, this NameNode's configuration is not published.
+        let changed = output.is_topology_change() && !self.is_store_stale();
+        let mut decisions = output.decisions;
+        decisions.extend(self.slot_decisions(&output.before));
+        if changed {
+            self.version = self.version_floor() + 1;
+            decisions.push(Decision::Version(self.version));
+        }
+        if !decisions.is_empty() {
+            effects.push(Effect::Persist(decisions));
+        }
+        if changed {
+            let links =
+                self.links.keys().filter(|link| !output.welcomes.contains(link)).copied().collect();
+            let config = match output.publishes_all {
+                true => self.config(Some(from_version), Slot::all()),
+                false => self.config(Some(from_version), output.before.keys().copied()),
+            };
+            effects.push(Effect::Publish { links, config });
+        }
+        for link in output.welcomes {
+            effects.push(Effect::Send { link, message: self.welcome_message() });
+        }
+        for (link, slots) in output.asked {
+            let config = self.config(Some(self.version), slots.iter());
+            effects.push(Effect::Send { link, message: ToNode::Config(config) });
+        }
+        effects.extend(output.after);
+    }
+
+    /// Returns the changes of slots as compare-and-set decisions, with the epochs before and after the step.
+    fn slot_decisions(
+        &self,
+        before: &BTreeMap<Slot, Epoch>,
+    ) -> impl Iterator<Item = Decision> + use<> {
+        let mut groups: BTreeMap<(Epoch, SlotRecord), SlotSet> = BTreeMap::new();
+        for (&slot, &expected) in before {
+            groups.entry((expected, self.slots.get(slot).clone())).or_default().insert(slot);
+        }
+        groups.into_iter().map(|((expected, record), slots)| Decision::Slots {
+            slots,
+            expected,
+            record,
+        })
+    }
+
+    fn welcome_message(&self) -> ToNode {
+        ToNode::Welcome {
+            cluster_id: self.identity.cluster_id.clone(),
+            generation: self.identity.generation,
+            hash_seed: self.identity.hash_seed,
+            heartbeat_ms: self.options.heartbeat_ms,
+            config: (!self.is_store_stale()).then(|| self.full_config()),
+        }
+    }
+
+    /// Returns the present complete configuration.
+    pub fn full_config(&self) -> Config {
+        self.config(None, Slot::all())
+    }
+
+    /// Publishes the complete configuration as a new version.
+    pub(super) fn publish_all(&mut self) {
+        self.output.publishes_all = true;
+    }
+
+    /// Returns a configuration with these slots and all members.
+    pub(super) fn config(
+        &self,
+        from_version: Option<u64>,
+        slots: impl Iterator<Item = Slot>,
+    ) -> Config {
+        Config {
+            generation: self.identity.generation,
+            instance: self.identity.instance,
+            from_version,
+            version: self.version,
+            slots: self.slots.config(slots),
+            members: self.members.values().map(|member| member.info.clone()).collect(),
+            settings: self.settings.since(from_version.unwrap_or_default()),
+        }
+    }
+}

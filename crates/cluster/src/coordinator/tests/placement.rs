@@ -1,0 +1,168 @@
+//! Tests of placement by memory, with nodes that report their sizes and refuse what does not fit.
+
+use super::*;
+use crate::message::{SlotSize, UnevictableMemory};
+
+/// One percent of the memory limit of every node, in bytes.
+const PERCENT: u64 = 1 << 20;
+
+/// A cluster whose slots have sizes. Node "a" is the one that drains.
+struct SizedCluster {
+    world: TestCluster,
+    large: Vec<SlotSize>,
+    /// Bytes in every slot, besides those of `large`.
+    slot_bytes: u64,
+    is_stopping: bool,
+    refusals: usize,
+}
+
+impl SizedCluster {
+    /// Creates nodes with large slots of these sizes in percent. They are neighbours, which the weights keep together.
+    fn new(nodes: &[&[u64]]) -> Self {
+        let names = &["a", "b", "c"][..nodes.len()];
+        let mut world = TestCluster::of(names);
+        let mut large = Vec::new();
+        for (name, sizes) in names.iter().zip(nodes) {
+            world.process(name).obedient = false;
+            let size =
+                |(slot, percent)| SlotSize { slot, bytes: percent * PERCENT, evictable_bytes: 0 };
+            large.extend(world.owned(name).iter().zip(sizes.iter().copied()).map(size));
+        }
+        Self { world, large, slot_bytes: 0, is_stopping: false, refusals: 0 }
+    }
+
+    /// Makes this percentage of every large slot evictable.
+    fn evictable(mut self, percent: u64) -> Self {
+        for size in &mut self.large {
+            size.evictable_bytes = size.bytes * percent / 100;
+            size.bytes -= size.evictable_bytes;
+        }
+        self
+    }
+
+    fn large_of(&self, id: &NodeId) -> Vec<SlotSize> {
+        let owner = |size: &SlotSize| self.world.stored.slots[size.slot].owner.as_ref();
+        self.large.iter().filter(|size| owner(size).unwrap().id == *id).copied().collect()
+    }
+
+    fn report(&mut self) {
+        for name in self.world.processes.keys().copied().collect::<Vec<_>>() {
+            let large_slots = self.large_of(&self.world.node(name).id);
+            let used = large_slots.iter().map(SlotSize::total_bytes).sum();
+            let evicts = self.large.iter().any(|size| size.evictable_bytes > 0);
+            let free_bytes = evicts.then_some((100 * PERCENT).saturating_sub(used));
+            let unevictable = UnevictableMemory {
+                limit_bytes: 100 * PERCENT,
+                slot_bytes: self.slot_bytes,
+                large_slots,
+            };
+            let load =
+                Load { unevictable, free_bytes, is_stopping: self.is_stopping, ..Load::default() };
+            let version = self.world.process(name).view.version();
+            self.world.send(name, ToNameNode::Heartbeat { sequence: 1, version, load });
+        }
+    }
+
+    /// Lets 20 s pass, in which sources commit the batches that fit.
+    fn run(&mut self) {
+        for _ in 0..200 {
+            self.world.now_ms += 100;
+            self.report();
+            self.world.step(Event::Tick);
+            for name in self.world.processes.keys().copied().collect::<Vec<_>>() {
+                for message in std::mem::take(&mut self.world.process(name).inbox) {
+                    self.answer(name, message);
+                }
+            }
+        }
+    }
+
+    fn answer(&mut self, name: &str, message: ToNode) {
+        let ToNode::Migrate { attempt, target, slots, overcommit_bytes } = message else { return };
+        let mut large = self.large_of(&target.id);
+        let arriving = self.large.iter().filter(|size| slots.contains(size.slot));
+        let is_empty = self.slot_bytes == 0 && arriving.clone().count() == 0;
+        large.extend(arriving.map(|size| SlotSize { bytes: size.total_bytes(), ..*size }));
+        let count = (self.world.coordinator.slots.owned(&target.id) + slots.len()) as u64;
+        let bytes = large.iter().map(|size| size.bytes).sum::<u64>() + count * self.slot_bytes;
+        let answer = if is_empty || bytes <= 100 * PERCENT + overcommit_bytes {
+            ToNameNode::Commit { attempt, target, slots: self.world.process(name).at_epoch(&slots) }
+        } else {
+            self.refusals += 1;
+            ToNameNode::Abort { attempt, reason: "full".to_owned(), cause: AbortCause::TargetFull }
+        };
+        self.world.send(name, answer);
+    }
+
+    /// Drains "a" and returns its state afterwards; `None`: it has left.
+    fn drain(&mut self) -> Option<MemberState> {
+        self.report();
+        self.world.drain("a", false).unwrap();
+        self.run();
+        self.world.state("a")
+    }
+}
+
+#[test]
+fn a_drain_finds_the_placement_that_has_room() {
+    let cases: [(&str, &[&[u64]]); 7] = [
+        ("a node that answers OOM", &[&[101], &[]]),
+        ("a node far above its limit", &[&[140], &[]]),
+        ("the first node is full", &[&[60], &[80], &[]]),
+        ("the second node is full", &[&[60], &[], &[80]]),
+        ("databases are spread", &[&[45, 45], &[45], &[45]]),
+        ("the largest must not take the most room", &[&[40, 30, 30], &[40], &[60]]),
+        ("another database has to make room", &[&[85], &[40], &[40]]),
+    ];
+    for (case, nodes) in cases {
+        let mut cluster = SizedCluster::new(nodes);
+        assert_eq!((cluster.drain(), cluster.refusals), (None, 0), "{case}");
+    }
+}
+
+#[test]
+fn an_evictable_database_goes_where_the_least_is_evicted() {
+    for (b, c, emptier) in [(95, 0, "c"), (0, 95, "b"), (95, 30, "c"), (30, 95, "b")] {
+        let mut cluster = SizedCluster::new(&[&[95], &[b], &[c]]).evictable(100);
+        assert_eq!((cluster.drain(), cluster.refusals), (None, 0));
+        assert!(cluster.world.owned(emptier).contains(cluster.large[0].slot), "{b} and {c}");
+    }
+}
+
+#[test]
+fn a_full_node_accepts_a_database_if_the_persistent_keys_fit() {
+    let nodes: &[&[u64]] = &[&[95], &[95]];
+    let mut cluster = SizedCluster::new(nodes).evictable(60);
+    assert_eq!((cluster.drain(), cluster.refusals), (None, 0));
+    assert_eq!(SizedCluster::new(nodes).evictable(20).drain(), Some(MemberState::Active));
+}
+
+#[test]
+fn small_slots_make_room_for_a_database() {
+    let mut cluster = SizedCluster::new(&[&[72], &[], &[]]);
+    cluster.slot_bytes = 84 * PERCENT / SLOT_COUNT as u64;
+    assert_eq!((cluster.drain(), cluster.refusals), (None, 0));
+}
+
+#[test]
+fn a_drain_without_room_is_called_off_unless_the_node_is_stopping() {
+    let nodes: &[&[u64]] = &[&[70, 10], &[70]];
+    assert_eq!(SizedCluster::new(nodes).drain(), Some(MemberState::Active));
+
+    let mut cluster = SizedCluster { is_stopping: true, ..SizedCluster::new(nodes) };
+    assert_eq!(cluster.drain(), Some(MemberState::Draining));
+    assert_eq!(cluster.world.owned("a").len(), 1, "everything else is saved");
+    cluster.world.start("c");
+    cluster.run();
+    assert_eq!(cluster.world.state("a"), None, "room has appeared in time");
+}
+
+#[test]
+fn a_join_ends_without_a_database_that_does_not_fit() {
+    let mut cluster = SizedCluster::new(&[&[101]]);
+    cluster.report();
+    cluster.world.start("b");
+    cluster.run();
+    assert_eq!(cluster.world.state("b"), Some(MemberState::Active));
+    assert_eq!(cluster.large_of(&cluster.world.node("a").id).len(), 1);
+}

@@ -1,0 +1,118 @@
+//! Tests that the cluster always settles with fair shares, whatever has happened before.
+
+use proptest::prelude::*;
+
+use super::*;
+
+const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+
+#[derive(Debug, Clone)]
+enum RandomEvent {
+    Start(usize),
+    Kill(usize),
+    Disconnect(usize),
+    Connect(usize),
+    Drain(usize, bool),
+    Abort(usize),
+    Query(usize),
+    Disobey(usize),
+    Obey(usize),
+    RestartNameNode,
+    Wait(u64),
+}
+
+fn happening() -> impl Strategy<Value = RandomEvent> {
+    let node = 0..NAMES.len();
+    prop_oneof![
+        4 => node.clone().prop_map(RandomEvent::Start),
+        2 => node.clone().prop_map(RandomEvent::Kill),
+        2 => node.clone().prop_map(RandomEvent::Disconnect),
+        2 => node.clone().prop_map(RandomEvent::Connect),
+        2 => (node.clone(), any::<bool>()).prop_map(|(node, stay)| RandomEvent::Drain(node, stay)),
+        2 => node.clone().prop_map(RandomEvent::Abort),
+        2 => node.clone().prop_map(RandomEvent::Query),
+        2 => node.clone().prop_map(RandomEvent::Disobey),
+        1 => node.prop_map(RandomEvent::Obey),
+        1 => Just(RandomEvent::RestartNameNode),
+        4 => (50..2000_u64).prop_map(RandomEvent::Wait),
+    ]
+}
+
+fn apply(world: &mut TestCluster, happening: &RandomEvent) {
+    let running = |world: &TestCluster, name: &str| {
+        world.processes.get(name).is_some_and(|process| process.running)
+    };
+    match *happening {
+        RandomEvent::Start(node) if !running(world, NAMES[node]) => {
+            if world.processes.contains_key(NAMES[node]) {
+                world.disconnect(NAMES[node]);
+            }
+            world.start(NAMES[node]);
+        }
+        RandomEvent::Kill(node) if running(world, NAMES[node]) => world.kill(NAMES[node]),
+        RandomEvent::Disconnect(node) if running(world, NAMES[node]) => {
+            world.disconnect(NAMES[node])
+        }
+        RandomEvent::Connect(node) if running(world, NAMES[node]) => world.connect(NAMES[node]),
+        RandomEvent::Drain(node, stay) => drop(world.drain(NAMES[node], stay)),
+        RandomEvent::Abort(node) if running(world, NAMES[node]) => {
+            if let Some((attempt, ..)) = world.process(NAMES[node]).migrations().last().cloned() {
+                world.send(
+                    NAMES[node],
+                    ToNameNode::Abort {
+                        attempt,
+                        reason: "chance".to_owned(),
+                        cause: AbortCause::Other,
+                    },
+                );
+            }
+        }
+        RandomEvent::Query(node) if running(world, NAMES[node]) => {
+            if let Some((attempt, _, slots)) =
+                world.process(NAMES[node]).migrations().last().cloned()
+            {
+                let slots = world.process(NAMES[node]).at_epoch(&slots);
+                world.send(NAMES[node], ToNameNode::Query { attempt, slots });
+            }
+        }
+        RandomEvent::Disobey(node) if running(world, NAMES[node]) => {
+            world.process(NAMES[node]).obedient = false
+        }
+        RandomEvent::Obey(node) if running(world, NAMES[node]) => {
+            world.process(NAMES[node]).obedient = true
+        }
+        RandomEvent::RestartNameNode => world.restart_name_node(),
+        RandomEvent::Wait(span_ms) => world.run(span_ms),
+        _ => {}
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_history_ends_at_rest(history in proptest::collection::vec(happening(), 1..30)) {
+        let mut world = TestCluster::new();
+        for happening in &history {
+            apply(&mut world, happening);
+        }
+        // No more faults: every running process that may be a member is connected and obeys, and there is at least one.
+        world.start("fresh");
+        world.run(5000);
+        for name in NAMES {
+            if world.processes.get(name).is_some_and(|process| process.running) {
+                world.process(name).obedient = true;
+                world.connect(name);
+            }
+        }
+        world.run(90_000);
+        world.settle();
+        let shared: Vec<&str> = NAMES
+            .into_iter()
+            .chain(["fresh"])
+            .filter(|name| world.state(name) == Some(MemberState::Active))
+            .collect();
+        world.assert_balanced(&shared);
+        prop_assert!(world.status().settled);
+    }
+}

@@ -1,0 +1,80 @@
+//! Tests of settings of the whole cluster. The world checks that none is published before it is durable.
+
+use super::*;
+
+/// Asks for a change as a node; returns the answer, if there is one yet.
+fn change(world: &mut TestCluster, name: &str, values: &[(&str, &str)]) -> Option<Option<String>> {
+    let text = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
+    let settings = values.iter().map(text).collect();
+    world.send(name, ToNameNode::Change { number: 7, settings });
+    answer(world, name)
+}
+
+fn answer(world: &mut TestCluster, name: &str) -> Option<Option<String>> {
+    match world.process(name).inbox.last() {
+        Some(ToNode::Changed { number: 7, refused }) => Some(refused.clone()),
+        _ => None,
+    }
+}
+
+fn assert_obeyed(world: &TestCluster, name: &str, value: &str) {
+    for process in world.processes.values() {
+        assert_eq!(process.view.settings().get(name), Some(value), "{}", process.node);
+    }
+    assert_eq!(world.stored.settings.get(name), Some(value));
+}
+
+#[test]
+fn a_change_reaches_every_node_before_the_one_that_asked_is_told_so() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    assert_eq!(change(&mut world, "a", &[("maxclients", "5"), ("x", "1")]), Some(None));
+    assert_obeyed(&world, "maxclients", "5");
+    assert_eq!(change(&mut world, "b", &[("maxclients", "6")]), Some(None));
+    assert_obeyed(&world, "maxclients", "6");
+    assert_obeyed(&world, "x", "1");
+    world.start("c");
+    assert_obeyed(&world, "maxclients", "6");
+}
+
+#[test]
+fn a_change_that_is_too_large_is_refused_and_changes_nothing() {
+    let mut world = TestCluster::of(&["a"]);
+    let before = (world.stored.clone(), world.publications);
+    let large = "x".repeat(crate::settings::SETTINGS_BYTES_MAX);
+    let refused = change(&mut world, "a", &[("maxclients", "5"), ("x", &large)]);
+    assert!(refused.flatten().expect("a reason").contains("at most"));
+    assert_eq!((world.stored.clone(), world.publications), before);
+}
+
+#[test]
+fn settings_outlive_the_namenode_and_changes_wait_until_all_are_back() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    change(&mut world, "a", &[("maxclients", "5")]);
+    world.restart_name_node();
+    world.connect("a");
+    assert_eq!(change(&mut world, "a", &[("x", "1")]), None, "it is not sure of its store yet");
+    world.connect("b");
+    assert_eq!(answer(&mut world, "a"), Some(None));
+    assert_obeyed(&world, "x", "1");
+    assert_obeyed(&world, "maxclients", "5");
+    assert!(!world.has_note("old copy"));
+}
+
+#[test]
+fn what_nodes_obey_counts_and_not_an_old_copy_of_the_store() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    change(&mut world, "a", &[("maxclients", "5"), ("x", "1")]);
+    let copy = world.stored.clone();
+    change(&mut world, "a", &[("maxclients", "6")]);
+    world.stored = copy;
+    world.restart_name_node();
+    world.connect("a");
+    let refused = change(&mut world, "a", &[("x", "2")]).flatten();
+    assert!(refused.expect("a reason").contains("old copy"));
+    world.connect("b");
+    world.settle();
+    assert_obeyed(&world, "maxclients", "6");
+    assert_obeyed(&world, "x", "1");
+    assert_eq!(change(&mut world, "a", &[("x", "2")]), Some(None));
+    assert_obeyed(&world, "x", "2");
+}

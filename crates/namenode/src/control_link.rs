@@ -1,0 +1,111 @@
+//! A control link: the connection of one DataNode after it has registered.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_cluster::coordinator::Event;
+use annulet_cluster::message::{Registration, ToNameNode, ToNode};
+use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use annulet_net::{FrameReader, FrameWriter};
+use bytes::Bytes;
+use tokio::sync::{Notify, mpsc};
+
+use crate::event_loop::{self, LoopInput};
+use crate::server::ServerState;
+
+/// Capacity of a node's queue of messages. When it is full the link is closed; the node connects again and gets the
+/// whole configuration instead.
+const LINK_MESSAGES_MAX: usize = 256;
+/// A link that takes no message for this long is closed.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Heartbeats that the link answers by itself, counted since the machine's last message: from 1 s to 30 s by default. So a
+/// node does not take a NameNode that waits for a slow disk for one that is down.
+const KEEPALIVE_HEARTBEATS: Range<u64> = 5..150;
+
+/// Serves the link until it ends.
+pub(crate) async fn run(
+    shared: &Arc<ServerState>,
+    mut reader: FrameReader<OwnedReadHalf>,
+    writer: FrameWriter<OwnedWriteHalf>,
+    registration: Registration,
+) {
+    let link = shared.next_link();
+    let node = registration.node.clone();
+    let (outgoing, messages) = mpsc::channel(LINK_MESSAGES_MAX);
+    if shared.inbox.send(LoopInput::Open { link, registration, outgoing }).await.is_err() {
+        return;
+    }
+    let heartbeats = Notify::new();
+    tokio::select! {
+        () = write(writer, messages, &heartbeats) => {}
+        reason = read(shared, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "the control link ends"),
+    }
+    // Fails only when the machine has stopped.
+    let _ = shared.inbox.send(LoopInput::Event(Event::LinkLost { link })).await;
+}
+
+/// Sends the messages for the node until there are no more.
+async fn write(
+    mut writer: FrameWriter<OwnedWriteHalf>,
+    mut messages: mpsc::Receiver<Bytes>,
+    heartbeats: &Notify,
+) {
+    let mut unanswered = 0;
+    loop {
+        let frame = tokio::select! {
+            biased;
+            frame = messages.recv() => {
+                let Some(frame) = frame else { break };
+                unanswered = 0;
+                frame
+            }
+            () = heartbeats.notified() => {
+                unanswered += 1;
+                if !KEEPALIVE_HEARTBEATS.contains(&unanswered) {
+                    continue;
+                }
+                // No heartbeat has this number.
+                event_loop::frame(&ToNode::Grant { sequence: 0 })
+            }
+        };
+        writer.buffer_mut().extend_from_slice(&frame);
+        while let Ok(frame) = messages.try_recv() {
+            writer.buffer_mut().extend_from_slice(&frame);
+        }
+        if !matches!(tokio::time::timeout(WRITE_TIMEOUT, writer.flush()).await, Ok(Ok(()))) {
+            return;
+        }
+    }
+    // The connection ends; an error changes nothing.
+    let _ = writer.shutdown().await;
+}
+
+/// Passes the node's messages to the machine. Returns why the link has ended.
+async fn read(
+    shared: &ServerState,
+    reader: &mut FrameReader<OwnedReadHalf>,
+    link: annulet_cluster::coordinator::LinkId,
+    heartbeats: &Notify,
+) -> String {
+    loop {
+        let message = match reader.next().await {
+            Ok(Some(frame)) => ToNameNode::decode(frame.name(), frame.get(1).unwrap_or_default()),
+            Ok(None) => return "the node closed it".to_owned(),
+            Err(error) => return error.to_string(),
+        };
+        let message = match message {
+            Ok(message) => message,
+            Err(error) => {
+                tracing::warn!(%error, "a node sent what is no message; its link is closed");
+                return error.to_string();
+            }
+        };
+        if let ToNameNode::Heartbeat { .. } = message {
+            heartbeats.notify_one();
+        }
+        if shared.inbox.send(LoopInput::Event(Event::Message { link, message })).await.is_err() {
+            return "the NameNode stops".to_owned();
+        }
+    }
+}

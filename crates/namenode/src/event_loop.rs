@@ -1,0 +1,389 @@
+//! The thread that owns the machine and the store: it takes inputs, stores decisions, and then carries out their
+//! effects.
+//!
+//! Inputs are handled in groups. The decisions on a group are written with one fsync; only then are its effects carried
+//! out. While the store accepts no writes, nothing new is decided.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_cluster::coordinator::{
+    AdminReply, Coordinator, Decision, Effect, Event, LinkId, PROBE_TIMEOUT_MS, ProbeId,
+    ProbeOutcome, RebalancePlan, RequestId, Status,
+};
+use annulet_cluster::message::{Registration, ToNode};
+use annulet_cluster::mutant::{self, Mutant};
+use annulet_net::{Backoff, FrameReader, FrameWriter, clock, task, tcp};
+use annulet_resp::{Limits, write_request};
+use annulet_ring::{NodeId, NodeRef};
+use bytes::{Bytes, BytesMut};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::publisher::{ClusterStats, TopologyPublisher, json};
+use crate::{MetaStore, StoreError};
+
+/// Capacity of the machine's inbox. Senders wait when it is full.
+pub(crate) const INBOX_INPUTS_MAX: usize = 4096;
+/// Inputs that share one fsync.
+const GROUP_INPUTS_MAX: usize = 256;
+/// First pause between attempts to write when the store fails.
+const STORE_RETRY_FIRST_MS: u64 = 50;
+const STORE_RETRY_MAX_MS: u64 = 1000;
+
+/// An input of the machine.
+#[derive(Debug)]
+pub(crate) enum LoopInput {
+    /// A node registers on a connection; `outgoing` takes the frames for it.
+    Open { link: LinkId, registration: Registration, outgoing: mpsc::Sender<Bytes> },
+    /// An event for the naming machine.
+    Event(Event),
+    /// Drain a node.
+    Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), String>> },
+    /// Computes a new plan, or with `dry_run` only what it would move.
+    Rebalance {
+        weights: BTreeMap<NodeId, u32>,
+        dry_run: bool,
+        answer: oneshot::Sender<Result<RebalancePlan, String>>,
+    },
+    /// Asks whether the cluster is settled.
+    Status { answer: oneshot::Sender<Status> },
+    /// Asks for a document about the present state.
+    StateQuery { what: StateQuery, answer: oneshot::Sender<Bytes> },
+}
+
+/// Documents that need the machine.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum StateQuery {
+    /// The members with their load.
+    Nodes,
+    /// Former members, and whether they died.
+    Departed,
+    /// The ring.
+    Ring,
+}
+
+/// The channel for the answer to a question.
+#[derive(Debug)]
+enum ReplySender {
+    Drain(oneshot::Sender<Result<(), String>>),
+    Rebalance(oneshot::Sender<Result<RebalancePlan, String>>),
+    Status(oneshot::Sender<Status>),
+}
+
+/// The naming machine with its store and its links.
+pub(crate) struct EventLoop {
+    pub(crate) coordinator: Coordinator,
+    pub(crate) store: Box<dyn MetaStore>,
+    pub(crate) publisher: Arc<TopologyPublisher>,
+    pub(crate) dispatcher: EffectDispatcher,
+}
+
+/// The effects of a group of inputs.
+struct PendingEffects {
+    effects: Vec<Effect>,
+    /// Requested documents; they show the state after the group.
+    reads: Vec<(StateQuery, oneshot::Sender<Bytes>)>,
+    now_ms: u64,
+}
+
+impl PendingEffects {
+    /// Takes the decisions, which have to be durable before any other effect.
+    fn take_decisions(&mut self) -> Vec<Decision> {
+        let mut decisions = Vec::new();
+        for effect in &mut self.effects {
+            if let Effect::Persist(more) = effect {
+                decisions.append(more);
+            }
+        }
+        decisions
+    }
+}
+
+/// The links and clients to which effects are sent.
+#[derive(Debug)]
+pub(crate) struct EffectDispatcher {
+    runtime: Handle,
+    /// Receives the answers to probes.
+    inbox: mpsc::Sender<LoopInput>,
+    stop: watch::Receiver<bool>,
+    links: BTreeMap<LinkId, mpsc::Sender<Bytes>>,
+    /// Links whose queue was full; the machine has to be told.
+    overrun: Vec<LinkId>,
+    reply_senders: BTreeMap<RequestId, ReplySender>,
+    requests: u64,
+}
+
+impl EffectDispatcher {
+    /// Creates a `EffectDispatcher` without links and clients. Must be called inside the runtime that sends the probes.
+    pub(crate) fn new(inbox: mpsc::Sender<LoopInput>, stop: watch::Receiver<bool>) -> Self {
+        Self {
+            runtime: Handle::current(),
+            inbox,
+            stop,
+            links: BTreeMap::new(),
+            overrun: Vec::new(),
+            reply_senders: BTreeMap::new(),
+            requests: 0,
+        }
+    }
+
+    fn ask(&mut self, reply_sender: ReplySender) -> RequestId {
+        self.requests += 1;
+        let request = RequestId(self.requests);
+        self.reply_senders.insert(request, reply_sender);
+        request
+    }
+
+    fn send(&mut self, link: LinkId, frame: Bytes) {
+        let Some(outgoing) = self.links.get(&link) else { return };
+        match outgoing.try_send(frame) {
+            Ok(()) => {}
+            // Its session has ended and reports that itself.
+            Err(mpsc::error::TrySendError::Closed(_)) => {
+                self.links.remove(&link);
+            }
+            Err(mpsc::error::TrySendError::Full(_)) => {
+                self.links.remove(&link);
+                self.overrun.push(link);
+            }
+        }
+    }
+
+    fn answer(&mut self, request: RequestId, answer: AdminReply) {
+        // Sending fails only if the client has gone away.
+        match (self.reply_senders.remove(&request), answer) {
+            (Some(ReplySender::Drain(reply_sender)), AdminReply::Drain(result)) => {
+                drop(reply_sender.send(result))
+            }
+            (Some(ReplySender::Rebalance(reply_sender)), AdminReply::Rebalance(result)) => {
+                drop(reply_sender.send(result))
+            }
+            (Some(ReplySender::Status(reply_sender)), AdminReply::Status(status)) => {
+                drop(reply_sender.send(status))
+            }
+            (reply_sender, answer) => {
+                tracing::error!(?reply_sender, ?answer, "an answer fits no question")
+            }
+        }
+    }
+
+    fn probe(&self, probe: ProbeId, address: String, expected: &NodeRef) {
+        let (inbox, expected) = (self.inbox.clone(), expected.clone());
+        self.runtime.spawn(async move {
+            let limit = Duration::from_millis(PROBE_TIMEOUT_MS);
+            let outcome = match tokio::time::timeout(limit, probe_identity(&address, limit)).await {
+                Ok(Ok(Some(node))) => ProbeOutcome::Alive(node),
+                Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    ProbeOutcome::Refused
+                }
+                Ok(_) | Err(_) => ProbeOutcome::Silent,
+            };
+            tracing::debug!(%expected, %address, ?outcome, "probed");
+            // Fails only when the machine has stopped.
+            let _ = inbox.send(LoopInput::Event(Event::ProbeAnswered { probe, outcome })).await;
+        });
+    }
+}
+
+impl EventLoop {
+    /// Handles inputs until the NameNode stops.
+    ///
+    /// # Errors
+    /// When another process has written to the store; the NameNode must end then.
+    pub(crate) async fn run(
+        mut self,
+        mut inbox: mpsc::Receiver<LoopInput>,
+    ) -> Result<(), StoreError> {
+        let mut group = Vec::with_capacity(GROUP_INPUTS_MAX);
+        while !self.stops() && inbox.recv_many(&mut group, GROUP_INPUTS_MAX).await > 0 {
+            let mut decided = self.decide(&mut group);
+            let decisions = decided.take_decisions();
+            if mutant::is(Mutant::M10) {
+                self.perform(decided);
+                self.persist(&decisions).await?;
+                continue;
+            }
+            if !self.persist(&decisions).await? {
+                break;
+            }
+            self.perform(decided);
+        }
+        Ok(())
+    }
+
+    /// Whether the NameNode is to stop. Decisions that are not durable by then are discarded.
+    fn stops(&self) -> bool {
+        *self.dispatcher.stop.borrow()
+    }
+
+    /// Passes a group of inputs to the naming machine. Its effects are not carried out yet.
+    fn decide(&mut self, group: &mut Vec<LoopInput>) -> PendingEffects {
+        let now_ms = clock::boot_millis();
+        let mut effects = Vec::new();
+        let mut reads = Vec::new();
+        for link in std::mem::take(&mut self.dispatcher.overrun) {
+            tracing::warn!(
+                link = link.0,
+                "a node reads its control link too slowly; it has to connect again"
+            );
+            self.coordinator.step(now_ms, Event::LinkLost { link }, &mut effects);
+        }
+        for input in group.drain(..) {
+            let event = match input {
+                LoopInput::Open { link, registration, outgoing } => {
+                    self.dispatcher.links.insert(link, outgoing);
+                    Event::Registered { link, registration }
+                }
+                LoopInput::Event(event) => {
+                    if let Event::LinkLost { link } = event {
+                        self.dispatcher.links.remove(&link);
+                    }
+                    event
+                }
+                LoopInput::Drain { id, stay, answer } => Event::Drain {
+                    request: self.dispatcher.ask(ReplySender::Drain(answer)),
+                    id,
+                    stay,
+                },
+                LoopInput::Rebalance { weights, dry_run, answer } => {
+                    let request = self.dispatcher.ask(ReplySender::Rebalance(answer));
+                    Event::Rebalance { request, weights, dry_run }
+                }
+                LoopInput::Status { answer } => {
+                    Event::Status { request: self.dispatcher.ask(ReplySender::Status(answer)) }
+                }
+                LoopInput::StateQuery { what, answer } => {
+                    reads.push((what, answer));
+                    continue;
+                }
+            };
+            self.coordinator.step(now_ms, event, &mut effects);
+        }
+        PendingEffects { effects, reads, now_ms }
+    }
+
+    /// Carries out the effects of durable decisions.
+    fn perform(&mut self, decided: PendingEffects) {
+        let PendingEffects { effects, reads, now_ms } = decided;
+        let committed_us = clock::unix_micros();
+        self.publisher.set_cluster_id(self.coordinator.cluster_id());
+        for effect in effects {
+            self.run_effect(effect, committed_us);
+        }
+        self.publisher.set_progress(ClusterStats {
+            moves: self.coordinator.migration_progress(),
+            losses: self.coordinator.loss_totals(),
+            slots_assigned: self.coordinator.slots_assigned(),
+            looks_settled: self.coordinator.unsettled_reasons().is_empty(),
+        });
+        for (what, answer) in reads {
+            let document = match what {
+                StateQuery::Nodes => json(&self.coordinator.nodes(now_ms)),
+                StateQuery::Departed => json(&self.coordinator.departed()),
+                StateQuery::Ring => ring_json(&self.coordinator),
+            };
+            let _ = answer.send(document);
+        }
+    }
+
+    /// Makes decisions durable, and repeats that until it succeeds. False: the NameNode stops before.
+    async fn persist(&mut self, decisions: &[Decision]) -> Result<bool, StoreError> {
+        if decisions.is_empty() {
+            return Ok(true);
+        }
+        let mut pause = Backoff::new(STORE_RETRY_FIRST_MS, STORE_RETRY_MAX_MS);
+        loop {
+            match task::on_disk(|| self.store.apply(decisions)).await {
+                Ok(()) => break,
+                Err(error @ StoreError::EpochConflict(_)) => return Err(error),
+                Err(error) if !self.publisher.is_degraded() => {
+                    self.publisher.set_degraded(true);
+                    tracing::error!(%error, "degraded: the store takes no writes; nothing new is decided until it does, data is served on");
+                }
+                Err(error) => tracing::debug!(%error, "still degraded"),
+            }
+            if self.stops() {
+                return Ok(false);
+            }
+            tokio::time::sleep(pause.next_wait()).await;
+        }
+        if self.publisher.is_degraded() {
+            self.publisher.set_degraded(false);
+            tracing::info!("the store takes writes again");
+        }
+        Ok(true)
+    }
+
+    fn run_effect(&mut self, effect: Effect, committed_us: u64) {
+        match effect {
+            // Its decisions are durable already.
+            Effect::Persist(_) => {}
+            Effect::Publish { links, config } => {
+                // Nodes first: their work depends on it, and there may be a thousand watchers.
+                let frame = frame(&ToNode::Config(config.clone()));
+                for link in links {
+                    self.dispatcher.send(link, frame.clone());
+                }
+                self.publisher.publish(&config, committed_us);
+            }
+            Effect::Send { link, message } => self.dispatcher.send(link, frame(&message)),
+            // The session sends what is queued, and closes the connection when the sender is dropped.
+            Effect::CloseLink(link) => drop(self.dispatcher.links.remove(&link)),
+            Effect::Probe { probe, address, expected } => {
+                self.dispatcher.probe(probe, address, &expected)
+            }
+            Effect::AdminReply { request, answer } => self.dispatcher.answer(request, answer),
+            Effect::LogInfo(text) => tracing::info!("{text}"),
+            Effect::LogWarning(text) => tracing::warn!("{text}"),
+            Effect::LogDebug(text) => tracing::debug!("{text}"),
+        }
+    }
+}
+
+/// Encodes a message for a control link.
+pub(crate) fn frame(message: &ToNode) -> Bytes {
+    let (verb, body) = message.encode();
+    let mut frame = BytesMut::new();
+    write_request(&mut frame, [verb.as_bytes(), body.as_bytes()]);
+    frame.freeze()
+}
+
+/// Sends a PROBE to a peer port, which a DataNode answers with `ALIVE id incarnation`. `None`: the answer is another
+/// one.
+///
+/// # Errors
+/// When there is no connection.
+async fn probe_identity(address: &str, connect_timeout: Duration) -> io::Result<Option<NodeRef>> {
+    let stream = tcp::connect(address, connect_timeout).await?;
+    Ok(greet(stream).await)
+}
+
+async fn greet(stream: tcp::TcpStream) -> Option<NodeRef> {
+    let (read, write) = stream.into_split();
+    FrameWriter::new(write).send([b"PROBE".as_slice()]).await.ok()?;
+    let mut reader = FrameReader::new(read, PROBE_LIMITS);
+    let answer = reader.next().await.ok()??;
+    if answer.name() != b"ALIVE" {
+        return None;
+    }
+    let text = |index| answer.get(index).and_then(|bytes| std::str::from_utf8(bytes).ok());
+    Some(NodeRef { id: NodeId::new(text(1)?).ok()?, inc: text(2)?.parse().ok()? })
+}
+
+/// Limits for the answer to a probe, which is three short words.
+const PROBE_LIMITS: Limits =
+    Limits { bulk_bytes_max: 1024, args_max: 8, inline_bytes_max: 4096, request_bytes_max: 8192 };
+
+fn ring_json(coordinator: &Coordinator) -> Bytes {
+    let ring = coordinator.ring();
+    let arc = |arc: annulet_ring::Arc| {
+        serde_json::json!({
+            "first": arc.first, "last": arc.last, "slots": arc.slot_count(), "owner": arc.owner,
+        })
+    };
+    let arcs: Vec<_> = ring.arcs().into_iter().map(arc).collect();
+    json(&serde_json::json!({ "tokens": ring, "arcs": arcs, "shares": ring.shares() }))
+}

@@ -1,0 +1,261 @@
+//! The published state of the NameNode: the topology as a document, and the stream of its changes.
+//!
+//! Only durable decisions come here. Documents are serialised once for all readers: a change when it is published, the
+//! whole document at the first request after a change.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use annulet_cluster::coordinator::{LossTotals, MigrationProgress};
+use annulet_cluster::message::{ClusterId, Config, MemberInfo, MemberState, SlotsConfig};
+use annulet_cluster::view::View;
+use annulet_ring::{Generation, Slot};
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::sync::broadcast;
+
+/// A watcher that is this many changes behind gets the whole document instead.
+pub(crate) const WATCHER_CHANGES_MAX: usize = 64;
+
+/// One change as it is sent to watchers.
+#[derive(Debug)]
+pub(crate) struct EncodedChange {
+    pub(crate) to_version: u64,
+    pub(crate) json: Bytes,
+}
+
+/// Figures for INFO that are not part of the topology.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClusterStats {
+    pub(crate) moves: MigrationProgress,
+    pub(crate) losses: LossTotals,
+    pub(crate) slots_assigned: usize,
+    /// Whether the cluster is settled as far as the NameNode knows, without asking the nodes.
+    pub(crate) looks_settled: bool,
+}
+
+/// A summary of the topology, for INFO.
+#[derive(Debug)]
+pub(crate) struct TopologySummary {
+    pub(crate) generation: Generation,
+    pub(crate) version: u64,
+    pub(crate) members: usize,
+    pub(crate) progress: ClusterStats,
+}
+
+#[derive(Debug)]
+struct PublishedState {
+    cluster_id: ClusterId,
+    view: View,
+    /// The document of this view, once it has been requested.
+    document: Option<Bytes>,
+    progress: ClusterStats,
+}
+
+/// The latest published state.
+#[derive(Debug)]
+pub(crate) struct TopologyPublisher {
+    state: Mutex<PublishedState>,
+    changes: broadcast::Sender<Arc<EncodedChange>>,
+    /// Whether the store accepts no writes, so that nothing new can be decided.
+    degraded: AtomicBool,
+}
+
+impl TopologyPublisher {
+    /// Starts from the whole configuration.
+    pub(crate) fn new(cluster_id: ClusterId, whole: &Config) -> Self {
+        let view = View::default().apply(whole).unwrap_or_default();
+        Self {
+            state: Mutex::new(PublishedState {
+                cluster_id,
+                view,
+                document: None,
+                progress: ClusterStats::default(),
+            }),
+            changes: broadcast::Sender::new(WATCHER_CHANGES_MAX),
+            degraded: AtomicBool::new(false),
+        }
+    }
+
+    /// Publishes a change of the topology, which is durable since `committed_us` (wall clock, microseconds).
+    pub(crate) fn publish(&self, change: &Config, committed_us: u64) {
+        {
+            let mut state = self.state();
+            match state.view.apply(change) {
+                Ok(view) => state.view = view,
+                Err(error) => {
+                    return tracing::error!(%error, "a change does not continue what was published");
+                }
+            }
+            state.document = None;
+        }
+        let json = change_json(change, committed_us);
+        // Fails only when there are no watchers.
+        let _ = self.changes.send(Arc::new(EncodedChange { to_version: change.version, json }));
+    }
+
+    pub(crate) fn set_progress(&self, progress: ClusterStats) {
+        self.state().progress = progress;
+    }
+
+    pub(crate) fn set_degraded(&self, degraded: bool) {
+        self.degraded.store(degraded, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_degraded(&self) -> bool {
+        self.degraded.load(Ordering::Relaxed)
+    }
+
+    /// Subscribes to changes from now on. Subscribe before taking the document, so that no change is missed.
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<EncodedChange>> {
+        self.changes.subscribe()
+    }
+
+    pub(crate) fn watchers(&self) -> usize {
+        self.changes.receiver_count()
+    }
+
+    /// Returns the whole topology as JSON, and its version.
+    pub(crate) fn document(&self) -> (u64, Bytes) {
+        let mut state = self.state();
+        let PublishedState { cluster_id, view, document, .. } = &mut *state;
+        let json = document.get_or_insert_with(|| document_json(cluster_id, view));
+        (view.version(), json.clone())
+    }
+
+    pub(crate) fn cluster_id(&self) -> ClusterId {
+        self.state().cluster_id.clone()
+    }
+
+    /// Sets the cluster id, which changes when the NameNode takes over an existing cluster.
+    pub(crate) fn set_cluster_id(&self, cluster_id: &str) {
+        let mut state = self.state();
+        if state.cluster_id != cluster_id {
+            state.cluster_id = cluster_id.to_owned();
+            state.document = None;
+        }
+    }
+
+    pub(crate) fn summary(&self) -> TopologySummary {
+        let state = self.state();
+        TopologySummary {
+            generation: state.view.generation(),
+            version: state.view.version(),
+            members: state.view.members().len(),
+            progress: state.progress.clone(),
+        }
+    }
+
+    /// Locks the state. It is valid even after a panic, since it is changed only by single assignments.
+    fn state(&self) -> MutexGuard<'_, PublishedState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Serialize)]
+struct TopologyJson<'a> {
+    cluster_id: &'a str,
+    generation: Generation,
+    version: u64,
+    members: Vec<MemberJson<'a>>,
+    ranges: Vec<SlotRangeJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct TopologyDiffJson<'a> {
+    from_version: u64,
+    to_version: u64,
+    committed_us: u64,
+    changes: Vec<SlotRangeJson<'a>>,
+    members: Vec<MemberJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct SlotRangeJson<'a> {
+    slots: String,
+    owner: Option<&'a str>,
+    epoch: u64,
+}
+
+#[derive(Serialize)]
+struct MemberJson<'a> {
+    id: &'a str,
+    incarnation: String,
+    client: &'a str,
+    cluster: &'a str,
+    unsharded: &'a str,
+    peer: &'a str,
+    drain: &'a str,
+    state: MemberState,
+    weight: u32,
+    pid: u32,
+}
+
+impl<'a> From<&'a MemberInfo> for MemberJson<'a> {
+    fn from(info: &'a MemberInfo) -> Self {
+        Self {
+            id: info.node.id.as_str(),
+            incarnation: info.node.inc.to_string(),
+            client: &info.addresses.client,
+            cluster: &info.addresses.cluster,
+            unsharded: &info.addresses.unsharded,
+            peer: &info.addresses.peer,
+            drain: &info.addresses.drain,
+            state: info.state,
+            weight: info.weight,
+            pid: info.pid,
+        }
+    }
+}
+
+fn document_json(cluster_id: &str, view: &View) -> Bytes {
+    json(&TopologyJson {
+        cluster_id,
+        generation: view.generation(),
+        version: view.version(),
+        members: view.members().iter().map(MemberJson::from).collect(),
+        ranges: ranges(view),
+    })
+}
+
+fn change_json(change: &Config, committed_us: u64) -> Bytes {
+    let owned = |part: &SlotsConfig| (part.slots.to_string(), part.epoch.0);
+    let changes = change.slots.iter().map(|part| {
+        let (slots, epoch) = owned(part);
+        SlotRangeJson { slots, owner: part.owner.as_ref().map(|node| node.id.as_str()), epoch }
+    });
+    json(&TopologyDiffJson {
+        from_version: change.from_version.unwrap_or(0),
+        to_version: change.version,
+        committed_us,
+        changes: changes.collect(),
+        members: change.members.iter().map(MemberJson::from).collect(),
+    })
+}
+
+/// Returns runs of neighbouring slots with the same owner and epoch.
+fn ranges(view: &View) -> Vec<SlotRangeJson<'_>> {
+    let mut ranges = Vec::new();
+    let mut slots = Slot::all().peekable();
+    while let Some(first) = slots.next() {
+        let (owner, epoch) = (view.owner(first), view.epoch(first));
+        let mut last = first;
+        while let Some(next) =
+            slots.next_if(|&next| view.owner(next) == owner && view.epoch(next) == epoch)
+        {
+            last = next;
+        }
+        let text = if first == last { first.to_string() } else { format!("{first}-{last}") };
+        ranges.push(SlotRangeJson {
+            slots: text,
+            owner: owner.map(|node| node.id.as_str()),
+            epoch: epoch.0,
+        });
+    }
+    ranges
+}
+
+/// Serialises one of our documents as JSON.
+pub(crate) fn json(document: &impl Serialize) -> Bytes {
+    serde_json::to_vec(document).expect("our own documents have string keys only").into()
+}

@@ -1,0 +1,77 @@
+//! The state of moves at one moment, and their nodes.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use annulet_cluster::slot::SlotState;
+
+use crate::world::{SimCluster, node_host};
+
+/// The progress of moves, by the states of their slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum MigrationStage {
+    /// Nothing moves, or the state does not matter.
+    Any,
+    /// Some slot is being copied.
+    Exporting,
+    /// Some slot is frozen.
+    Frozen,
+    /// Some target holds all of a slot.
+    Sealed,
+    /// Some slot is in doubt.
+    InDoubt,
+}
+
+impl fmt::Display for MigrationStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Any => "any",
+            Self::Exporting => "copying",
+            Self::Frozen => "frozen",
+            Self::Sealed => "sealed",
+            Self::InDoubt => "in doubt",
+        })
+    }
+}
+
+/// The moves under way.
+#[derive(Debug, Default)]
+pub(super) struct ActiveMigrations {
+    pub(super) stages: BTreeSet<MigrationStage>,
+    pub(super) sources: Vec<usize>,
+    pub(super) targets: Vec<usize>,
+}
+
+impl ActiveMigrations {
+    pub(super) fn observe(world: &SimCluster, nodes: &[usize]) -> Self {
+        let mut migrations =
+            Self { stages: BTreeSet::from([MigrationStage::Any]), ..Self::default() };
+        let processes = world.processes.borrow();
+        for &index in nodes {
+            let process = processes.get(&node_host(index));
+            let Some(audit) = process.and_then(|process| process.audit.as_ref()) else { continue };
+            let (mut gives, mut takes) = (false, false);
+            audit.slots(|_, role, _| {
+                let stage = match role.state() {
+                    SlotState::Exporting { .. } => MigrationStage::Exporting,
+                    SlotState::Frozen { .. } => MigrationStage::Frozen,
+                    SlotState::InDoubt { .. } => MigrationStage::InDoubt,
+                    SlotState::Importing { sealed, .. } => {
+                        takes = true;
+                        if *sealed { MigrationStage::Sealed } else { MigrationStage::Any }
+                    }
+                    SlotState::Owner | SlotState::None => return,
+                };
+                gives |= !matches!(role.state(), SlotState::Importing { .. });
+                migrations.stages.insert(stage);
+            });
+            if gives {
+                migrations.sources.push(index);
+            }
+            if takes {
+                migrations.targets.push(index);
+            }
+        }
+        migrations
+    }
+}

@@ -1,0 +1,133 @@
+//! A minimal client that is independent of the library: it sends pipelines over one connection and checks every byte.
+
+use std::time::Duration;
+
+use annulet_net::tcp::{self, TcpStream};
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::history::{Outcome, Reply};
+
+/// Time-out for opening a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
+/// Time-out for a reply: a server answers within 5 s.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The reply of a server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum RawReply {
+    Simple(String),
+    Error(String),
+    Integer(i64),
+    Null,
+    Bulk(Vec<u8>),
+    Array(Vec<RawReply>),
+}
+
+/// One connection.
+pub(crate) struct RawClient {
+    stream: TcpStream,
+    input: BytesMut,
+}
+
+impl RawClient {
+    pub(crate) async fn connect(address: &str) -> Result<Self, String> {
+        let stream = tcp::connect(address, CONNECT_TIMEOUT).await.map_err(|e| e.to_string())?;
+        Ok(Self { stream, input: BytesMut::new() })
+    }
+
+    /// Sends requests in one write.
+    pub(crate) async fn send(&mut self, requests: &[Vec<String>]) -> Result<(), String> {
+        let mut out = String::new();
+        for request in requests {
+            out.push_str(&format!("*{}\r\n", request.len()));
+            for arg in request {
+                out.push_str(&format!("${}\r\n{arg}\r\n", arg.len()));
+            }
+        }
+        self.stream.write_all(out.as_bytes()).await.map_err(|error| error.to_string())
+    }
+
+    /// Returns the next reply.
+    pub(crate) async fn receive(&mut self) -> Result<RawReply, String> {
+        let answer = async {
+            loop {
+                if let Some((answer, length)) = parse(&self.input)? {
+                    self.input.advance(length);
+                    return Ok(answer);
+                }
+                let read = self.stream.read_buf(&mut self.input).await;
+                if read.map_err(|error| error.to_string())? == 0 {
+                    return Err("closed".to_owned());
+                }
+            }
+        };
+        tokio::time::timeout(REPLY_TIMEOUT, answer).await.map_err(|_| "no reply".to_owned())?
+    }
+
+    /// Sends one request and returns its reply.
+    pub(crate) async fn call(&mut self, request: &[&str]) -> Result<RawReply, String> {
+        self.send(&[request.iter().map(|arg| (*arg).to_owned()).collect()]).await?;
+        self.receive().await
+    }
+}
+
+impl RawReply {
+    /// Returns the text of a value: the string, or all elements of a list without anything between them.
+    pub(crate) fn text(&self) -> Option<String> {
+        match self {
+            Self::Bulk(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
+            Self::Array(elements) => elements.iter().map(Self::text).collect(),
+            Self::Null => Some(String::new()),
+            Self::Simple(_) | Self::Error(_) | Self::Integer(_) => None,
+        }
+    }
+
+    /// Converts the reply to the outcome of the request.
+    pub(crate) fn outcome(self) -> Outcome {
+        match self {
+            Self::Error(text) if text.starts_with("INDETERMINATE") => Outcome::Unknown(text),
+            Self::Error(text) => Outcome::Refused(text),
+            Self::Integer(number) => Outcome::Done(Reply::Integer(number)),
+            Self::Null => Outcome::Done(Reply::Null),
+            Self::Bulk(bytes) => Outcome::Done(Reply::Bytes(bytes)),
+            Self::Simple(text) => Outcome::Done(Reply::Bytes(text.into_bytes())),
+            Self::Array(_) => Outcome::Unknown("an array".to_owned()),
+        }
+    }
+}
+
+/// Parses the reply at the start of `input`, and returns its length; `None` while it is incomplete.
+fn parse(input: &[u8]) -> Result<Option<(RawReply, usize)>, String> {
+    let Some(end) = input.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
+    let line = String::from_utf8_lossy(&input[1..end]).into_owned();
+    let number = || line.parse::<i64>().map_err(|_| format!("no number: {line:?}"));
+    let start = end + 2;
+    let answer = match input[0] {
+        b'+' => RawReply::Simple(line),
+        b'-' => RawReply::Error(line),
+        b':' => RawReply::Integer(number()?),
+        b'_' => RawReply::Null,
+        b'$' => {
+            let Ok(length) = usize::try_from(number()?) else {
+                return Ok(Some((RawReply::Null, start)));
+            };
+            if input.len() < start + length + 2 {
+                return Ok(None);
+            }
+            let bulk = input[start..start + length].to_vec();
+            return Ok(Some((RawReply::Bulk(bulk), start + length + 2)));
+        }
+        b'*' => {
+            let (mut elements, mut at) = (Vec::new(), start);
+            for _ in 0..number()? {
+                let Some((element, length)) = parse(&input[at..])? else { return Ok(None) };
+                elements.push(element);
+                at += length;
+            }
+            return Ok(Some((RawReply::Array(elements), at)));
+        }
+        other => return Err(format!("a reply that begins with {:?}", char::from(other))),
+    };
+    Ok(Some((answer, start)))
+}
