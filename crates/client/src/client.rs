@@ -67,7 +67,7 @@ impl Client {
         Ok(Self { shared, timeout, _open: Arc::new(open) })
     }
 
-    /// Returns a handle to the same connections whose calls have this time-out.
+    /// Returns a handle to the same connections whose calls have this timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
@@ -99,8 +99,8 @@ impl Client {
         self.run(Command::new(name).args(args)).await
     }
 
-    /// Runs a command. Those whose keys are in several slots are split, if their replies can be merged: MGET, MSET, DEL,
-    /// UNLINK, EXISTS, TOUCH. Each part is atomic, the whole is not.
+    /// Runs a command. Those whose keys are in several slots are split, if their replies can be merged: MGET, MSET,
+    /// DEL, UNLINK, EXISTS, TOUCH. Each part is atomic, the whole is not.
     ///
     /// # Errors
     /// See [`Error`].
@@ -243,7 +243,7 @@ impl Client {
         }
     }
 
-    /// Runs requests concurrently, with one time-out for all. Returns one outcome for each, in their order.
+    /// Runs requests concurrently, with one timeout for all. Returns one outcome for each, in their order.
     pub(crate) async fn run_all(
         &self,
         requests: Vec<(Target, EncodedCommand)>,
@@ -280,7 +280,7 @@ impl Client {
 }
 
 impl fmt::Debug for Client {
-    /// Shows the topology version only; keys and values that are under way may be private.
+    /// Shows the topology version only; keys and values that are in progress may be private.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let topology = self.topology();
         f.debug_struct("Client")

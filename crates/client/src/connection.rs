@@ -22,7 +22,7 @@ const READ_BYTES: usize = 16 * 1024;
 const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
 /// The largest number of messages that are kept while waiting for a reply; more end the connection.
 const PENDING_PUSHES_MAX: usize = 1024;
-/// The default time-out of a call.
+/// The default timeout of a call.
 const CALL_TIMEOUT_MS: u64 = 10_000;
 
 /// A connection to any server that speaks RESP: a DataNode, the NameNode, Redis itself.
@@ -70,7 +70,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Sets the time-out for replies (10 s by default).
+    /// Sets the timeout for replies (10 s by default).
     #[must_use]
     pub fn with_call_timeout(mut self, timeout: Duration) -> Self {
         self.call_timeout = timeout;
@@ -96,7 +96,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             .map(drop)
     }
 
-    /// Waits for the next out-of-band message, without a time-out: of a subscription in either protocol version, or a
+    /// Waits for the next out-of-band message, without a timeout: of a subscription in either protocol version, or a
     /// push of RESP3. Cancel safe.
     ///
     /// # Errors

@@ -20,8 +20,8 @@ pub enum Error {
     /// The server answered with an error. The command had no effect, unless the code is `INDETERMINATE`.
     Server(ServerError),
     /// The command was sent and the connection broke before its reply came. A write may have taken effect, or may still
-    /// do so: read before you write again. Reads end this way only when a later write of the same slot was under way. A
-    /// FLUSHALL also ends this way when only some of the nodes have answered the one that it was sent to.
+    /// do so: read before you write again. Reads end this way only when a later write of the same slot was in progress.
+    /// A FLUSHALL also ends this way when only some of the nodes have answered the one that it was sent to.
     Indeterminate {
         /// The address of the node to which the command was sent.
         node: String,
@@ -119,10 +119,10 @@ impl fmt::Display for Error {
                 write!(f, "the command ran for {ran} of its {parts} parts: {error}")
             }
             Self::BadReply { node, error } => {
-                write!(f, "{node} does not speak our protocol: {error}; is it a DataNode?")
+                write!(f, "{node} sent an invalid RESP reply: {error}; is it a DataNode?")
             }
             Self::UnexpectedReply { reply } => {
-                write!(f, "the reply is of another type than the command has: {reply}")
+                write!(f, "unexpected reply type: {reply}")
             }
             Self::CrossSlot { command } => write!(
                 f,

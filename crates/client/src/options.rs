@@ -45,7 +45,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The default time-out of a call. It exceeds the 5 s for which a server lets a command wait for a slot.
+/// The default timeout of a call. It exceeds the 5 s for which a server lets a command wait for a slot.
 const TIMEOUT_MS: u64 = 10_000;
 const CONNECT_TIMEOUT_MS: u64 = 2_000;
 /// A server that owes a reply and has sent nothing for this long is disconnected. It also exceeds those 5 s.
@@ -77,7 +77,7 @@ impl Options {
         Self::default()
     }
 
-    /// Sets the time-out of a call, which includes waiting for room in the queue, for a connection, for a slot, and for
+    /// Sets the timeout of a call, which includes waiting for room in the queue, for a connection, for a slot, and for
     /// the reply. 10 s by default; [`Client::with_timeout`] changes it for some calls.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
@@ -85,7 +85,7 @@ impl Options {
         self
     }
 
-    /// Sets the time-out for opening a connection, after which it is tried again: 2 s by default.
+    /// Sets the timeout for opening a connection, after which it is tried again: 2 s by default.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;

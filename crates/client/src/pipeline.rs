@@ -84,7 +84,7 @@ impl Pipeline {
     }
 
     /// Sends all commands and waits for all replies. Returns one result for each command, in their order. The client's
-    /// time-out applies to the whole pipeline.
+    /// timeout applies to the whole pipeline.
     pub async fn run(self) -> Vec<Result<Value, Error>> {
         let Self { client, commands } = self;
         let mut refused = Vec::new();

@@ -2,9 +2,9 @@
 //!
 //! Guarantee: requests of one slot take effect in the order in which they were issued, also when its owner changes.
 //! Therefore
-//! - a slot has a *lane*: its requests are at one node at a time; when the owner changes, later ones wait until the
-//!   outcome of those at the old one is known;
-//! - a request that did not run returns to its old place in the lane, and is sent again in order;
+//! - a slot has a *slot queue*: its requests are at one node at a time; when the owner changes, later ones wait until
+//!   the outcome of those at the old one is known;
+//! - a request that did not run returns to its old place in the slot queue, and is sent again in order;
 //! - a returned request is not sent again if a later one has run or may have: it ends with the error that returned it.
 //!   Two reads may overtake each other.
 
@@ -46,7 +46,7 @@ pub(crate) struct Router {
     routes: RoutingTable,
     slot_queues: Vec<SlotQueue>,
     nodes: NodeTable,
-    /// Slots whose lanes have waiting requests and none at a node.
+    /// Slots whose slot queues have waiting requests and none at a node.
     resting: Vec<Slot>,
     next_sequence: u64,
     decided: CompletedRequests,
@@ -224,7 +224,7 @@ impl Router {
         self.routes.hints()
     }
 
-    /// Continues lanes whose pause has ended, and drops requests whose callers have given up.
+    /// Continues slot queues whose pause has ended, and drops requests whose callers have given up.
     pub(crate) fn tick(&mut self) {
         for slot in std::mem::take(&mut self.resting) {
             self.slot_queues[slot.index()].tick();
@@ -306,7 +306,8 @@ impl Router {
         self.nodes.push_stranded();
     }
 
-    /// Returns requests from the queue of this node to their lanes. Call [`Self::settle`] for their slots afterwards.
+    /// Returns requests from the queue of this node to their slot queues. Call [`Self::settle`] for their slots
+    /// afterwards.
     fn recall(
         &mut self,
         node: NodeIndex,
@@ -338,7 +339,7 @@ impl Router {
         slot.into_iter().for_each(|slot| self.settle(slot));
     }
 
-    /// Returns a request that did not run to its lane. Call [`Self::settle`] for its slot afterwards.
+    /// Returns a request that did not run to its slot queue. Call [`Self::settle`] for its slot afterwards.
     fn requeue(&mut self, request: Request) {
         match request.target {
             Target::Slot(slot) => {

@@ -11,7 +11,7 @@ use crate::options::Options;
 use crate::router::Router;
 use crate::topology::Topology;
 
-/// How often pausing lanes are checked, while there are any.
+/// How often pausing slot queues are checked, while there are any.
 const TICK: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct ClientState {
     /// Permits for the bytes of requests.
     pub(crate) room: Arc<Semaphore>,
     pub(crate) topology: watch::Sender<Arc<Topology>>,
-    /// Notified when lanes pause and need ticks.
+    /// Notified when slot queues pause and need ticks.
     waiting: Notify,
     /// Notified when the owners of slots should be requested from DataNodes.
     pub(crate) stale: Notify,
@@ -48,7 +48,7 @@ impl ClientState {
     /// Calls `f` with the router, then delivers outcomes and starts tasks for new nodes.
     pub(crate) fn route<R>(self: &Arc<Self>, f: impl FnOnce(&mut Router) -> R) -> R {
         let (result, (decided, new), waits) = {
-            // After a panic at worst a request has no place any more, and its caller gets a time-out.
+            // After a panic at worst a request has no place any more, and its caller gets a timeout.
             let mut router = self.router.lock().unwrap_or_else(PoisonError::into_inner);
             let result = f(&mut router);
             (result, router.drain(), router.is_waiting())
@@ -80,7 +80,7 @@ impl ClientState {
         self.listening.load(Ordering::Relaxed)
     }
 
-    /// Calls [`Router::tick`] while lanes pause.
+    /// Calls [`Router::tick`] while slot queues pause.
     pub(crate) async fn run_ticks(self: Arc<Self>) {
         loop {
             self.waiting.notified().await;

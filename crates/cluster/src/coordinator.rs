@@ -1,7 +1,7 @@
-//! The state machine of the NameNode: members, owners of slots, and moves.
+//! The coordinator, which is the state machine of the NameNode: members, owners of slots, and migrations.
 //!
-//! [`Coordinator::step`] handles one event and has no side effects. The NameNode carries out the effects in order, and none
-//! that follows a [`Effect::Persist`] before that is durable.
+//! [`Coordinator::step`] handles one event and has no side effects. The NameNode carries out the effects in order, and
+//! none that follows a [`Effect::Persist`] before that is durable.
 //!
 //! ```text
 //!               register               its share has arrived            drain             no slot is left
@@ -11,8 +11,8 @@
 //! ```
 //!
 //! Invariants
-//! - only [`Coordinator::step`] assigns epochs, each slot's rise strictly, and none is published before it is durable (R1,
-//!   I3);
+//! - only [`Coordinator::step`] assigns epochs, each slot's rise strictly, and none is published before it is durable
+//!   (R1, I3);
 //! - a slot changes its owner only by a commit of the old one, or when the old one is dead, or when there was none;
 //! - a commit names the attempt, the target with its incarnation, and the epoch of every slot, or it is void (R1);
 //! - an incarnation that was declared dead, or that has left, never returns (R9);
@@ -89,28 +89,29 @@ pub const BATCHES_IN_FLIGHT_PER_SOURCE: usize = 3;
 /// and reserved memory. Never below [`BATCHES_IN_FLIGHT_PER_SOURCE`].
 pub const BATCHES_IN_FLIGHT_PER_TARGET: usize = 8;
 const _: () = assert!(BATCHES_IN_FLIGHT_PER_TARGET >= BATCHES_IN_FLIGHT_PER_SOURCE);
-/// A move that takes longer is logged.
+/// A migration that takes longer is logged.
 pub const MIGRATION_OVERDUE_MS: u64 = 120_000;
-/// First pause after a move between two nodes was given up; it doubles with each further one.
+/// First backoff after a migration between two nodes was aborted; it doubles with each further one.
 pub const MIGRATION_BACKOFF_FIRST_MS: u64 = 1000;
-/// Longest pause after a move between two nodes was given up.
+/// Longest backoff after a migration between two nodes was aborted.
 pub const MIGRATION_BACKOFF_MAX_MS: u64 = 60_000;
-/// Longest pause of moves during a drain, which may have little time.
+/// Longest backoff of migrations during a drain, which may have little time.
 pub const DRAIN_BACKOFF_MAX_MS: u64 = 4 * MIGRATION_BACKOFF_FIRST_MS;
 /// A linked member without a heartbeat for this long is suspected: that is five heartbeats.
 pub const SILENCE_MS: u64 = 1000;
-/// Pause between two trials of a member that answers probes but has no link.
+/// Pause between two health checks of a member that answers probes but has no link.
 pub const RECHECK_MS: u64 = 1000;
 /// Time for members to connect to a NameNode that has started or was suspended, before any is suspected.
 pub const GRACE_MS: u64 = 1500;
 /// After a start the NameNode waits for its members at most this long. If one of them shows that the store is an old
-/// copy, members have at least this long to report what they know. Nodes find a NameNode that was away in less time.
+/// copy, members have at least this long to report what they know. Nodes find a NameNode that was unreachable in less
+/// time.
 pub const RECOVERY_WAIT_MS: u64 = 5000;
 /// A longer pause between two ticks means that the NameNode itself was suspended.
 pub const PROCESS_STALL_MS: u64 = 1000;
 /// How long a probe may take.
 pub const PROBE_TIMEOUT_MS: u64 = 150;
-/// From the start of a probe to the start of the next one of the same trial.
+/// From the start of a probe to the start of the next one of the same health check.
 pub const PROBE_INTERVAL_MS: u64 = 150;
 /// The number of consecutive failed probes that prove a death.
 pub const PROBE_FAILURES_MAX: u32 = 3;
@@ -145,7 +146,7 @@ struct Identity {
     hash_seed: u64,
 }
 
-/// The state machine of a NameNode; see the module's documentation.
+/// The state machine of a NameNode: decides about membership, slot ownership and migrations, without I/O.
 #[derive(Debug, Clone, Hash)]
 pub struct Coordinator {
     options: Options,

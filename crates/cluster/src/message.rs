@@ -33,7 +33,8 @@ impl fmt::Display for AttemptId {
     }
 }
 
-/// The addresses of a DataNode, each as `host:port`. The cluster, unsharded and drain ports are empty when they are off.
+/// The addresses of a DataNode, each as `host:port`. The cluster, unsharded and drain ports are empty when they are
+/// off.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Addresses {
     /// The sharded port (default 7001).
@@ -71,7 +72,7 @@ pub struct Registration {
     pub hash_seed: Option<u64>,
     /// Highest slot epoch that the node has seen (R10): the NameNode never issues one at or below it.
     pub epoch_max: Epoch,
-    /// Highest NameNode generation that the node has obeyed; it refuses NameNodes with a lower one.
+    /// Highest NameNode generation that the node has followed; it refuses NameNodes with a lower one.
     pub generation_max: Generation,
     /// Instance number of that NameNode; 0 if none.
     #[serde(default)]
@@ -84,7 +85,7 @@ pub struct Registration {
     /// The members of that version (R10).
     #[serde(default)]
     pub members: Vec<MemberInfo>,
-    /// The settings of the cluster that it obeys (R10).
+    /// The settings of the cluster that it follows (R10).
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
 }
@@ -149,13 +150,13 @@ pub struct SlotsConfig {
     pub epoch: Epoch,
     /// The owner; `None` while there is none.
     pub owner: Option<NodeRef>,
-    /// The attempt whose commit made this node the owner; `None` when it became the owner in another way (formation,
-    /// crash), and therefore owns what it served before, or nothing. A target keeps what it has learned only under its
+    /// The attempt whose commit made this node the owner; `None` when it became the owner in another way (bootstrap,
+    /// crash), and therefore owns what it served before, or nothing. A target keeps what it has imported only under its
     /// own attempt. The attempt is part of the durable slot record, and an abort keeps it: it must be repeated by a
     /// NameNode that restarts between commit and publication, or whose target receives a later decision first.
     pub attempt: Option<AttemptId>,
-    /// The epoch at which the slot was last given to a node without a copy, and so became empty. Entries from before
-    /// are void, also if their node is the owner again: it may not have received the decisions in between.
+    /// The epoch at which the slot was last given to a node without a migration, and so became empty. Entries from
+    /// before are void, also if their node is the owner again: it may not have received the decisions in between.
     #[serde(default)]
     pub began: Epoch,
 }
@@ -298,15 +299,15 @@ pub struct SlotsAtEpoch {
     pub epoch: Epoch,
 }
 
-/// Why a move was given up, as far as the NameNode acts on it.
+/// Why a migration was aborted, as far as the NameNode acts on it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AbortCause {
-    /// A problem between the two nodes: moves between them pause.
+    /// A problem between the two nodes: migrations between them pause.
     #[default]
     #[serde(rename = "trouble")]
     Other,
-    /// The target has no memory for the slots: all moves to it pause.
+    /// The target has no memory for the slots: all migrations to it pause.
     TargetFull,
 }
 
@@ -335,7 +336,7 @@ pub enum ToNameNode {
         /// All slots of the batch with their epochs at the node.
         slots: Vec<SlotsAtEpoch>,
     },
-    /// `ABORT`: the node has given the attempt up before any COMMIT, and still owns the slots.
+    /// `ABORT`: the node has aborted the attempt before any COMMIT, and still owns the slots.
     Abort {
         /// The attempt.
         attempt: AttemptId,
@@ -404,12 +405,12 @@ pub enum ToNode {
     Refused {
         /// The reason as a code.
         refusal: Refusal,
-        /// The reason as text for people, with what to do.
+        /// The reason as human-readable text, with what to do.
         reason: String,
     },
     /// `CONFIG`: a new configuration.
     Config(Config),
-    /// `MOVE`: copy these slots to the target, then request the commit.
+    /// `MOVE`: export these slots to the target, then request the commit.
     Migrate {
         /// The attempt.
         attempt: AttemptId,
@@ -457,7 +458,7 @@ pub struct MalformedMessage {
 
 impl fmt::Display for MalformedMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "message {:?} is not understood: {}", self.verb, self.reason)
+        write!(f, "malformed control message {:?}: {}", self.verb, self.reason)
     }
 }
 

@@ -1,18 +1,18 @@
-//! The sending side of one batch of slots: decides when to copy, to freeze, to commit, and when to give up.
+//! The source's state machine for the migration of one batch of slots: decides when to export, freeze, commit or abort.
 //!
 //! ```text
 //!   Connecting ---> Exporting ---> CatchingUp ---> Frozen ---> Preparing ---> InDoubt ---> Done
 //!       \______________\_______________\_____________\______ failure or timeout ___________^
 //! ```
 //!
-//! [`MigrationSource::step`] decides and has no side effects; the DataNode carries out each effect and answers with the event
-//! that the effect names. [`crate::slot`] determines what each slot may do meanwhile.
+//! [`MigrationSource::step`] decides and has no side effects; the DataNode carries out each effect and answers with the
+//! event that the effect names. [`crate::slot`] determines what each slot may do meanwhile.
 //!
 //! Invariants
 //! - no slot is frozen before the target has received almost everything ([`LAG_BYTES_MAX`], [`LAG_MS_MAX`]), and none
 //!   stays frozen longer than [`FREEZE_MS_MAX`] without a request to commit (I15);
-//! - the commit is requested once, and only when the target has promised exactly what was sent (R2);
-//! - after that the batch is never given up: only the NameNode ends it, and is asked until it does (R3).
+//! - the commit is requested once, and only when the target has acknowledged exactly what was sent (R2);
+//! - after that the batch is never aborted: only the NameNode ends it, and is asked until it does (R3).
 
 use annulet_ring::NodeRef;
 
@@ -21,27 +21,27 @@ use crate::mutant::{self, Mutant};
 
 /// How long the target may take to answer LEARN, including the connection.
 pub const ACCEPT_MS_MAX: u64 = 5_000;
-/// A batch is given up when its target has received nothing for this long.
+/// A batch is aborted when its target has received nothing for this long.
 pub const STALL_MS_MAX: u64 = 10_000;
-/// How long a complete copy may take to catch up with its source, including the wait for its turn to freeze.
+/// How long the target may take to catch up after the export, including the wait for the permit to freeze.
 pub const CATCH_UP_MS_MAX: u64 = 30_000;
-/// Bytes that may be left to send when slots are frozen...
+/// Bytes that may be left to send when slots are frozen.
 pub const LAG_BYTES_MAX: u64 = 64 * 1024;
-/// ... or as the time the stream takes for it, in milliseconds.
+/// Slots are also frozen when the remaining changes can be sent within this many milliseconds.
 pub const LAG_MS_MAX: u64 = 5;
-/// Pause between two rounds of changes while the batch waits for its turn to freeze.
+/// Pause between two rounds of changes while the batch waits for the permit to freeze.
 pub const ROUND_PAUSE_MS: u64 = 5;
 /// How long slots may be frozen before the commit is requested.
 pub const FREEZE_MS_MAX: u64 = 500;
 /// How often the request is repeated while slots are in doubt.
 pub const QUERY_INTERVAL_MS: u64 = 200;
 
-/// An event of the batch.
+/// An input of [`MigrationSource::step`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MigrationEvent {
     /// The time of [`MigrationSource::wake_ms`] has come.
     Tick,
-    /// The target has answered LEARN and is ready for the copy.
+    /// The target has answered LEARN and is ready to import.
     Accepted,
     /// The target has received a part of the stream.
     Progress,
@@ -56,7 +56,7 @@ pub enum MigrationEvent {
         /// Bytes of the changes made since.
         left_bytes: u64,
     },
-    /// The batch has its turn to freeze slots.
+    /// The batch has the permit to freeze slots.
     Admitted,
     /// Every slot is frozen, and its FIN has been sent.
     Finished {
@@ -75,27 +75,27 @@ pub enum MigrationEvent {
         /// The slots belong to the target now.
         committed: bool,
     },
-    /// The move is impossible: a broken connection, a refusal, or a decision about one of the slots.
+    /// The migration is impossible: a broken connection, a refusal, or a decision about one of the slots.
     Failed {
-        /// The reason as text for people.
+        /// The reason as human-readable text.
         reason: String,
         /// The reason as far as the NameNode acts on it.
         cause: AbortCause,
     },
 }
 
-/// READY: the target's promise that it holds all slots of a batch.
+/// READY: the target's confirmation that it holds all slots of a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ImportReceipt {
-    /// The attempt under which the target has learned the slots.
+    /// The attempt under which the target has imported the slots.
     pub attempt: AttemptId,
-    /// The process that has learned the slots, with its incarnation.
+    /// The process that has imported the slots, with its incarnation.
     pub target: NodeRef,
     /// Digest of everything that arrived.
     pub digest: u64,
 }
 
-/// What the DataNode has to do for a hand-off, in this order.
+/// What the DataNode has to do for a migration, in this order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MigrationEffect {
     /// Connect to the target and send LEARN. Answered by [`MigrationEvent::Accepted`].
@@ -108,24 +108,25 @@ pub enum MigrationEffect {
         /// The number of the mark.
         mark: u64,
     },
-    /// Wait for the turn to freeze slots and commit them, which one batch of a node has at a time. Answered by
-    /// [`MigrationEvent::Admitted`]. The turn, or the wait for it, ends at [`MigrationEffect::Withdraw`], [`MigrationEffect::Abort`] or
-    /// [`MigrationEffect::End`].
+    /// Wait for the permit to freeze slots and commit them, which one batch of a node has at a time. Answered by
+    /// [`MigrationEvent::Admitted`]. The permit, or the wait for it, ends at [`MigrationEffect::Withdraw`],
+    /// [`MigrationEffect::Abort`] or [`MigrationEffect::End`].
     Admit,
-    /// Give the turn, or the place in the line, to the next batch: this one is not ready to freeze.
+    /// Give the freeze permit, or the place in its queue, to the next batch: this one is not ready to freeze.
     Withdraw,
-    /// Freeze every slot, and send the last changes and FIN. Answered by [`MigrationEvent::Finished`], then [`MigrationEvent::Ready`].
+    /// Freeze every slot, and send the last changes and FIN. Answered by [`MigrationEvent::Finished`], then
+    /// [`MigrationEvent::Ready`].
     Freeze,
     /// Put *every* slot in doubt, also after one has refused. Answered by [`MigrationEvent::Prepared`].
     PrepareCommit,
     /// Send COMMIT to the NameNode. Answered by [`MigrationEvent::Decided`] when it has decided about all slots.
     Commit,
     /// Send QUERY to the NameNode for the slots that are in doubt under this attempt, with the epochs at which they
-    /// are: naming others would void later moves of them. Answered like [`MigrationEffect::Commit`].
+    /// are: naming others would void later migrations of them. Answered like [`MigrationEffect::Commit`].
     Query,
     /// Cancel the slots, send CANCEL to the target and ABORT to the NameNode. The batch is over.
     Abort {
-        /// The reason as text for people.
+        /// The reason as human-readable text.
         reason: String,
         /// The reason as far as the NameNode acts on it.
         cause: AbortCause,
@@ -155,7 +156,7 @@ pub enum MigrationPhase {
     Preparing,
     /// Waiting for the NameNode's decision.
     InDoubt,
-    /// Given up, committed or aborted.
+    /// Committed or aborted.
     Done,
 }
 
@@ -169,16 +170,16 @@ pub struct CatchUpState {
     /// When few changes were left the last time.
     caught_up_ms: Option<u64>,
     permit: FreezePermit,
-    /// When the batch is given up in any case.
+    /// When the batch is aborted in any case.
     end_ms: u64,
 }
 
-/// The state of the batch's turn to freeze slots.
+/// The state of the permit to freeze slots, which one batch of a node holds at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum FreezePermit {
     NotRequested,
     Requested,
-    /// The batch has the turn until this time, unless it freezes: other batches may be ready.
+    /// The batch holds the permit until this time, unless it freezes: other batches may be ready.
     Granted {
         until_ms: u64,
     },
@@ -195,7 +196,7 @@ impl CatchUpState {
     }
 }
 
-/// The sending side of one batch.
+/// The state machine of the source node for the migration of one batch of slots.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct MigrationSource {
     attempt: AttemptId,
@@ -232,7 +233,8 @@ impl MigrationSource {
         &self.phase
     }
 
-    /// Returns when to call [`MigrationSource::step`] with [`MigrationEvent::Tick`], if there is no event before; `None`: not at all.
+    /// Returns when to call [`MigrationSource::step`] with [`MigrationEvent::Tick`], if there is no event before;
+    /// `None`: not at all.
     pub fn wake_ms(&self) -> Option<u64> {
         match self.phase {
             MigrationPhase::Preparing | MigrationPhase::Done => None,
@@ -304,9 +306,11 @@ impl MigrationSource {
             MigrationPhase::Connecting => {
                 format!("the target did not answer within {ACCEPT_MS_MAX} ms")
             }
-            MigrationPhase::Exporting => format!("the target took nothing for {STALL_MS_MAX} ms"),
+            MigrationPhase::Exporting => {
+                format!("the migration target made no progress for {STALL_MS_MAX} ms")
+            }
             MigrationPhase::CatchingUp(round) if now_ms >= round.end_ms => {
-                format!("the copy did not come near its source within {CATCH_UP_MS_MAX} ms")
+                format!("the migration target did not catch up within {CATCH_UP_MS_MAX} ms")
             }
             MigrationPhase::CatchingUp(CatchUpState {
                 sent_ms: Some(_),
@@ -314,7 +318,7 @@ impl MigrationSource {
                 ..
             }) => return self.withdraw(now_ms, effects),
             MigrationPhase::CatchingUp(CatchUpState { sent_ms: Some(_), .. }) => {
-                format!("the target took nothing for {STALL_MS_MAX} ms")
+                format!("the migration target made no progress for {STALL_MS_MAX} ms")
             }
             MigrationPhase::CatchingUp(_) => return self.send_changes(now_ms, effects),
             MigrationPhase::Frozen { .. } => {
@@ -403,7 +407,7 @@ impl MigrationSource {
         }
     }
 
-    /// Gives the turn, or the place in the line, to the next batch.
+    /// Gives the freeze permit, or the place in its queue, to the next batch.
     fn withdraw(&mut self, now_ms: u64, effects: &mut Vec<MigrationEffect>) {
         let MigrationPhase::CatchingUp(round) = &mut self.phase else { return };
         round.caught_up_ms = None;
@@ -419,18 +423,18 @@ impl MigrationSource {
         effects.push(MigrationEffect::Freeze);
     }
 
-    /// Checks the promise (R2): it must be for this attempt, from the process that was named, for exactly what was
+    /// Checks the receipt (R2): it must be for this attempt, from the process that was named, for exactly what was
     /// sent.
     fn ready(&mut self, receipt: ImportReceipt, effects: &mut Vec<MigrationEffect>) {
         let MigrationPhase::Frozen { digest } = self.phase else { return };
         let Some(digest) = digest else {
-            let reason = "the target was ready before it had everything".to_owned();
+            let reason = "the target sent READY before the end of the migration stream".to_owned();
             return self.abort(reason, AbortCause::Other, effects);
         };
         let expected = ImportReceipt { attempt: self.attempt, target: self.target.clone(), digest };
         if receipt != expected {
             let reason = format!(
-                "the target promised attempt {} of {} with digest {:x}, not {} of {} with {digest:x}",
+                "the target acknowledged attempt {} of {} with digest {:x}, not {} of {} with {digest:x}",
                 receipt.attempt, receipt.target, receipt.digest, self.attempt, self.target
             );
             return self.abort(reason, AbortCause::Other, effects);
@@ -439,7 +443,7 @@ impl MigrationSource {
         effects.push(MigrationEffect::PrepareCommit);
     }
 
-    /// Gives the batch up, if the commit has not been requested; after that only the NameNode ends it.
+    /// Aborts the batch, if the commit has not been requested; after that only the NameNode ends it.
     fn abort(&mut self, reason: String, cause: AbortCause, effects: &mut Vec<MigrationEffect>) {
         match self.phase {
             MigrationPhase::Connecting

@@ -1,11 +1,11 @@
 //! A model check of the state machines: explores everything that can happen in a small cluster, in every order.
 //!
 //! It has two DataNodes, a NameNode and its store; one slot moves from one node to the other.
-//! [`crate::coordinator::Coordinator`], [`crate::slot::Slot`], [`crate::migration::MigrationSource`] and [`crate::view::View`] are those of
-//! the product; sockets, tables and clocks are replaced by queues, short lists and a number. Clients write, and there
-//! is a limited number of faults: links and streams break, and each end notices it separately; processes die and return
-//! empty; the NameNode dies before or after a decision is durable, declares a running node dead, or receives a message
-//! twice; time-outs end.
+//! [`crate::coordinator::Coordinator`], [`crate::slot::Slot`], [`crate::migration::MigrationSource`] and
+//! [`crate::view::View`] are those of the product; sockets, tables and clocks are replaced by queues, short lists and a
+//! number. Clients write, and there is a limited number of faults: links and streams break, and each end notices it
+//! separately; processes die and return empty; the NameNode dies before or after a decision is durable, declares a
+//! running node dead, or receives a message twice; timeouts end.
 //!
 //! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it.
 

@@ -10,7 +10,7 @@ pub enum Mutant {
     M1,
     /// A source in doubt that gets no answer serves its slots again.
     M2,
-    /// A move is aborted without a new epoch.
+    /// A migration is aborted without a new epoch.
     M5,
     /// The NameNode publishes decisions before they are durable.
     M10,

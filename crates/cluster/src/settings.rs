@@ -12,8 +12,8 @@ pub const SETTINGS_MAX: usize = 256;
 /// The largest total length of names and values in bytes: they are sent to every node that registers.
 pub const SETTINGS_BYTES_MAX: usize = 64 * 1024;
 
-/// The value that undoes a setting: each node returns to its own. It is stored like any value, so that it also overrides
-/// the older one on nodes that hear of it late.
+/// The value that undoes a setting: each node returns to its own. It is stored like any value, so that it also
+/// overrides the older one on nodes that hear of it late.
 pub const DEFAULT: &str = "default";
 
 /// The value of one setting.

@@ -1,4 +1,4 @@
-//! The state of one slot on one node: whether it may be read and written, and the progress of a hand-off.
+//! The state of one slot on one node: whether it may be read and written, and the progress of a migration.
 //!
 //! ```text
 //!   source:  Owner --StartExport--> Exporting --Freeze--> Frozen --PrepareCommit--> InDoubt
@@ -16,7 +16,7 @@
 //! - only `Owner` and `Exporting` write; only they and `Frozen` read (I1, I2);
 //! - the epoch of a slot never falls (I3);
 //! - `InDoubt` ends only by a configuration with a higher epoch (R2);
-//! - the entries of a learner are never visible, and survive only the commit of its own attempt (R13).
+//! - the entries of an importing slot are never visible, and survive only the commit of its own attempt (R13).
 
 use annulet_ring::{Epoch, NodeRef};
 
@@ -29,16 +29,16 @@ pub enum SlotState {
     /// Another node owns the slot, or none.
     #[default]
     None,
-    /// A copy arrives, which is not visible.
+    /// The slot is being imported; clients do not see its entries.
     Importing {
-        /// The attempt to which the copy belongs.
+        /// The attempt to which the import belongs.
         attempt: AttemptId,
-        /// The copy is complete and agrees with the source.
+        /// The import is complete, and its checksum matches that of the source.
         sealed: bool,
     },
     /// Serves reads and writes.
     Owner,
-    /// Serves reads and writes, and sends a copy and all changes to the target.
+    /// Serves reads and writes, and sends all entries and changes to the target.
     Exporting {
         /// The attempt.
         attempt: AttemptId,
@@ -105,7 +105,7 @@ pub enum SlotEvent {
         /// The slot's epoch when the batch was formed; with a later one it does not move.
         epoch: Epoch,
     },
-    /// The copy has caught up: writes have to wait.
+    /// The target has caught up: writes have to wait.
     Freeze {
         /// The attempt.
         attempt: AttemptId,
@@ -115,7 +115,7 @@ pub enum SlotEvent {
         /// The attempt.
         attempt: AttemptId,
     },
-    /// The source gives the attempt up, before it has requested the commit.
+    /// The source aborts the attempt, before it has requested the commit.
     Cancel {
         /// The attempt.
         attempt: AttemptId,
@@ -127,12 +127,12 @@ pub enum SlotEvent {
         /// The source's epoch of the slot.
         epoch: Epoch,
     },
-    /// The copy is complete and agrees with the source.
+    /// The import is complete, and its checksum matches that of the source.
     Seal {
         /// The attempt.
         attempt: AttemptId,
     },
-    /// The source is gone or has given the attempt up: its copy is dropped.
+    /// The source is gone or has aborted the attempt: the imported entries are dropped.
     DiscardImport {
         /// The attempt.
         attempt: AttemptId,
@@ -160,8 +160,8 @@ pub enum SlotEffect {
     StopLog,
     /// Remove all entries of the slot.
     DropData,
-    /// This node is the owner by an attempt whose copy it does not hold: the entries are lost. This can happen only if
-    /// a rule is broken, so it is counted and logged as an error.
+    /// This node is the owner by an attempt whose import it does not hold: the entries are lost. This can happen only
+    /// if a rule is broken, so it is counted and logged as an error.
     ImportLost,
     /// Wake commands that wait for this slot.
     Wake,
@@ -312,7 +312,7 @@ impl Slot {
         effects.push(SlotEffect::Wake);
     }
 
-    /// Begins to learn. A newer attempt replaces an older learner. An owner never learns, and no node learns from a
+    /// Starts an import. A newer attempt replaces an older one. An owner never imports, and no node imports from a
     /// source with an epoch below its own.
     fn start_import(&mut self, attempt: AttemptId, epoch: Epoch, effects: &mut Vec<SlotEffect>) {
         match &self.state {

@@ -49,10 +49,10 @@ pub enum ViewUpdateError {
         /// The version that the configuration follows.
         needs: u64,
     },
-    /// The NameNode that sent the configuration started before the one that this view obeys (restored from an old copy,
-    /// or a twin).
+    /// The NameNode that sent the configuration started before the one that this view follows (restored from a stale
+    /// store, or a twin).
     OldGeneration {
-        /// The generation this view obeys.
+        /// The generation this view follows.
         have: Generation,
         /// The generation from which the configuration comes.
         got: Generation,
@@ -73,13 +73,13 @@ impl fmt::Display for ViewUpdateError {
             Self::OldGeneration { have, got } => {
                 write!(
                     f,
-                    "it comes from NameNode generation {got}, and this node obeys {have}; is an old copy of the NameNode's store in use?"
+                    "it comes from NameNode generation {got}, and this node follows {have}; was the NameNode's store restored from a backup?"
                 )
             }
             Self::DuplicateGeneration { generation } => {
                 write!(
                     f,
-                    "it comes from another NameNode of generation {generation} than the one this node obeys; do two run on copies of one store?"
+                    "it comes from another NameNode of generation {generation} than the one this node follows; do two run on copies of one store?"
                 )
             }
         }
@@ -167,7 +167,7 @@ impl View {
         (self.owners.len() - 1) as u16
     }
 
-    /// Returns the generation of the NameNode that it obeys.
+    /// Returns the generation of the NameNode that it follows.
     pub fn generation(&self) -> Generation {
         self.generation
     }

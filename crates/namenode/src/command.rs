@@ -291,7 +291,7 @@ mod tests {
             "ERR there is no channel 'news' here; the only one is 'topology'"
         );
         assert!(
-            error(&["REGISTER", "{}"]).starts_with("ERR message \"REGISTER\" is not understood: ")
+            error(&["REGISTER", "{}"]).starts_with("ERR malformed control message \"REGISTER\": ")
         );
     }
 

@@ -19,8 +19,8 @@ use crate::server::ServerState;
 const LINK_MESSAGES_MAX: usize = 256;
 /// A link that takes no message for this long is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Heartbeats that the link answers by itself, counted since the machine's last message: from 1 s to 30 s by default. So a
-/// node does not take a NameNode that waits for a slow disk for one that is down.
+/// Heartbeats that the link answers by itself, counted since the event loop's last message: from 1 s to 30 s by
+/// default. So a node does not take a NameNode that waits for a slow disk for one that is down.
 const KEEPALIVE_HEARTBEATS: Range<u64> = 5..150;
 
 /// Serves the link until it ends.
@@ -39,9 +39,9 @@ pub(crate) async fn run(
     let heartbeats = Notify::new();
     tokio::select! {
         () = write(writer, messages, &heartbeats) => {}
-        reason = read(shared, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "the control link ends"),
+        reason = read(shared, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "control link closed"),
     }
-    // Fails only when the machine has stopped.
+    // Fails only when the event loop has stopped.
     let _ = shared.inbox.send(LoopInput::Event(Event::LinkLost { link })).await;
 }
 
@@ -81,7 +81,7 @@ async fn write(
     let _ = writer.shutdown().await;
 }
 
-/// Passes the node's messages to the machine. Returns why the link has ended.
+/// Passes the node's messages to the event loop. Returns why the link has ended.
 async fn read(
     shared: &ServerState,
     reader: &mut FrameReader<OwnedReadHalf>,
@@ -97,7 +97,7 @@ async fn read(
         let message = match message {
             Ok(message) => message,
             Err(error) => {
-                tracing::warn!(%error, "a node sent what is no message; its link is closed");
+                tracing::warn!(%error, "malformed control message; closing the link");
                 return error.to_string();
             }
         };
@@ -105,7 +105,7 @@ async fn read(
             heartbeats.notify_one();
         }
         if shared.inbox.send(LoopInput::Event(Event::Message { link, message })).await.is_err() {
-            return "the NameNode stops".to_owned();
+            return "the NameNode is shutting down".to_owned();
         }
     }
 }

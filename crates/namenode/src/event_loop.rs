@@ -1,4 +1,4 @@
-//! The thread that owns the machine and the store: it takes inputs, stores decisions, and then carries out their
+//! The thread that owns the coordinator and the store: it takes inputs, stores decisions, and then carries out their
 //! effects.
 //!
 //! Inputs are handled in groups. The decisions on a group are written with one fsync; only then are its effects carried
@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::publisher::{ClusterStats, TopologyPublisher, json};
 use crate::{MetaStore, StoreError};
 
-/// Capacity of the machine's inbox. Senders wait when it is full.
+/// Capacity of the event loop's inbox. Senders wait when it is full.
 pub(crate) const INBOX_INPUTS_MAX: usize = 4096;
 /// Inputs that share one fsync.
 const GROUP_INPUTS_MAX: usize = 256;
@@ -33,12 +33,12 @@ const GROUP_INPUTS_MAX: usize = 256;
 const STORE_RETRY_FIRST_MS: u64 = 50;
 const STORE_RETRY_MAX_MS: u64 = 1000;
 
-/// An input of the machine.
+/// An input of the event loop.
 #[derive(Debug)]
 pub(crate) enum LoopInput {
     /// A node registers on a connection; `outgoing` takes the frames for it.
     Open { link: LinkId, registration: Registration, outgoing: mpsc::Sender<Bytes> },
-    /// An event for the naming machine.
+    /// An event for the coordinator.
     Event(Event),
     /// Drain a node.
     Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), String>> },
@@ -54,7 +54,7 @@ pub(crate) enum LoopInput {
     StateQuery { what: StateQuery, answer: oneshot::Sender<Bytes> },
 }
 
-/// Documents that need the machine.
+/// Documents that need the event loop.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum StateQuery {
     /// The members with their load.
@@ -65,7 +65,7 @@ pub(crate) enum StateQuery {
     Ring,
 }
 
-/// The channel for the answer to a question.
+/// The channel for the reply to an administrator's request.
 #[derive(Debug)]
 enum ReplySender {
     Drain(oneshot::Sender<Result<(), String>>),
@@ -73,7 +73,7 @@ enum ReplySender {
     Status(oneshot::Sender<Status>),
 }
 
-/// The naming machine with its store and its links.
+/// The coordinator with its store and its links.
 pub(crate) struct EventLoop {
     pub(crate) coordinator: Coordinator,
     pub(crate) store: Box<dyn MetaStore>,
@@ -110,14 +110,14 @@ pub(crate) struct EffectDispatcher {
     inbox: mpsc::Sender<LoopInput>,
     stop: watch::Receiver<bool>,
     links: BTreeMap<LinkId, mpsc::Sender<Bytes>>,
-    /// Links whose queue was full; the machine has to be told.
+    /// Links whose queue was full; the event loop has to be told.
     overrun: Vec<LinkId>,
     reply_senders: BTreeMap<RequestId, ReplySender>,
     requests: u64,
 }
 
 impl EffectDispatcher {
-    /// Creates a `EffectDispatcher` without links and clients. Must be called inside the runtime that sends the probes.
+    /// Creates a dispatcher without links and clients. Must be called inside the runtime that sends the probes.
     pub(crate) fn new(inbox: mpsc::Sender<LoopInput>, stop: watch::Receiver<bool>) -> Self {
         Self {
             runtime: Handle::current(),
@@ -165,7 +165,7 @@ impl EffectDispatcher {
                 drop(reply_sender.send(status))
             }
             (reply_sender, answer) => {
-                tracing::error!(?reply_sender, ?answer, "an answer fits no question")
+                tracing::error!(?reply_sender, ?answer, "unexpected response")
             }
         }
     }
@@ -182,7 +182,7 @@ impl EffectDispatcher {
                 Ok(_) | Err(_) => ProbeOutcome::Silent,
             };
             tracing::debug!(%expected, %address, ?outcome, "probed");
-            // Fails only when the machine has stopped.
+            // Fails only when the event loop has stopped.
             let _ = inbox.send(LoopInput::Event(Event::ProbeAnswered { probe, outcome })).await;
         });
     }
@@ -219,7 +219,7 @@ impl EventLoop {
         *self.dispatcher.stop.borrow()
     }
 
-    /// Passes a group of inputs to the naming machine. Its effects are not carried out yet.
+    /// Passes a group of inputs to the coordinator. Its effects are not carried out yet.
     fn decide(&mut self, group: &mut Vec<LoopInput>) -> PendingEffects {
         let now_ms = clock::boot_millis();
         let mut effects = Vec::new();
@@ -301,7 +301,7 @@ impl EventLoop {
                 Err(error @ StoreError::EpochConflict(_)) => return Err(error),
                 Err(error) if !self.publisher.is_degraded() => {
                     self.publisher.set_degraded(true);
-                    tracing::error!(%error, "degraded: the store takes no writes; nothing new is decided until it does, data is served on");
+                    tracing::error!(%error, "degraded: the store is not writable; topology changes are paused, DataNodes keep serving");
                 }
                 Err(error) => tracing::debug!(%error, "still degraded"),
             }
@@ -312,7 +312,7 @@ impl EventLoop {
         }
         if self.publisher.is_degraded() {
             self.publisher.set_degraded(false);
-            tracing::info!("the store takes writes again");
+            tracing::info!("the store is writable again");
         }
         Ok(true)
     }

@@ -1,5 +1,5 @@
-//! The table of metrics of a NameNode: each figure is one row, which `INFO` and `GET /metrics` follow. And the pages of its
-//! metrics port.
+//! The table of metrics of a NameNode: each metric is one row, which `INFO` and `GET /metrics` follow. And the pages of
+//! its metrics port.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::server::ServerState;
 /// One row of the table.
 type MetricRow = Metric<MetricsSnapshot>;
 
-/// The figures of a NameNode at one time.
+/// The metrics of a NameNode at one time.
 pub(crate) struct MetricsSnapshot {
     shared: Arc<ServerState>,
     summary: TopologySummary,
@@ -60,26 +60,24 @@ const CLUSTER: &[MetricRow] = &[
     MetricRow::gauge("slots_assigned", |it| it.summary.progress.slots_assigned as u64)
         .exported("annulet_cluster_slots_assigned", "Slots that have an owner, of 16384"),
     MetricRow::gauge("moves_planned", |it| it.summary.progress.moves.planned as u64)
-        .exported("annulet_cluster_moves_planned", "Slots that wait to be moved"),
+        .exported("annulet_cluster_moves_planned", "Slots waiting to migrate"),
     MetricRow::gauge("moves_under_way", |it| it.summary.progress.moves.under_way as u64)
-        .exported("annulet_cluster_moves_under_way", "Slots that are being moved"),
+        .exported("annulet_cluster_moves_under_way", "Slots that are migrating"),
     MetricRow::gauge("moves_done", |it| it.summary.progress.moves.done as u64)
-        .exported("annulet_cluster_moves_done", "Slots moved since nothing had to move last"),
+        .exported("annulet_cluster_moves_done", "Slots migrated under the current plan"),
     MetricRow::gauge("moves_total", |it| it.summary.progress.moves.total as u64),
     MetricRow::counter("dead_nodes", |it| it.summary.progress.losses.dead_nodes)
         .exported("annulet_cluster_dead_nodes_total", "Members that were declared dead"),
     MetricRow::counter("lost_keys", |it| it.summary.progress.losses.lost_keys)
         .exported("annulet_cluster_lost_keys_total", "Keys in the last heartbeats of dead members"),
-    MetricRow::gauge("watchers", |it| it.shared.publisher.watchers() as u64).exported(
-        "annulet_cluster_watchers",
-        "Connections that are told every change of the topology",
-    ),
+    MetricRow::gauge("watchers", |it| it.shared.publisher.watchers() as u64)
+        .exported("annulet_cluster_watchers", "Subscribers of the topology"),
     MetricRow::gauge("looks_settled", |it| u64::from(it.summary.progress.looks_settled)).exported(
         "annulet_cluster_settled",
-        "Whether every member is heard and nothing has to move",
+        "Whether every member is reachable and no slot has to migrate",
     ),
     MetricRow::gauge("degraded", |it| u64::from(it.shared.publisher.is_degraded()))
-        .exported("annulet_namenode_degraded", "Whether the store takes no writes"),
+        .exported("annulet_namenode_degraded", "Whether the store is not writable"),
 ];
 
 /// Returns the text of INFO with the requested sections, or with all.
@@ -111,7 +109,7 @@ pub(crate) fn pages(shared: &Arc<ServerState>) -> impl Fn(&str) -> Option<Respon
             Some(Response::ok(exposition.into_text()))
         }
         "/readyz" if shared.publisher.is_degraded() => {
-            Some(Response::unavailable("the store takes no writes; see the log\n"))
+            Some(Response::unavailable("the store is not writable; see the log\n"))
         }
         "/healthz" | "/readyz" => Some(Response::ok("ok\n")),
         _ => None,

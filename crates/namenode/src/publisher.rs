@@ -24,7 +24,7 @@ pub(crate) struct EncodedChange {
     pub(crate) json: Bytes,
 }
 
-/// Figures for INFO that are not part of the topology.
+/// Statistics for INFO that are not part of the topology.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClusterStats {
     pub(crate) moves: MigrationProgress,
@@ -84,7 +84,7 @@ impl TopologyPublisher {
             match state.view.apply(change) {
                 Ok(view) => state.view = view,
                 Err(error) => {
-                    return tracing::error!(%error, "a change does not continue what was published");
+                    return tracing::error!(%error, "topology change does not follow the published version");
                 }
             }
             state.document = None;

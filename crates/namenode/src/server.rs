@@ -108,7 +108,7 @@ impl NameNode {
             let stored = next_generation(store.as_mut())?;
             let mut coordinator = Coordinator::new(stored, options, random::u64(), clock::boot_millis());
             if store.was_emptied() {
-                tracing::warn!("the store is there but empty: waiting for nodes that know the cluster; a new one begins if none comes");
+                tracing::warn!("the store exists but is empty: waiting for nodes that know the cluster; a new one begins if none comes");
                 coordinator.await_running_nodes(clock::boot_millis());
             }
             let publisher =

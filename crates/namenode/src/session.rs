@@ -157,7 +157,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
     }
 }
 
-/// Waits for the next message to the watcher; for ever, while there is none.
+/// Waits for the next message to the watcher; forever, while there is none.
 async fn next_topology_message(
     watcher: &mut Option<TopologyWatcher>,
     shared: &ServerState,
@@ -224,7 +224,7 @@ impl Session {
 
     fn log_auth_timeout(&self) {
         let seconds = AUTH_TIMEOUT.as_secs();
-        tracing::debug!(caller = %self.caller, "closed: it has not shown the secret within {seconds} s");
+        tracing::debug!(caller = %self.caller, "closed: not authenticated within {seconds} s");
     }
 
     async fn answer(&mut self, command: Result<Command, Error>) -> SessionAction {
@@ -461,9 +461,9 @@ impl Session {
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, exchange).await {
             Ok(Some(answer)) => Ok(answer),
-            Ok(None) => Err(Error::Other("ERR the NameNode stops".to_owned())),
+            Ok(None) => Err(Error::Other("ERR the NameNode is shutting down".to_owned())),
             Err(_) => Err(Error::Other(
-                "ERR the NameNode is degraded: its store takes no writes; is the disk full? see its log".to_owned(),
+                "ERR the NameNode is degraded: its store is not writable; is the disk full? see its log".to_owned(),
             )),
         }
     }

@@ -21,7 +21,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The file's content is not valid.
-    #[error("{} cannot be understood: {reason}; restore it from a copy, or move it away and start again: the NameNode finds its cluster by the DataNodes that run", path.display())]
+    #[error("{} is corrupt: {reason}; restore it from a backup, or move it away and start again: the NameNode finds its cluster by the DataNodes that run", path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,

@@ -121,7 +121,7 @@ async fn a_control_link_that_carries_nonsense_is_closed() {
             .call(&["REGISTER", "{}"])
             .await
             .text()
-            .starts_with("ERR message \"REGISTER\" is not understood")
+            .starts_with("ERR malformed control message \"REGISTER\"")
     );
     assert_eq!(
         client.call(&["PING"]).await.text(),

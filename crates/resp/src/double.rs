@@ -3,8 +3,8 @@
 /// Whole numbers up to this one are written with all their digits.
 const EXACT_INTEGER_MAX: f64 = (1_u64 << 62) as f64;
 
-/// Returns the shortest text that reads back as the same number: whole numbers without a point, an exponent only where the
-/// digits alone would be long, `inf`, `-inf` and `nan`, and no negative zero.
+/// Returns the shortest text that reads back as the same number: whole numbers without a point, an exponent only where
+/// the digits alone would be long, `inf`, `-inf` and `nan`, and no negative zero.
 pub fn format(number: f64) -> String {
     if number.is_nan() {
         "nan".to_owned()

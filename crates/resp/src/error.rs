@@ -18,8 +18,8 @@ pub enum Error {
     WrongType,
     /// The command needs memory, and there is none within the limit.
     OutOfMemory,
-    /// The command is too slow for a worker thread and has changed nothing. The node runs it again on an offload thread, so no
-    /// client sees this error.
+    /// The command is too slow for a worker thread and has changed nothing. The node runs it again on an offload
+    /// thread, so no client sees this error.
     NeedsOffload,
     /// The key has to exist and does not.
     NoSuchKey,
@@ -225,7 +225,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the first word of the text, by which clients and `INFO errorstats` tell errors apart: `ERR`, `WRONGTYPE`.
+    /// Returns the first word of the text, by which clients and `INFO errorstats` tell errors apart: `ERR`,
+    /// `WRONGTYPE`.
     pub fn code(&self) -> String {
         let mut word = FirstWord(String::new());
         // Writing fails at the first space, which is expected.
@@ -277,7 +278,8 @@ pub fn typed(word: &[u8]) -> String {
     quoted(word, word.len())
 }
 
-/// Returns the first `bytes_max` bytes as text, up to the first NUL byte. Invalid UTF-8 becomes the replacement character.
+/// Returns the first `bytes_max` bytes as text, up to the first NUL byte. Invalid UTF-8 becomes the replacement
+/// character.
 fn quoted(bytes: &[u8], bytes_max: usize) -> String {
     let bytes = &bytes[..bytes.len().min(bytes_max)];
     let end = memchr(0, bytes).unwrap_or(bytes.len());

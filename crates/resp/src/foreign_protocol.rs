@@ -1,8 +1,8 @@
 //! Recognises clients of other protocols by the first line that they send.
 //!
-//! A web page can make a browser send HTTP to any address, loopback included, with lines that are valid inline requests. The
-//! session ticket of a TLS hello is chosen by a server and may hold such lines, too. In both cases other bytes come first:
-//! closing the connection at these keeps the lines from running.
+//! A web page can make a browser send HTTP to any address, loopback included, with lines that are valid inline
+//! requests. The session ticket of a TLS hello is chosen by a server and may hold such lines, too. In both cases other
+//! bytes come first: closing the connection at these keeps the lines from running.
 
 use std::fmt;
 
@@ -58,14 +58,14 @@ impl ForeignProtocol {
     }
 }
 
-/// Returns whether a request of this name is a line of HTTP: the two names at which Redis closes the connection without a
-/// reply.
+/// Returns whether a request of this name is a line of HTTP: the two names at which Redis closes the connection without
+/// a reply.
 pub fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:")
 }
 
-/// Returns whether a byte is a control character other than white space and those that the keys of a terminal send (escape,
-/// backspace, delete).
+/// Returns whether a byte is a control character other than white space and those that the keys of a terminal send
+/// (escape, backspace, delete).
 fn is_binary(byte: u8) -> bool {
     matches!(byte, 0..=7 | 14..=26 | 28..=31)
 }

@@ -1,8 +1,8 @@
 //! Bytes to requests and replies to bytes, RESP2 and RESP3. Pure core: no socket, no clock, no runtime.
 //!
 //! [`RequestParser`] turns what a client sent into [`Args`]; [`Reply`] appends answers to an output buffer in the
-//! protocol version of the connection; [`Error`] holds the exact text of every error reply. [`metrics`] is the table behind
-//! `INFO` and `GET /metrics`.
+//! protocol version of the connection; [`Error`] holds the exact text of every error reply. [`metrics`] is the table
+//! behind `INFO` and `GET /metrics`.
 //!
 //! Invariants
 //! - no byte of a request is searched twice, however it is cut into reads

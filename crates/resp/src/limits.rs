@@ -9,8 +9,9 @@ pub struct Limits {
     pub args_max: usize,
     /// Length of an inline request, and of the lines that carry lengths, in bytes without the line feed.
     pub inline_bytes_max: usize,
-    /// Length of a whole request on the wire, in bytes (Redis: `client-query-buffer-limit`). Beyond a million arguments, the
-    /// memory for their positions counts as well. Values above [`Limits::REQUEST_BYTES_CEILING`] count as that.
+    /// Length of a whole request on the wire, in bytes (Redis: `client-query-buffer-limit`). Beyond a million
+    /// arguments, the memory for their positions counts as well. Values above [`Limits::REQUEST_BYTES_CEILING`] count
+    /// as that.
     pub request_bytes_max: usize,
 }
 

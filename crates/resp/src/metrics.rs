@@ -1,4 +1,4 @@
-//! A table of metrics: each row is one figure, read by `INFO` and by `GET /metrics`.
+//! A table of metrics: each row is one metric, read by `INFO` and by `GET /metrics`.
 
 mod info_writer;
 mod prometheus;
@@ -6,7 +6,7 @@ mod prometheus;
 pub use info_writer::InfoWriter;
 pub use prometheus::{Exposition, Kind};
 
-/// One figure, read from an `S`.
+/// One metric, read from an `S`.
 ///
 /// The row holds its name in `INFO` and its name for Prometheus; either may be missing.
 #[derive(Debug)]

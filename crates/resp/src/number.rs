@@ -1,7 +1,7 @@
 //! Reads decimal integers as strictly as Redis does.
 
-/// Reads a 64-bit integer. `None` unless it is in canonical form: no sign but `-`, no leading zeros, no `-0`, no spaces.
-/// Lengths on the wire and arguments of commands (`INCRBY`, `EXPIRE`) follow these rules.
+/// Reads a 64-bit integer. `None` unless it is in canonical form: no sign but `-`, no leading zeros, no `-0`, no
+/// spaces. Lengths on the wire and arguments of commands (`INCRBY`, `EXPIRE`) follow these rules.
 pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
     let (negative, digits) = match bytes {
         [b'-', digits @ ..] => (true, digits),

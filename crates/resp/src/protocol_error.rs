@@ -4,8 +4,8 @@ use std::fmt;
 
 use crate::ForeignProtocol;
 
-/// A request that cannot be read. The connection is answered with [`Error::Protocol`](crate::Error::Protocol) and closed, since
-/// the start of the next request is unknown. `Display` is Redis's text behind `Protocol error: `.
+/// A request that cannot be read. The connection is answered with [`Error::Protocol`](crate::Error::Protocol) and
+/// closed, since the start of the next request is unknown. `Display` is Redis's text behind `Protocol error: `.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     /// The count behind `*` is not a number, or exceeds [`Limits::args_max`](crate::Limits::args_max).
@@ -22,8 +22,8 @@ pub enum ProtocolError {
     InvalidBulkLength,
     /// The line behind `$` does not end.
     BulkLineTooBig,
-    /// CR without LF behind a length, or no CR LF behind an argument. Checked as in Valkey 9, not ignored as in Redis 7: so a
-    /// wrong length is found where it is, and an accepted request may be forwarded byte by byte.
+    /// CR without LF behind a length, or no CR LF behind an argument. Checked as in Valkey 9, not ignored as in Redis
+    /// 7: so a wrong length is found where it is, and an accepted request may be forwarded byte by byte.
     InvalidLineEnd,
     /// An inline request without an end.
     InlineTooBig,
@@ -31,8 +31,8 @@ pub enum ProtocolError {
     UnbalancedQuotes,
     /// A line of another protocol. The connection is closed without a reply, as Redis does it for HTTP.
     Foreign(ForeignProtocol),
-    /// A request above [`Limits::request_bytes_max`](crate::Limits::request_bytes_max). Redis closes the connection without a
-    /// reply.
+    /// A request above [`Limits::request_bytes_max`](crate::Limits::request_bytes_max). Redis closes the connection
+    /// without a reply.
     RequestTooBig,
 }
 

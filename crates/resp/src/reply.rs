@@ -58,8 +58,8 @@ impl<'a> Reply<'a> {
         self.end = self.end.min(self.output_bytes().saturating_add(bytes));
     }
 
-    /// Checks that the reply keeps its limit with `more_bytes` added. A command whose reply may be large calls this before
-    /// it changes anything: afterwards the reply is not refused.
+    /// Checks that the reply keeps its limit with `more_bytes` added. A command whose reply may be large calls this
+    /// before it changes anything: afterwards the reply is not refused.
     ///
     /// # Errors
     /// [`reply_too_large`]. The caller has to [truncate](Self::truncate) the reply.
@@ -138,8 +138,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Returns whether strings of the reply may be missing because the output has become too long: the reply has to be replaced
-    /// by an error.
+    /// Returns whether strings of the reply may be missing because the output has become too long: the reply has to be
+    /// replaced by an error.
     #[inline]
     pub fn is_too_long(&self) -> bool {
         self.out.len() > self.end + SLACK_BYTES
@@ -150,8 +150,8 @@ impl<'a> Reply<'a> {
         self.shared_part(value, 0..value.len());
     }
 
-    /// Writes a part of a shared string. A large one is attached to the output instead of being copied, if the output allows
-    /// it.
+    /// Writes a part of a shared string. A large one is attached to the output instead of being copied, if the output
+    /// allows it.
     ///
     /// # Panics
     /// When `part` exceeds the string.
@@ -166,8 +166,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Writes a part of a shared value that is a reply, or part of one. A large one is attached to the output instead of being
-    /// copied, if the output allows it.
+    /// Writes a part of a shared value that is a reply, or part of one. A large one is attached to the output instead
+    /// of being copied, if the output allows it.
     ///
     /// # Panics
     /// When `part` exceeds the value.

@@ -88,7 +88,7 @@ impl FromStr for Incarnation {
 
 serde_as_text!(NodeId, Incarnation);
 
-/// A node and one of its starts. Moves, heartbeats and promises refer to it.
+/// A node and one of its starts. Migrations and heartbeats refer to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeRef {
     /// The id of the node.

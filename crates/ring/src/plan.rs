@@ -13,7 +13,7 @@ pub struct Member {
     pub weight: u32,
 }
 
-/// Returns a ring on which every member has its fair share, reached from `ring` with few moves.
+/// Returns a ring on which every member has its fair share, reached from `ring` with few migrations.
 ///
 /// Join, graceful leave and rebalance all use this function. Nodes of the ring that are not members give away all
 /// slots, members without slots are newcomers, and a slot moves only from a node above its target to a node below its
@@ -113,7 +113,7 @@ fn flows<'a>(
     flows
 }
 
-/// Moves slots from one node to another, always from the head of an arc: so the giver follows the new arc on the ring,
+/// Moves slots from one node to another, always from the head of an arc: so the source follows the new arc on the ring,
 /// and only the token that ends the new arc is added.
 fn transfer_slots(arcs: &mut Vec<Arc>, flow: &SlotTransfer<'_>) {
     let mut missing = flow.count;
@@ -135,7 +135,7 @@ fn transfer_slots(arcs: &mut Vec<Arc>, flow: &SlotTransfer<'_>) {
     }
 }
 
-/// Returns the arc of the giver that costs the fewest tokens to take from: one that follows an arc of the taker (whose
+/// Returns the arc of the source that costs the fewest tokens to take from: one that follows an arc of the target (whose
 /// token only has to move), else one that can be given completely; of several the largest.
 fn arc_to_transfer(arcs: &[Arc], flow: &SlotTransfer<'_>, missing: usize) -> Option<usize> {
     let owned = (0..arcs.len()).filter(|&index| arcs[index].owner == *flow.from);
@@ -164,7 +164,7 @@ pub struct SlotMigration<'a> {
     pub to: &'a NodeId,
 }
 
-/// Returns the moves that make the present owners those of `target`, in ascending order of slots.
+/// Returns the migrations that make the present owners those of `target`, in ascending order of slots.
 pub fn migrations<'a>(
     owner: impl Fn(Slot) -> Option<&'a NodeId>,
     target: &'a Ring,

@@ -6,7 +6,7 @@ use std::fmt;
 /// The number of slots, as the Redis Cluster specification defines it; fewer for simulations that would take too long.
 pub const SLOT_COUNT: usize = if cfg!(annulet_few_slots) { 256 } else { 16384 };
 
-/// A slot number, always below [`SLOT_COUNT`]; the unit of locking, ownership and hand-off.
+/// A slot number, always below [`SLOT_COUNT`]; the unit of locking, ownership and migration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "u16", try_from = "u16")]
 pub struct Slot(u16);

@@ -27,7 +27,7 @@ fn histories(weight: impl Strategy<Value = u32> + Clone) -> impl Strategy<Value 
     prop::collection::vec(change, 1..25)
 }
 
-/// A cluster without moves under way: its members and their ring.
+/// A cluster without migrations in progress: its members and their ring.
 #[derive(Clone, Default)]
 struct Cluster {
     ring: Ring,
@@ -106,7 +106,7 @@ fn assert_fair(ring: &Ring, members: &[Member]) {
     assert_eq!(shares.values().sum::<usize>(), SLOT_COUNT);
 }
 
-/// Checks that no node both gives and takes, so that there are as few moves as possible.
+/// Checks that no node both gives and takes, so that there are as few migrations as possible.
 fn assert_few_moves(before: &Ring, after: &Ring) {
     let moved = moved(before, after);
     let (had, has) = (before.shares(), after.shares());

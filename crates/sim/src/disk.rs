@@ -1,4 +1,4 @@
-//! The NameNode's store. It survives crashes, can fail and can be set back, and it records every decision.
+//! The NameNode's store. It survives crashes, can fail and can be rolled back, and it records every decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -24,11 +24,11 @@ pub(crate) struct DiskContent {
     restores: u32,
     /// Whether writes fail.
     pub(crate) full: bool,
-    /// Every decision about every slot that was ever durable, including those lost when the disk was set back.
+    /// Every decision about every slot that was ever durable, including those lost when the disk was rolled back.
     pub(crate) decided: BTreeMap<Slot, BTreeMap<Epoch, SlotDecision>>,
-    /// Every process that was ever declared dead or has left, including those lost when the disk was set back.
+    /// Every process that was ever declared dead or has left, including those lost when the disk was rolled back.
     pub(crate) departed: BTreeSet<NodeRef>,
-    /// Decisions that gave a slot to a node that had not learned it.
+    /// Decisions that gave a slot to a node that had not imported it.
     pub(crate) resets: Vec<SlotReset>,
     /// Commits that no checker has read yet.
     pub(crate) commits: Vec<Commit>,
@@ -47,7 +47,7 @@ pub(crate) struct SlotDecision {
     /// The epoch at which the slot was last empty, which identifies its *life*. Writes of one life are not expected in
     /// another.
     pub(crate) life: Epoch,
-    /// How often the store had been set back before the decision.
+    /// How often the store had been rolled back before the decision.
     restores: u32,
     /// Whether a node has received the decision.
     is_heard: bool,
@@ -83,8 +83,8 @@ impl DiskContent {
         self.decided.get(&slot)?.get(&epoch).map(|decided| decided.life)
     }
 
-    /// Whether a process that serves a slot at an epoch does not know yet that it is no member any more, and who owns
-    /// the slot. It may continue to serve until then.
+    /// Whether a process that serves a slot at an epoch does not know yet that it is not a member any more, and who
+    /// owns the slot. It may continue to serve until then.
     pub(crate) fn is_left_behind(&self, node: &NodeRef, slot: Slot, epoch: Epoch) -> bool {
         let latest = self.decided.get(&slot).and_then(|history| history.last_key_value());
         self.departed.contains(node) && latest.is_some_and(|(&latest, _)| epoch < latest)
@@ -138,7 +138,7 @@ impl DiskContent {
                 after.epoch
             ));
         }
-        // A store that was set back does not know the last owner.
+        // A store that was rolled back does not know the last owner.
         let last = history.last_key_value().and_then(|(_, decided)| decided.owner.clone());
         let (owner, attempt, life) = (after.owner.clone(), after.attempt, after.began);
         history.insert(

@@ -1,4 +1,4 @@
-//! Causes faults and ends them. Every fault is counted, with the state of moves at that moment.
+//! Causes faults and ends them. Every fault is counted, with the state of migrations at that moment.
 
 mod kind;
 mod migrations;
@@ -209,7 +209,7 @@ impl FaultInjector {
             return false;
         }
         let (generation, version) = (copy.generation.0, copy.version);
-        tracing::warn!(generation, version, "the store is set back");
+        tracing::warn!(generation, version, "the store is restored from a backup");
         world.disk.content().restore_backup(copy);
         true
     }

@@ -15,19 +15,19 @@ const NODES_MAX: usize = 5;
 const FAULTS_MAX: u64 = 5;
 /// Percentage of seeds that have one of the following races too.
 const RACE_PERCENT: u64 = 40;
-/// Time between the two faults of a race, so that messages under way arrive before the second one.
+/// Time between the two faults of a race, so that messages in progress arrive before the second one.
 const RACE_GAP: Duration = Duration::from_millis(20);
 
 /// Two faults that would rarely coincide by chance: the second occurs at the next such moment after the first. The
 /// number is the largest duration of each in milliseconds. Links are those to the NameNode.
 type FaultPair = [(MigrationStage, FaultKind, FaultTarget, u64); 2];
 const RACES: [FaultPair; 5] = [
-    // The target dies with its copy and returns, empty, while the request to commit is under way.
+    // The target dies with its import and returns, empty, while the request to commit is in progress.
     [
         (MigrationStage::Frozen, FaultKind::Hold, FaultTarget::Source, 1_000),
         (MigrationStage::InDoubt, FaultKind::Crash, FaultTarget::Target, 60),
     ],
-    // The target dies with its copy and returns, empty, and the source repeats its request on a new link.
+    // The target dies with its import and returns, empty, and the source repeats its request on a new link.
     [
         (MigrationStage::Sealed, FaultKind::OneWayCut, FaultTarget::Source, 300),
         (MigrationStage::InDoubt, FaultKind::Crash, FaultTarget::Target, 60),
@@ -133,7 +133,7 @@ impl RunPlan {
         }
         if random.percent(RACE_PERCENT) {
             let race = RACES[random.below(RACES.len() as u64) as usize];
-            // The fault waits for the next move, if there is one.
+            // The fault waits for the next migration, if there is one.
             let at = Duration::from_millis(random.below(last_change.as_millis() as u64));
             let [first, second] = race.map(|(stage, kind, victim, millis)| {
                 let lasts = Some(Duration::from_millis(1 + random.below(millis)));

@@ -8,9 +8,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::history::{Outcome, Reply};
 
-/// Time-out for opening a connection.
+/// Timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
-/// Time-out for a reply: a server answers within 5 s.
+/// Timeout for a reply: a server answers within 5 s.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The reply of a server.

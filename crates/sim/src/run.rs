@@ -115,7 +115,7 @@ impl Simulation<'_> {
         self.until(SETTLE_MAX, "I25: the cluster is settled", |run| check::is_settled(&run.world));
         self.world.settled.set(Some(self.sim.elapsed()));
         self.world.stop.set(true);
-        self.until(CLIENTS_END_MAX, "I25: clients have an end of every call", |run| {
+        self.until(CLIENTS_END_MAX, "I25: every client call has returned", |run| {
             run.clients_done()
         });
         let values = self.read();
@@ -238,7 +238,7 @@ impl Simulation<'_> {
             }
         }
         self.faults.end(&mut self.sim, &self.world);
-        tracing::info!("everything is mended");
+        tracing::info!("all faults have ended");
     }
 
     fn change(&mut self, change: MembershipChange) {

@@ -46,7 +46,7 @@ impl Fixture {
         copy(&self.copy, &self.data);
         self.cluster.restart_namenode();
         self.cluster.settle();
-        assert!(self.cluster.namenode().log().contains("the store is an old copy"));
+        assert!(self.cluster.namenode().log().contains("the store is stale"));
     }
 }
 

@@ -102,7 +102,8 @@ impl Client {
         self.run(Command::new("DBSIZE")).await.and_then(integer)
     }
 
-    /// FLUSHALL: deletes every key of the cluster. Commands that are under way at the same time may run before or after.
+    /// FLUSHALL: deletes every key of the cluster. Commands that are in progress at the same time may run before or
+    /// after.
     pub async fn flush_all(&self) -> Result<(), Error> {
         self.run(Command::new("FLUSHALL")).await.map(drop)
     }

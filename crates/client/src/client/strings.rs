@@ -14,7 +14,7 @@ use crate::{Command, Error, Value};
 /// use std::time::Duration;
 /// use annulet_client::SetOptions;
 ///
-/// // A lock: only if it is free, and not for ever.
+/// // A lock: only if it is free, and not forever.
 /// let options = SetOptions::new().if_absent().expire_in(Duration::from_secs(30));
 /// if client.set_with("lock", "me", options).await? { /* it is ours */ }
 /// # Ok(()) }

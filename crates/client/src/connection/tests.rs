@@ -93,7 +93,7 @@ fn a_peer_that_speaks_something_else_is_named_as_such() {
     };
     with_peer(peer, |mut connection| async move {
         let error = connection.call(&["PING"]).await.expect_err("no reply");
-        assert!(error.to_string().contains("does not speak our protocol"), "{error}");
+        assert!(error.to_string().contains("sent an invalid RESP reply"), "{error}");
     });
 }
 

@@ -53,7 +53,7 @@ async fn poll_any(
                 Some(asked) => return Some(asked),
                 None => tracing::debug!(%address, "it does not know the owners"),
             },
-            Err(error) => tracing::debug!(%address, %error, "cannot ask for the owners"),
+            Err(error) => tracing::debug!(%address, %error, "cannot fetch the slot owners"),
         }
     }
     None

@@ -32,7 +32,7 @@ pub(crate) async fn listen(shared: Arc<ClientState>, sources: SeedAddresses) {
                 tracing::warn!("lost the NameNode at {address}: {error}; connecting again");
                 backoff.reset();
             } else {
-                tracing::debug!(%address, %error, "not listening to the NameNode");
+                tracing::debug!(%address, %error, "not subscribed to the NameNode");
             }
         }
         tokio::time::sleep(backoff.next_wait()).await;
@@ -61,7 +61,7 @@ async fn follow(
         let message = Message::parse(&message.payload).ok_or(ReplyError::Malformed)?;
         match message.receive(&known) {
             ApplyResult::New(topology) if !namenode.is_of(&topology) => {
-                let other = format!("it is of another cluster: {}", topology.cluster_id());
+                let other = format!("it belongs to another cluster: {}", topology.cluster_id());
                 return Err(io::Error::other(other).into());
             }
             ApplyResult::New(topology) => accept(shared, topology),

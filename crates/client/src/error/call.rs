@@ -30,7 +30,7 @@ impl fmt::Display for CallError {
             }
             Self::Io(error) => write!(f, "{error}"),
             Self::TimedOut(after) => write!(f, "no reply within {after:?}"),
-            Self::Reply(error) => write!(f, "the server does not speak our protocol: {error}"),
+            Self::Reply(error) => write!(f, "the server sent an invalid RESP reply: {error}"),
             Self::Unusable => f.write_str("the connection failed before; open a new one"),
         }
     }

@@ -34,7 +34,7 @@ impl fmt::Display for ReplyError {
                 write!(f, "a reply cannot start with the byte '{}'", byte.escape_ascii())
             }
             Self::InvalidLength => f.write_str("an invalid length"),
-            Self::MissingLineEnd => f.write_str("no line end where one must be"),
+            Self::MissingLineEnd => f.write_str("a missing CRLF"),
             Self::LineTooLong => f.write_str("a line without an end"),
             Self::BulkTooLong => f.write_str("a byte string of more than 512 MB"),
             Self::TooManyElements => f.write_str("more than a million elements"),

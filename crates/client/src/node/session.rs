@@ -246,7 +246,7 @@ impl Session {
             CloseReason::Io(error) => describe(&error),
             CloseReason::MalformedReply(error) => format!("it sent an invalid reply: {error}"),
             CloseReason::Silent(after) => format!("it sent nothing for {after:?}"),
-            CloseReason::NoMember => "it is no member of the cluster any more".to_owned(),
+            CloseReason::NoMember => "it has left the cluster".to_owned(),
         };
         let written = self.written;
         let unanswered = unanswered
@@ -266,7 +266,7 @@ impl Session {
     }
 }
 
-/// Waits for the sleep; for ever, if there is none.
+/// Waits for the sleep; forever, if there is none.
 async fn over(sleep: &mut Option<Pin<Box<Sleep>>>) {
     match sleep {
         Some(sleep) => sleep.await,

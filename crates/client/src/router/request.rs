@@ -1,4 +1,4 @@
-//! A request under way, and the replies by which a server refuses to run it.
+//! A request in progress, and the replies by which a server refuses to run it.
 
 use annulet_ring::Slot;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use crate::command::Access;
 use crate::reply_channel::{Outcome, ReplySender};
 use crate::{Error, ServerError};
 
-/// Limits the pause of a lane to 2 to the power of this, in ticks.
+/// Limits the pause of a slot queue to 2 to the power of this, in ticks.
 const PAUSE_DOUBLINGS_MAX: u32 = 6;
 
 /// The node that has to run a request.

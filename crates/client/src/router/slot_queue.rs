@@ -6,7 +6,7 @@ use super::{NodeIndex, Request};
 use crate::Error;
 use crate::command::Access;
 
-/// The lane of a slot. It is small, since most lanes are empty.
+/// The slot queue of a slot. It is small, since most slot queues are empty.
 #[derive(Debug, Default)]
 pub(crate) struct SlotQueue {
     /// The node with the outstanding requests.
@@ -22,7 +22,7 @@ struct WaitingRequests {
     /// Waiting requests, in the order in which they were issued.
     requests: VecDeque<Request>,
     pause_ticks: u32,
-    /// Whether the lane is on the router's list of resting lanes.
+    /// Whether the slot queue is on the router's list of resting slot queues.
     resting: bool,
 }
 
@@ -36,7 +36,7 @@ impl SlotQueue {
     pub(crate) fn mark_sent(&mut self, node: NodeIndex) {
         debug_assert!(
             self.outstanding == 0 || self.node == node,
-            "a lane is at one node at a time"
+            "a slot's requests are at one node at a time"
         );
         self.node = node;
         self.outstanding += 1;
@@ -44,7 +44,7 @@ impl SlotQueue {
 
     /// Counts a request that is not at the node any more.
     pub(crate) fn mark_returned(&mut self) {
-        debug_assert!(self.outstanding > 0, "only what has departed arrives");
+        debug_assert!(self.outstanding > 0, "only a sent request returns");
         self.outstanding -= 1;
     }
 
@@ -93,12 +93,12 @@ impl SlotQueue {
         held.requests.into_iter().filter(|request| !request.reply_sender.is_over())
     }
 
-    /// Marks the lane as resting; false when it was already.
+    /// Marks the slot queue as resting; false when it was already.
     pub(crate) fn rest(&mut self) -> bool {
         self.held.as_mut().is_some_and(|held| !std::mem::replace(&mut held.resting, true))
     }
 
-    /// Counts a tick for a lane that rests, which ends the rest.
+    /// Counts a tick for a slot queue that rests, which ends the rest.
     pub(crate) fn tick(&mut self) {
         let Some(held) = &mut self.held else { return };
         held.resting = false;

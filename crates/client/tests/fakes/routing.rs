@@ -316,6 +316,6 @@ async fn a_member_that_left_and_hangs_does_not_hold_its_slots_up() {
     watch.next().await.expect("a change");
     client.set(LOW, "2").await.expect("the heir");
     let error = lost.await.expect("no panic").expect_err("nobody knows");
-    assert!(error.to_string().contains("no member of the cluster any more"), "{error}");
+    assert!(error.to_string().contains("has left the cluster"), "{error}");
     assert_eq!(lives.heard(), ["SET a{b} 2"]);
 }

@@ -6,7 +6,7 @@ use super::{AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::{MemberState, ToNode};
 
 impl Coordinator {
-    /// Handles an administrator's request. A drain that is under way or finished is not an error.
+    /// Handles an administrator's request. A drain that is in progress or finished is not an error.
     pub(super) fn drain_requested(&mut self, request: RequestId, id: &NodeId, stay: bool) {
         let started = self.drain(id, stay);
         let link = self.members.get(id).and_then(|member| member.link);
@@ -30,7 +30,7 @@ impl Coordinator {
         }
     }
 
-    /// Starts a drain; `false` when it is under way or finished already.
+    /// Starts a drain; `false` when it is in progress or finished already.
     fn drain(&mut self, id: &NodeId, stay: bool) -> Result<bool, String> {
         if let Some(reason) = self.stale_store_reason() {
             return Err(reason);
@@ -60,9 +60,9 @@ impl Coordinator {
         self.put_member(&info, stay);
         let (node, slots) = (&info.node, self.slots.owned(id));
         self.log_info(match self.evicted_by_drain(id) {
-            0 => format!("{node}: drains; {slots} slots have to leave it"),
+            0 => format!("{node}: draining; {slots} slots to migrate"),
             bytes => format!(
-                "{node}: drains; {slots} slots have to leave it, and about {} MB of keys will be evicted: the other nodes are full",
+                "{node}: draining; {slots} slots to migrate, and about {} MB of keys will be evicted: the other nodes are full",
                 bytes.div_ceil(1_000_000)
             ),
         });
@@ -123,7 +123,7 @@ impl Coordinator {
             self.members.remove(id);
             self.links.remove(&link);
             self.remove_member(&node, false);
-            self.log_info(format!("{node}: drained; it is no member any more"));
+            self.log_info(format!("{node}: drained; it has left the cluster"));
         }
         self.send(link, ToNode::Drained);
     }

@@ -19,10 +19,10 @@ pub struct SlotRecord {
     pub epoch: Epoch,
     /// The owner.
     pub owner: Option<NodeRef>,
-    /// The attempt whose commit made this node the owner, if one did. An abort of a later move does not change it: the
-    /// owner may not have received its own commit yet, and keeps what it has learned under this attempt only.
+    /// The attempt whose commit made this node the owner, if one did. An abort of a later migration does not change it:
+    /// the owner may not have received its own commit yet, and keeps what it has imported under this attempt only.
     pub attempt: Option<AttemptId>,
-    /// The epoch at which the slot was last given to a node without a copy.
+    /// The epoch at which the slot was last given to a node without a migration.
     #[serde(default)]
     pub began: Epoch,
 }

@@ -1,7 +1,7 @@
 //! A NameNode whose store was emptied or deleted takes its cluster over from the nodes that are still running.
 //!
 //! It adopts the identity of the first node that belongs to a cluster, as long as none has registered. Everything else
-//! is then missing as in an old copy of the store, and is restored in the same way (see [`super::stale_store`]).
+//! is then missing as in a stale store, and is restored in the same way (see [`super::stale_store`]).
 
 use super::plan::BootstrapState;
 use super::{Coordinator, Decision, RECOVERY_WAIT_MS};
@@ -9,8 +9,8 @@ use crate::message::Registration;
 
 impl Coordinator {
     /// Notes that the store existed before this start and is empty: nodes of its cluster may still be running. Until
-    /// one of them registers, but for [`RECOVERY_WAIT_MS`] at most, nodes without a cluster are refused, since they would
-    /// begin a new one.
+    /// one of them registers, but for [`RECOVERY_WAIT_MS`] at most, nodes without a cluster are refused, since they
+    /// would begin a new one.
     pub fn await_running_nodes(&mut self, now_ms: u64) {
         self.survivors_until_ms = Some(now_ms + RECOVERY_WAIT_MS);
     }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::message::{Load, ToNode};
 
-/// Probes that are under way.
+/// Probes that are in progress.
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct PendingProbes {
     sent: u64,
@@ -55,11 +55,11 @@ impl Coordinator {
         member.link = None;
         member.trusted_until_ms = member.trusted_until_ms.max(now_ms);
         let node = member.node().clone();
-        self.log_info(format!("{node}: its link is lost"));
+        self.log_info(format!("{node}: control link lost"));
         self.suspect(now_ms);
     }
 
-    /// Starts trials of silent members, and sends the probes that are due.
+    /// Starts health checks of silent members, and sends the probes that are due.
     pub(super) fn suspect(&mut self, now_ms: u64) {
         self.last_tick_ms = now_ms;
         let mut suspects = Vec::new();
@@ -88,21 +88,21 @@ impl Coordinator {
             }
         }
         for node in suspects {
-            self.log_info(format!("{node}: not heard; probing it"));
+            self.log_info(format!("{node}: no heartbeat; probing it"));
         }
         for (address, node) in due {
             self.probe(ProbePurpose::Suspicion, address, node);
         }
     }
 
-    /// Detects that this NameNode itself was suspended. It heard no member meanwhile, and probes timed out: all trials
-    /// start over, before waiting events are handled.
+    /// Detects that this NameNode itself was suspended. It heard no member meanwhile, and probes timed out: all health
+    /// checks start over, before waiting events are handled.
     pub(super) fn detect_stall(&mut self, now_ms: u64) {
         if now_ms <= self.last_tick_ms + PROCESS_STALL_MS {
             return;
         }
         self.log_info(format!(
-            "no time passed here for {} ms; suspicion starts over",
+            "process stalled for {} ms; failure detector reset",
             now_ms - self.last_tick_ms
         ));
         self.reset_failure_detector(now_ms);
@@ -155,11 +155,11 @@ impl Coordinator {
         member.answered_ms = Some(now_ms);
         member.trusted_until_ms = now_ms + RECHECK_MS;
         if !std::mem::replace(&mut member.absence_noted, true) {
-            self.log_info(format!("{node}: answers the probe; it lives, but is not connected"));
+            self.log_info(format!("{node}: answers probes, but has no control link"));
         }
     }
 
-    /// Returns the trial of a member if it has failed, whether it may be declared dead or not.
+    /// Returns the health check of a member if it has failed, whether it may be declared dead or not.
     fn failed_health_check(&self, id: &NodeId) -> Option<&HealthCheck> {
         match self.takeovers.get(id) {
             Some(takeover) => takeover.is_predecessor_dead().then_some(&takeover.health_check),
@@ -172,7 +172,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether a member has failed a whole trial.
+    /// Whether a member has failed a whole health check.
     pub(super) fn is_lost(&self, id: &NodeId) -> bool {
         self.failed_health_check(id).is_some()
     }
@@ -182,7 +182,7 @@ impl Coordinator {
         self.failed_health_check(id).is_some_and(HealthCheck::has_proof)
     }
 
-    /// Declares members dead that have failed their trials, unless this NameNode may be the one that is cut off.
+    /// Declares members dead that have failed their health checks, unless this NameNode may be the one that is cut off.
     pub(super) fn declare_failed_members_dead(&mut self, now_ms: u64) {
         let mut condemned = Vec::new();
         let mut silent = Vec::new();
@@ -201,11 +201,11 @@ impl Coordinator {
         match (was_cut_off, is_partitioned) {
             (false, false) => condemned.append(&mut silent),
             (false, true) => self.log_info(
-                "more than half of the members are silent at once: this NameNode may be cut off, so none of them is declared dead"
+                "more than half of the members are unreachable: this NameNode may be partitioned from them, so none of them is declared dead"
                     .to_owned(),
             ),
             (true, false) => {
-                self.log_info("at least half of the members are heard again; suspicion starts over".to_owned());
+                self.log_info("at least half of the members are reachable again; failure detector reset".to_owned());
                 self.reset_failure_detector(now_ms);
             }
             (true, true) => {}
@@ -215,8 +215,9 @@ impl Coordinator {
         }
     }
 
-    /// Whether at least half of the members were heard since a trial began, which is long enough for a heartbeat of
-    /// each. Silent members without slots do not count: they may have left since an old copy of the store was made.
+    /// Whether at least half of the members were heard since a health check began, which is long enough for a heartbeat
+    /// of each. Silent members without slots do not count: they may have left since the backup that the store was
+    /// restored from.
     fn reaches_half_since(&self, began_ms: u64) -> bool {
         let (reached, silent): (Vec<_>, Vec<_>) =
             self.members.iter().partition(|(_, member)| member.is_reached_since(began_ms));
@@ -224,8 +225,8 @@ impl Coordinator {
         reached.len() >= silent_owners
     }
 
-    /// Declares a member dead. Its slots go, empty, to the ring successors at once, its moves are void, and a rebalance
-    /// is planned.
+    /// Declares a member dead. Its slots go, empty, to the ring successors at once, its migrations are void, and a
+    /// rebalance is planned.
     fn declare_dead(&mut self, id: &NodeId, reason: &str) {
         let Some(member) = self.members.remove(id) else { return };
         let node = member.node().clone();

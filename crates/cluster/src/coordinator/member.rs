@@ -16,7 +16,7 @@ pub(super) struct Member {
     pub(super) link: Option<LinkId>,
     /// When the node last registered or sent a heartbeat; `None` if never since this NameNode started.
     pub(super) heard_ms: Option<u64>,
-    /// When the node last answered a probe of a trial.
+    /// When the node last answered a probe of a health check.
     pub(super) answered_ms: Option<u64>,
     pub(super) load: Load,
     /// The topology version that the node has applied.
@@ -74,7 +74,7 @@ impl Member {
         later(self.heard_ms) || later(self.answered_ms) || reached
     }
 
-    /// Whether the node may take part in a new move.
+    /// Whether the node may take part in a new migration.
     pub(super) fn can_migrate(&self) -> bool {
         self.link.is_some() && self.health_check.is_none()
     }
@@ -93,7 +93,7 @@ pub(super) struct HealthCheck {
 }
 
 impl HealthCheck {
-    /// Creates a trial whose first probe is due now.
+    /// Creates a health check whose first probe is due now.
     pub(super) fn new(now_ms: u64) -> Self {
         let latest = ProbeOutcome::Silent;
         Self { began_ms: now_ms, failures: 0, latest, waiting: false, next_ms: now_ms }
@@ -136,7 +136,7 @@ impl HealthCheck {
         match &self.latest {
             ProbeOutcome::Alive(other) => format!("{other} answers at its address"),
             ProbeOutcome::Refused => {
-                format!("{PROBE_FAILURES_MAX} probes failed, nobody listens at its address")
+                format!("{PROBE_FAILURES_MAX} probes failed, connection refused")
             }
             ProbeOutcome::Silent => format!("{PROBE_FAILURES_MAX} probes failed"),
         }

@@ -1,4 +1,4 @@
-//! Starts, commits and aborts moves of slots.
+//! Starts, commits and aborts slot migrations.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -88,7 +88,7 @@ impl Coordinator {
     ) {
         if let Err(fault) = self.check_commit(sender, attempt, target, slots) {
             self.log_info(format!(
-                "move {attempt} of {sender} to {target} is not committed: {fault}"
+                "migration {attempt} of {sender} to {target} is not committed: {fault}"
             ));
             return self.query(link, sender, attempt, slots);
         }
@@ -104,11 +104,11 @@ impl Coordinator {
         let took_ms = now_ms.saturating_sub(batch.started_ms);
         let (done, total) = (self.plan.done, self.plan.total);
         self.log_debug(format!(
-            "slots {}: {sender} -> {target} committed by move {attempt} after {took_ms} ms ({done} of {total})",
+            "slots {}: {sender} -> {target} committed by migration {attempt} after {took_ms} ms ({done} of {total})",
             batch.slots
         ));
         if done == total {
-            self.log_info(format!("all {total} slots have moved"));
+            self.log_info(format!("all {total} slots have migrated"));
         }
         // The plan may have changed since the batch was started.
         if batch.slots.iter().any(|slot| self.ring.owner(slot) != Some(&target.id)) {
@@ -124,20 +124,20 @@ impl Coordinator {
         target: &NodeRef,
         slots: &[SlotsAtEpoch],
     ) -> Result<(), String> {
-        let batch = self.plan.under_way.get(&attempt).ok_or("no such move is under way")?;
+        let batch = self.plan.under_way.get(&attempt).ok_or("no such migration is in progress")?;
         if batch.source != *sender {
-            return Err(format!("it is a move of {}", batch.source));
+            return Err(format!("its source is {}", batch.source));
         }
         let is_same = |node: &NodeRef| match mutant::is(Mutant::M12) {
             true => node.id == target.id,
             false => node == target,
         };
         if !is_same(&batch.target) {
-            return Err(format!("it is a move to {}", batch.target));
+            return Err(format!("its target is {}", batch.target));
         }
         let member = self.members.get(&target.id).filter(|member| is_same(member.node()));
-        let member = member.ok_or_else(|| format!("{target} is no member"))?;
-        // It may be dead, and its copy lost, while the source still has everything.
+        let member = member.ok_or_else(|| format!("{target} is not a member"))?;
+        // It may be dead, and its import lost, while the source still has everything.
         if !member.can_migrate() {
             return Err(format!("{target} has no link or does not answer"));
         }
@@ -160,7 +160,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Handles a move that its source has given up; none of its slots is in doubt.
+    /// Handles a migration that its source has given up; none of its slots is in doubt.
     pub(super) fn abort(
         &mut self,
         now_ms: u64,
@@ -185,7 +185,7 @@ impl Coordinator {
             self.plan.record_failure(attempt, &slots, backoff_ms);
         }
         self.log_info(format!(
-            "move {attempt} of {sender} to {target} was given up: {reason}; next try in {backoff_ms} ms"
+            "migration {attempt} of {sender} to {target} was aborted: {reason}; retrying in {backoff_ms} ms"
         ));
         self.abort_slots_where(|number, _| number == attempt);
         match cause {
@@ -226,7 +226,7 @@ impl Coordinator {
         self.send_slot_config(link, named);
     }
 
-    /// Aborts the moves from and to an incarnation that is gone (R9).
+    /// Aborts the migrations from and to an incarnation that is gone (R9).
     pub(super) fn abort_migrations_of(&mut self, gone: &NodeRef) {
         let forgets_target = mutant::is(Mutant::M12);
         self.abort_where(|batch| {
@@ -234,7 +234,7 @@ impl Coordinator {
         });
     }
 
-    /// Aborts the moves for which `choose` returns true. Their slots keep their owners, under higher epochs, which
+    /// Aborts the migrations for which `choose` returns true. Their slots keep their owners, under higher epochs, which
     /// voids the attempt at its source and its target (R1).
     pub(super) fn abort_where(&mut self, choose: impl Fn(&MigrationBatch) -> bool) {
         self.abort_slots_where(|_, batch| choose(batch));
@@ -268,7 +268,7 @@ impl Coordinator {
             if !batch.overdue_noted && now_ms >= batch.started_ms + MIGRATION_OVERDUE_MS {
                 batch.overdue_noted = true;
                 overdue.push(format!(
-                    "move {attempt} of {} to {} is under way for more than {} s",
+                    "migration {attempt} of {} to {} has been running for more than {} s",
                     batch.source,
                     batch.target,
                     MIGRATION_OVERDUE_MS / 1000

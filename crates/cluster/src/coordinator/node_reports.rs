@@ -1,4 +1,4 @@
-//! Compares registrations with the store, and learns from them if the store is an old copy (R10).
+//! Compares registrations with the store, and learns from them if the store is stale (R10).
 
 use super::{Coordinator, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember};
 use crate::message::{MemberInfo, Registration, SlotsConfig};
@@ -8,7 +8,7 @@ impl Coordinator {
     pub(super) fn stale_store_evidence(&self, registration: &Registration) -> Option<String> {
         let Registration { generation_max, version, epoch_max, known, settings, .. } = registration;
         if self.is_outranked_by(registration) {
-            return Some(format!("has obeyed generation {generation_max} of another NameNode"));
+            return Some(format!("has followed generation {generation_max} of another NameNode"));
         }
         if *version > self.version_floor() {
             return Some(format!("has applied version {version}"));
@@ -17,7 +17,7 @@ impl Coordinator {
             return Some(format!("has seen epoch {epoch_max}"));
         }
         if let Some(name) = self.settings.later_in(settings) {
-            return Some(format!("obeys a later value of the setting {name}"));
+            return Some(format!("has a newer value of the setting {name}"));
         }
         let slots = known.iter().flat_map(|part| part.slots.iter().map(|slot| (slot, part.epoch)));
         let mut later = slots.filter(|&(slot, epoch)| epoch > self.slots.get(slot).epoch);
@@ -25,7 +25,7 @@ impl Coordinator {
     }
 
     /// Adopts members of a later version than that of the store, so that they are waited for and probed. Members that
-    /// are missing there stay: they answer, or fail their trials.
+    /// are missing there stay: they answer, or fail their health checks.
     pub(super) fn adopt_members(&mut self, now_ms: u64, registration: &Registration) {
         let Registration { version, members, .. } = registration;
         if *version <= self.version.max(self.recovery.members_version) {

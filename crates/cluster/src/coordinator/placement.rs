@@ -22,7 +22,7 @@ const OVERCOMMIT_SHARE: u64 = 8;
 /// Reported sizes are cut to this many bytes, so that no sum over all slots overflows.
 const BYTES_MAX: u64 = 1 << 48;
 
-/// What the memory of the nodes means for the moves of a plan.
+/// What the memory of the nodes means for the migrations of a plan.
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Placement {
     /// Slots that move first, each in a batch of its own.
@@ -136,8 +136,8 @@ impl Coordinator {
         complete.unwrap_or_else(|| BinPacking::greedy(items, &overfull))
     }
 
-    /// Returns the most that a node has been above its limit during the present drains, in bytes. A node of the same size
-    /// can hold as much.
+    /// Returns the most that a node has been above its limit during the present drains, in bytes. A node of the same
+    /// size can hold as much.
     fn excess_bytes(&self) -> u64 {
         let excess = |member: &Member| {
             let recovery = &member.load.unevictable;
@@ -150,8 +150,8 @@ impl Coordinator {
         draining.map(excess).max().unwrap_or(0)
     }
 
-    /// Returns by how many bytes `target` may exceed its limit for `slots` of `source`: only in a drain that can succeed,
-    /// or whose keys would be lost otherwise.
+    /// Returns by how many bytes `target` may exceed its limit for `slots` of `source`: only in a drain that can
+    /// succeed, or whose keys would be lost otherwise.
     pub(super) fn overcommit_bytes(
         &self,
         source: &Member,

@@ -8,7 +8,7 @@ use super::placement::Placement;
 use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Decision, MIGRATION_BACKOFF_FIRST_MS};
 use crate::message::{AbortCause, AttemptId, MemberState, ToNode};
 
-/// A target counts as permanently full when its pause has grown to this length: after three refusals in a row.
+/// A target counts as permanently full when its backoff has grown to this length: after three refusals in a row.
 const FULL_BACKOFF_MS: u64 = DRAIN_BACKOFF_MAX_MS;
 
 /// The state of the first assignment of slots.
@@ -35,18 +35,18 @@ impl BootstrapState {
     }
 }
 
-/// Waiting moves, moves under way, and their progress.
+/// Waiting migrations, migrations in progress, and their progress.
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct MigrationPlan {
     /// Slots by source and target; no set is empty.
     pub(super) waiting: BTreeMap<(NodeId, NodeId), SlotSet>,
     pub(super) under_way: BTreeMap<AttemptId, MigrationBatch>,
-    /// Pairs of nodes with a move that was given up recently.
+    /// Pairs of nodes with a migration that was aborted recently.
     backoffs: BTreeMap<(NodeId, NodeId), RetryBackoff>,
     /// Targets that recently had no memory for a batch.
     full: BTreeMap<NodeId, RetryBackoff>,
-    /// Slots of moves that were given up, with the number of the last one. They move after all others of their pair,
-    /// one by one, and those that failed last at the end, so that a slot that cannot move does not delay others.
+    /// Slots of migrations that were aborted, with the number of the last one. They move after all others of their
+    /// pair, one by one, and those that failed last at the end, so that a slot that cannot move does not delay others.
     pub(super) failed_slots: BTreeMap<Slot, u64>,
     pub(super) placement: Placement,
     /// Number of attempts of this generation.
@@ -73,18 +73,18 @@ impl MigrationBatch {
     }
 }
 
-/// A pause of moves between two nodes, or to one node.
+/// A backoff of migrations between two nodes, or to one node.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct RetryBackoff {
     length_ms: u64,
     until_ms: u64,
-    /// Why the last move was given up, escaped for printing.
+    /// Why the last migration was aborted, escaped for printing.
     pub(super) reason: String,
 }
 
 impl RetryBackoff {
-    /// Returns a pause twice as long as the one before. Moves that are given up during a pause failed together, and
-    /// count once.
+    /// Returns a backoff twice as long as the one before. Migrations that are aborted during a backoff failed together,
+    /// and count once.
     fn after(before: Option<&Self>, now_ms: u64, max_ms: u64, reason: String) -> Self {
         if let Some(backoff) = before.filter(|backoff| now_ms < backoff.until_ms) {
             return backoff.clone();
@@ -96,7 +96,7 @@ impl RetryBackoff {
 }
 
 impl MigrationPlan {
-    /// Removes all moves, waiting or under way.
+    /// Removes all migrations, waiting or in progress.
     pub(super) fn clear_migrations(&mut self) {
         self.under_way.clear();
         self.waiting.clear();
@@ -135,8 +135,8 @@ impl MigrationPlan {
         slots
     }
 
-    /// Notes the slots of a move that was given up, with the pause after it. If earlier moves had failed too, the slots
-    /// are not the cause but the nodes, and are not noted.
+    /// Notes the slots of a migration that was aborted, with the backoff after it. If earlier migrations had failed
+    /// too, the slots are not the cause but the nodes, and are not noted.
     pub(super) fn record_failure(&mut self, attempt: AttemptId, slots: &SlotSet, backoff_ms: u64) {
         for slot in slots.iter() {
             if backoff_ms <= MIGRATION_BACKOFF_FIRST_MS || self.failed_slots.contains_key(&slot) {
@@ -155,13 +155,13 @@ impl MigrationPlan {
         self.under_way.values().map(|batch| batch.slots.len()).sum()
     }
 
-    /// Whether a move to or from this node is under way.
+    /// Whether a migration to or from this node is in progress.
     pub(super) fn touches(&self, id: &NodeId) -> bool {
         self.under_way.values().any(|batch| batch.source.id == *id || batch.target.id == *id)
     }
 
-    /// Begins a pause after a move was given up, each time twice as long: for the pair, or for all moves to a target
-    /// that is full. Returns its duration, which is at most `max_ms`.
+    /// Begins a backoff after a migration was aborted, each time twice as long: for the pair, or for all migrations to
+    /// a target that is full. Returns its duration, which is at most `max_ms`.
     pub(super) fn backoff(
         &mut self,
         now_ms: u64,
@@ -183,7 +183,7 @@ impl MigrationPlan {
         backoff - now_ms
     }
 
-    /// Whether moves between the two nodes are paused.
+    /// Whether migrations between the two nodes are paused.
     pub(super) fn is_paused(&self, now_ms: u64, pair: &(NodeId, NodeId)) -> bool {
         let lasts = |backoff: &RetryBackoff| now_ms < backoff.until_ms;
         self.backoffs.get(pair).is_some_and(lasts) || self.full.get(&pair.1).is_some_and(lasts)
@@ -205,13 +205,13 @@ impl MigrationPlan {
                 || self.waiting.keys().any(|pair| pair.0 == *id && !self.is_paused(now_ms, pair)))
     }
 
-    /// Removes the pause of a pair after a move between the two was committed.
+    /// Removes the backoff of a pair after a migration between the two was committed.
     pub(super) fn reset_backoff(&mut self, pair: &(NodeId, NodeId)) {
         self.backoffs.remove(pair);
         self.full.remove(&pair.1);
     }
 
-    /// Removes all pauses, so that failed moves are tried again at once.
+    /// Removes all backoffs, so that failed migrations are tried again at once.
     pub(super) fn reset_backoffs(&mut self) {
         self.failed_slots.clear();
         self.backoffs.clear();
@@ -233,7 +233,7 @@ impl MigrationPlan {
         reason
     }
 
-    /// Returns the pairs with waiting slots after a move was given up.
+    /// Returns the pairs with waiting slots after a migration was aborted.
     pub(super) fn blocked_pairs(&self) -> impl Iterator<Item = (&(NodeId, NodeId), &RetryBackoff)> {
         self.waiting.keys().filter_map(|pair| {
             Some((pair, self.full.get(&pair.1).or_else(|| self.backoffs.get(pair))?))
@@ -242,7 +242,7 @@ impl MigrationPlan {
 }
 
 impl Coordinator {
-    /// Ends the formation of a new cluster when its time has come.
+    /// Ends the bootstrap of a new cluster when its time has come.
     pub(super) fn finish_bootstrap(&mut self, now_ms: u64) {
         let BootstrapState::WaitingUntil(until_ms) = self.bootstrap else { return };
         let nodes = self.members.values().filter(|member| member.has_share()).count();
@@ -260,8 +260,8 @@ impl Coordinator {
         self.replan();
     }
 
-    /// Computes the ring for the members, assigns slots without an owner, and plans the moves. Moves under way continue
-    /// (R14), waiting ones are replaced.
+    /// Computes the ring for the members, assigns slots without an owner, and plans the migrations. Migrations in
+    /// progress continue (R14), waiting ones are replaced.
     pub(super) fn replan(&mut self) {
         if self.bootstrap != BootstrapState::Done || self.are_decisions_paused() {
             return;
@@ -293,8 +293,8 @@ impl Coordinator {
         ring_members.map(sharer).collect()
     }
 
-    /// Returns the ring as it would be after the moves under way. The next plan starts from it, so that a slot does not
-    /// move to the target of an earlier plan only to move on from there.
+    /// Returns the ring as it would be after the migrations in progress. The next plan starts from it, so that a slot
+    /// does not move to the target of an earlier plan only to move on from there.
     pub(super) fn projected_ring(&self) -> Ring {
         let mut arriving: BTreeMap<Slot, &NodeId> = BTreeMap::new();
         for batch in self.plan.under_way.values() {
@@ -313,7 +313,7 @@ impl Coordinator {
         }
     }
 
-    /// Assigns slots, empty, to their owners on the ring, without a move.
+    /// Assigns slots, empty, to their owners on the ring, without a migration.
     pub(super) fn assign(&mut self, slots: &SlotSet) {
         for slot in slots.iter() {
             let member = self.ring.owner(slot).and_then(|id| self.members.get(id));
@@ -324,7 +324,7 @@ impl Coordinator {
         }
     }
 
-    /// Computes the waiting moves: the difference between ring and slot table, without the moves under way.
+    /// Computes the waiting migrations: the difference between ring and slot table, without the migrations in progress.
     pub(super) fn plan_migrations(&mut self) {
         let was_idle = self.plan.done >= self.plan.total;
         let mut busy = SlotSet::new();
@@ -347,7 +347,7 @@ impl Coordinator {
         }
         self.plan.total = self.plan.done + self.plan.planned() + self.plan.moving();
         if was_idle && self.plan.total > 0 {
-            let text = format!("{} slots have to move", self.plan.total);
+            let text = format!("{} slots to migrate", self.plan.total);
             self.log_info(text);
         }
         let members = &self.members;
@@ -427,7 +427,7 @@ impl Coordinator {
         let stay = std::mem::take(&mut member.stay);
         let (info, link) = (member.info.clone(), member.link);
         self.put_member(&info, false);
-        let reason = format!("the drain of {id} is called off: {reason}");
+        let reason = format!("the drain of {id} is cancelled: {reason}");
         self.log_warning(reason.clone());
         if let Some(link) = link {
             self.send(link, ToNode::Leaving { refused: Some(reason), stay, evicts_bytes: 0 });

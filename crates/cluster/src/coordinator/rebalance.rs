@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::plan::BootstrapState;
 use super::{AdminReply, Coordinator, Effect, RequestId, WEIGHT_MAX};
 
-/// The moves of a rebalance.
+/// The migrations of a rebalance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RebalancePlan {
     /// Every member, by id.
     pub nodes: Vec<SlotShare>,
-    /// Number of slots for each source and target, including moves that are under way.
+    /// Number of slots for each source and target, including migrations that are in progress.
     pub moves: Vec<PlannedMigration>,
 }
 
@@ -52,7 +52,7 @@ impl Coordinator {
         self.then(Effect::AdminReply { request, answer: AdminReply::Rebalance(answer) });
     }
 
-    /// Changes weights and computes a new plan from the present owners. Moves that were given up are tried again at
+    /// Changes weights and computes a new plan from the present owners. Migrations that were aborted are tried again at
     /// once. A dry run changes nothing.
     fn rebalance(
         &mut self,

@@ -100,7 +100,7 @@ impl Coordinator {
         let ours = self.identity.generation;
         let invalid = if self.is_superseded_by(now_ms, registration) {
             format!(
-                "the node has obeyed generation {generation_max} of another NameNode and this one is {ours}: two NameNodes run; stop the wrong one"
+                "the node has followed generation {generation_max} of another NameNode and this one is {ours}: two NameNodes run; stop the wrong one"
             )
         } else if let Some(address) = [&addresses.cluster, &addresses.unsharded, &addresses.drain]
             .into_iter()
@@ -108,7 +108,7 @@ impl Coordinator {
             .chain([&addresses.client, &addresses.peer])
             .find(|address| !is_host_and_port(address))
         {
-            format!("{address:?} is no address that others can use; announce host:port")
+            format!("{address:?} is not an address that other nodes can use; announce host:port")
         } else if let Some(elsewhere) = self.member_beyond_loopback(&addresses.peer) {
             format!(
                 "it announces {}, which only its own machine can reach, and {elsewhere} is a member; use --listen or --announce with an address that the other nodes can reach",
@@ -149,7 +149,7 @@ impl Coordinator {
             self.epoch_floor = reported;
             self.persist(Decision::EpochFloor(reported));
             self.log_info(format!(
-                "{} has seen epoch {reported}, which this NameNode's store does not know: the store is an old copy; new epochs start above it",
+                "{} has seen epoch {reported}, which this NameNode's store does not know: the store is stale; new epochs start above it",
                 registration.node
             ));
         }
@@ -171,8 +171,8 @@ impl Coordinator {
         self.replan();
     }
 
-    /// Accepts a known process on a new link. Messages about its moves may have been lost with the old link: they are
-    /// aborted, which the raised epochs in its WELCOME show.
+    /// Accepts a known process on a new link. Messages about its migrations may have been lost with the old link: they
+    /// are aborted, which the raised epochs in its WELCOME show.
     fn readmit(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let node = &registration.node;
         let Some(member) = self.members.get_mut(&node.id) else { return };
@@ -186,7 +186,7 @@ impl Coordinator {
         }
         self.abort_where(|batch| batch.source == *node);
         self.attach(now_ms, link, node);
-        self.log_info(format!("{node}: is back"));
+        self.log_info(format!("{node}: reconnected"));
         let Some(member) = self.members.get(&node.id) else { return };
         let stay = member.stay;
         match member.info.state {
@@ -227,7 +227,7 @@ impl Coordinator {
     fn begin_takeover(&mut self, now_ms: u64, takeover: IdTakeover) {
         let id = takeover.registration.node.id.clone();
         self.log_info(format!(
-            "{}: wants the place of {}; checking whether that process still runs",
+            "{}: claims the id of {}; checking whether that process still runs",
             takeover.registration.node, takeover.old
         ));
         let link = takeover.link;
@@ -271,7 +271,7 @@ impl Coordinator {
             return;
         };
         let reason = format!(
-            "a process that lives at {} holds the id {}; choose another one with --id, or stop that process",
+            "a running process at {} holds the id {}; choose another one with --id, or stop that process",
             self.members
                 .get(&old.id)
                 .map_or("another address", |member| &member.info.addresses.client),
@@ -317,7 +317,7 @@ impl Coordinator {
             self.assign_empty(slot, Some(registration.node.clone()));
         }
         let text = format!(
-            "{old}: dead, another process took its place; its {} slots start again empty",
+            "{old}: dead, replaced by a new process; its {} slots start again empty",
             slots.len()
         );
         self.record_death(text, &member, slots.len());

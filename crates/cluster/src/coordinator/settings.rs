@@ -17,8 +17,8 @@ pub(super) struct PendingSettingsChange {
 }
 
 impl Coordinator {
-    /// Handles a request to change settings. [`Coordinator::apply_pending_settings`] decides about it in the same step, if decisions
-    /// are allowed.
+    /// Handles a request to change settings. [`Coordinator::apply_pending_settings`] decides about it in the same step,
+    /// if decisions are allowed.
     pub(super) fn change_requested(
         &mut self,
         link: LinkId,
@@ -28,11 +28,11 @@ impl Coordinator {
         if self.pending_settings.len() < PENDING_SETTINGS_MAX {
             return self.pending_settings.push(PendingSettingsChange { link, number, settings });
         }
-        let refused = Some("too many changes wait already".to_owned());
+        let refused = Some("too many configuration changes are pending; try again".to_owned());
         self.send(link, ToNode::Changed { number, refused });
     }
 
-    /// Decides about requested changes. After a start they wait until it is known whether the store is an old copy; if
+    /// Decides about requested changes. After a start they wait until it is known whether the store is stale; if
     /// it is, they are refused.
     pub(super) fn apply_pending_settings(&mut self) {
         let stale_store_reason = self.stale_store_reason();
@@ -61,11 +61,11 @@ impl Coordinator {
             settings.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
         self.settings.set(settings, self.version_floor() + 1)?;
         self.publish_settings();
-        self.log_info(format!("the settings of the cluster change: {}", text.join(", ")));
+        self.log_info(format!("cluster settings changed: {}", text.join(", ")));
         Ok(())
     }
 
-    /// Adopts reported settings that an old copy of the store does not have (R10). All settings count as decided now,
+    /// Adopts reported settings that a stale store does not have (R10). All settings count as decided now,
     /// so that every node applies the same ones.
     pub(super) fn recover_settings(&mut self) {
         let known = std::mem::take(&mut self.recovery.settings);

@@ -1,13 +1,14 @@
-//! Restores decisions from the nodes when the NameNode's store is an old copy (R10).
+//! Restores decisions from the nodes when the NameNode's store is stale (R10).
 //!
-//! A store does not show that it is an old copy, and neither does a node without later decisions. So after a start
-//! nothing is decided about slots until every member has returned or failed its trial, or [`RECOVERY_WAIT_MS`] have passed.
+//! A store that was restored from a backup does not show that it is stale, and neither does a node without later
+//! decisions. So after a start nothing is decided about slots until every member has returned or failed its health
+//! check, or [`RECOVERY_WAIT_MS`] have passed.
 //!
-//! A registration shows that the store is an old copy if the node has obeyed a NameNode that started later than this
+//! A registration shows that the store is stale if the node has followed a NameNode that started later than this
 //! one, or knows a version, an epoch or an owner that was never issued here. From then on nothing is decided and no
 //! configuration is sent; nodes serve as before. When enough members have reported what they know
-//! ([`Coordinator::finish_recovery`]), the latest decision about each slot holds again, under an epoch, a version and a generation
-//! above all that were reported.
+//! ([`Coordinator::finish_recovery`]), the latest decision about each slot holds again, under an epoch, a version and a
+//! generation above all that were reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use crate::settings::Settings;
 /// Higher generations in a registration are not valid, as with epochs.
 const GENERATION_REPORTED_MAX: u64 = 1 << 62;
 
-/// More epochs than can be issued for one slot between a copy of the store and its loss: half a year with one each
+/// More epochs than can be issued for one slot between a backup of the store and its loss: half a year with one each
 /// second.
 const EPOCHS_SKIPPED: u64 = 1 << 24;
 
@@ -30,7 +31,7 @@ pub(super) struct StoreRecovery {
     started_ms: u64,
     /// Whether this NameNode has just started, and not all members have returned.
     awaits_members: bool,
-    /// Whether a node obeys this NameNode since its start.
+    /// Whether a node follows this NameNode since its start.
     pub(super) obeyed: bool,
     /// While decisions are missing: the members that have reported.
     pub(super) reporters: BTreeSet<NodeId>,
@@ -54,7 +55,7 @@ struct ReportCounts {
     expected: usize,
     /// Members and known owners that have not reported and may still do so.
     absent: usize,
-    /// Whether all absent nodes have failed their trials.
+    /// Whether all absent nodes have failed their health checks.
     all_lost: bool,
 }
 
@@ -87,7 +88,7 @@ impl Coordinator {
         self.recovery.awaits_members || self.is_store_stale()
     }
 
-    /// Ends the time after a start.
+    /// Ends the wait for members that follows a start.
     pub(super) fn end_startup_wait(&mut self, now_ms: u64) {
         let is_in_time = now_ms < self.recovery.started_ms + RECOVERY_WAIT_MS;
         let absent = || self.members.iter().filter(|(_, member)| member.link.is_none());
@@ -111,11 +112,11 @@ impl Coordinator {
         self.persist(Decision::EpochFloor(self.epoch_floor));
     }
 
-    /// Returns why nothing is decided, as text for people.
+    /// Returns why nothing is decided, as human-readable text.
     pub(super) fn stale_store_reason(&self) -> Option<String> {
         self.recovery.lost_ms?;
         Some(format!(
-            "the NameNode's store is an old copy; nothing is decided until enough of {} members have said what they know, and {} have",
+            "the NameNode's store is stale; topology changes are paused until enough of {} members have reported their state, and {} have",
             self.report_counts().expected,
             self.recovery.reporters.len()
         ))
@@ -126,8 +127,8 @@ impl Coordinator {
         self.version.max(self.recovery.version_seen)
     }
 
-    /// Whether another NameNode has taken over: the node obeys one that started later, or at the same time, although
-    /// this one has already been obeyed since its start, so that it is not an old copy that was just started.
+    /// Whether another NameNode has taken over: the node follows one that started later, or at the same time, although
+    /// this one has already been followed since its start, so that it is not a stale store that was just started.
     pub(super) fn is_superseded_by(&self, now_ms: u64, registration: &Registration) -> bool {
         let is_fresh = !self.recovery.obeyed
             || self.recovery.awaits_members
@@ -157,7 +158,7 @@ impl Coordinator {
             self.plan.clear_migrations();
             self.close_other_links(link);
             self.log_info(format!(
-                "{} {sign}, which this NameNode's store does not know: the store is an old copy; nothing is decided until enough of the members have said what they know",
+                "{} {sign}, which this NameNode's store does not know: the store is stale; topology changes are paused until enough members have reported their state",
                 registration.node
             ));
         }
@@ -205,7 +206,7 @@ impl Coordinator {
         // Owners that are known to be dead or gone are not waited for.
         let awaited = self.recovery.owners.iter().filter(|owner| !departed.contains(owner));
         let owning: BTreeSet<&NodeId> = awaited.map(|owner| &owner.id).collect();
-        // A member that does not answer and owns no slots has left since the copy was made.
+        // A member that does not answer and owns no slots has left since the backup was made.
         let has_left = |id: &NodeId| self.is_lost(id) && !owning.contains(id);
         let members = self.members.keys().filter(|id| !has_left(id));
         let expected: BTreeSet<&NodeId> = members.chain(owning.iter().copied()).collect();
@@ -219,9 +220,9 @@ impl Coordinator {
         }
     }
 
-    /// Ends the amnesia when all members have reported, or, after [`RECOVERY_WAIT_MS`], more than half. Exactly half are
-    /// enough when the others have failed their trials, as for declaring a death: the NameNode must not be cut off from
-    /// most of the members.
+    /// Ends the recovery when all members have reported, or, after [`RECOVERY_WAIT_MS`], more than half. Exactly half
+    /// are enough when the others have failed their health checks, as for declaring a death: the NameNode must not be
+    /// cut off from most of the members.
     pub(super) fn finish_recovery(&mut self, now_ms: u64) {
         let Some(lost_ms) = self.recovery.lost_ms else { return };
         let ReportCounts { expected, absent, all_lost } = self.report_counts();
@@ -233,7 +234,7 @@ impl Coordinator {
             return;
         }
         self.log_info(format!(
-            "{reported} of {expected} members have said what they know: {} slots were decided about since the copy was made",
+            "{reported} of {expected} members have reported their state: recovered {} slots that changed since the backup",
             self.recovery.known.len()
         ));
         self.recovery.lost_ms = None;

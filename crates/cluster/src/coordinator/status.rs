@@ -1,4 +1,4 @@
-//! Answers about the cluster: whether it is settled, its members, and the progress of moves.
+//! Answers about the cluster: whether it is settled, its members, and the progress of migrations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ pub struct Status {
     pub members: usize,
     /// Number of slots with an owner.
     pub slots_assigned: usize,
-    /// Progress of moves.
+    /// Progress of migrations.
     pub moves: MigrationProgress,
     /// The unsharded databases that have an owner, by number.
     #[serde(default)]
@@ -130,9 +130,7 @@ pub(super) struct PendingStatusRequest {
 impl Coordinator {
     pub(super) fn status_requested(&mut self, request: RequestId) {
         if self.status_requests.len() >= STATUS_REQUESTS_MAX {
-            let reason = format!(
-                "{STATUS_REQUESTS_MAX} others are asking for the status just now; ask again"
-            );
+            let reason = format!("{STATUS_REQUESTS_MAX} status requests are pending; try again");
             return self.answer_status(request, &[], Some(reason));
         }
         let nodes: Vec<_> = self
@@ -251,8 +249,10 @@ impl Coordinator {
     pub fn unsettled_reasons(&self) -> Vec<String> {
         let mut reasons: Vec<String> = self.stale_store_reason().into_iter().collect();
         if self.probes.is_partitioned {
-            reasons
-                .push("most members are silent: this NameNode may be cut off from them".to_owned());
+            reasons.push(
+                "most members are unreachable: this NameNode may be partitioned from them"
+                    .to_owned(),
+            );
         }
         match self.bootstrap {
             BootstrapState::Done if self.members.is_empty() => {
@@ -279,7 +279,7 @@ impl Coordinator {
             let id = &member.info.node.id;
             if member.link.is_none() {
                 reasons.push(format!(
-                    "{id} has no link to this NameNode, so that nothing can move to or from it"
+                    "{id} has no link to this NameNode, so no slot can migrate to or from it"
                 ));
             }
             match member.info.state {
@@ -294,7 +294,7 @@ impl Coordinator {
             }
         }
         for id in self.takeovers.keys() {
-            reasons.push(format!("a new process asks for the place of {id}"));
+            reasons.push(format!("a new process claims the id {id}"));
         }
         let MigrationProgress { planned, under_way, .. } = self.migration_progress();
         if planned + under_way > 0 {
@@ -302,12 +302,12 @@ impl Coordinator {
         }
         for ((from, to), backoff) in self.plan.blocked_pairs() {
             let reason = &backoff.reason;
-            reasons.push(format!("the last move from {from} to {to} was given up: {reason}"));
+            reasons.push(format!("the last migration from {from} to {to} was aborted: {reason}"));
         }
         reasons
     }
 
-    /// Returns the progress of moves.
+    /// Returns the progress of migrations.
     pub fn migration_progress(&self) -> MigrationProgress {
         let sum = |rate: fn(&Load) -> u64| self.members.values().map(|it| rate(&it.load)).sum();
         let bytes_per_second = sum(|load| load.sent_bytes_per_second);

@@ -59,7 +59,7 @@ impl Coordinator {
         self.slots.set(slot, SlotRecord { epoch, owner, attempt: None, began: epoch });
     }
 
-    /// Raises the epoch of a slot without changing its owner, so that moves of it are void.
+    /// Raises the epoch of a slot without changing its owner, so that migrations of it are void.
     pub(super) fn raise_epoch(&mut self, slot: Slot) {
         let record = self.slots.get(slot).clone();
         self.decide(slot, record);

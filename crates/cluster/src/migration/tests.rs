@@ -66,7 +66,7 @@ impl Fixture {
         fixture
     }
 
-    fn assert_given_up(&self, effects: &[MigrationEffect], why: &str) {
+    fn assert_aborted(&self, effects: &[MigrationEffect], why: &str) {
         match effects {
             [MigrationEffect::Abort { reason, .. }] => assert!(reason.contains(why), "{reason}"),
             other => panic!("{other:?}"),
@@ -179,7 +179,7 @@ fn a_target_that_stands_still_costs_a_batch_its_turn_and_then_its_life() {
     assert_eq!(fixture.now_ms, granted_ms + FREEZE_MS_MAX);
     let effects = fixture.tick();
     assert_eq!(fixture.now_ms, granted_ms + FREEZE_MS_MAX + STALL_MS_MAX);
-    fixture.assert_given_up(&effects, "took nothing");
+    fixture.assert_aborted(&effects, "made no progress");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn nothing_freezes_before_it_is_near_however_long_it_takes() {
     }
     let effects = fixture.tick();
     assert_eq!(fixture.now_ms, end_ms);
-    fixture.assert_given_up(&effects, "did not come near");
+    fixture.assert_aborted(&effects, "did not catch up");
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_target_that_stands_still_is_given_up_in_time() {
     let mut connecting = Fixture::new();
     let effects = connecting.tick();
     assert_eq!(connecting.now_ms, 1000 + ACCEPT_MS_MAX);
-    connecting.assert_given_up(&effects, "did not answer");
+    connecting.assert_aborted(&effects, "did not answer");
 
     let mut copying = Fixture::new();
     copying.step(MigrationEvent::Accepted);
@@ -214,17 +214,17 @@ fn a_target_that_stands_still_is_given_up_in_time() {
     assert_eq!(copying.step(MigrationEvent::Progress), [], "it took something");
     let effects = copying.tick();
     assert_eq!(copying.now_ms, 1000 + 2 * STALL_MS_MAX - 1);
-    copying.assert_given_up(&effects, "took nothing");
+    copying.assert_aborted(&effects, "made no progress");
 
     let mut catching_up = Fixture::copied();
     let effects = catching_up.tick();
     assert_eq!(catching_up.now_ms, 1000 + STALL_MS_MAX);
-    catching_up.assert_given_up(&effects, "took nothing");
+    catching_up.assert_aborted(&effects, "made no progress");
 
     let mut frozen = Fixture::frozen();
     let effects = frozen.tick();
     assert_eq!(frozen.now_ms, 1000 + FREEZE_MS_MAX);
-    frozen.assert_given_up(&effects, "not ready within 500 ms");
+    frozen.assert_aborted(&effects, "not ready within 500 ms");
 }
 
 #[test]
@@ -232,14 +232,14 @@ fn a_promise_for_anything_but_what_was_sent_is_not_believed() {
     for wrong in [ready(6, 2, 9), ready(7, 3, 9), ready(7, 2, 8)] {
         let mut fixture = Fixture::frozen();
         let effects = fixture.step(wrong);
-        fixture.assert_given_up(&effects, "promised");
+        fixture.assert_aborted(&effects, "acknowledged");
     }
     let mut early = Fixture::copied();
     assert_eq!(early.step(ready(7, 2, 9)), [], "nothing is frozen");
     early.step(marked(1, 0, 0));
     early.step(MigrationEvent::Admitted);
     let effects = early.step(ready(7, 2, 9));
-    early.assert_given_up(&effects, "before it had everything");
+    early.assert_aborted(&effects, "before the end of");
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub(super) struct FaultBudget {
     pub(super) false_deaths: u8,
     /// Deaths of the NameNode.
     pub(super) name_node_crashes: u8,
-    /// Batches that reach a time-out.
+    /// Batches that reach a timeout.
     pub(super) timeouts: u8,
     /// Repeated requests of batches in doubt.
     pub(super) queries: u8,
@@ -34,9 +34,9 @@ pub(super) struct FaultBudget {
     pub(super) repeats: u8,
     /// Pauses that end.
     pub(super) waits: u8,
-    /// Starts of the NameNode with an old copy of its store.
+    /// Starts of the NameNode with a stale store.
     pub(super) restores: u8,
-    /// Whether the NameNode's death is the only fault before it starts with an old copy of its store.
+    /// Whether the NameNode's death is the only fault before it starts with a stale store.
     pub(super) restores_first: bool,
 }
 
@@ -82,7 +82,7 @@ pub(super) enum Action {
     ToTarget(u32),
     ToSource(u32),
     CutStream(u32),
-    /// A batch reaches a time-out, or repeats its request.
+    /// A batch reaches a timeout, or repeats its request.
     Tick(usize, AttemptId),
     Probe(ProbeId),
     Crash(usize),
@@ -91,7 +91,7 @@ pub(super) enum Action {
     DeclareDead(usize),
     NameNodeCrash,
     NameNodeStart,
-    /// The NameNode starts with a copy of its store that was made before the first move.
+    /// The NameNode starts with a copy of its store that was made before the first migration.
     NameNodeStartOnBackup,
     /// Pauses end.
     Wait,

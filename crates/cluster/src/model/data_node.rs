@@ -199,7 +199,7 @@ impl ModelCluster {
         (node.content, node.log) = (SlotContent::default(), None);
     }
 
-    /// Closes the node's end of the link. Batches that are not in doubt are given up.
+    /// Closes the node's end of the link. Batches that are not in doubt are aborted.
     pub(super) fn leave_link(&mut self, n: usize) {
         let node = &mut self.nodes[n];
         node.welcomed = false;

@@ -9,7 +9,7 @@ use crate::slot::SlotState;
 const STEPS_MAX: usize = 1000;
 /// The largest number of connection attempts before time has to pass.
 const CONNECTS_MAX: usize = 8;
-/// The largest number of rounds of pending work; a pause between two moves takes up to 100 of them.
+/// The largest number of rounds of pending work; a pause between two migrations takes up to 100 of them.
 const ROUNDS_MAX: usize = 300;
 
 impl ModelCluster {
@@ -46,7 +46,7 @@ impl ModelCluster {
                 return Ok(());
             }
         }
-        Err("I25: it never comes to rest".to_owned())
+        Err("I25: it never becomes idle".to_owned())
     }
 
     fn tick_all(&mut self) {

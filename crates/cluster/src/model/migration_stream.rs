@@ -1,4 +1,4 @@
-//! A hand-off connection, and the receiving side behind it.
+//! A migration connection, and the receiving side behind it.
 
 use std::collections::VecDeque;
 
@@ -64,7 +64,7 @@ impl MigrationStream {
         }
     }
 
-    /// Closes the source's end; the target still reads frames that are under way.
+    /// Closes the source's end; the target still reads frames that are in progress.
     pub(super) fn close_source(&mut self) {
         if std::mem::replace(&mut self.source_open, false) {
             self.back.clear();
@@ -96,7 +96,7 @@ impl MigrationStream {
         self.source_open && self.target_open && !self.broken
     }
 
-    /// Cuts the connection: frames that are under way are lost.
+    /// Cuts the connection: frames that are in progress are lost.
     pub(super) fn cut(&mut self) {
         self.broken = true;
         self.to_target = VecDeque::from([ToTarget::Closed]);
@@ -134,7 +134,7 @@ impl ModelCluster {
                 return;
             }
             ToTarget::Closed => {
-                // A sealed copy waits for the NameNode.
+                // A sealed import waits for the NameNode.
                 if !self.streams[index].sealed {
                     self.slot_event(target, SlotEvent::DiscardImport { attempt });
                 }

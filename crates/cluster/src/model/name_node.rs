@@ -16,7 +16,7 @@ use crate::message::{Load, ToNameNode, ToNode};
 
 /// Rounds of probes until a death must be declared, including those of the time after a start.
 const PROBE_ROUNDS_MAX: usize = 40;
-/// A pause that ends every back-off after a single failure, in steps that are too short for a standstill.
+/// A pause that ends every back-off after a single failure, in steps that are too short for a process stall.
 const WAIT_STEPS: usize = 3;
 const WAIT_STEP_MS: u64 = 600;
 /// The number of short pauses after which a NameNode decides again, even if members are missing.
@@ -110,7 +110,7 @@ impl ModelCluster {
         }
     }
 
-    /// Notes that the NameNode decides again. If its store is an old copy, and a running node did not report that in
+    /// Notes that the NameNode decides again. If its store is stale, and a running node did not report that in
     /// time, two nodes may serve the slot from here on, though not under one epoch.
     fn excuse(&mut self, coordinator: &Coordinator) {
         let stays_away = |node: &ModelDataNode| {
@@ -174,7 +174,7 @@ impl ModelCluster {
         }
     }
 
-    /// Checks a change of owner: it requires a promise, or that the old owner is gone.
+    /// Checks a change of owner: it requires a receipt, or that the old owner is gone.
     fn check_owner_change(&mut self, before: Option<&NodeRef>, record: &SlotRecord) {
         if let (Some(attempt), Some(owner)) = (record.attempt, &record.owner) {
             if !self.history.receipts.contains(&(attempt, owner.clone())) {

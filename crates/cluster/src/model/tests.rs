@@ -13,7 +13,7 @@ use crate::mutant::{self, Mutant};
 /// Two writes and no faults.
 const QUIET: FaultBudget = FaultBudget { writes: 2, ..NOTHING };
 
-/// The NameNode dies, and starts with a copy of its store that was made before the move.
+/// The NameNode dies, and starts with a copy of its store that was made before the migration.
 const OLD_COPY: FaultBudget = FaultBudget {
     writes: 1,
     faults: 2,

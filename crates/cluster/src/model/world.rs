@@ -30,11 +30,11 @@ pub(super) struct SlotHistory {
     pub(super) issued: BTreeMap<Epoch, SlotRecord>,
     /// The decisions that nodes have received, and by which processes (I3).
     pub(super) heard: BTreeMap<Epoch, (SlotRecord, BTreeSet<u8>)>,
-    /// The promises of targets (I4).
+    /// The receipts of targets (I4).
     pub(super) receipts: BTreeSet<(AttemptId, NodeRef)>,
     /// Incarnations that were declared dead; their writes may be lost (R15).
     pub(super) dead: BTreeSet<NodeRef>,
-    /// A NameNode with an old copy has decided although a running node was missing: the content of the slot is not
+    /// A NameNode with a stale store has decided although a running node was missing: the content of the slot is not
     /// guaranteed.
     pub(super) excused: bool,
     pub(super) fault: Option<String>,
@@ -67,7 +67,7 @@ pub(super) struct ModelCluster {
     pub(super) incarnations: u8,
     pub(super) name_node: Option<HashedRc<Coordinator>>,
     pub(super) stored: HashedRc<DurableState>,
-    /// A copy of the store from before the first move.
+    /// A copy of the store from before the first migration.
     pub(super) copy: HashedRc<DurableState>,
     /// Whether the NameNode was started with that copy.
     pub(super) restored: bool,
@@ -77,7 +77,7 @@ pub(super) struct ModelCluster {
     pub(super) action_log: ActionLog,
 }
 
-/// The source and the target of the move.
+/// The source and the target of the migration.
 const NAMES: [&str; 2] = ["a", "b"];
 
 impl ModelCluster {
@@ -225,7 +225,7 @@ impl ModelCluster {
         }
     }
 
-    /// Notes that the store was set back: see [`SlotHistory::forget`].
+    /// Notes that the store was rolled back: see [`SlotHistory::forget`].
     pub(super) fn forget(&mut self) {
         let living: Vec<u8> =
             self.nodes.iter().filter(|node| node.running).map(|node| node.boot).collect();

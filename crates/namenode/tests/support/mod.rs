@@ -141,7 +141,7 @@ pub(crate) struct FakeNodeState {
     pub(crate) refused: Option<String>,
 }
 
-/// A fake DataNode: answers probes, commits every move at once, and reconnects when its link breaks.
+/// A fake DataNode: answers probes, commits every migration at once, and reconnects when its link breaks.
 pub(crate) struct FakeNode {
     pub(crate) node: NodeRef,
     pub(crate) seen: Arc<Mutex<FakeNodeState>>,

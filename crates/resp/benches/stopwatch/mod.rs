@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 const SAMPLE: Duration = Duration::from_millis(5);
 const SAMPLES: usize = 200;
 
-/// Prints the time of one call of `work` in nanoseconds, divided by the `parts` that a call handles: the median, and the
-/// fastest of all samples.
+/// Prints the time of one call of `work` in nanoseconds, divided by the `parts` that a call handles: the median, and
+/// the fastest of all samples.
 pub(crate) fn measure(name: &str, parts: usize, mut work: impl FnMut()) {
     let mut timed = |calls: u32| {
         let started = Instant::now();

@@ -64,7 +64,8 @@ impl Batch {
         Args::new(&bytes[request.base..], &self.spans[first..request.spans_end]).with_apart(apart)
     }
 
-    /// Returns whether the bytes of a request in the input are the whole request, in the form in which programs send it.
+    /// Returns whether the bytes of a request in the input are the whole request, in the form in which programs send
+    /// it.
     pub fn is_encoded(&self, index: usize) -> bool {
         self.requests[index].form == Form::Multibulk
             && self.apart.as_ref().is_none_or(|(at, _)| *at != index)
@@ -75,8 +76,8 @@ impl Batch {
         self.apart.is_some()
     }
 
-    /// Copies an argument that has a buffer of its own into `input`, where its request begins: after that the request can be
-    /// parsed once more.
+    /// Copies an argument that has a buffer of its own into `input`, where its request begins: after that the request
+    /// can be parsed once more.
     pub fn put_back(&mut self, input: &mut BytesMut) {
         let Some((index, apart)) = self.apart.take() else { return };
         let first = index.checked_sub(1).map_or(0, |previous| self.requests[previous].spans_end);

@@ -136,8 +136,8 @@ fn skip_space(rest: &[u8]) -> &[u8] {
     &rest[words..]
 }
 
-/// Returns whether a byte is white space in C. Vertical tab and form feed separate words only before a word or after a closing
-/// quote.
+/// Returns whether a byte is white space in C. Vertical tab and form feed separate words only before a word or after a
+/// closing quote.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }

@@ -25,8 +25,8 @@ const WORDS_KEPT_BYTES_MAX: usize = 1024;
 pub enum Progress {
     /// The request does not end within the input.
     Incomplete {
-        /// Lower bound for the bytes that are missing: the exact rest of the current argument, else 1. A hint for the size of
-        /// the next read; the client declared it, so it is no reason to reserve memory without a bound.
+        /// Lower bound for the bytes that are missing: the exact rest of the current argument, else 1. A hint for the
+        /// size of the next read; the client declared it, so it is no reason to reserve memory without a bound.
         missing_bytes_min: usize,
     },
     /// The request is complete.
@@ -49,22 +49,22 @@ pub enum Form {
 
 /// Reads requests out of a buffer that grows at its end.
 ///
-/// The caller keeps the bytes of the request under way in front, and drops them once the request is complete and run.
+/// The caller keeps the bytes of the request in progress in front, and drops them once the request is complete and run.
 /// After an error the connection is closed; asked again about the same bytes, the parser repeats the error.
 #[derive(Debug)]
 pub struct RequestParser {
     limits: Limits,
-    /// How the request under way, or the one just completed, is written.
+    /// How the request in progress, or the one just completed, is written.
     form: Form,
     /// Whether the last call completed a request, so that the next call begins another.
     completed: bool,
     multibulk: Multibulk,
-    /// Bytes of the inline request under way that are known to hold no line feed.
+    /// Bytes of the inline request in progress that are known to hold no line feed.
     inline_searched: usize,
     /// Where the arguments lie: in the input, or in `words` for an inline request.
     spans: Vec<ArgSpan>,
     words: Vec<u8>,
-    /// An argument of the request under way that is read into a buffer of its own.
+    /// An argument of the request in progress that is read into a buffer of its own.
     large: Option<LargeArg>,
     /// The large argument of a completed request.
     shared: Option<SharedArg>,
@@ -90,9 +90,9 @@ impl RequestParser {
         }
     }
 
-    /// Parses the bytes that have arrived since the last call. `input` begins with the first byte of the current request, and
-    /// holds at least what it held at the last call. A complete request without arguments (an empty line, `*0`, `*-1`) is
-    /// skipped by the caller.
+    /// Parses the bytes that have arrived since the last call. `input` begins with the first byte of the current
+    /// request, and holds at least what it held at the last call. A complete request without arguments (an empty line,
+    /// `*0`, `*-1`) is skipped by the caller.
     ///
     /// # Errors
     /// The first violation of the protocol or of the limits.
@@ -122,7 +122,8 @@ impl RequestParser {
             }
             Some(&first) => {
                 self.form = Form::Inline;
-                // Checked at the first byte: clients of binary protocols may wait for an answer before they send a line feed.
+                // Checked at the first byte: clients of binary protocols may wait for an answer before they send a line
+                // feed.
                 if let Some(foreign) = ForeignProtocol::of_first_byte(first) {
                     return Err(ProtocolError::Foreign(foreign));
                 }
@@ -141,8 +142,8 @@ impl RequestParser {
         })
     }
 
-    /// Returns the request that the last call of [`RequestParser::parse`] completed, read from the same input. There are no
-    /// arguments until a request is complete.
+    /// Returns the request that the last call of [`RequestParser::parse`] completed, read from the same input. There
+    /// are no arguments until a request is complete.
     pub fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         let spans = if self.completed { &self.spans[..] } else { &[] };
         match self.form {
@@ -151,8 +152,8 @@ impl RequestParser {
         }
     }
 
-    /// Returns the name of the current command, once it has arrived, and the length of the current argument, when it is large
-    /// and could be read into a buffer of its own; see [`RequestParser::set_apart`].
+    /// Returns the name of the current command, once it has arrived, and the length of the current argument, when it is
+    /// large and could be read into a buffer of its own; see [`RequestParser::set_apart`].
     pub fn large_argument<'a>(&self, input: &'a [u8]) -> Option<(&'a [u8], usize)> {
         let (start, length) = self.multibulk.argument().filter(|_| !self.completed)?;
         let wanted = length >= LARGE_ARG_BYTES_MIN && input.len() < start + length;
@@ -161,7 +162,8 @@ impl RequestParser {
 
     /// Moves the current argument out of the input, into a buffer of its own. Its rest is to be read into
     /// [`RequestParser::large_arg`], and the bytes after it into the input again. Call it only when
-    /// [`RequestParser::large_argument`] has found an argument. Such an argument does not count in the length of its request.
+    /// [`RequestParser::large_argument`] has found an argument. Such an argument does not count in the length of its
+    /// request.
     pub fn set_apart(&mut self, input: &mut BytesMut) {
         let Some((start, length)) = self.multibulk.argument() else { return };
         self.large = Some(LargeArg::new(self.spans.len(), length, &input[start..]));

@@ -1,7 +1,7 @@
 //! Multibulk requests: `*<count>\r\n`, then `$<length>\r\n<bytes>\r\n` for each argument.
 //!
-//! Nearly all requests arrive whole and have short lines: [`read_whole`] reads these and no others. [`Multibulk`] reads all
-//! of them, in pieces if need be.
+//! Nearly all requests arrive whole and have short lines: [`read_whole`] reads these and no others. [`Multibulk`] reads
+//! all of them, in pieces if need be.
 
 use memchr::memchr;
 
@@ -43,8 +43,8 @@ struct NumberLine {
     length: usize,
 }
 
-/// Reads a request that is complete and has short lines, as nearly all do; returns its length. After `None`, [`Multibulk`] has
-/// to read the request, and the spans that were pushed are invalid.
+/// Reads a request that is complete and has short lines, as nearly all do; returns its length. After `None`,
+/// [`Multibulk`] has to read the request, and the spans that were pushed are invalid.
 #[inline]
 pub(super) fn read_whole(input: &[u8], limits: &Limits, spans: &mut Vec<ArgSpan>) -> Option<usize> {
     let (count, mut at) = short_number(input, 1)?;

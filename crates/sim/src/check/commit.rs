@@ -1,4 +1,4 @@
-//! I4: a commit requires a promise of the new owner's process for exactly what the source has sent.
+//! I4: a commit requires a receipt of the new owner's process for exactly what the source has sent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

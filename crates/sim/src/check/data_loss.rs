@@ -13,7 +13,7 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, hit: &BTreeSet<St
         let host = id.split(':').next().unwrap_or_default();
         if !hit.contains(host) {
             checks.violated(format!(
-                "I5: at {:?} slot {} begins anew, empty, though nothing has happened to {}",
+                "I5: at {:?} slot {} is reset to empty, though nothing has happened to {}",
                 reset.at, reset.slot, reset.from
             ));
         }

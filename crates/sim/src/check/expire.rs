@@ -1,5 +1,5 @@
-//! I11: no key expires early, or later than its moves explain, and none loses its time to live. I10: deleted keys do
-//! not return.
+//! I11: no key expires early, or later than its migrations explain, and none loses its time to live. I10: deleted keys
+//! do not return.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::history::{Op, Outcome, Reply};
 use crate::workload::{EXPIRING_PREFIX, millis_of};
 use crate::world::{SimCluster, TICK};
 
-/// Checks every key with a time to live. A move extends it by `delay_max` at most.
+/// Checks every key with a time to live. A migration extends it by `delay_max` at most.
 pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, delay_max: Duration) {
     let history = world.history.borrow();
     let mut by_key: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();

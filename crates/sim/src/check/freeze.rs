@@ -27,7 +27,7 @@ impl FreezeChecker {
         let budget = Duration::from_millis(FREEZE_MS_MAX) + SLACK;
         for (&host, process) in world.processes.borrow().iter() {
             let Some(audit) = &process.audit else { continue };
-            // Slots are frozen only for a batch with the turn; it is followed until they are open again.
+            // Slots are frozen only for a batch with the freeze permit; it is followed until they are open again.
             let is_open = self.0.range((host, Slot::FIRST)..=(host, Slot::LAST)).next().is_none();
             if audit.slots_in_doubt() == 0 && is_open {
                 continue;

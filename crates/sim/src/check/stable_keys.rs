@@ -1,5 +1,5 @@
 //! I18: each request gets its own reply. I23: a cluster port shows only keys that its node serves, and none that it
-//! learns.
+//! imports.
 
 use annulet_ring::Slot;
 

@@ -17,7 +17,7 @@ pub enum FaultKind {
     Crash,
     /// The NameNode dies and returns with its store.
     NameNodeCrash,
-    /// The NameNode dies and returns with an older copy of its store.
+    /// The NameNode dies and returns with a stale store.
     StaleStore,
     /// The NameNode's disk accepts no writes for a while.
     DiskFull,

@@ -1,4 +1,4 @@
-//! The state of moves at one moment, and their nodes.
+//! The state of migrations at one moment, and their nodes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,7 +7,7 @@ use annulet_cluster::slot::SlotState;
 
 use crate::world::{SimCluster, node_host};
 
-/// The progress of moves, by the states of their slots.
+/// The progress of migrations, by the states of their slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MigrationStage {
     /// Nothing moves, or the state does not matter.
@@ -34,7 +34,7 @@ impl fmt::Display for MigrationStage {
     }
 }
 
-/// The moves under way.
+/// The migrations in progress.
 #[derive(Debug, Default)]
 pub(super) struct ActiveMigrations {
     pub(super) stages: BTreeSet<MigrationStage>,

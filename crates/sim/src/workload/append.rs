@@ -1,5 +1,5 @@
-//! Appends unique words to strings and lists: the final value is the history of the key. Pipelines contain other requests, too, to check
-//! that each gets its own reply.
+//! Appends unique words to strings and lists: the final value is the history of the key. Pipelines contain other
+//! requests, too, to check that each gets its own reply.
 
 use std::rc::Rc;
 use std::time::Duration;

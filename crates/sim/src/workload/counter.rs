@@ -49,8 +49,8 @@ struct Client {
 }
 
 impl Client {
-    /// Increments a counter, or sets a value and reads it at once through another node, which must return it or a later one. `None`:
-    /// a connection is unusable.
+    /// Increments a counter, or sets a value and reads it at once through another node, which must return it or a later
+    /// one. `None`: a connection is unusable.
     async fn round(
         &mut self,
         one: &mut RecordingClient<'_>,

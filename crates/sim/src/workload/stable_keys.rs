@@ -77,8 +77,7 @@ async fn scan_keyspace(world: &SimCluster, random: &mut Random) {
             match wire.call(&call).await {
                 Ok(RawReply::Array(page)) => {
                     let Some((next, keys)) = page_of(page) else {
-                        return world
-                            .report_violation("I21: SCAN answers with what is no page".to_owned());
+                        return world.report_violation("I21: malformed SCAN reply".to_owned());
                     };
                     for key in keys {
                         *seen.entry(key).or_default() += 1;

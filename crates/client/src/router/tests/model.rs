@@ -21,7 +21,7 @@ pub(super) struct Model {
     random: u64,
     router: Router,
     nodes: Vec<NodeIndex>,
-    /// Requests under way to each node, or waiting there.
+    /// Requests in progress to each node, or waiting there.
     wires: Vec<VecDeque<Request>>,
     owners: Vec<usize>,
     epoch: u64,

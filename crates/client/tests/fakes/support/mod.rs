@@ -198,7 +198,7 @@ pub(crate) fn storing() -> impl Fn(&ReceivedRequest<'_>) -> FakeResponse + Send 
     }
 }
 
-/// Returns options with short time-outs.
+/// Returns options with short timeouts.
 pub(crate) fn options() -> Options {
     Options::new().timeout(Duration::from_secs(20)).connect_timeout(Duration::from_secs(5))
 }

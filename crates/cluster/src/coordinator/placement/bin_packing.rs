@@ -92,8 +92,8 @@ impl<'a> BinPacking<'a> {
         })
     }
 
-    /// Returns a packing that displaces nothing. Slots of draining nodes go wherever they fit; others go to their preferred
-    /// bins, or stay.
+    /// Returns a packing that displaces nothing. Slots of draining nodes go wherever they fit; others go to their
+    /// preferred bins, or stay.
     pub(super) fn greedy(items: &'a [SizedSlot], bins: &[NodeBin]) -> Self {
         let mut packing = Self::new(items, bins);
         packing.assign_where(|item| item.current);

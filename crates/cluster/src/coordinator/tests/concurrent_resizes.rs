@@ -1,5 +1,5 @@
-//! Tests of changes that overlap: a resize begins while another one is under way. There is one plan at a time, computed
-//! from the present owners.
+//! Tests of changes that overlap: a resize begins while another one is in progress. There is one plan at a time,
+//! computed from the present owners.
 
 use proptest::prelude::*;
 
@@ -27,8 +27,8 @@ impl OwnersBefore {
         Self { places, moved: world.moved.clone(), on_the_way }
     }
 
-    /// Checks that since then each slot has moved at most once, besides the move that was under way, and that no more
-    /// have moved than necessary.
+    /// Checks that since then each slot has moved at most once, besides the migration that was in progress, and that no
+    /// more have moved than necessary.
     fn assert_moved_no_more_than_needed(&self, world: &TestCluster) {
         let owner = |slot: Slot| world.stored.slots[slot].owner.as_ref().map(|node| &node.id);
         let mut surplus: BTreeMap<&NodeId, isize> = BTreeMap::new();
@@ -249,7 +249,8 @@ proptest! {
     }
 }
 
-/// Checks that the ring gives each member its quota, rounded up or down, and that few moves lead to it from `before`.
+/// Checks that the ring gives each member its quota, rounded up or down, and that few migrations lead to it from
+/// `before`.
 fn assert_fair_and_few(before: &OwnersBefore, world: &TestCluster, weights: &BTreeMap<&str, u32>) {
     let ring = world.coordinator.ring();
     let total: u64 = weights.values().copied().map(u64::from).sum();

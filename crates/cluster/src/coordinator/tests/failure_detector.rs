@@ -70,7 +70,7 @@ fn a_node_that_answers_its_probe_lives_however_long_it_has_no_link() {
     world.run(60_000);
     assert_eq!(world.state("a"), Some(MemberState::Active));
     assert_eq!(world.stored.slots, before);
-    let notes = world.notes.iter().filter(|note| note.contains("not connected")).count();
+    let notes = world.notes.iter().filter(|note| note.contains("has no control link")).count();
     assert_eq!(notes, 1, "the log is told once: {:?}", world.notes);
     world.connect("a");
     world.settle();
@@ -186,8 +186,8 @@ fn a_name_node_that_is_cut_off_from_most_members_declares_nobody_dead() {
     silence(&mut world, &["a", "b", "c"], true);
     world.run(20_000);
     assert!(world.stored == before, "{:?}", world.notes);
-    assert!(world.has_note("may be cut off"));
-    assert!(world.coordinator.unsettled_reasons()[0].contains("cut off"));
+    assert!(world.has_note("may be partitioned"));
+    assert!(world.coordinator.unsettled_reasons()[0].contains("partitioned"));
     silence(&mut world, &["a", "b", "c"], false);
     world.run(1000);
     assert!(world.stored == before, "{:?}", world.notes);

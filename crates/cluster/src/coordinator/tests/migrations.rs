@@ -1,4 +1,4 @@
-//! Tests of moves of slots.
+//! Tests of slot migrations.
 
 use super::*;
 
@@ -278,7 +278,7 @@ fn of_slots_in_trouble_the_one_that_failed_last_goes_last() {
         tried.extend(slots.iter().map(Slot::get));
     }
     assert_eq!(tried, [0, 1, 2, 3, 4, 0, 1, 2]);
-    // When all moves fail, the slots are not the cause.
+    // When all migrations fail, the slots are not the cause.
     let others: SlotSet = Slot::all().skip(100).take(5).collect();
     plan.record_failure(attempt(10), &others, 2 * MIGRATION_BACKOFF_FIRST_MS);
     plan.waiting.insert(pair.clone(), others.clone());
@@ -344,7 +344,7 @@ fn a_move_that_never_ends_is_mentioned_once() {
     let (mut world, ..) = under_way();
     world.run(MIGRATION_OVERDUE_MS * 2);
     assert_eq!(
-        world.notes.iter().filter(|note| note.contains("under way for more than 120 s")).count(),
+        world.notes.iter().filter(|note| note.contains("running for more than 120 s")).count(),
         BATCHES_IN_FLIGHT_PER_SOURCE
     );
 }
@@ -403,7 +403,7 @@ fn nobody_sends_to_a_target_that_is_full_until_its_pause_is_over() {
         names.iter().map(|name| world.process(name).migrations().len()).sum()
     };
     assert_eq!(asked(&mut world), BATCHES_IN_FLIGHT_PER_TARGET, "no pair tries on");
-    let told = "the last move from f to g was given up: it is full";
+    let told = "the last migration from f to g was aborted: it is full";
     assert!(world.status().reasons.iter().any(|reason| reason == told));
     world.run(MIGRATION_BACKOFF_FIRST_MS);
     assert_eq!(asked(&mut world), 2 * BATCHES_IN_FLIGHT_PER_TARGET, "refused as one, tried as one");

@@ -96,7 +96,8 @@ proptest! {
         for happening in &history {
             apply(&mut world, happening);
         }
-        // No more faults: every running process that may be a member is connected and obeys, and there is at least one.
+        // No more faults: every running process that may be a member is connected and follows, and there is at least
+        // one.
         world.start("fresh");
         world.run(5000);
         for name in NAMES {

@@ -232,7 +232,7 @@ fn no_epoch_is_issued_at_or_below_one_that_a_node_has_seen() {
     registration.node = NodeRef { id: NodeId::new("b").unwrap(), inc: Incarnation(9) };
     registration.epoch_max = Epoch(40);
     world.step(Event::Registered { link: LinkId(900), registration });
-    assert!(world.has_note("the store is an old copy"));
+    assert!(world.has_note("the store is stale"));
     assert_eq!(world.process("a").link, None, "it is asked again for what it knows");
     world.connect("a");
     world.run(200);

@@ -57,7 +57,7 @@ fn settings_outlive_the_namenode_and_changes_wait_until_all_are_back() {
     assert_eq!(answer(&mut world, "a"), Some(None));
     assert_obeyed(&world, "x", "1");
     assert_obeyed(&world, "maxclients", "5");
-    assert!(!world.has_note("old copy"));
+    assert!(!world.has_note("is stale"));
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn what_nodes_obey_counts_and_not_an_old_copy_of_the_store() {
     world.restart_name_node();
     world.connect("a");
     let refused = change(&mut world, "a", &[("x", "2")]).flatten();
-    assert!(refused.expect("a reason").contains("old copy"));
+    assert!(refused.expect("a reason").contains("is stale"));
     world.connect("b");
     world.settle();
     assert_obeyed(&world, "maxclients", "6");

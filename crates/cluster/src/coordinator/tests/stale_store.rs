@@ -1,4 +1,4 @@
-//! Tests of a NameNode whose store is an old copy, or beside which another one runs (R10).
+//! Tests of a NameNode whose store is stale, or beside which another one runs (R10).
 
 use super::failure_detector::silence;
 use super::*;
@@ -70,7 +70,7 @@ fn what_the_nodes_hold_counts_and_not_the_old_copy_however_often_it_was_started(
             world.connect(name);
         }
         world.settle();
-        assert!(world.has_note("the store is an old copy"), "{starts}");
+        assert!(world.has_note("the store is stale"), "{starts}");
         assert_nothing_is_lost(&world, &before);
         world.assert_balanced(&["a", "b", "c"]);
         for slot in world.owned("c").iter() {
@@ -89,7 +89,7 @@ fn nothing_is_decided_before_more_than_half_of_the_members_have_said_what_they_k
     world.run(2 * RECOVERY_WAIT_MS);
     assert_eq!(world.stored.slots, copy.slots, "one of three members is not enough");
     assert!(world.process("c").view.owner(Slot::FIRST).is_some(), "it serves as before");
-    assert!(world.status().reasons[0].contains("is an old copy"));
+    assert!(world.status().reasons[0].contains("is stale"));
     assert!(world.drain("a", false).is_err());
     world.connect("a");
     world.run(2 * RECOVERY_WAIT_MS);
@@ -130,7 +130,7 @@ fn members_that_left_since_the_copy_was_made_are_not_waited_for_even_if_their_ma
     restore(&mut world, copy, 0);
     world.connect("a");
     world.run(2 * RECOVERY_WAIT_MS);
-    assert!(world.has_note("1 of 1 members have said what they know"));
+    assert!(world.has_note("1 of 1 members have reported their state"));
     world.settle();
     assert_nothing_is_lost(&world, &before);
     world.assert_balanced(&["a"]);
@@ -148,7 +148,7 @@ fn half_of_the_owners_are_enough_when_the_others_have_failed_their_trials() {
         world.connect(name);
     }
     world.run(2 * RECOVERY_WAIT_MS);
-    assert!(world.has_note("2 of 4 members have said what they know"));
+    assert!(world.has_note("2 of 4 members have reported their state"));
     world.settle();
     world.assert_balanced(&["a", "d"]);
 }
@@ -162,7 +162,7 @@ fn a_process_that_took_the_place_of_another_meanwhile_speaks_for_it() {
     world.start("b");
     assert!(world.process("b").link.is_none(), "its place is not decided about yet");
     world.connect("c");
-    assert!(world.has_note("3 of 3 members have said what they know"));
+    assert!(world.has_note("3 of 3 members have reported their state"));
     world.start("b");
     world.settle();
     world.assert_balanced(&["a", "b", "c"]);
@@ -179,7 +179,7 @@ fn the_process_that_took_the_place_of_another_since_is_waited_for_though_the_oth
     restore(&mut world, copy, 0);
     world.connect("a");
     world.run(RECOVERY_WAIT_MS - 500);
-    assert!(world.status().reasons[0].contains("is an old copy"));
+    assert!(world.status().reasons[0].contains("is stale"));
     world.connect("b");
     world.settle();
     assert_nothing_is_lost(&world, &before);
@@ -224,7 +224,7 @@ fn a_successor_with_another_address_is_let_in_and_keeps_its_slots() {
     world.connect("a");
     let registration = moved(&world);
     world.connect_as("b", registration);
-    assert!(world.has_note("2 of 2 members have said what they know"));
+    assert!(world.has_note("2 of 2 members have reported their state"));
     world.settle();
     assert_nothing_is_lost(&world, &before);
 }
@@ -250,7 +250,7 @@ fn a_newcomer_is_waited_for_even_if_nobody_else_knows_that_it_owns_something() {
         world.connect(name);
     }
     world.run(RECOVERY_WAIT_MS - 500);
-    assert!(world.status().reasons[0].contains("is an old copy"));
+    assert!(world.status().reasons[0].contains("is stale"));
     world.connect("b");
     assert_eq!(owners(&world), before);
 }
@@ -280,7 +280,7 @@ fn two_name_nodes_on_copies_of_one_store_are_never_obeyed_at_the_same_time() {
     assert_nothing_is_lost(&world, &before);
 }
 
-/// A NameNode with an old copy: a slot has moved from `a` to `b`, which only `b` knows; `a` is in doubt.
+/// A NameNode with a stale store: a slot has moved from `a` to `b`, which only `b` knows; `a` is in doubt.
 fn with_a_move_that_only_the_target_knows_of() -> (TestCluster, Slot) {
     let mut world = TestCluster::of(&["a"]);
     world.process("a").obedient = false;
@@ -310,7 +310,7 @@ fn nothing_is_decided_after_a_start_before_all_members_are_back() {
     world.run(2 * GRACE_MS);
     assert_eq!(world.epoch(slot), Epoch(1), "it knows nothing that shows the copy to be old");
     world.connect("b");
-    assert!(world.has_note("the store is an old copy"));
+    assert!(world.has_note("the store is stale"));
     world.connect("a");
     world.run(200);
     assert!(world.owned("b").contains(slot), "what the target has heard counts");

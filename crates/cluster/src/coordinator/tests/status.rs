@@ -94,7 +94,7 @@ fn why_moves_pause_is_told_until_one_succeeds() {
         let reason = "no\nroom".to_owned();
         world.send("a", ToNameNode::Abort { attempt, reason, cause: AbortCause::TargetFull });
     }
-    let told = "the last move from a to b was given up: no\\nroom".to_owned();
+    let told = "the last migration from a to b was aborted: no\\nroom".to_owned();
     assert_eq!(world.status().reasons, ["b is joining", "8192 slots still to move", &told]);
     world.process("a").obedient = true;
     world.run(4000);

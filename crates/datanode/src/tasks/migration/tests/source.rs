@@ -137,7 +137,7 @@ async fn nothing_freezes_before_the_target_has_marked_what_was_sent() {
     };
     encode_ready(&promise, &mut hand.0.output);
     hand.flush().await;
-    assert!(world.source.gives_up().await.contains("promised"), "a wrong digest is no promise");
+    assert!(world.source.gives_up().await.contains("acknowledged"), "a wrong digest is no promise");
     world.is_cancelled(&mut hand).await;
 }
 
