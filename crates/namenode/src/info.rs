@@ -59,13 +59,17 @@ const CLUSTER: &[MetricRow] = &[
         .exported("annulet_cluster_members", "Members of the cluster"),
     MetricRow::gauge("slots_assigned", |it| it.summary.progress.slots_assigned as u64)
         .exported("annulet_cluster_slots_assigned", "Slots that have an owner, of 16384"),
-    MetricRow::gauge("moves_planned", |it| it.summary.progress.moves.planned as u64)
-        .exported("annulet_cluster_moves_planned", "Slots waiting to migrate"),
-    MetricRow::gauge("moves_under_way", |it| it.summary.progress.moves.under_way as u64)
-        .exported("annulet_cluster_moves_under_way", "Slots that are migrating"),
-    MetricRow::gauge("moves_done", |it| it.summary.progress.moves.done as u64)
-        .exported("annulet_cluster_moves_done", "Slots migrated under the current plan"),
-    MetricRow::gauge("moves_total", |it| it.summary.progress.moves.total as u64),
+    MetricRow::gauge("migrations_planned", |it| it.summary.progress.moves.planned as u64)
+        .alias("moves_planned")
+        .exported("annulet_cluster_migrations_planned", "Slots waiting to migrate"),
+    MetricRow::gauge("migrations_in_progress", |it| it.summary.progress.moves.under_way as u64)
+        .alias("moves_under_way")
+        .exported("annulet_cluster_migrations_in_progress", "Slots that are migrating"),
+    MetricRow::gauge("migrations_done", |it| it.summary.progress.moves.done as u64)
+        .alias("moves_done")
+        .exported("annulet_cluster_migrations_done", "Slots migrated under the current plan"),
+    MetricRow::gauge("migrations_total", |it| it.summary.progress.moves.total as u64)
+        .alias("moves_total"),
     MetricRow::counter("dead_nodes", |it| it.summary.progress.losses.dead_nodes)
         .exported("annulet_cluster_dead_nodes_total", "Members that were declared dead"),
     MetricRow::counter("lost_keys", |it| it.summary.progress.losses.lost_keys)

@@ -12,6 +12,8 @@ pub use prometheus::{Exposition, Kind};
 #[derive(Debug)]
 pub struct Metric<S> {
     info: &'static str,
+    /// The former name in `INFO`; empty if there is none.
+    alias: &'static str,
     exported: Option<PrometheusExport>,
     read: MetricReader<S>,
 }
@@ -20,7 +22,7 @@ pub struct Metric<S> {
 struct PrometheusExport {
     name: &'static str,
     help: &'static str,
-    /// The figure is divided by this for Prometheus, which expects seconds.
+    /// The metric is divided by this for Prometheus, which expects seconds.
     divisor: f64,
 }
 
@@ -79,28 +81,34 @@ impl<S> Metric<S> {
         Self::new("", MetricReader::Fraction(0, read))
     }
 
-    /// Shows the figure to Prometheus, too. `help` explains it in a sentence without a full stop.
+    /// Shows the metric to Prometheus, too. `help` explains it in a sentence without a full stop.
     pub const fn exported(mut self, name: &'static str, help: &'static str) -> Self {
         self.exported = Some(PrometheusExport { name, help, divisor: 1.0 });
         self
     }
 
-    /// Shows a figure that is in microseconds to Prometheus in seconds.
+    /// Shows a metric that is in microseconds to Prometheus in seconds.
     pub const fn exported_in_seconds(mut self, name: &'static str, help: &'static str) -> Self {
         self.exported = Some(PrometheusExport { name, help, divisor: 1e6 });
         self
     }
 
-    const fn new(info: &'static str, read: MetricReader<S>) -> Self {
-        Self { info, exported: None, read }
+    /// Shows the metric in `INFO` under its former name too, for tools that read that one.
+    pub const fn alias(mut self, name: &'static str) -> Self {
+        self.alias = name;
+        self
     }
 
-    /// Returns the name of the figure's line in `INFO`; empty if it has none.
+    const fn new(info: &'static str, read: MetricReader<S>) -> Self {
+        Self { info, alias: "", exported: None, read }
+    }
+
+    /// Returns the name of the metric's line in `INFO`; empty if it has none.
     pub fn name(&self) -> &'static str {
         self.info
     }
 
-    /// Returns what a counter has counted since the start; `None` for any other figure.
+    /// Returns what a counter has counted since the start; `None` for any other metric.
     pub fn counted(&self, source: &S) -> Option<u64> {
         match self.read {
             MetricReader::Counter(read) => Some(read(source)),
@@ -108,30 +116,35 @@ impl<S> Metric<S> {
         }
     }
 
-    /// Appends the figure's line to the text of `INFO`. A counter shows what it has counted beyond `forgotten`.
-    pub fn write_line(&self, source: &S, forgotten: u64, lines: &mut InfoWriter) {
-        let name = self.info;
-        match self.read {
-            _ if name.is_empty() => {}
-            MetricReader::Counter(read) => lines.line(name, read(source).saturating_sub(forgotten)),
-            MetricReader::Gauge(read) => lines.line(name, read(source)),
-            MetricReader::Difference(read) => lines.line(name, read(source)),
-            MetricReader::Fraction(decimals, read) => {
-                lines.line(name, format_args!("{:.decimals$}", read(source)));
+    /// Appends the metric's line to the text of `INFO`. A counter shows what it has counted beyond `baseline`.
+    pub fn write_line(&self, source: &S, baseline: u64, lines: &mut InfoWriter) {
+        for name in [self.info, self.alias] {
+            match self.read {
+                _ if name.is_empty() => {}
+                MetricReader::Counter(read) => {
+                    lines.line(name, read(source).saturating_sub(baseline))
+                }
+                MetricReader::Gauge(read) => lines.line(name, read(source)),
+                MetricReader::Difference(read) => lines.line(name, read(source)),
+                MetricReader::Fraction(decimals, read) => {
+                    lines.line(name, format_args!("{:.decimals$}", read(source)));
+                }
+                MetricReader::Seconds(read) => {
+                    lines.line(name, format_args!("{:.6}", read(source)))
+                }
+                MetricReader::Text(read) => lines.line(name, read(source)),
+                MetricReader::Fixed(value) => lines.line(name, value),
             }
-            MetricReader::Seconds(read) => lines.line(name, format_args!("{:.6}", read(source))),
-            MetricReader::Text(read) => lines.line(name, read(source)),
-            MetricReader::Fixed(value) => lines.line(name, value),
         }
     }
 
-    /// Appends the figure to the text for Prometheus, if it is shown there. A counter shows what it has counted beyond
-    /// `forgotten`.
-    pub fn write_sample(&self, source: &S, forgotten: u64, exposition: &mut Exposition) {
+    /// Appends the metric to the text for Prometheus, if it is shown there. A counter shows what it has counted beyond
+    /// `baseline`.
+    pub fn write_sample(&self, source: &S, baseline: u64, exposition: &mut Exposition) {
         let Some(PrometheusExport { name, help, divisor }) = self.exported else { return };
         let (kind, value) = match self.read {
             MetricReader::Counter(read) => {
-                (Kind::Counter, read(source).saturating_sub(forgotten) as f64)
+                (Kind::Counter, read(source).saturating_sub(baseline) as f64)
             }
             MetricReader::Gauge(read) => (Kind::Gauge, read(source) as f64),
             MetricReader::Difference(read) => (Kind::Gauge, read(source) as f64),
