@@ -24,6 +24,7 @@ pub(crate) mod partial_result;
 pub(crate) mod pop_args;
 pub(crate) mod prelude;
 pub(crate) mod running_scripts;
+pub(crate) mod sample;
 pub(crate) mod script_cache;
 pub(crate) mod server;
 pub(crate) mod session;

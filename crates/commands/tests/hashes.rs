@@ -54,7 +54,7 @@ fn random_fields_are_different_unless_the_count_is_negative() {
     let first_half = tenth.iter().filter(|name| names[..2500].contains(name)).count();
     assert!((4500..5500).contains(&first_half), "{first_half} of 10,000 are in the first half");
     let refused = server.text("HRANDFIELD h -1000000000");
-    assert_eq!(refused, "-ERR the reply would be longer than 512 MiB\r\n");
+    assert_eq!(refused, format!("-{}\r\n", annulet_resp::reply_too_large()));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use annulet_commands::{Context, call, resolve};
+use annulet_commands::{CommandTable, Context, Dispatcher, resolve};
 use annulet_resp::{OwnedArgs, Reply, Version};
 use annulet_store::{Db, Keyspace, UnixMillis};
 use bytes::BytesMut;
@@ -23,7 +23,8 @@ fn run<'w>(words: impl IntoIterator<Item = &'w [u8]>) -> BytesMut {
     KEYSPACE.with(|keyspace| {
         let mut guard = keyspace.lock(db.slot_of(b"k"));
         let mut cx = Context::single(UnixMillis(1_700_000_000_000), db, guard.entries());
-        call(&mut cx, spec, request.as_args(), &mut Reply::new(&mut out, Version::Resp2));
+        let mut reply = Reply::new(&mut out, Version::Resp2);
+        CommandTable.call(&mut cx, spec, request.as_args(), &mut reply);
     });
     out
 }

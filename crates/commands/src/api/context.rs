@@ -100,7 +100,7 @@ impl<'a> Context<'a> {
         self.db
     }
 
-    /// Sets the node's memory limit in bytes, 0 for none. RESTORE decodes no larger value.
+    /// Sets the node's memory limit in bytes, 0 for none. RESTORE and SORT build no larger value.
     #[inline]
     pub fn set_maxmemory(&mut self, bytes: u64) {
         self.maxmemory = bytes;

@@ -5,6 +5,9 @@ mod members;
 mod random;
 mod smove;
 
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
 use annulet_resp::Error;
 
 use crate::api::spec::Spec;
@@ -34,4 +37,18 @@ pub(crate) const ROWS: &[&Spec] = &[
 pub(crate) fn out_of_range() -> Error {
     let (least, most) = (-i64::MAX, i64::MAX);
     Error::Other(format!("ERR value is out of range, value must between {least} and {most}"))
+}
+
+/// Loads the value of each key. Repeated keys share one value, so that a request cannot multiply the memory of a small set.
+pub(crate) fn load_operands<'k, T>(
+    keys: impl Iterator<Item = &'k [u8]>,
+    mut load: impl FnMut(&[u8]) -> Result<T, Error>,
+) -> Result<Vec<Rc<T>>, Error> {
+    let mut loaded = BTreeMap::new();
+    keys.map(|key| {
+        // Repeated keys are looked up too: each counts as a hit or a miss.
+        let value = load(key)?;
+        Ok(Rc::clone(loaded.entry(key).or_insert_with(|| Rc::new(value))))
+    })
+    .collect()
 }

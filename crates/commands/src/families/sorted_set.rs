@@ -69,6 +69,9 @@ fn write_members<'a>(
     let in_pairs = with_scores && reply.version() == Version::Resp3;
     reply.array(if with_scores && !in_pairs { 2 * len } else { len });
     for (member, score) in members {
+        if reply.is_too_long() {
+            return;
+        }
         if in_pairs {
             reply.array(2);
         }

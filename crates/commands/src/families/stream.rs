@@ -19,7 +19,7 @@ pub(crate) mod xreadgroup;
 pub(crate) mod xsetid;
 pub(crate) mod xtrim;
 
-use annulet_store::value::Stream;
+use annulet_store::value::{Stream, StreamId, StreamView};
 
 use crate::api::context::Context;
 use crate::api::events::EventClass;
@@ -63,4 +63,14 @@ fn report_consumer(cx: &mut Context<'_>, key: &[u8], (group, consumer): (&[u8], 
     if group.is_some_and(|group| group.consumer(consumer).is_none()) {
         cx.report_event(EventClass::Stream, "xgroup-createconsumer", key);
     }
+}
+
+/// Returns the number of entries from `first` to `last`, give or take a page.
+fn estimate_range(stream: StreamView<'_>, first: StreamId, last: StreamId) -> usize {
+    stream.about_before(last).saturating_sub(stream.about_before(first))
+}
+
+/// Returns the number of pending entries of a group; 0 if there is no such group.
+fn pending_len(stream: StreamView<'_>, group: &[u8]) -> usize {
+    stream.group(group).map_or(0, |group| group.pending_len() as usize)
 }

@@ -25,6 +25,10 @@ pub(crate) struct Harness {
     pub(crate) now: u64,
     /// How many keys the last command has found.
     pub(crate) hits: u32,
+    /// Whether slow commands fail with `NeedsOffload`, as on a worker.
+    pub(crate) limits_cost: bool,
+    /// The memory limit in bytes; 0: none.
+    pub(crate) maxmemory: u64,
     /// Random numbers drawn so far.
     randoms: u64,
 }
@@ -50,6 +54,8 @@ impl Harness {
             },
             now,
             hits: 0,
+            limits_cost: false,
+            maxmemory: 0,
             randoms: 0,
         }
     }
@@ -107,6 +113,10 @@ impl Harness {
                 let entries = guards.iter_mut().map(|guard| guard.entries());
                 let mut cx = Context::new(now, db, entries);
                 cx.enable_nested_calls(&CommandTable, &self.node.scripts);
+                cx.set_maxmemory(self.maxmemory);
+                if self.limits_cost {
+                    cx.limit_cost();
+                }
                 let outcome = run(&mut cx, args, reply);
                 self.hits = cx.hits();
                 outcome

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use annulet_catalogue::Keys;
 use annulet_resp::Error;
-use annulet_store::EntryRef;
-use annulet_store::value::{Hash, List, Set, SortedSet, Stream, Type};
+use annulet_store::value::{Collection, Hash, List, Set, SortedSet, Stream, Type};
+use annulet_store::{EntryRef, Value};
 
 use super::Context;
 use crate::api::group::Group;
@@ -31,8 +31,10 @@ pub(crate) enum Cost {
     Edits(usize),
     /// Commands of a transaction.
     Commands(usize),
-    /// Pending entries of a consumer group that are created, claimed or removed.
+    /// Pending entries of a consumer group that are claimed.
     PendingEntries(usize),
+    /// HyperLogLogs that are merged.
+    Sketches(usize),
     /// Work whose amount is not known.
     Unknown,
 }
@@ -49,6 +51,7 @@ impl Cost {
             Self::Lookups(count) => count > 10_000,
             Self::Edits(count) | Self::Commands(count) => count > 4_096,
             Self::PendingEntries(count) => count > 1_000,
+            Self::Sketches(count) => count > 100,
             Self::Unknown => true,
         }
     }
@@ -99,19 +102,19 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Calls [`budget`](Self::budget) for `count` members of a key, or for all if it has fewer. A low count costs no lookup.
-    #[inline]
-    pub(crate) fn budget_up_to(
+    /// Calls [`budget`](Self::budget) for `count` members of a collection, and for their bytes at the average size. A missing key
+    /// or another type costs nothing.
+    pub(crate) fn budget_members<T: Collection>(
         &mut self,
         key: &[u8],
-        count: usize,
-        cost: impl Fn(usize) -> Cost,
+        cost: fn(usize) -> Cost,
+        count: impl FnOnce(T::View<'_>) -> usize,
     ) -> Outcome {
-        if !cost(count).is_high() {
-            return Ok(());
-        }
-        let len = self.value_len(key);
-        self.budget(cost(count.min(len)))
+        let Some(entry) = self.inspect(key) else { return Ok(()) };
+        let count = entry.value().view::<T>().map_or(0, count);
+        let member_bytes = entry.memory_bytes() as usize / len(entry.value()).max(1);
+        self.budget(cost(count))?;
+        self.budget(Cost::Bytes(count.saturating_mul(member_bytes)))
     }
 
     /// Fails with [`Error::NeedsOffload`] if an earlier command of this script or transaction has.
@@ -128,15 +131,7 @@ impl Context<'_> {
 
     /// Returns the number of members of a collection, or of bytes of a string; 0 if there is no such key.
     pub(crate) fn value_len(&mut self, key: &[u8]) -> usize {
-        let len = self.inspect(key).map(EntryRef::value).and_then(|value| match value.type_of() {
-            Type::String => value.as_string().map(<[u8]>::len),
-            Type::Hash => value.view::<Hash>().map(|hash| hash.len()),
-            Type::List => value.view::<List>().map(|list| list.len()),
-            Type::Set => value.view::<Set>().map(|set| set.len()),
-            Type::SortedSet => value.view::<SortedSet>().map(|set| set.len()),
-            Type::Stream => value.view::<Stream>().map(|stream| stream.len() as usize),
-        });
-        len.unwrap_or(0)
+        self.inspect(key).map_or(0, |entry| len(entry.value()))
     }
 
     /// Returns the memory of a key and its value in bytes; 0 if there is no such key.
@@ -165,4 +160,16 @@ impl Context<'_> {
         let (now, db, slot) = (self.now, self.db, self.index(key));
         self.locked[slot].peek(now, db, key)
     }
+}
+
+fn len(value: Value<'_>) -> usize {
+    let len = match value.type_of() {
+        Type::String => value.as_string().map(<[u8]>::len),
+        Type::Hash => value.view::<Hash>().map(|hash| hash.len()),
+        Type::List => value.view::<List>().map(|list| list.len()),
+        Type::Set => value.view::<Set>().map(|set| set.len()),
+        Type::SortedSet => value.view::<SortedSet>().map(|set| set.len()),
+        Type::Stream => value.view::<Stream>().map(|stream| stream.len() as usize),
+    };
+    len.unwrap_or(0)
 }

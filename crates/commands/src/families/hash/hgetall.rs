@@ -83,6 +83,7 @@ fn each(
     begin: fn(&mut Reply<'_>, usize),
     write: impl Fn(Field<'_>, &mut Reply<'_>),
 ) -> Outcome {
+    cx.budget_members::<Hash>(args.at(1), Cost::Members, |hash| hash.len())?;
     let now = cx.now();
     match cx.view::<Hash>(args.at(1))? {
         Some(hash) => {

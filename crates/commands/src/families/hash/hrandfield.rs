@@ -23,6 +23,7 @@ use annulet_resp::Version;
 use annulet_store::value::{Field, Hash, HashView};
 
 use crate::api::prelude::*;
+use crate::api::sample;
 use crate::util::random::Random;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -38,14 +39,15 @@ pub(crate) const SPEC: Spec = Spec {
 
 /// Finding a field by its position costs as much as iterating over this many fields.
 const FIELDS_PASSED: usize = 32;
-/// Longest reply, in bytes.
-const REPLY_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Shortest field in a reply, in bytes.
-const FIELD_BYTES_MIN: usize = "$0\r\n\r\n".len();
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let choice = Choice::parse(args)?;
     let (now, mut random) = (cx.now(), cx.random(args.at(1)));
+    if let Some(Choice { count, .. }) = choice {
+        cx.budget_members::<Hash>(args.at(1), Cost::Lookups, |hash| {
+            sample::size(count, hash.len())
+        })?;
+    }
     let hash = cx.view::<Hash>(args.at(1))?;
     let Some(Choice { count, with_values }) = choice else {
         match hash.and_then(|hash| hash.random(now, random.next())) {
@@ -59,11 +61,11 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         reply.array(0);
         return Ok(());
     };
-    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let wanted = sample::size(count, length);
+    sample::check_reply(wanted, reply)?;
     if count < 0 {
         return repeated(hash, now, (wanted, length), &mut random, Writer { reply, with_values });
     }
-    let wanted = wanted.min(length);
     let mut writer = Writer { reply, with_values };
     writer.begin(wanted);
     different(hash, now, (wanted, length), &mut random, |field| writer.field(field));
@@ -81,9 +83,7 @@ impl Choice {
         let Some(count) = args.get(2) else { return Ok(None) };
         let count = parse_integer(count).ok_or(Error::NotAnInteger)?;
         if count == i64::MIN {
-            let (least, most) = (-i64::MAX, i64::MAX);
-            let range = format!("value must between {least} and {most}");
-            return Err(Error::Other(format!("ERR value is out of range, {range}")));
+            return Err(crate::families::set::out_of_range());
         }
         let with_values = match args.get(3) {
             None => false,
@@ -134,11 +134,6 @@ fn repeated(
     random: &mut Random,
     mut writer: Writer<'_, '_>,
 ) -> Outcome {
-    let start = writer.reply.position();
-    let too_long = || Error::Other("ERR the reply would be longer than 512 MiB".into());
-    if wanted > REPLY_BYTES_MAX / FIELD_BYTES_MIN {
-        return Err(too_long());
-    }
     let fields: Vec<Field<'_>> = match wanted > length / FIELDS_PASSED {
         true => hash.iter(now).collect(),
         false => Vec::new(),
@@ -150,9 +145,7 @@ fn repeated(
             false => fields.get(random.below(fields.len())).copied(),
         };
         field.into_iter().for_each(|field| writer.field(field));
-        if writer.reply.position() - start > REPLY_BYTES_MAX {
-            return Err(too_long());
-        }
+        writer.reply.check_room(0)?;
     }
     Ok(())
 }

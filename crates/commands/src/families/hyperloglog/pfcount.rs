@@ -25,6 +25,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    cx.budget(Cost::Sketches(args.len() - 1))?;
     let mut registers = Registers::default();
     for at in 1..args.len() {
         if let Some(value) = cx.string(args.at(at))? {

@@ -24,10 +24,13 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Keys(run),
 };
 
+/// Encoding a value and computing its checksum takes as long as reading it this many times.
+const PASSES: usize = 8;
+
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (now, key) = (cx.now(), args.at(1));
     let bytes = cx.value_bytes(key);
-    cx.budget(Cost::Bytes(bytes))?;
+    cx.budget(Cost::Bytes(bytes.saturating_mul(PASSES)))?;
     match cx.value(key) {
         Some(value) => reply.bulk(&rdb::write(value, now)),
         None => reply.null(),

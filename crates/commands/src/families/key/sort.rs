@@ -2,8 +2,7 @@
 //!
 //! Returns the members of a list, a set or a sorted set in the order of their numbers, or of their bytes with ALPHA. With BY,
 //! the values of other keys decide: the `*` of the pattern stands for the member, and `->field` behind it names a field of a
-//! hash. GET returns such values in place of the members, `GET #` the members themselves. More than 50,000 members are refused,
-//! since the slot is locked while they are sorted.
+//! hash. GET returns such values in place of the members, `GET #` the members themselves.
 //!
 //! > RPUSH {s}list 3 1 2
 //! (integer) 3
@@ -29,12 +28,14 @@ mod options;
 mod pattern;
 
 use std::cmp::Ordering;
+use std::collections::HashMap;
 
-use annulet_store::Value;
-use annulet_store::value::{ByteStrings, Collection, List, ListEdit, Set, SortedSet, Type};
+use annulet_store::value::{
+    AnyCollection, ByteStrings, Collection, List, ListEdit, Set, SortedSet,
+};
 
 use self::options::Sort;
-use self::pattern::Looked;
+use self::pattern::PatternReader;
 use crate::api::prelude::*;
 use crate::util::double;
 
@@ -63,145 +64,119 @@ pub(crate) const SORT_RO: Spec = Spec {
     ..SORT
 };
 
-/// Most members that are sorted: the slot is locked meanwhile.
-const MEMBERS_MAX: usize = 50_000;
-
-/// What a member is compared by.
-#[derive(Debug)]
-enum Weight {
-    Number(f64),
-    /// `None` comes first: the key that the pattern names does not exist.
-    Text(Option<Vec<u8>>),
-    /// The member itself is compared.
-    Member,
-}
+/// Without `maxmemory`, a stored result may be this many bytes larger than all values of its slot.
+const GROWTH_BYTES_MAX: u64 = 512 << 20;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let sort = Sort::parse(cx, args)?;
-    if sort.by.is_none() && sort.gets.is_empty() {
-        // Patterns name keys that only the locked slot has.
-        let len = cx.value(args.at(1)).and_then(len).unwrap_or_default();
-        cx.budget(Cost::Lookups(len))?;
+    let (options, key) = (Sort::parse(cx, args)?, args.at(1));
+    let source =
+        cx.value(key).map(|value| value.collection().ok_or(Error::WrongType)).transpose()?;
+    let (len, bytes) = (cx.value_len(key), cx.value_bytes(key));
+    cx.budget(Cost::Lookups(len.saturating_mul(options.gets.len())))?;
+    cx.budget(Cost::Bytes(bytes))?;
+    let mut members = source.as_ref().map_or(Ok(Vec::new()), |source| members(source, &options))?;
+    if options.orders {
+        sort(cx, &options, &mut members)?;
+    } else if options.is_descending {
+        members.reverse();
     }
-    let mut members = members(cx, args.at(1), &sort)?;
-    let mut looked = Looked::default();
-    if sort.orders {
-        let mut weighted = Vec::with_capacity(members.len());
-        for member in members {
-            weighted.push((weight(cx, (&sort, &mut looked), &member)?, member));
-        }
-        weighted.sort_by(|a, b| match sort.is_descending {
-            true => compare(b, a),
-            false => compare(a, b),
-        });
-        members = weighted.into_iter().map(|(_, member)| member).collect();
-    }
-    let members = &members[sort.range(members.len())];
-    let Some(destination) = sort.destination else {
-        reply.array(members.len() * sort.gets.len().max(1));
-        for member in members {
-            if sort.gets.is_empty() {
-                reply.bulk(member);
-            }
-            for pattern in &sort.gets {
-                match looked.value(cx, pattern, member)? {
-                    Some(value) => reply.bulk(&value),
-                    None => reply.null(),
-                }
-            }
+    let members = &members[options.range(members.len())];
+    if let Some(destination) = options.destination {
+        let list = to_list(cx, &options, members)?;
+        reply.integer(list.view().len() as i64);
+        if members.is_empty() {
+            cx.remove(destination);
+        } else {
+            cx.put_collection(destination, list, Expiry::Never);
         }
         return Ok(());
-    };
-    store(cx, (&sort, &mut looked), members, destination, reply)
+    }
+    reply.array(members.len() * options.gets.len());
+    for_each_value(cx, &options, members, |value| {
+        match value {
+            Some(value) => reply.bulk(value),
+            None => reply.null(),
+        }
+        reply.check_room(0)
+    })
 }
 
-/// Returns the members of a key, in the order in which they lie there.
-fn members(cx: &mut Context<'_>, key: &[u8], sort: &Sort<'_>) -> Result<Vec<Vec<u8>>, Error> {
-    let Some(value) = cx.value(key) else { return Ok(Vec::new()) };
-    let len = len(value).ok_or(Error::WrongType)?;
-    if len > MEMBERS_MAX {
-        let text = format!("ERR {len} members are too many to sort: at most {MEMBERS_MAX}");
-        return Err(Error::Other(text));
+/// Returns the members of a list, a set or a sorted set, in their own order.
+fn members<'v>(source: &'v AnyCollection, options: &Sort<'_>) -> Result<Vec<&'v [u8]>, Error> {
+    if let Some(list) = List::of(source) {
+        return Ok(list.view().iter().collect());
     }
-    let mut members: Vec<_> = match value.type_of() {
-        Type::List => value.view::<List>().map(|list| list.iter().map(<[u8]>::to_vec).collect()),
-        Type::Set => value.view::<Set>().map(|set| set.iter().map(<[u8]>::to_vec).collect()),
-        _ => value
-            .view::<SortedSet>()
-            .map(|set| set.range(0..set.len()).map(|(member, _)| member.to_vec()).collect()),
+    if let Some(set) = SortedSet::of(source) {
+        return Ok(set.view().iter().map(|(member, _)| member).collect());
     }
-    .unwrap_or_default();
-    if !sort.orders && value.type_of() == Type::Set {
-        // Its members have no order of their own.
+    let mut members: Vec<_> = Set::of(source).ok_or(Error::WrongType)?.view().iter().collect();
+    if !options.orders {
+        // A set has no order of its own.
         members.sort_unstable();
-    }
-    if !sort.orders && sort.is_descending {
-        members.reverse();
     }
     Ok(members)
 }
 
-fn len(value: Value<'_>) -> Option<usize> {
-    match value.type_of() {
-        Type::List => value.view::<List>().map(|list| list.len()),
-        Type::Set => value.view::<Set>().map(|set| set.len()),
-        Type::SortedSet => value.view::<SortedSet>().map(|set| set.len()),
-        Type::String | Type::Hash | Type::Stream => None,
-    }
-}
-
-fn weight(
-    cx: &mut Context<'_>,
-    (sort, looked): (&Sort<'_>, &mut Looked),
-    member: &[u8],
-) -> Result<Weight, Error> {
-    let value = match sort.by {
-        Some(pattern) => looked.value(cx, pattern, member)?,
-        None if sort.is_alphabetic => return Ok(Weight::Member),
-        None => Some(member.to_vec()),
-    };
-    if sort.is_alphabetic {
-        return Ok(Weight::Text(value));
-    }
-    let number = value.map_or(Some(0.0), |value| double::parse_weight(&value));
-    number.map(Weight::Number).ok_or_else(|| {
-        Error::Other("ERR One or more scores can't be converted into double".to_owned())
-    })
-}
-
-fn compare((a, member_a): &(Weight, Vec<u8>), (b, member_b): &(Weight, Vec<u8>)) -> Ordering {
-    match (a, b) {
-        (Weight::Number(a), Weight::Number(b)) => {
-            a.partial_cmp(b).unwrap_or(Ordering::Equal).then_with(|| member_a.cmp(member_b))
+fn sort(cx: &mut Context<'_>, options: &Sort<'_>, members: &mut Vec<&[u8]>) -> Outcome {
+    let directed = |order: Ordering| if options.is_descending { order.reverse() } else { order };
+    let mut reader = PatternReader::default();
+    if !options.is_alphabetic {
+        let mut weighted = Vec::with_capacity(members.len());
+        for member in members.drain(..) {
+            let value = reader.value(cx, options.by.unwrap_or(b"#"), member)?;
+            let weight = value.map_or(Some(0.0), |value| double::parse_weight(&value));
+            let text = "ERR One or more scores can't be converted into double";
+            weighted.push((weight.ok_or_else(|| Error::Other(text.to_owned()))?, member));
         }
-        (Weight::Text(a), Weight::Text(b)) => a.cmp(b),
-        _ => member_a.cmp(member_b),
+        weighted.sort_unstable_by(|a, b| directed(a.partial_cmp(b).unwrap_or(Ordering::Equal)));
+        members.extend(weighted.into_iter().map(|(_, member)| member));
+    } else if let Some(pattern) = options.by {
+        // Equal members share one weight, so the weights take no more memory than the values that they are read from.
+        let mut weights = HashMap::new();
+        for member in members.iter() {
+            weights.insert(*member, reader.value(cx, pattern, member)?);
+        }
+        let mut weighted: Vec<_> =
+            members.drain(..).map(|member| (&weights[member], member)).collect();
+        weighted.sort_by(|a, b| directed(a.0.cmp(b.0)));
+        members.extend(weighted.into_iter().map(|(_, member)| member));
+    } else {
+        members.sort_unstable_by(|a, b| directed(a.cmp(b)));
     }
+    Ok(())
 }
 
-/// Stores the result as a list and replies with its length.
-fn store(
+/// Passes the value of each GET pattern for each member to `emit`.
+fn for_each_value(
     cx: &mut Context<'_>,
-    (sort, looked): (&Sort<'_>, &mut Looked),
-    members: &[Vec<u8>],
-    destination: &[u8],
-    reply: &mut Reply<'_>,
+    options: &Sort<'_>,
+    members: &[&[u8]],
+    mut emit: impl FnMut(Option<&[u8]>) -> Outcome,
 ) -> Outcome {
-    let values: Vec<Vec<u8>> = match sort.gets.is_empty() {
-        true => members.to_vec(),
-        false => members
-            .iter()
-            .flat_map(|member| sort.gets.iter().map(move |pattern| (pattern, member)))
-            .map(|(pattern, member)| Ok(looked.value(cx, pattern, member)?.unwrap_or_default()))
-            .collect::<Result<_, Error>>()?,
-    };
-    let words: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
-    let mut list = List::default();
-    list.apply(ListEdit::PushBack(ByteStrings::Given(&words)));
-    match words.is_empty() {
-        true => drop(cx.remove(destination)),
-        false => cx.put_collection(destination, list, Expiry::Never),
+    let mut reader = PatternReader::default();
+    for member in members {
+        for pattern in &options.gets {
+            emit(reader.value(cx, pattern, member)?.as_deref())?;
+        }
     }
-    reply.integer(words.len() as i64);
     Ok(())
+}
+
+/// Returns the result for STORE. Its size is limited, because GET can repeat one value any number of times.
+fn to_list(cx: &mut Context<'_>, options: &Sort<'_>, members: &[&[u8]]) -> Result<List, Error> {
+    let bytes_max = match cx.maxmemory() {
+        0 => cx.entry_bytes() + GROWTH_BYTES_MAX,
+        bytes => bytes,
+    };
+    let mut list = List::default();
+    for_each_value(cx, options, members, |value| {
+        list.apply(ListEdit::PushBack(ByteStrings::Given(&[value.unwrap_or_default()])));
+        if list.heap_bytes() > bytes_max {
+            let text =
+                "OOM the result of SORT is too large to store; use LIMIT, or raise 'maxmemory'";
+            return Err(Error::Other(text.to_owned()));
+        }
+        Ok(())
+    })?;
+    Ok(list)
 }

@@ -130,6 +130,9 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
 fn trim(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (start, stop) = (parse_integer(args.at(2)), parse_integer(args.at(3)));
     let (start, stop) = start.zip(stop).ok_or(Error::NotAnInteger)?;
+    cx.budget_members::<List>(args.at(1), Cost::Members, |list| {
+        list.len() - range((start, stop), list.len()).len()
+    })?;
     let mut list = cx.edit::<List>(args.at(1))?;
     let len = list.view().len();
     let kept = range((start, stop), len);

@@ -34,7 +34,9 @@ pub(super) fn pop(
     (end, count): (End, usize),
     write: impl FnOnce(usize, &mut dyn Iterator<Item = &[u8]>) -> Outcome,
 ) -> Result<bool, Error> {
-    cx.budget_up_to(key, count, Cost::Members)?;
+    if count > 1 {
+        cx.budget_members::<List>(key, Cost::Members, |list| count.min(list.len()))?;
+    }
     let mut list = cx.edit::<List>(key)?;
     let len = list.view().len();
     if len == 0 {

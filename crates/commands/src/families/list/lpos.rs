@@ -85,6 +85,9 @@ impl Search {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let search = Search::parse(args)?;
+    cx.budget_members::<List>(args.at(1), Cost::Members, |list| {
+        list.len().min(search.compared_max)
+    })?;
     let mut found = Vec::new();
     if let Some(list) = cx.view::<List>(args.at(1))? {
         let skipped = (search.rank.unsigned_abs() - 1) as usize;

@@ -62,6 +62,9 @@ pub(crate) const LRANGE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
         let (start, stop) = (parse_integer(args.at(2)), parse_integer(args.at(3)));
         let (start, stop) = start.zip(stop).ok_or(Error::NotAnInteger)?;
+        cx.budget_members::<List>(args.at(1), Cost::Members, |list| {
+            range((start, stop), list.len()).len()
+        })?;
         let Some(list) = cx.view::<List>(args.at(1))? else {
             reply.array(0);
             return Ok(());

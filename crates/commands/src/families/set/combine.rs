@@ -19,8 +19,9 @@
 //! (integer) 1
 
 use std::collections::HashSet;
+use std::rc::Rc;
 
-use annulet_store::value::{Collection, Set, SetEdit, SetView};
+use annulet_store::value::{Collection, Set, SetEdit};
 
 use crate::api::prelude::*;
 
@@ -86,35 +87,40 @@ pub(crate) const SINTERCARD: Spec = Spec {
 };
 
 /// Combines sets, empty ones for missing keys, and passes each member to `show` once, until that returns false. Fails before it
-/// begins if that takes too long.
-type Combine = fn(&mut Context<'_>, &[Set], &mut dyn FnMut(&[u8]) -> bool) -> Outcome;
+/// begins if it has to be offloaded.
+type Combine = fn(&mut Context<'_>, &[Rc<Set>], &mut dyn FnMut(&[u8]) -> bool) -> Outcome;
 
 fn intersection(
     cx: &mut Context<'_>,
-    sets: &[Set],
+    sets: &[Rc<Set>],
     show: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome {
-    let mut views: Vec<SetView<'_>> = sets.iter().map(Set::view).collect();
-    views.sort_by_key(|set| set.len());
-    let Some((smallest, others)) = views.split_first() else { return Ok(()) };
-    cx.budget(Cost::Lookups(smallest.len().saturating_mul(views.len())))?;
+    let mut sets = sets.to_vec();
+    sets.sort_by_key(|set| set.view().len());
+    let Some((smallest, others)) = sets.split_first() else { return Ok(()) };
+    budget(cx, &sets[..1], sets.len())?;
     let _ = smallest
+        .view()
         .iter()
-        .all(|member| !others.iter().all(|set| set.contains(member)) || show(member));
+        .all(|member| !others.iter().all(|set| set.view().contains(member)) || show(member));
     Ok(())
 }
 
-fn union(cx: &mut Context<'_>, sets: &[Set], show: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
-    cx.budget(Cost::Lookups(sets.iter().map(|set| set.view().len()).sum()))?;
+fn union(cx: &mut Context<'_>, sets: &[Rc<Set>], show: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+    budget(cx, sets, 1)?;
     let mut seen = HashSet::new();
     let mut members = sets.iter().flat_map(|set| set.view().iter());
     let _ = members.all(|member| !seen.insert(member) || show(member));
     Ok(())
 }
 
-fn difference(cx: &mut Context<'_>, sets: &[Set], show: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+fn difference(
+    cx: &mut Context<'_>,
+    sets: &[Rc<Set>],
+    show: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome {
     let Some((first, others)) = sets.split_first() else { return Ok(()) };
-    cx.budget(Cost::Lookups(first.view().len().saturating_mul(sets.len())))?;
+    budget(cx, &sets[..1], sets.len())?;
     let _ = first
         .view()
         .iter()
@@ -122,9 +128,18 @@ fn difference(cx: &mut Context<'_>, sets: &[Set], show: &mut dyn FnMut(&[u8]) ->
     Ok(())
 }
 
+/// Declares the cost of looking up each member of `scanned` in `lookups` sets.
+fn budget(cx: &mut Context<'_>, scanned: &[Rc<Set>], lookups: usize) -> Outcome {
+    cx.budget(Cost::Lookups(scanned.iter().map(|set| set.view().len() * lookups).sum()))?;
+    cx.budget(Cost::Bytes(scanned.iter().map(|set| set.heap_bytes() as usize * lookups).sum()))
+}
+
 /// Returns the sets of some keys. This is cheap: large ones are shared.
-fn sets<'a>(cx: &mut Context<'_>, keys: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Set>, Error> {
-    keys.map(|key| cx.owned::<Set>(key)).collect()
+fn sets<'a>(
+    cx: &mut Context<'_>,
+    keys: impl Iterator<Item = &'a [u8]>,
+) -> Result<Vec<Rc<Set>>, Error> {
+    super::load_operands(keys, |key| cx.owned(key))
 }
 
 fn list(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, combine: Combine) -> Outcome {
@@ -202,7 +217,7 @@ mod tests {
         Context::new(UnixMillis(0), Db::default(), [])
     }
 
-    fn combined(combine: Combine, sets: &[Set]) -> BTreeSet<String> {
+    fn combined(combine: Combine, sets: &[Rc<Set>]) -> BTreeSet<String> {
         let mut members = BTreeSet::new();
         combine(&mut nowhere(), sets, &mut |member| {
             assert!(members.insert(String::from_utf8_lossy(member).into_owned()), "once");
@@ -214,7 +229,7 @@ mod tests {
 
     #[test]
     fn sets_are_combined_and_no_member_is_shown_twice() {
-        let sets = [set(&["a", "b", "c"]), set(&["b", "c", "d"]), set(&["c", "x"])];
+        let sets = [set(&["a", "b", "c"]), set(&["b", "c", "d"]), set(&["c", "x"])].map(Rc::new);
         let is = |members: &[&str]| members.iter().map(|it| (*it).to_owned()).collect();
         assert_eq!(combined(intersection, &sets), is(&["c"]));
         assert_eq!(combined(union, &sets), is(&["a", "b", "c", "d", "x"]));
@@ -227,7 +242,7 @@ mod tests {
         for number in 0..5_000_u32 {
             large.apply(SetEdit::Add(&number.to_le_bytes()));
         }
-        let sets = vec![large; 4];
+        let sets = vec![Rc::new(large); 4];
         for combine in [intersection, union, difference] {
             let mut cx = nowhere();
             cx.limit_cost();

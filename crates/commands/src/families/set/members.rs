@@ -93,6 +93,7 @@ pub(crate) const SMEMBERS: Spec = Spec {
     arity: Arity::Exactly(2),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {
+        cx.budget_members::<Set>(args.at(1), Cost::Members, |set| set.len())?;
         let set = cx.view::<Set>(args.at(1))?;
         reply.set(set.map_or(0, SetView::len));
         set.into_iter().flat_map(SetView::iter).for_each(|member| reply.bulk(member));

@@ -18,6 +18,7 @@
 use annulet_store::value::{Set, SetEdit};
 
 use crate::api::prelude::*;
+use crate::api::sample;
 use crate::util::random::choose;
 
 pub(crate) const SPOP: Spec = Spec {
@@ -39,9 +40,6 @@ pub(crate) const SRANDMEMBER: Spec = Spec {
     ..SPOP
 };
 
-/// Most members of a reply in which members may repeat.
-const REPEATED_MAX: usize = 64 * 1024 * 1024;
-
 fn pop(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() > 3 {
         return Err(Error::Syntax);
@@ -51,7 +49,9 @@ fn pop(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         count.ok_or(Error::NotPositive)
     });
     let count = count.transpose()?;
-    cx.budget_up_to(args.at(1), count.unwrap_or(1), Cost::Edits)?;
+    if let Some(count) = count {
+        cx.budget_members::<Set>(args.at(1), Cost::Edits, |set| count.min(set.len()))?;
+    }
     let mut random = cx.random(args.at(1));
     let mut set = cx.edit::<Set>(args.at(1))?;
     let len = set.view().len();
@@ -81,6 +81,9 @@ fn show(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
         return Err(super::out_of_range());
     }
     let mut random = cx.random(args.at(1));
+    if let Some(count) = count {
+        cx.budget_members::<Set>(args.at(1), Cost::Lookups, |set| sample::size(count, set.len()))?;
+    }
     let set = cx.view::<Set>(args.at(1))?;
     let Some(count) = count else {
         match set.and_then(|set| set.random(random.next())) {
@@ -93,15 +96,13 @@ fn show(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
         reply.array(0);
         return Ok(());
     };
-    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let wanted = sample::size(count, set.len());
+    sample::check_reply(wanted, reply)?;
     if count >= 0 {
-        let numbers = choose(wanted.min(set.len()), set.len(), &mut random);
+        let numbers = choose(wanted, set.len(), &mut random);
         reply.array(numbers.len());
         numbers.into_iter().filter_map(|number| set.nth(number)).for_each(|it| reply.bulk(it));
         return Ok(());
-    }
-    if wanted > REPEATED_MAX {
-        return Err(Error::Other("ERR the reply would be longer than 512 MiB".to_owned()));
     }
     reply.array(wanted);
     for _ in 0..wanted {

@@ -23,12 +23,14 @@
 //! (integer) 1
 
 use std::collections::HashMap;
+use std::rc::Rc;
 
 use annulet_store::Value;
 use annulet_store::value::{Collection, ScoredMembers, Set, SortedSet, SortedSetEdit, Type};
 
 use super::{score, write_members};
 use crate::api::prelude::*;
+use crate::families::set::load_operands;
 
 pub(crate) const ZUNION: Spec = Spec {
     name: "zunion",
@@ -149,6 +151,13 @@ impl Source {
         }
     }
 
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Sorted(set) => set.heap_bytes() as usize,
+            Self::Plain(set) => set.heap_bytes() as usize,
+        }
+    }
+
     fn score(&self, member: &[u8]) -> Option<f64> {
         match self {
             Self::Sorted(set) => set.view().score(member),
@@ -170,7 +179,7 @@ impl Source {
 
 struct Query {
     /// The sets to combine, each with its weight.
-    sources: Vec<(Source, f64)>,
+    sources: Vec<(Rc<Source>, f64)>,
     aggregate: Aggregate,
     with_scores: bool,
 }
@@ -190,9 +199,9 @@ impl Query {
         if keys > args.len() - at - 1 {
             return Err(Error::Syntax);
         }
-        let sources = args.iter().skip(at + 1).take(keys).map(|key| Source::of(cx, key));
         let sources =
-            sources.map(|source| Ok((source?, 1.0))).collect::<Result<Vec<_>, Error>>()?;
+            load_operands(args.iter().skip(at + 1).take(keys), |key| Source::of(cx, key))?;
+        let sources = sources.into_iter().map(|source| (source, 1.0)).collect();
         let mut query = Self { sources, aggregate: Aggregate::Sum, with_scores: false };
         let mut words = args.iter().skip(at + 1 + keys);
         while let Some(word) = words.next() {
@@ -226,13 +235,16 @@ impl Query {
     }
 
     fn combine(&self, cx: &mut Context<'_>, way: Way) -> Result<SortedSet, Error> {
-        let mut lens = self.sources.iter().map(|(source, _)| source.len());
-        cx.budget(Cost::Lookups(match way {
-            Way::Union => lens.sum(),
-            Way::Intersection | Way::Difference => {
-                lens.next().unwrap_or(0).saturating_mul(self.sources.len())
+        let total = |size: fn(&Source) -> usize| {
+            let mut sizes = self.sources.iter().map(|(source, _)| size(source));
+            if way == Way::Union {
+                sizes.sum()
+            } else {
+                sizes.next().unwrap_or(0) * self.sources.len()
             }
-        }))?;
+        };
+        cx.budget(Cost::Lookups(total(Source::len)))?;
+        cx.budget(Cost::Bytes(total(Source::bytes)))?;
         let mut result = SortedSet::default();
         let mut add = |score: f64, member: &[u8]| {
             result.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
@@ -324,8 +336,7 @@ fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     if keys > args.len() - 2 {
         return Err(Error::Syntax);
     }
-    let sources = args.iter().skip(2).take(keys).map(|key| Source::of(cx, key));
-    let sources = sources.collect::<Result<Vec<_>, _>>()?;
+    let sources = load_operands(args.iter().skip(2).take(keys), |key| Source::of(cx, key))?;
     let limit = match (args.get(2 + keys), args.get(3 + keys)) {
         (None, _) => 0,
         (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {
@@ -340,7 +351,8 @@ fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     };
     let mut count = 0_usize;
     if let Some(smallest) = sources.iter().min_by_key(|source| source.len()) {
-        cx.budget(Cost::Lookups(smallest.len().saturating_mul(sources.len())))?;
+        cx.budget(Cost::Lookups(smallest.len() * sources.len()))?;
+        cx.budget(Cost::Bytes(smallest.bytes() * sources.len()))?;
         smallest.for_each(|member, _| {
             count += usize::from(sources.iter().all(|source| source.score(member).is_some()));
             count == 0 || count != limit

@@ -129,7 +129,9 @@ fn take(
     count: usize,
     reply: &mut Reply<'_>,
 ) -> Result<Vec<(Vec<u8>, f64)>, Error> {
-    cx.budget_up_to(key, count, Cost::Lookups)?;
+    if count > 1 {
+        cx.budget_members::<SortedSet>(key, Cost::Lookups, |set| count.min(set.len()))?;
+    }
     let mut set = cx.edit::<SortedSet>(key)?;
     let len = set.view().len();
     let count = count.min(len);

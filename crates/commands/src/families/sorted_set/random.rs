@@ -15,6 +15,7 @@ use annulet_store::value::SortedSet;
 
 use super::write_members;
 use crate::api::prelude::*;
+use crate::api::sample;
 use crate::util::random::choose;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -27,9 +28,6 @@ pub(crate) const SPEC: Spec = Spec {
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(run),
 };
-
-/// Most members of a reply in which members may repeat.
-const REPEATED_MAX: usize = 32 * 1024 * 1024;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let count = args.get(2).map(|count| parse_integer(count).ok_or(Error::NotAnInteger));
@@ -46,6 +44,11 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         return Err(Error::Other("ERR value is out of range".to_owned()));
     }
     let mut random = cx.random(args.at(1));
+    if let Some(count) = count {
+        cx.budget_members::<SortedSet>(args.at(1), Cost::Lookups, |set| {
+            sample::size(count, set.len())
+        })?;
+    }
     let set = cx.view::<SortedSet>(args.at(1))?;
     let Some(count) = count else {
         match set.and_then(|set| set.get(random.below(set.len()))) {
@@ -58,15 +61,14 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         reply.array(0);
         return Ok(());
     };
-    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-    let numbers = match count < 0 {
-        false => choose(wanted.min(set.len()), set.len(), &mut random),
-        true if wanted > REPEATED_MAX => {
-            return Err(Error::Other("ERR the reply would be longer than 512 MiB".to_owned()));
-        }
-        true => (0..wanted).map(|_| random.below(set.len())).collect(),
-    };
-    let members = numbers.iter().filter_map(|number| set.get(*number));
-    write_members(numbers.len(), members, with_scores, reply);
+    let wanted = sample::size(count, set.len());
+    sample::check_reply(wanted, reply)?;
+    if count < 0 {
+        let members = (0..wanted).filter_map(|_| set.get(random.below(set.len())));
+        write_members(wanted, members, with_scores, reply);
+    } else {
+        let ranks = choose(wanted, set.len(), &mut random).into_iter();
+        write_members(wanted, ranks.filter_map(|rank| set.get(rank)), with_scores, reply);
+    }
     Ok(())
 }

@@ -146,6 +146,10 @@ impl<'a> Query<'a> {
         Ok(Self { bounds, reversed, offset, count, with_scores })
     }
 
+    fn budget(&self, cx: &mut Context<'_>, key: &[u8], cost: fn(usize) -> Cost) -> Outcome {
+        cx.budget_members::<SortedSet>(key, cost, |set| self.positions(set).len())
+    }
+
     fn positions(&self, set: SortedSetView<'_>) -> Range<usize> {
         let range = self.bounds.positions(set, self.reversed);
         let Ok(offset) = usize::try_from(self.offset) else { return 0..0 };
@@ -160,6 +164,7 @@ impl<'a> Query<'a> {
 
 fn list(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, form: Form) -> Outcome {
     let query = Query::parse(args, 2, form, true)?;
+    query.budget(cx, args.at(1), Cost::Lookups)?;
     let Some(set) = cx.view::<SortedSet>(args.at(1))? else {
         reply.array(0);
         return Ok(());
@@ -174,10 +179,10 @@ fn list(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, form: Form)
 
 fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let query = Query::parse(args, 3, Form { by: None, reversed: None }, false)?;
+    query.budget(cx, args.at(2), Cost::Edits)?;
     let source: SortedSet = cx.owned(args.at(2))?;
     let set = source.view();
     let positions = if set.is_empty() { 0..0 } else { query.positions(set) };
-    cx.budget(Cost::Edits(positions.len()))?;
     let mut stored = SortedSet::default();
     for (member, score) in set.range(positions) {
         stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));

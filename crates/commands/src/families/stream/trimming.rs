@@ -1,6 +1,6 @@
 //! The options MAXLEN, MINID and LIMIT of XADD and XTRIM.
 
-use annulet_store::value::{StreamId, StreamTrim, StreamView};
+use annulet_store::value::{Stream, StreamId, StreamTrim, StreamView};
 
 use super::ids;
 use crate::api::prelude::*;
@@ -62,6 +62,18 @@ impl Trimming {
             _ => return Ok(()),
         };
         Err(error(&format!("syntax error, {problem}")))
+    }
+
+    /// Declares the cost of trimming the stream at `key`.
+    pub(super) fn budget(&self, cx: &mut Context<'_>, key: &[u8]) -> Outcome {
+        let limit = if self.is_approximate { self.limit.unwrap_or(LIMIT) } else { 0 };
+        let Some(remains) = self.remains.filter(|_| !(1..=LIMIT).contains(&limit)) else {
+            return Ok(());
+        };
+        cx.budget_members::<Stream>(key, Cost::Members, |stream| match remains {
+            StreamTrim::Length(length) => stream.len().saturating_sub(length) as usize,
+            StreamTrim::From(id) => stream.about_before(id),
+        })
     }
 
     /// Returns the last entry to be removed, `None` if there is none.

@@ -45,6 +45,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         reply.null();
         return Ok(());
     }
+    trimming.budget(cx, key)?;
     let mut stream = cx.edit::<Stream>(key)?;
     let id = id.after(stream.view().last_id(), now)?;
     let fields: SmallVec<[&[u8]; 16]> = (fields..args.len()).map(|at| args.at(at)).collect();

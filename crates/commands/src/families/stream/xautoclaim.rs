@@ -49,7 +49,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if cx.view::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
         return Err(replies::no_group(key, group));
     }
-    cx.budget_up_to(key, request.count, Cost::PendingEntries)?;
+    cx.budget_members::<Stream>(key, Cost::PendingEntries, |stream| {
+        request.count.min(super::pending_len(stream, group))
+    })?;
     report_consumer(cx, key, (group, consumer));
     let mut stream = cx.edit::<Stream>(key)?;
     let (claimed, deleted, next) = request.find(stream.view(), group, now);

@@ -42,6 +42,12 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = Request::parse(args)?;
     let (key, name, now) = (args.at(1), args.at(2), cx.now());
+    cx.budget_members::<Stream>(key, Cost::Lookups, |stream| match &request {
+        // IDLE may skip any number of entries.
+        Some(request) if request.idle_min > 0 => super::pending_len(stream, name),
+        Some(request) => super::pending_len(stream, name).min(request.count),
+        None => stream.group(name).map_or(0, StreamGroup::consumers_len),
+    })?;
     let group = cx.view::<Stream>(key)?.and_then(|stream| stream.group(name));
     let group = group.ok_or_else(|| replies::no_group(key, name))?;
     match request {

@@ -48,11 +48,14 @@ fn range(
     let (start, end) = if is_reversed { (3, 2) } else { (2, 3) };
     let range = ids::parse_range(args.at(start), args.at(end))?;
     let count = parse_count(args)?;
+    let (first, last) = range.into_inner();
+    cx.budget_members::<Stream>(args.at(1), Cost::Lookups, |stream| {
+        super::estimate_range(stream, first, last).min(count.unwrap_or(usize::MAX))
+    })?;
     let Some(stream) = cx.view::<Stream>(args.at(1))? else {
         reply.array(0);
         return Ok(());
     };
-    let (first, last) = range.into_inner();
     match count {
         Some(0) => reply.null_array(),
         _ if is_reversed => {

@@ -36,7 +36,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = Request::parse(args, &SPEC)?;
-    let mut found = Vec::new();
+    let (mut found, mut total) = (Vec::new(), 0);
     for (key, id) in request.streams(args) {
         let stream = cx.view::<Stream>(key)?;
         let last = stream.map_or(StreamId::MIN, StreamView::last_id);
@@ -51,6 +51,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         };
         let Some(first) = after.next().filter(|first| *first <= last) else { continue };
         if stream.is_some_and(|stream| stream.range(first, last).next().is_some()) {
+            cx.budget_members::<Stream>(key, Cost::Lookups, |stream| {
+                total += super::estimate_range(stream, first, last).min(request.count);
+                total
+            })?;
             found.push((key, first));
         }
     }

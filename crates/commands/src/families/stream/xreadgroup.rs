@@ -50,13 +50,23 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let Some((group, consumer)) = request.group else {
         return Err(Error::Other("ERR Missing GROUP option for XREADGROUP".into()));
     };
-    let mut streams = Vec::new();
+    let (mut streams, mut total) = (Vec::new(), 0);
     for (key, id) in request.streams(args) {
         if cx.view::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
             let problem = replies::no_group(key, group);
             return Err(Error::Other(format!("{problem} in XREADGROUP with GROUP option")));
         }
-        streams.push((key, parse_from(id)?));
+        let from = parse_from(id)?;
+        // The cost of all streams is declared before the first one changes.
+        cx.budget_members::<Stream>(key, Cost::Edits, |stream| {
+            let available = stream.group(group).map_or(0, |group| match from {
+                Some(_) => group.consumer(consumer).map_or(0, |it| it.pending_len() as usize),
+                None => super::estimate_range(stream, group.last_id(), StreamId::MAX),
+            });
+            total += available.min(request.count);
+            total
+        })?;
+        streams.push((key, from));
     }
     let (now, mut found) = (cx.now(), Vec::new());
     let mut reply_bytes = 0;

@@ -36,6 +36,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         at = trimming.parse_option(args, at)?.ok_or(Error::Syntax)?;
     }
     trimming.check(true)?;
+    trimming.budget(cx, args.at(1))?;
     let last = cx.view::<Stream>(args.at(1))?.and_then(|stream| trimming.last_to_trim(stream));
     let removed = match last {
         Some(last) => {

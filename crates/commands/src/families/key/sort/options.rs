@@ -13,7 +13,7 @@ pub(super) struct Sort<'a> {
     pub(super) orders: bool,
     pub(super) is_alphabetic: bool,
     pub(super) is_descending: bool,
-    /// The patterns of the values that are returned in place of each member.
+    /// The patterns of the values that are returned for each member; `#`, the member itself, if there is no GET.
     pub(super) gets: Vec<&'a [u8]>,
     /// Where the result is stored.
     pub(super) destination: Option<&'a [u8]>,
@@ -76,6 +76,9 @@ impl<'a> Sort<'a> {
                 }
                 _ => return Err(Error::Syntax),
             };
+        }
+        if sort.gets.is_empty() {
+            sort.gets.push(b"#");
         }
         Ok(sort)
     }

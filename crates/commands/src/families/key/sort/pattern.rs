@@ -4,23 +4,18 @@ use annulet_store::value::Hash;
 
 use crate::api::prelude::*;
 
-/// Most values that one command reads by patterns.
-const VALUES_MAX: usize = 1_000_000;
-/// Most bytes of these values.
-const VALUES_BYTES_MAX: usize = 128 * 1024 * 1024;
-
-/// The values that a command has read by patterns.
+/// Reads the values that BY and GET patterns name, and declares their cost, which is not known in advance.
 #[derive(Default)]
-pub(super) struct Looked {
-    values: usize,
+pub(super) struct PatternReader {
+    /// Bytes of keys and values so far.
     bytes: usize,
 }
 
-impl Looked {
+impl PatternReader {
     /// Returns the value that a pattern names for a member, if there is one.
     ///
     /// # Errors
-    /// When the command has read too much: many members may name the same long value.
+    /// [`Error::NeedsOffload`], so the command must not have changed anything yet.
     pub(super) fn value(
         &mut self,
         cx: &mut Context<'_>,
@@ -28,13 +23,8 @@ impl Looked {
         member: &[u8],
     ) -> Result<Option<Vec<u8>>, Error> {
         let value = value(cx, pattern, member);
-        self.values += 1;
-        self.bytes += value.as_ref().map_or(0, Vec::len);
-        if self.values > VALUES_MAX || self.bytes > VALUES_BYTES_MAX {
-            return Err(Error::Other(format!(
-                "ERR SORT reads at most {VALUES_MAX} values and {VALUES_BYTES_MAX} bytes by BY and GET"
-            )));
-        }
+        self.bytes += pattern.len() + member.len() + value.as_ref().map_or(0, Vec::len);
+        cx.budget(Cost::Bytes(self.bytes))?;
         Ok(value)
     }
 }

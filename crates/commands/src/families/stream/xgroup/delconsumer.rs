@@ -27,6 +27,10 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, group, consumer) = (args.at(2), args.at(3), args.at(4));
     super::check_group(cx, key, group)?;
+    cx.budget_members::<Stream>(key, Cost::Lookups, |stream| {
+        let consumer = stream.group(group).and_then(|group| group.consumer(consumer));
+        consumer.map_or(0, |consumer| consumer.pending_len() as usize)
+    })?;
     let mut stream = cx.edit::<Stream>(key)?;
     let exists = stream.view().group(group).is_some_and(|group| group.consumer(consumer).is_some());
     let pending = match exists {

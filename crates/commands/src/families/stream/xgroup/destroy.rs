@@ -26,7 +26,10 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, group) = (args.at(2), args.at(3));
-    super::stream(cx, key)?;
+    let freed = super::stream(cx, key)?
+        .group(group)
+        .map_or(0, |group| group.pending_len() as usize + group.consumers_len());
+    cx.budget(Cost::Members(freed))?;
     let removed = cx.edit::<Stream>(key)?.apply(StreamEdit::RemoveGroup { group });
     if removed == 0 {
         cx.has_changed_nothing();

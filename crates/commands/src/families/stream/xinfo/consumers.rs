@@ -17,6 +17,8 @@
 //!    7) "inactive"
 //!    8) (integer) -1
 
+use annulet_store::value::{Stream, StreamGroup};
+
 use super::{number, view};
 use crate::api::prelude::*;
 use crate::families::stream::replies;
@@ -34,6 +36,9 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name, now) = (args.at(2), args.at(3), cx.now());
+    cx.budget_members::<Stream>(key, Cost::Lookups, |stream| {
+        stream.group(name).map_or(0, StreamGroup::consumers_len)
+    })?;
     let group = view(cx, key)?.group(name).ok_or_else(|| replies::no_group_of_key(key, name))?;
     let since = |time: UnixMillis| now.0.saturating_sub(time.0);
     reply.array(group.consumers_len());

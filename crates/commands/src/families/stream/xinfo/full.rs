@@ -6,6 +6,15 @@ use super::{number, number_or_null};
 use crate::api::prelude::*;
 use crate::families::stream::{progress, replies};
 
+/// Returns about how many items [`write()`] writes.
+pub(super) fn size(stream: StreamView<'_>, count: usize) -> usize {
+    let groups = stream.groups().map(|group| {
+        let lists = 1 + group.consumers_len();
+        lists + count.saturating_mul(lists).min(group.pending_len() as usize)
+    });
+    count.min(stream.len() as usize) + groups.sum::<usize>()
+}
+
 /// Writes the last two of the stream's nine pairs, with at most `count` entries, and pending ones of each group and consumer.
 pub(super) fn write(stream: StreamView<'_>, count: usize, reply: &mut Reply<'_>) {
     reply.bulk(b"entries");

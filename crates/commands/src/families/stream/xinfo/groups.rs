@@ -9,6 +9,8 @@
 //! > XINFO GROUPS nobody
 //! (error) ERR no such key
 
+use annulet_store::value::Stream;
+
 use super::{number, number_or_null, view};
 use crate::api::prelude::*;
 use crate::families::stream::{progress, replies};
@@ -25,6 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    cx.budget_members::<Stream>(args.at(2), Cost::Lookups, |stream| stream.groups_len())?;
     let stream = view(cx, args.at(2))?;
     reply.array(stream.groups_len());
     for group in stream.groups() {

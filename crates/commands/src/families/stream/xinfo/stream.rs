@@ -6,7 +6,7 @@
 //! > XINFO STREAM nobody
 //! (error) ERR no such key
 
-use annulet_store::value::{StreamEntry, StreamId, StreamView};
+use annulet_store::value::{Stream, StreamEntry, StreamId, StreamView};
 
 use super::{full, number, view};
 use crate::api::prelude::*;
@@ -27,6 +27,9 @@ pub(crate) const SPEC: Spec = Spec {
 const COUNT: i64 = 10;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if let Ok(Some(count)) = parse_full(args) {
+        cx.budget_members::<Stream>(args.at(2), Cost::Lookups, |stream| full::size(stream, count))?;
+    }
     let stream = view(cx, args.at(2))?;
     match parse_full(args)? {
         Some(count) => {
