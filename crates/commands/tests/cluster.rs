@@ -1,10 +1,9 @@
 //! CLUSTER, on the port for cluster clients and on the port that looks like one server.
 
-mod harness;
-
 use annulet_commands::Mode;
 use annulet_resp::Version;
-use harness::Harness;
+
+use crate::harness::Harness;
 
 const ID_1: &str = "0101010101010101010101010101010101010101";
 const ID_2: &str = "0202020202020202020202020202020202020202";

@@ -1,9 +1,8 @@
 //! Slow commands ask for an offload thread before they change anything, and none is refused for its size.
 
-mod harness;
-
 use annulet_resp::Error;
-use harness::Harness;
+
+use crate::harness::Harness;
 
 /// More members than a worker handles in any command.
 const MEMBERS: usize = 51_000;

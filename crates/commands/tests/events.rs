@@ -1,14 +1,13 @@
 //! Keyspace notifications: commands of every type have the events that a real server publishes.
 
-mod harness;
-
 use annulet_commands::{
     CommandTable, Context, Dispatcher, EventClasses, EventCollector, KeyEvent, ScriptCache, resolve,
 };
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, Keyspace, UnixMillis};
 use bytes::BytesMut;
-use harness::words;
+
+use crate::harness::words;
 
 /// Commands and their events, in order. `scripts/diff --events` compares random commands.
 const EXPECTED: &str = include_str!("events/commands.txt");

@@ -1,10 +1,8 @@
 //! Hash commands, beyond the transcripts in their docs.
 
-mod harness;
-
 use std::collections::BTreeMap;
 
-use harness::{Harness, both_versions};
+use crate::harness::{Harness, both_versions};
 use proptest::prelude::*;
 
 #[test]

@@ -1,10 +1,9 @@
 //! Commands on keys of any type: deadlines, patterns, whole databases.
 
-mod harness;
-
 use annulet_ring::Slot;
 use annulet_store::{Db, Effect, ExportProgress};
-use harness::{Harness, words};
+
+use crate::harness::{Harness, words};
 
 fn check(server: &mut Harness, lines: &[(&str, &str)]) {
     for (line, expected) in lines {

@@ -1,8 +1,6 @@
 //! RESTORE takes what Redis and Valkey have dumped, and what it has dumped itself.
 
-mod harness;
-
-use harness::Harness;
+use crate::harness::Harness;
 
 /// Payloads of real servers: who wrote it, its bytes in hexadecimal, and a command with its reply.
 const PAYLOADS: &str = include_str!("payloads/payloads.txt");

@@ -1,13 +1,12 @@
 //! SCAN over a keyspace that changes meanwhile, and RANDOMKEY.
 
-mod harness;
-
 use std::collections::BTreeMap;
 
 use annulet_commands::{ScanCursor, ScanPage};
 use annulet_resp::OwnedArgs;
 use annulet_store::{Db, UnixMillis};
-use harness::Harness;
+
+use crate::harness::Harness;
 
 /// Runs one call of SCAN; returns the next cursor and the keys.
 fn scan(

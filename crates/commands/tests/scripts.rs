@@ -1,8 +1,6 @@
 //! Lua scripts.
 
-mod harness;
-
-use harness::Harness;
+use crate::harness::Harness;
 
 #[test]
 fn only_the_caller_ends_a_long_script() {

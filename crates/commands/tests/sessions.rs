@@ -1,10 +1,9 @@
 //! Commands on the connection and the server: handshakes, names, facts about the server.
 
-mod harness;
-
 use annulet_commands::{Mode, TABLE};
 use annulet_resp::Version;
-use harness::{Harness, both_versions};
+
+use crate::harness::{Harness, both_versions};
 
 #[test]
 fn hello_answers_in_the_version_it_chooses() {

@@ -1,8 +1,6 @@
 //! Commands on sorted sets, beyond the transcripts in their docs.
 
-mod harness;
-
-use harness::{Harness, words};
+use crate::harness::{Harness, words};
 
 fn shown(server: &mut Harness, line: &str) -> String {
     words::shown(&server.run(line)).replace('\n', " ")

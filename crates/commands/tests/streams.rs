@@ -1,9 +1,8 @@
 //! Commands on streams, beyond the transcripts in their docs.
 
-mod harness;
-
 use annulet_resp::Version;
-use harness::{Harness, words};
+
+use crate::harness::{Harness, words};
 
 fn shown(server: &mut Harness, line: &str) -> String {
     words::shown(&server.run(line)).replace('\n', " ")

@@ -1,8 +1,6 @@
 //! Commands on string values: replies to the byte, and the order in which errors are found.
 
-mod harness;
-
-use harness::{Harness, both_versions};
+use crate::harness::{Harness, both_versions};
 
 /// Runs each line on one server and compares its reply.
 fn check(server: &mut Harness, lines: &[(&str, &str)]) {

@@ -1,12 +1,10 @@
 //! The transcripts in the commands' docs, run as they stand there: `//! > command`, then the reply as `redis-cli` shows
 //! it. Each file starts with an empty server.
 
-mod harness;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use harness::{Harness, words};
+use crate::harness::{Harness, words};
 
 #[test]
 fn every_transcript_in_the_docs_is_true() {

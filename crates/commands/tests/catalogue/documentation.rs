@@ -2,7 +2,7 @@
 
 use annulet_commands::{Spec, TABLE, unsupported_reason};
 
-use crate::reference::Facts;
+use super::reference::Facts;
 
 const HEAD: &str = "\
 # Commands

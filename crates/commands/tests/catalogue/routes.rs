@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use annulet_commands::{Run, TABLE};
 
+use super::reference::Facts;
 use crate::harness::Harness;
-use crate::reference::Facts;
 
 const HEAD: &str = "\
 //! Every command of Redis 7.2 and every other one of annulet, sorted by name. Written by the tests of `annulet-commands`

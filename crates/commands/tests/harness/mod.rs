@@ -1,7 +1,5 @@
 //! A server without sockets: runs command lines against a keyspace as a DataNode would, at a time the test decides.
 
-#![allow(dead_code, reason = "each test file uses a part of it")]
-
 pub(crate) mod words;
 
 use annulet_commands::{

@@ -1,10 +1,9 @@
 //! Runs commands of every type on a slot while it is copied: the target must end with the same keys.
 
-mod harness;
-
 use annulet_ring::Slot;
 use annulet_store::{ClockShift, ExportProgress};
-use harness::Harness;
+
+use crate::harness::Harness;
 use proptest::prelude::*;
 
 const KEYS: usize = 3;

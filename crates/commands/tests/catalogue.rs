@@ -2,9 +2,6 @@
 //! client library reads. A test that finds one of these files out of date writes it anew and fails; run it again, and
 //! commit the file.
 
-#[path = "../harness/mod.rs"]
-mod harness;
-
 mod documentation;
 mod reference;
 mod routes;
@@ -13,7 +10,8 @@ use std::fs;
 use std::path::Path;
 
 use annulet_commands::TABLE;
-use harness::Harness;
+
+use crate::harness::Harness;
 use reference::Facts;
 
 #[test]

@@ -1,0 +1,18 @@
+//! The tests of the commands, in one binary because each binary takes time to link. A new file needs its line here.
+
+mod catalogue;
+mod cluster;
+mod costs;
+mod events;
+mod harness;
+mod hashes;
+mod keys;
+mod migration;
+mod payloads;
+mod scan;
+mod scripts;
+mod sessions;
+mod sorted_sets;
+mod streams;
+mod strings;
+mod transcripts;
