@@ -2,11 +2,9 @@
 //!
 //! Everything is exact and then rounded once, half to even: reading a decimal, adding, and writing 17 decimals.
 
-mod big;
-
 use std::fmt;
 
-use big::Big;
+use num_bigint::BigUint;
 
 /// A number of 64 significant bits, or an infinity of either sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,21 +156,25 @@ fn decimal(negative: bool, text: &[u8]) -> Option<Extended> {
     }
     // Not beyond some thousands, as the text is short.
     let power = power as i32;
-    let mut number = Big::from_decimal(digits);
+    let mut number = BigUint::parse_bytes(digits, 10)?;
     let (shift, inexact) = match power {
         0.. => {
-            number.multiply_by_power(10, power as u32);
+            number *= BigUint::from(10_u8).pow(power as u32);
             (0, false)
         }
         // Divided by a power of five; the rest of the ten goes into the exponent.
         _ => {
             let divisor_bits = power.unsigned_abs() * 7 / 3 + 1;
             let shift = divisor_bits + u64::BITS + 8;
-            number.shift_left(shift);
-            (power - shift as i32, number.divide_by_power(5, power.unsigned_abs()))
+            let (dividend, divisor) =
+                (number << shift, BigUint::from(5_u8).pow(power.unsigned_abs()));
+            number = &dividend / &divisor;
+            (power - shift as i32, &number * divisor != dividend)
         }
     };
-    let (bits, cut, lost) = number.first_bits();
+    let cut = number.bits().saturating_sub(u128::BITS.into());
+    let lost = number.trailing_zeros().is_some_and(|zeros| zeros < cut);
+    let bits = u128::try_from(number >> cut).ok()?;
     round_nonzero(negative, bits, shift + cut as i32, inexact || lost)
 }
 
@@ -241,11 +243,7 @@ impl fmt::Display for Extended {
             return f.write_str("inf");
         };
         let (whole, fraction) = match exponent {
-            0.. => {
-                let mut number = Big::from(mantissa);
-                number.shift_left(exponent as u32);
-                (number.to_string(), 0)
-            }
+            0.. => ((BigUint::from(mantissa) << exponent).to_string(), 0),
             _ => {
                 let scaled =
                     nearest(u128::from(mantissa) * 10_u128.pow(DECIMALS), exponent.unsigned_abs());
