@@ -29,7 +29,7 @@ impl ArgList for Args<'_> {
 
 /// Where the keys of a command are among its arguments. Argument 0 is the name.
 ///
-/// The row's [`Flags`] say what is done to the keys, unless a variant says otherwise.
+/// The command's [`Flags`] say what is done to the keys, unless a variant says otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keys {
     /// No keys: PING.
@@ -50,7 +50,7 @@ pub enum Keys {
     /// The argument at this position says how many keys follow it: ZUNION and LMPOP (1), EVAL and BLMPOP (2).
     Counted(u8),
     /// The result goes to the key at this position, all arguments after it are keys that are read: SINTERSTORE (1),
-    /// BITOP (2). The row's flags concern the result.
+    /// BITOP (2). The command's flags concern the result.
     Into(u8),
     /// No keys. COMMAND INFO shows the channels from position 1 on, which decide the slot in Redis Cluster: SPUBLISH, and
     /// SSUBSCRIBE with `many` of them.
@@ -59,17 +59,17 @@ pub enum Keys {
         many: bool,
     },
     /// The result goes to the key at position 1, the argument at position 2 says how many keys follow that are read:
-    /// ZUNIONSTORE. The row's flags concern the result.
+    /// ZUNIONSTORE. The command's flags concern the result.
     IntoCounted,
-    /// The first half of the arguments after the option STREAMS: XREAD (1), XREADGROUP (4). COMMAND INFO says that it stands at
-    /// this position or behind it. The keys are read, whatever the row's flags are.
+    /// The first half of the arguments after the option STREAMS: XREAD (1), XREADGROUP (4). COMMAND INFO says that it is at
+    /// this position or after it. The keys are read, whatever the command's flags are.
     Streams(u8),
-    /// The key at position 1 is read: SORT_RO. With `stores`, the row's flags concern the key after the option STORE: SORT.
+    /// The key at position 1 is read: SORT_RO. With `stores`, the command's flags concern the key after the option STORE: SORT.
     Sort {
         /// Whether there is an option STORE.
         stores: bool,
     },
-    /// The key at position 1 is read. The row's flags concern the keys after the options STORE and STOREDIST, which are
+    /// The key at position 1 is read. The command's flags concern the keys after the options STORE and STOREDIST, which are
     /// searched from this position on: GEORADIUS (6), GEORADIUSBYMEMBER (5).
     Radius(u8),
 }

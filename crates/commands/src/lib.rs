@@ -1,4 +1,4 @@
-//! What a command means: one file, one command, one row of the table. Pure core, synchronous.
+//! The Redis commands and their table. Synchronous, without I/O.
 //!
 //! Callers take three steps. [`resolve`] turns the arguments of a request into a [`Spec`] (the row), or into the error that
 //! Redis would answer. [`Spec::run`] says what the row needs: the session, the slots of its keys, or every slot of the cluster.
@@ -9,7 +9,7 @@
 //!
 //! Nothing in here opens a socket, reads a clock or draws a random number: they come in as arguments.
 
-// The transcripts in the files' docs read as redis-cli shows them: `>` stands before each command.
+// The transcripts in the files' docs read as redis-cli shows them: `>` is before each command.
 #![allow(clippy::doc_lazy_continuation)]
 
 mod api;

@@ -88,8 +88,9 @@ fn commands_on_few_but_long_values_are_offloaded() {
     server.run("RPUSH k a a a a a a a a a");
     server.run_words(["SADD", "s", &"x".repeat(1_000_000)]);
     server.run("SET short text");
-    let slow = "SORT k BY {k}* ALPHA; SORT k ALPHA GET {k}* STORE k; SRANDMEMBER s -9; SUNION s s s s s s s s s; LCS {k}a short";
-    check(&mut server, slow, "SORT k ALPHA; SMEMBERS s; LCS short short");
+    let slow =
+        "SORT k ALPHA GET {k}* STORE k; SRANDMEMBER s -9; SUNION s s s s s s s s s; LCS {k}a short";
+    check(&mut server, slow, "SORT k BY {k}* ALPHA; SMEMBERS s; LCS short short");
 }
 
 #[test]

@@ -307,7 +307,7 @@ impl<'a> Context<'a> {
     }
 
     /// Opens a hash, list, set, sorted set or stream for changes, an empty one when there is no such key. Changes are recorded
-    /// for nodes that copy the slot, and a key that is left without members is removed.
+    /// for slot migration, and a key that is left without members is removed.
     ///
     /// # Errors
     /// When the key holds something else.

@@ -1,4 +1,4 @@
-//! The number of a logical database, as it is typed.
+//! The number of a logical database, as it is given.
 
 use annulet_resp::{Error, parse_integer};
 use annulet_store::Db;
@@ -18,11 +18,8 @@ pub(crate) fn parse(word: &[u8], selected: Db) -> Result<Db, Error> {
 }
 
 /// Refuses a command on keys of two unsharded databases in a transaction or a script, for which only one of them is locked.
-pub(crate) fn check_within_reach(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Result<(), Error> {
-    match cx.in_db(other, |cx| cx.holds(key)) {
-        true => Ok(()),
-        false => Err(cross_database_error()),
-    }
+pub(crate) fn check_locked(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Result<(), Error> {
+    if cx.in_db(other, |cx| cx.holds(key)) { Ok(()) } else { Err(cross_database_error()) }
 }
 
 /// Refuses FLUSHALL on an unsharded database in a transaction or a script, for which the other databases are not locked: they

@@ -39,7 +39,7 @@ pub struct EventCollector {
 }
 
 /// All changes of one key by one command.
-struct Changed<'a> {
+struct ChangedKey<'a> {
     db: Db,
     key: &'a [u8],
     /// The key did not exist before.
@@ -89,7 +89,7 @@ impl EventCollector {
                 self.add(EventClass::Miss, db, "keymiss", &key);
             }
         }
-        let mut changed: Vec<Changed<'_>> = Vec::new();
+        let mut changed: Vec<ChangedKey<'_>> = Vec::new();
         for (change, exists) in &changes {
             if self.add_if_expired(change) {
                 continue;
@@ -100,7 +100,7 @@ impl EventCollector {
                 Some(known) => known.is_removed = is_removed,
                 None => {
                     let is_new = *kind == ChangeKind::Created;
-                    changed.push(Changed { db: *db, key, is_new, is_removed, exists: *exists });
+                    changed.push(ChangedKey { db: *db, key, is_new, is_removed, exists: *exists });
                 }
             }
         }

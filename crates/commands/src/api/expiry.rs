@@ -30,7 +30,7 @@ impl From<Option<UnixMillis>> for Expiry {
 
 /// The unit and the start of a deadline on the command line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Deadline {
+pub(crate) enum ExpiryFormat {
     /// Seconds from now: `EX`, `EXPIRE`.
     InSeconds,
     /// Milliseconds from now: `PX`, `PEXPIRE`.
@@ -41,7 +41,7 @@ pub(crate) enum Deadline {
     AtMillis,
 }
 
-impl Deadline {
+impl ExpiryFormat {
     /// Returns the kind that an option of `SET` stands for.
     pub(crate) fn from_option(option: &[u8]) -> Option<Self> {
         let options: [(&[u8], Self); 4] = [

@@ -2,17 +2,17 @@
 
 use annulet_catalogue::{Flags, Keys};
 
-/// One way to find keys: where to begin, how to go on, and what the command does to the keys found.
+/// One way to find keys: where to begin, how to continue, and what the command does to the keys found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct KeySearch {
+pub(crate) struct KeySpec {
     pub(crate) access: Flags,
-    pub(crate) begin: Begin,
-    pub(crate) find: Find,
+    pub(crate) begin: BeginSearch,
+    pub(crate) find: FindKeys,
 }
 
 /// Where the search for keys begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Begin {
+pub(crate) enum BeginSearch {
     /// At this position in the request.
     Index(u8),
     /// After this keyword, which is searched from a position on.
@@ -23,7 +23,7 @@ pub(crate) enum Begin {
 
 /// Which arguments are keys, from where the search has begun.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Find {
+pub(crate) enum FindKeys {
     /// Arguments at equal distances.
     Range {
         /// The last key, counted from the first one, or from the end of the request when negative.
@@ -39,12 +39,12 @@ pub(crate) enum Find {
     Unknown,
 }
 
-impl KeySearch {
+impl KeySpec {
     /// Returns the position of the first key, of the last (negative: from the end), and their distance, unless the arguments
     /// decide.
     pub(crate) fn range(&self) -> Option<(i64, i64, i64)> {
         match (self.begin, self.find) {
-            (Begin::Index(first), Find::Range { last, step, .. }) => {
+            (BeginSearch::Index(first), FindKeys::Range { last, step, .. }) => {
                 let (first, last) = (i64::from(first), i64::from(last));
                 Some((first, if last < 0 { last } else { first + last }, step.into()))
             }
@@ -56,26 +56,27 @@ impl KeySearch {
 /// The flags of keys that a command only reads.
 const READ: Flags = Flags::READ.and(Flags::ACCESS);
 
-const UNKNOWN: KeySearch = KeySearch { access: READ, begin: Begin::Unknown, find: Find::Unknown };
+const UNKNOWN: KeySpec =
+    KeySpec { access: READ, begin: BeginSearch::Unknown, find: FindKeys::Unknown };
 
-impl KeySearch {
-    /// Returns all ways to find keys, in the order of COMMAND INFO; `flags` are those of the command's row.
+impl KeySpec {
+    /// Returns all ways to find keys, in the order of COMMAND INFO; `flags` are those of the command.
     pub(crate) fn all(keys: Keys, flags: Flags) -> Vec<Self> {
-        let range = |access, first, last, step| KeySearch {
+        let range = |access, first, last, step| KeySpec {
             access,
-            begin: Begin::Index(first),
-            find: Find::Range { last, step, limit: 0 },
+            begin: BeginSearch::Index(first),
+            find: FindKeys::Range { last, step, limit: 0 },
         };
         let one = |access, position| range(access, position, 0, 1);
-        let counted = |access, position| KeySearch {
+        let counted = |access, position| KeySpec {
             access,
-            begin: Begin::Index(position),
-            find: Find::Counted,
+            begin: BeginSearch::Index(position),
+            find: FindKeys::Counted,
         };
-        let option = |word, from| KeySearch {
+        let option = |word, from| KeySpec {
             access: flags,
-            begin: Begin::Keyword(word, from),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
+            begin: BeginSearch::Keyword(word, from),
+            find: FindKeys::Range { last: 0, step: 1, limit: 0 },
         };
         match keys {
             Keys::None => vec![],
@@ -89,14 +90,14 @@ impl KeySearch {
             Keys::Channels { many: true } => vec![range(Flags::NOT_KEY, 1, -1, 1)],
             Keys::Into(position) => vec![one(flags, position), range(READ, position + 1, -1, 1)],
             Keys::IntoCounted => vec![one(flags, 1), counted(READ, 2)],
-            Keys::Streams(from) => vec![KeySearch {
+            Keys::Streams(from) => vec![KeySpec {
                 access: READ,
-                begin: Begin::Keyword("STREAMS", from),
-                find: Find::Range { last: -1, step: 1, limit: 2 },
+                begin: BeginSearch::Keyword("STREAMS", from),
+                find: FindKeys::Range { last: -1, step: 1, limit: 2 },
             }],
             Keys::Sort { stores: false } => vec![one(READ, 1), UNKNOWN],
             Keys::Sort { stores: true } => {
-                vec![one(READ, 1), UNKNOWN, KeySearch { access: flags, ..UNKNOWN }]
+                vec![one(READ, 1), UNKNOWN, KeySpec { access: flags, ..UNKNOWN }]
             }
             Keys::Radius(from) => {
                 vec![one(READ, 1), option("STORE", from), option("STOREDIST", from)]
@@ -104,7 +105,7 @@ impl KeySearch {
         }
     }
 
-    /// Returns the flags of the key with this index among all keys of a request; `flags` are those of the command's row.
+    /// Returns the flags of the key with this index among all keys of a request; `flags` are those of the command.
     pub(crate) fn access(keys: Keys, flags: Flags, index: usize) -> Flags {
         match keys {
             Keys::Two(first, _) if index == 0 => first,

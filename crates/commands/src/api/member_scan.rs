@@ -53,7 +53,7 @@ impl<'a> MemberScan<'a> {
     }
 
     /// Counts a member; returns whether it is to be shown. `value_len` is the length of the value shown with it.
-    pub(crate) fn sees(&mut self, member: &[u8], value_len: usize) -> bool {
+    pub(crate) fn visit(&mut self, member: &[u8], value_len: usize) -> bool {
         self.members_left = self.members_left.saturating_sub(1);
         let is_shown = self.pattern.as_ref().is_none_or(|pattern| pattern.matches(member));
         let bytes = member.len() + if is_shown && !self.no_values { value_len } else { 0 };

@@ -16,7 +16,7 @@ const CANDIDATES_KEPT_BYTES_MAX: usize = 64 * 1024;
 pub struct PartialResult {
     /// The sum of the counts of all slots.
     pub count: i64,
-    /// Entries taken out of the store. The caller drops them outside every lock; they do not travel.
+    /// Entries taken out of the store. The caller drops them outside every lock; they are not sent to peers.
     pub garbage: Vec<Detached>,
     items: Vec<u8>,
     items_len: usize,
@@ -62,7 +62,9 @@ impl PartialResult {
     pub fn compare(&mut self, pattern: &Glob<'_>, mut bytes: usize) -> bool {
         while let Some((key, _)) = split_item(&self.candidates[self.compared_bytes..]) {
             let cost = LENGTH_BYTES + key.len();
-            let Some(matches) = pattern.go_on(&mut self.matching, key, bytes) else { return false };
+            let Some(matches) = pattern.resume(&mut self.matching, key, bytes) else {
+                return false;
+            };
             if matches {
                 write_item(&mut self.items, key);
                 self.items_len += 1;

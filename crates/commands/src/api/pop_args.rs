@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use annulet_resp::{Args, Error, parse_integer};
 
-use crate::util::long_double::Extended;
+use crate::util::long_double::LongDouble;
 
 /// Longest timeout, in milliseconds: with the time of today added, it still is a 64-bit number.
 const MILLIS_MAX: f64 = 9.2e18;
@@ -45,9 +45,10 @@ impl<S> PopArgs<S> {
             }
             _ => return Err(Error::Syntax),
         };
-        match args.len() > side_at + 3 {
-            true => Err(Error::Syntax),
-            false => Ok(Self { keys: at + 1..side_at, side, count }),
+        if args.len() > side_at + 3 {
+            Err(Error::Syntax)
+        } else {
+            Ok(Self { keys: at + 1..side_at, side, count })
         }
     }
 }
@@ -55,7 +56,7 @@ impl<S> PopArgs<S> {
 /// Reads a timeout: seconds with fractions. Returns milliseconds.
 pub(crate) fn timeout(word: &[u8]) -> Result<Option<u64>, Error> {
     let other = |text: &str| Error::Other(text.to_owned());
-    let seconds = Extended::parse(word)
+    let seconds = LongDouble::parse(word)
         .ok_or_else(|| other("ERR timeout is not a float or out of range"))?
         .to_double();
     let millis = (seconds * 1000.0).ceil();

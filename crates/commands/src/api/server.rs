@@ -63,8 +63,8 @@ pub trait Server {
     /// Returns all latency events.
     fn latency_events(&self) -> Vec<LatencyEvent>;
 
-    /// Removes the latency events for whose names `is_meant` returns true; returns their number.
-    fn reset_latency_events(&self, is_meant: &dyn Fn(&str) -> bool) -> usize;
+    /// Removes the latency events for whose names `is_selected` returns true; returns their number.
+    fn reset_latency_events(&self, is_selected: &dyn Fn(&str) -> bool) -> usize;
 
     /// Returns the latency histogram of each command that was called.
     fn latency_histograms(&self) -> Vec<LatencyHistogram>;
@@ -86,7 +86,7 @@ pub enum Mode {
     Standalone,
     /// A node of a cluster; keys of other nodes are answered with MOVED.
     Cluster,
-    /// One server. Each database lies on one node, so that a command may use any keys together.
+    /// One server. Each database is on one node, so that a command may use any keys together.
     Unsharded,
 }
 
@@ -146,7 +146,7 @@ pub struct ClientSnapshot {
     pub no_touch: bool,
     /// Whether the connection waits in a blocking command.
     pub is_blocked: bool,
-    /// The row of the last command.
+    /// The name of the last command.
     pub command: &'static str,
     /// The client library.
     pub lib_name: Vec<u8>,
@@ -178,7 +178,7 @@ pub struct ClusterMember {
     pub slots: SlotSet,
     /// The highest epoch of the node's slots.
     pub epoch: u64,
-    /// Whether the row is this node.
+    /// Whether the member is this node.
     pub myself: bool,
 }
 

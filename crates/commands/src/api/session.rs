@@ -22,7 +22,7 @@ pub struct Session {
     /// The version of the client library, as set by `CLIENT SETINFO LIB-VER`.
     pub lib_version: Vec<u8>,
     /// Which requests are answered, as set by `CLIENT REPLY`.
-    pub(crate) replies: Replies,
+    pub(crate) replies: ReplyMode,
     /// Whether the connection is kept when others are closed to free memory, as set by `CLIENT NO-EVICT`.
     pub no_evict: bool,
     /// Whether keys that the connection reads are not marked as used, as set by `CLIENT NO-TOUCH`.
@@ -49,7 +49,7 @@ pub struct Session {
     pub connected_at_micros: u64,
     /// When the last request came in, in microseconds since the epoch.
     pub active_at_micros: u64,
-    /// The row of the last command, for `CLIENT LIST`; the DataNode keeps it up to date.
+    /// The name of the last command, for `CLIENT LIST`; the DataNode keeps it up to date.
     pub command: &'static str,
 }
 
@@ -63,7 +63,7 @@ impl Session {
             name: Vec::new(),
             lib_name: Vec::new(),
             lib_version: Vec::new(),
-            replies: Replies::All,
+            replies: ReplyMode::All,
             no_evict: false,
             no_touch: false,
             authenticated: true,
@@ -85,7 +85,7 @@ impl Session {
         self.db = self.db.sibling(0).unwrap_or_default();
         self.version = Version::default();
         self.name = Vec::new();
-        self.replies = Replies::All;
+        self.replies = ReplyMode::All;
         self.no_evict = false;
         self.no_touch = false;
     }
@@ -102,21 +102,21 @@ impl Session {
 
     /// Returns whether the client wants all replies.
     pub fn wants_every_reply(&self) -> bool {
-        self.replies == Replies::All
+        self.replies == ReplyMode::All
     }
 
     /// Returns whether the client wants the reply to the current request. Call it exactly once for every request, even if it
     /// failed.
     pub fn wants_reply(&mut self) -> bool {
         match self.replies {
-            Replies::All => true,
-            Replies::None => false,
-            Replies::SkipNext => {
-                self.replies = Replies::SkipThis;
+            ReplyMode::All => true,
+            ReplyMode::None => false,
+            ReplyMode::SkipNext => {
+                self.replies = ReplyMode::SkipThis;
                 false
             }
-            Replies::SkipThis => {
-                self.replies = Replies::All;
+            ReplyMode::SkipThis => {
+                self.replies = ReplyMode::All;
                 false
             }
         }
@@ -148,7 +148,7 @@ impl Session {
 
 /// Which requests of a connection are answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Replies {
+pub(crate) enum ReplyMode {
     /// Every request is answered.
     All,
     /// No request is answered.

@@ -10,7 +10,7 @@ use crate::api::partial_result::PartialResult;
 use crate::api::session::SessionContext;
 use crate::util::glob::Glob;
 
-/// The row of one command. Routing, arity checks, `COMMAND` and the documentation read it.
+/// The description of one command. Routing, arity checks, `COMMAND` and the documentation read it.
 #[derive(Clone, Copy)]
 pub struct Spec {
     /// Lower case; a subcommand is called `container|subcommand`.
@@ -41,7 +41,7 @@ pub type SessionRun = fn(&mut SessionContext<'_>, Args<'_>, &mut Reply<'_>) -> O
 pub type KeysRun = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Outcome;
 
 /// Runs a command on a part of one slot, no longer than other commands, and adds to the result. Returns where the next call on
-/// the slot goes on, which is not 0, or `None` at the end of the slot. The slot is unlocked between calls.
+/// the slot continues, which is not 0, or `None` at the end of the slot. The slot is unlocked between calls.
 pub type SlotRun = fn(&mut SlotContext<'_>, Args<'_>, &mut PartialResult) -> Option<u64>;
 
 /// Checks the arguments of a command before it runs; returns its pattern, if it has one, with which the DataNode compares
@@ -206,10 +206,7 @@ impl Spec {
 
     /// Refuses a request with the wrong number of arguments; `args_len` counts the name.
     pub fn check_arity(&self, args_len: usize) -> Outcome {
-        match self.arity.accepts(args_len) {
-            true => Ok(()),
-            false => Err(self.wrong_arity()),
-        }
+        if self.arity.accepts(args_len) { Ok(()) } else { Err(self.wrong_arity()) }
     }
 
     /// Returns the error for a request with the wrong number of arguments.

@@ -2,7 +2,7 @@
 //!
 //! A family of commands lists its own rows, in any order; the table is put together from them when it is compiled.
 
-mod order;
+mod const_sort;
 mod unsupported;
 
 use annulet_catalogue::{Flags, NameIndex, buckets};
@@ -35,13 +35,13 @@ const FAMILIES: &[&[&Spec]] = &[
     transactions::ROWS,
 ];
 
-const ROWS: [&Spec; order::count(FAMILIES)] = order::sorted(FAMILIES);
+const ROWS: [&Spec; const_sort::count(FAMILIES)] = const_sort::sorted(FAMILIES);
 
 /// The rows side by side, so that the address of a row tells its number.
-static SPECS: [Spec; ROWS.len()] = order::copied(&ROWS);
+static SPECS: [Spec; ROWS.len()] = const_sort::copied(&ROWS);
 
 /// Every command, sorted by name. Duplicate names are found at compile time.
-pub static TABLE: &[&Spec] = &order::references(&SPECS);
+pub static TABLE: &[&Spec] = &const_sort::references(&SPECS);
 
 /// Returns the index of a command in [`TABLE`], for statistics about each command. A command that only nodes send counts as the
 /// one that it is a part of.
@@ -50,12 +50,12 @@ pub fn number(spec: &Spec) -> usize {
     let distance = std::ptr::from_ref(spec).addr().wrapping_sub(SPECS.as_ptr().addr());
     match distance / size_of::<Spec>() {
         place if place < SPECS.len() => place,
-        _ => number_of_whole(spec),
+        _ => number_of_internal(spec),
     }
 }
 
 #[cold]
-fn number_of_whole(spec: &Spec) -> usize {
+fn number_of_internal(spec: &Spec) -> usize {
     let whole: &[u8] = match spec.name {
         "*watch" => b"watch",
         "*unwatch" => b"unwatch",
@@ -66,8 +66,8 @@ fn number_of_whole(spec: &Spec) -> usize {
     NAMES.position(whole).unwrap_or_default()
 }
 
-static NAMES: NameIndex<{ ROWS.len() }, { buckets(&order::names(&ROWS)) }> =
-    NameIndex::new(order::names(&ROWS));
+static NAMES: NameIndex<{ ROWS.len() }, { buckets(&const_sort::names(&ROWS)) }> =
+    NameIndex::new(const_sort::names(&ROWS));
 
 /// Returns the row of the command in a request, or of the subcommand of a container such as `CLIENT`. An unknown name or a
 /// wrong number of arguments is the error to be answered.

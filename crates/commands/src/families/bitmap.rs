@@ -13,7 +13,7 @@ use annulet_resp::{Error, parse_integer};
 
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &bitcount::SPEC,
     &bitfield::BITFIELD,

@@ -29,7 +29,7 @@ use crate::api::container;
 use crate::api::prelude::*;
 use crate::api::server::Mode;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &asking::SPEC,
     &SPEC,

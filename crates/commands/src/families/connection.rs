@@ -12,7 +12,7 @@ pub(crate) mod wait;
 
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &auth::SPEC,
     &client::SPEC,

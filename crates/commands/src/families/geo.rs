@@ -1,21 +1,21 @@
-//! Commands on places on a map. They are members of sorted sets, whose scores are the places.
+//! Commands on points on a map. They are members of sorted sets, whose scores are the points.
 
 mod area;
 pub(crate) mod geoadd;
 pub(crate) mod geodist;
 pub(crate) mod geohash;
 pub(crate) mod geopos;
-mod place;
+mod point;
 mod query;
 pub(crate) mod radius;
 pub(crate) mod search;
 
 use annulet_resp::{Error, Reply};
 
-use self::place::Place;
+use self::point::GeoPoint;
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &geoadd::SPEC,
     &geodist::SPEC,
@@ -43,15 +43,15 @@ fn parse_unit(word: &[u8]) -> Result<f64, Error> {
     }
 }
 
-/// Writes a distance, with four digits behind the point.
+/// Writes a distance, with four digits after the point.
 fn write_distance(distance: f64, reply: &mut Reply<'_>) {
     reply.bulk(format!("{distance:.4}").as_bytes());
 }
 
 /// Writes longitude and latitude.
-fn write_place(place: Place, reply: &mut Reply<'_>) {
+fn write_point(point: GeoPoint, reply: &mut Reply<'_>) {
     reply.array(2);
-    for degrees in [place.longitude, place.latitude] {
+    for degrees in [point.longitude, point.latitude] {
         let text = format!("{degrees:.17}");
         reply.double_text(text.trim_end_matches('0').trim_end_matches('.'));
     }

@@ -17,7 +17,7 @@ mod httl;
 
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &hdel::SPEC,
     &hexpire::HEXPIRE,

@@ -12,5 +12,5 @@ mod sparse;
 
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[&pfadd::SPEC, &pfcount::SPEC, &pfmerge::SPEC];

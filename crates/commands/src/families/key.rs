@@ -30,7 +30,7 @@ pub(crate) mod unlink;
 
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &copy::SPEC,
     &del::SPEC,

@@ -1,10 +1,10 @@
 //! Commands on lists.
 
-mod change;
+mod edit;
 mod ends;
-mod first;
+mod lmove;
 mod lpos;
-mod moving;
+mod mpop;
 mod pop;
 mod push;
 mod read;
@@ -13,21 +13,21 @@ use std::ops::Range;
 
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
-    &change::LINSERT,
-    &change::LREM,
-    &change::LSET,
-    &change::LTRIM,
-    &first::BLMPOP,
-    &first::BLPOP,
-    &first::BRPOP,
-    &first::LMPOP,
+    &edit::LINSERT,
+    &edit::LREM,
+    &edit::LSET,
+    &edit::LTRIM,
+    &mpop::BLMPOP,
+    &mpop::BLPOP,
+    &mpop::BRPOP,
+    &mpop::LMPOP,
     &lpos::SPEC,
-    &moving::BLMOVE,
-    &moving::BRPOPLPUSH,
-    &moving::LMOVE,
-    &moving::RPOPLPUSH,
+    &lmove::BLMOVE,
+    &lmove::BRPOPLPUSH,
+    &lmove::LMOVE,
+    &lmove::RPOPLPUSH,
     &pop::LPOP,
     &pop::RPOP,
     &push::LPUSH,
@@ -46,7 +46,7 @@ fn position(index: i64, len: usize) -> Option<usize> {
 }
 
 /// Returns the positions from one index to another that the list has.
-pub(crate) fn range((start, stop): (i64, i64), len: usize) -> Range<usize> {
+pub(crate) fn range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let from_end = |index: i64| if index < 0 { index.saturating_add(len as i64) } else { index };
     let start = usize::try_from(from_end(start).max(0)).unwrap_or(usize::MAX).min(len);
     let end = usize::try_from(from_end(stop).saturating_add(1)).unwrap_or(0).min(len);

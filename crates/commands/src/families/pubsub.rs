@@ -138,7 +138,7 @@ const HELP: Spec = Spec {
     ..crate::api::container::HELP
 };
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &SUBSCRIBE,
     &PSUBSCRIBE,

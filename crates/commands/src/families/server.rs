@@ -15,7 +15,7 @@ pub(crate) mod time;
 
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &acl::SPEC,
     &acl::cat::SPEC,

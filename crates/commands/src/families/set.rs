@@ -1,8 +1,8 @@
 //! Commands on sets.
 
-mod combine;
 mod members;
 mod random;
+mod set_operations;
 mod smove;
 
 use std::collections::BTreeMap;
@@ -12,15 +12,15 @@ use annulet_resp::Error;
 
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
-    &combine::SDIFF,
-    &combine::SDIFFSTORE,
-    &combine::SINTER,
-    &combine::SINTERCARD,
-    &combine::SINTERSTORE,
-    &combine::SUNION,
-    &combine::SUNIONSTORE,
+    &set_operations::SDIFF,
+    &set_operations::SDIFFSTORE,
+    &set_operations::SINTER,
+    &set_operations::SINTERCARD,
+    &set_operations::SINTERSTORE,
+    &set_operations::SUNION,
+    &set_operations::SUNIONSTORE,
     &members::SADD,
     &members::SCARD,
     &members::SISMEMBER,

@@ -2,12 +2,12 @@
 
 pub(crate) mod add;
 mod bounds;
-mod combine;
 mod count;
 mod members;
 mod pop;
 mod random;
 mod range;
+mod set_operations;
 mod zscan;
 
 use annulet_resp::{Error, Reply, Version};
@@ -15,17 +15,17 @@ use annulet_resp::{Error, Reply, Version};
 use crate::api::spec::Spec;
 use crate::util::double;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &add::ZADD,
     &add::ZINCRBY,
-    &combine::ZDIFF,
-    &combine::ZDIFFSTORE,
-    &combine::ZINTER,
-    &combine::ZINTERCARD,
-    &combine::ZINTERSTORE,
-    &combine::ZUNION,
-    &combine::ZUNIONSTORE,
+    &set_operations::ZDIFF,
+    &set_operations::ZDIFFSTORE,
+    &set_operations::ZINTER,
+    &set_operations::ZINTERCARD,
+    &set_operations::ZINTERSTORE,
+    &set_operations::ZUNION,
+    &set_operations::ZUNIONSTORE,
     &count::ZCOUNT,
     &count::ZLEXCOUNT,
     &count::ZREMRANGEBYLEX,
@@ -59,7 +59,7 @@ fn score(word: &[u8]) -> Result<f64, Error> {
     double::parse(word).ok_or(Error::NotAFloat)
 }
 
-/// Writes members, with their scores if they are wanted: behind each, or in RESP3 as pairs.
+/// Writes members, with their scores if they are wanted: after each, or in RESP3 as pairs.
 fn write_members<'a>(
     len: usize,
     members: impl Iterator<Item = (&'a [u8], f64)>,

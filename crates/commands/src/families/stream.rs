@@ -1,7 +1,7 @@
 //! Commands on streams.
 
 mod ids;
-mod progress;
+mod lag;
 mod replies;
 mod trimming;
 pub(crate) mod xack;
@@ -25,7 +25,7 @@ use crate::api::context::Context;
 use crate::api::events::EventClass;
 use crate::api::spec::Spec;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &xack::SPEC,
     &xadd::SPEC,
@@ -55,7 +55,7 @@ pub(crate) const ROWS: &[&Spec] = &[
 ];
 
 /// Reports the event of a new consumer if the group has none of this name. Must be called before the consumer is made.
-fn report_consumer(cx: &mut Context<'_>, key: &[u8], (group, consumer): (&[u8], &[u8])) {
+fn report_consumer(cx: &mut Context<'_>, key: &[u8], group: &[u8], consumer: &[u8]) {
     if !cx.collects_events() {
         return;
     }

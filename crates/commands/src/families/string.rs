@@ -26,7 +26,7 @@ pub(crate) mod substr;
 
 use crate::api::prelude::*;
 
-/// The rows of these commands, in any order.
+/// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &append::SPEC,
     &decr::SPEC,

@@ -1,6 +1,6 @@
 //! Doubles as C's `strtod` reads them: scores, weights and the ends of ranges.
 
-use crate::util::long_double::Extended;
+use crate::util::long_double::LongDouble;
 
 /// Reads a score: decimal, hexadecimal (`0x1.8p3`) or `inf`, with nothing before or after it.
 ///
@@ -8,7 +8,7 @@ use crate::util::long_double::Extended;
 pub(crate) fn parse(word: &[u8]) -> Option<f64> {
     let number = read(word)?;
     let is_exact = match number {
-        0.0 => word == b"0" || Extended::parse(word).is_some_and(Extended::is_zero),
+        0.0 => word == b"0" || LongDouble::parse(word).is_some_and(LongDouble::is_zero),
         _ => number.is_finite() || !word.iter().any(u8::is_ascii_digit),
     };
     is_exact.then_some(number)
@@ -20,10 +20,7 @@ pub(crate) fn parse(word: &[u8]) -> Option<f64> {
 /// large for a double are infinite, and those that are too small are 0.
 pub(crate) fn parse_bound(word: &[u8]) -> Option<f64> {
     let word = up_to_zero(word);
-    match word.is_empty() {
-        true => Some(0.0),
-        false => read(without_spaces(word)),
-    }
+    if word.is_empty() { Some(0.0) } else { read(without_spaces(word)) }
 }
 
 fn up_to_zero(word: &[u8]) -> &[u8] {
@@ -39,16 +36,13 @@ fn without_spaces(word: &[u8]) -> &[u8] {
 /// Reads a number by which SORT compares: with the freedoms of the end of a range, but not out of range.
 pub(crate) fn parse_weight(word: &[u8]) -> Option<f64> {
     let word = up_to_zero(word);
-    match word.is_empty() {
-        true => Some(0.0),
-        false => parse(without_spaces(word)),
-    }
+    if word.is_empty() { Some(0.0) } else { parse(without_spaces(word)) }
 }
 
 fn read(word: &[u8]) -> Option<f64> {
     let number = match word {
         [b'0', b'x' | b'X', ..] | [b'+' | b'-', b'0', b'x' | b'X', ..] => {
-            Extended::parse(word)?.to_double()
+            LongDouble::parse(word)?.to_double()
         }
         _ => std::str::from_utf8(word).ok()?.parse().ok()?,
     };

@@ -8,7 +8,7 @@ use num_bigint::BigUint;
 
 /// A number of 64 significant bits, or an infinity of either sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Extended {
+pub(crate) enum LongDouble {
     Infinite,
     /// `mantissa` times two to the power of `exponent`, negated when `negative`.
     Finite {
@@ -32,7 +32,7 @@ const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 /// How many decimals are written at most. The scaled mantissa fits 128 bits.
 const DECIMALS: u32 = 17;
 
-impl Extended {
+impl LongDouble {
     pub(crate) const ZERO: Self = Self::Finite { negative: false, mantissa: 0, exponent: 0 };
 
     /// Reads a number as C does: decimal, hexadecimal (`0x1.8p3`) or `inf`, with nothing before or after it. `None` for other
@@ -70,13 +70,14 @@ impl Extended {
 
     /// Returns the sum; `None` when it is infinite or not a number.
     pub(crate) fn add(self, other: Self) -> Option<Self> {
-        let (left, right) = (Aligned::of(self)?, Aligned::of(other)?);
+        let (left, right) = (NormalizedFloat::of(self)?, NormalizedFloat::of(other)?);
         if left.bits == 0 || right.bits == 0 {
             return Some(if left.bits == 0 { other } else { self });
         }
-        let (large, small) = match (left.exponent, left.bits) >= (right.exponent, right.bits) {
-            true => (left, right),
-            false => (right, left),
+        let (large, small) = if (left.exponent, left.bits) >= (right.exponent, right.bits) {
+            (left, right)
+        } else {
+            (right, left)
         };
         let distance = (large.exponent - small.exponent) as u32;
         let shifted = small.bits.checked_shr(distance).unwrap_or(0);
@@ -84,7 +85,7 @@ impl Extended {
         let inexact = shifted.checked_shl(distance).unwrap_or(0) != small.bits;
         let bits = match large.negative == small.negative {
             true => large.bits + shifted,
-            // What was cut off is taken away whole; the rest of it stands for the bits behind the last.
+            // What was cut off is taken away whole; the rest of it stands for the bits after the last.
             false => large.bits - shifted - u128::from(inexact),
         };
         round(large.negative, bits, large.exponent, inexact)
@@ -92,15 +93,15 @@ impl Extended {
 }
 
 /// A number with its first bit in a fixed place, so that exponents can be compared, and room for one carry.
-struct Aligned {
+struct NormalizedFloat {
     negative: bool,
     bits: u128,
     exponent: i32,
 }
 
-impl Aligned {
-    fn of(number: Extended) -> Option<Self> {
-        let Extended::Finite { negative, mantissa, exponent } = number else { return None };
+impl NormalizedFloat {
+    fn of(number: LongDouble) -> Option<Self> {
+        let LongDouble::Finite { negative, mantissa, exponent } = number else { return None };
         let bits = u128::from(mantissa);
         let shift = bits.leading_zeros().saturating_sub(1).min(u128::BITS - 2);
         Some(Self { negative, bits: bits << shift, exponent: exponent - shift as i32 })
@@ -108,8 +109,8 @@ impl Aligned {
 }
 
 /// Returns the number nearest to `bits` times two to the power of `exponent`, half to even. `inexact`: the true number has more
-/// bits behind those, which must be 66 or more then. `None` when the number is too large.
-fn round(negative: bool, bits: u128, exponent: i32, inexact: bool) -> Option<Extended> {
+/// bits after those, which must be 66 or more then. `None` when the number is too large.
+fn round(negative: bool, bits: u128, exponent: i32, inexact: bool) -> Option<LongDouble> {
     let length = (u128::BITS - bits.leading_zeros()) as i32;
     debug_assert!(!inexact || length > MANTISSA_BITS + 1);
     let dropped = (length - MANTISSA_BITS).max(EXPONENT_MIN - exponent).max(0);
@@ -127,17 +128,17 @@ fn round(negative: bool, bits: u128, exponent: i32, inexact: bool) -> Option<Ext
     }
     let magnitude = MANTISSA_BITS - mantissa.leading_zeros() as i32 + exponent;
     let fits = mantissa == 0 || magnitude <= MAGNITUDE_BITS_MAX;
-    fits.then_some(Extended::Finite { negative, mantissa, exponent })
+    fits.then_some(LongDouble::Finite { negative, mantissa, exponent })
 }
 
 /// Rounds like [`round`] a number that is not zero; `None` when the result is zero.
-fn round_nonzero(negative: bool, bits: u128, exponent: i32, inexact: bool) -> Option<Extended> {
+fn round_nonzero(negative: bool, bits: u128, exponent: i32, inexact: bool) -> Option<LongDouble> {
     let number = round(negative, bits, exponent, inexact)?;
-    (!matches!(number, Extended::Finite { mantissa: 0, .. })).then_some(number)
+    (!matches!(number, LongDouble::Finite { mantissa: 0, .. })).then_some(number)
 }
 
 /// `12.5e-3`, without its sign.
-fn decimal(negative: bool, text: &[u8]) -> Option<Extended> {
+fn decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     let (digits, scale, rest) = split_digits(text, u8::is_ascii_digit)?;
     let exponent = match rest {
         [] => 0,
@@ -147,7 +148,7 @@ fn decimal(negative: bool, text: &[u8]) -> Option<Extended> {
     let first = digits.iter().position(|digit| *digit != b'0').unwrap_or(digits.len());
     let digits = &digits[first..];
     if digits.is_empty() {
-        return Some(Extended::Finite { negative, mantissa: 0, exponent: 0 });
+        return Some(LongDouble::Finite { negative, mantissa: 0, exponent: 0 });
     }
     let power = exponent.saturating_sub(scale);
     let magnitude = power.saturating_add(digits.len() as i64);
@@ -179,7 +180,7 @@ fn decimal(negative: bool, text: &[u8]) -> Option<Extended> {
 }
 
 /// `1.8p3`, what follows `0x`. Of digits that do not fit, it only matters whether they are zero.
-fn hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {
+fn hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     let (digits, scale, rest) = split_digits(text, u8::is_ascii_hexdigit)?;
     let exponent = match rest {
         [] => 0,
@@ -197,7 +198,7 @@ fn hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {
         }
     }
     if bits == 0 {
-        return Some(Extended::Finite { negative, mantissa: 0, exponent: 0 });
+        return Some(LongDouble::Finite { negative, mantissa: 0, exponent: 0 });
     }
     let far = i64::from(MAGNITUDE_BITS_MAX) * 4;
     let exponent = exponent.saturating_sub(4 * scale).saturating_add(cut).clamp(-far, far);
@@ -237,7 +238,7 @@ fn signed(text: &[u8]) -> Option<i64> {
 }
 
 /// With 17 decimals at most and no zeros at the end of them; never `-0`.
-impl fmt::Display for Extended {
+impl fmt::Display for LongDouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::Finite { negative, mantissa, exponent } = *self else {
             return f.write_str("inf");

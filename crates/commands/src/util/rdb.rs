@@ -8,17 +8,17 @@
 //! versions since 2.6. The format has no document; the facts are those of Redis's `rdb.c`, `listpack.c`, `ziplist.c` and
 //! `t_stream.c`.
 
-mod limit;
-mod packs;
+mod compact_encodings;
 mod read;
 mod reader;
+mod size_limit;
 mod stream_read;
 mod stream_write;
 mod write;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
-pub(crate) use read::{Restored, read};
+pub(crate) use read::{DecodedValue, read};
 pub(crate) use write::write;
 
 /// Version and checksum at the end of a payload.

@@ -13,7 +13,7 @@ const HEAD: &str = "\
 //! (crates/commands/tests/catalogue): change nothing here.
 
 use crate::keys::Keys;
-use crate::route::{MergePolicy, Route, CommandRoute, TWO, reads, writes};
+use crate::route::{CommandRoute, MergePolicy, Route, TWO, reads, writes};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[CommandRoute] = &[

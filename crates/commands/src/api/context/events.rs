@@ -55,7 +55,7 @@ impl Context<'_> {
 
     /// Says that the edits of the running command have changed nothing, so that they are no events.
     #[inline]
-    pub(crate) fn has_changed_nothing(&mut self) {
+    pub(crate) fn discard_change_events(&mut self) {
         if let Some(events) = &mut self.events {
             for entries in &mut self.locked {
                 events.add_expired(entries.take_changes());

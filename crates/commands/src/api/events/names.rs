@@ -2,19 +2,19 @@
 
 use annulet_resp::Args;
 
-use super::{Changed, EventClass, EventCollector};
+use super::{ChangedKey, EventClass, EventCollector};
 use crate::api::group::Group;
 use crate::api::spec::Spec;
 
 /// The class and the name of an event.
-type Name = (EventClass, &'static str);
+type EventName = (EventClass, &'static str);
 
 /// Adds the events of a command that has made these changes.
 pub(super) fn add(
     events: &mut EventCollector,
     spec: &Spec,
     args: Args<'_>,
-    changed: &[Changed<'_>],
+    changed: &[ChangedKey<'_>],
 ) {
     match (spec.name, changed) {
         // A flush has no events. Readers of a group report new consumers themselves.
@@ -54,8 +54,8 @@ pub(super) fn add(
 }
 
 /// Adds the events of one key: `new` before the given ones if it did not exist, `del` after them if it is gone.
-fn add_change(events: &mut EventCollector, change: &Changed<'_>, names: &[Name]) {
-    let &Changed { db, key, is_new, is_removed, exists } = change;
+fn add_change(events: &mut EventCollector, change: &ChangedKey<'_>, names: &[EventName]) {
+    let &ChangedKey { db, key, is_new, is_removed, exists } = change;
     if is_new {
         events.add(EventClass::New, db, "new", key);
     }
@@ -68,7 +68,7 @@ fn add_change(events: &mut EventCollector, change: &Changed<'_>, names: &[Name])
 }
 
 /// Returns the event of a command that has changed the value of a key.
-fn name(spec: &Spec, args: Args<'_>) -> Name {
+fn name(spec: &Spec, args: Args<'_>) -> EventName {
     let name = match spec.name {
         "setnx" | "setex" | "psetex" | "getset" | "mset" | "msetnx" | "bitop" => "set",
         "incr" | "decr" | "decrby" => "incrby",
@@ -115,7 +115,7 @@ fn name(spec: &Spec, args: Args<'_>) -> Name {
 }
 
 /// Returns the second event of a command that has set a value together with a deadline.
-fn deadline(spec: &Spec, args: Args<'_>) -> Option<Name> {
+fn deadline(spec: &Spec, args: Args<'_>) -> Option<EventName> {
     let has_deadline =
         |from| ["ex", "px", "exat", "pxat"].iter().any(|it| has_option(args, from, it));
     match spec.name {

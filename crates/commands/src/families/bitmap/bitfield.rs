@@ -46,15 +46,15 @@ pub(crate) const BITFIELD_RO: Spec = Spec {
 };
 
 /// One operation on one integer.
-struct Operation {
+struct BitfieldOperation {
     integer: IntegerType,
     /// Position of its first bit.
     offset: usize,
-    action: Action,
+    action: BitfieldAction,
     overflow: Overflow,
 }
 
-enum Action {
+enum BitfieldAction {
     Get,
     Set(i64),
     Increment(i64),
@@ -62,7 +62,7 @@ enum Action {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, operations) = (args.at(1), parse(args)?);
-    let writes = operations.iter().filter(|it| !matches!(it.action, Action::Get));
+    let writes = operations.iter().filter(|it| !matches!(it.action, BitfieldAction::Get));
     let last_bit = writes.map(|it| it.offset + it.integer.bits() - 1).max();
     let length = cx.string(key)?.map_or(0, <[u8]>::len);
     // The string grows even if all operations fail then.
@@ -72,16 +72,16 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     }
     let mut changes = false;
     reply.array(operations.len());
-    for Operation { integer, offset, action, overflow } in operations {
+    for BitfieldOperation { integer, offset, action, overflow } in operations {
         let value = cx.string(key)?.unwrap_or_default();
         let old = integer.read(value, offset);
         let (new, returns_new) = match action {
-            Action::Get => {
+            BitfieldAction::Get => {
                 reply.integer(old);
                 continue;
             }
-            Action::Set(new) => (integer.fit(integer.of_argument(new), overflow), false),
-            Action::Increment(by) => {
+            BitfieldAction::Set(new) => (integer.fit(integer.of_argument(new), overflow), false),
+            BitfieldAction::Increment(by) => {
                 (integer.fit(i128::from(old) + i128::from(by), overflow), true)
             }
         };
@@ -97,14 +97,14 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         }
     }
     if !changes {
-        cx.has_changed_nothing();
+        cx.discard_change_events();
     }
     Ok(())
 }
 
 fn run_read_only(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let operations = parse(args)?;
-    if operations.iter().any(|it| !matches!(it.action, Action::Get)) {
+    if operations.iter().any(|it| !matches!(it.action, BitfieldAction::Get)) {
         return Err(Error::Other("ERR BITFIELD_RO only supports the GET subcommand".to_owned()));
     }
     let value = cx.string(args.at(1))?.unwrap_or_default();
@@ -114,7 +114,7 @@ fn run_read_only(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 }
 
 /// Reads the operations.
-fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
+fn parse(args: Args<'_>) -> Result<Vec<BitfieldOperation>, Error> {
     let (mut operations, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
     while let Some(name) = args.get(at) {
         let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
@@ -142,11 +142,11 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
         };
         let number = || parse_integer(args.at(at + 3)).ok_or(Error::NotAnInteger);
         let action = match () {
-            () if !changes => Action::Get,
-            () if is("set") => Action::Set(number()?),
-            () => Action::Increment(number()?),
+            () if !changes => BitfieldAction::Get,
+            () if is("set") => BitfieldAction::Set(number()?),
+            () => BitfieldAction::Increment(number()?),
         };
-        operations.push(Operation { integer, offset, action, overflow });
+        operations.push(BitfieldOperation { integer, offset, action, overflow });
         at += if changes { 4 } else { 3 };
     }
     Ok(operations)

@@ -32,13 +32,13 @@ const LARGE_BYTES: usize = 64 * 1024;
 
 /// How two strings are combined.
 #[derive(Clone, Copy)]
-enum Operation {
+enum BitOperator {
     And,
     Or,
     Xor,
 }
 
-impl Operation {
+impl BitOperator {
     /// Combines `result` with a string. The shorter one of both counts as filled up with zeros.
     fn apply(self, result: &mut Vec<u8>, value: &[u8]) {
         result.resize(result.len().max(value.len()), 0);
@@ -58,9 +58,9 @@ impl Operation {
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let is = |name: &str| args.at(1).eq_ignore_ascii_case(name.as_bytes());
     let operation = match () {
-        () if is("and") => Some(Operation::And),
-        () if is("or") => Some(Operation::Or),
-        () if is("xor") => Some(Operation::Xor),
+        () if is("and") => Some(BitOperator::And),
+        () if is("or") => Some(BitOperator::Or),
+        () if is("xor") => Some(BitOperator::Xor),
         () if is("not") => None,
         () => return Err(Error::Syntax),
     };

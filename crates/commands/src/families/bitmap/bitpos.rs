@@ -1,7 +1,7 @@
 //! BITPOS key bit [start [end [BYTE | BIT]]]
 //!
 //! The position of the first bit with this value, counted from the beginning of the string; -1 if there is none. `start` and
-//! `end` count bytes, with BIT bits, and from the end if they are negative. Without `end`, zeros are assumed behind the string.
+//! `end` count bytes, with BIT bits, and from the end if they are negative. Without `end`, zeros are assumed after the string.
 //!
 //! > SET ones "\xff\xf0"
 //! OK

@@ -1,6 +1,6 @@
 //! GETBIT key offset
 //!
-//! The value of one bit of a string. Bits behind its end are 0.
+//! The value of one bit of a string. Bits after its end are 0.
 //!
 //! > SET letter a
 //! OK

@@ -41,12 +41,13 @@ impl IntegerType {
         self.bits as usize
     }
 
-    /// Returns the integer at a bit of the string. Bits behind its end are 0.
+    /// Returns the integer at a bit of the string. Bits after its end are 0.
     pub(super) fn read(self, value: &[u8], offset: usize) -> i64 {
         let window = window(value, offset) << (offset % 8);
-        match self.is_signed {
-            true => (window as i128 >> (128 - self.bits)) as i64,
-            false => (window >> (128 - self.bits)) as i64,
+        if self.is_signed {
+            (window as i128 >> (128 - self.bits)) as i64
+        } else {
+            (window >> (128 - self.bits)) as i64
         }
     }
 
@@ -61,10 +62,7 @@ impl IntegerType {
 
     /// Returns the value of an argument. A negative one is a large number for a type without a sign.
     pub(super) fn of_argument(self, number: i64) -> i128 {
-        match self.is_signed {
-            true => number.into(),
-            false => (number as u64).into(),
-        }
+        if self.is_signed { number.into() } else { (number as u64).into() }
     }
 
     /// Makes a value fit. Returns `None` if it does not and must fail.
@@ -81,9 +79,10 @@ impl IntegerType {
     }
 
     fn range(self) -> RangeInclusive<i128> {
-        match self.is_signed {
-            true => -(1 << (self.bits - 1))..=(1 << (self.bits - 1)) - 1,
-            false => 0..=(1 << self.bits) - 1,
+        if self.is_signed {
+            -(1 << (self.bits - 1))..=(1 << (self.bits - 1)) - 1
+        } else {
+            0..=(1 << self.bits) - 1
         }
     }
 }

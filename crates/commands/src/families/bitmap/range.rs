@@ -32,9 +32,6 @@ impl BitUnit {
         let length = bytes * 8 / bits;
         let (start, end) =
             (from_front(start, length), from_front(end, length).min(length as i64 - 1));
-        match start <= end {
-            true => start as usize * bits..(end as usize + 1) * bits,
-            false => 0..0,
-        }
+        if start <= end { start as usize * bits..(end as usize + 1) * bits } else { 0..0 }
     }
 }

@@ -34,10 +34,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 
     let old = cx.string(key)?.and_then(|value| value.get(offset / 8)).copied();
     let byte = old.unwrap_or_default();
-    let new = match is_set {
-        true => byte | mask(offset),
-        false => byte & !mask(offset),
-    };
+    let new = if is_set { byte | mask(offset) } else { byte & !mask(offset) };
     if old != Some(new) {
         overwrite(cx, key, offset / 8, &[new])?;
     }

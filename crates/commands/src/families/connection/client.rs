@@ -87,7 +87,7 @@ fn on_or_off(word: &[u8]) -> Result<bool, Error> {
     }
 }
 
-/// Returns whether `bytes` may stand in a line of `CLIENT LIST`: visible ASCII without spaces. Empty is allowed and removes a
+/// Returns whether `bytes` may be in a line of `CLIENT LIST`: visible ASCII without spaces. Empty is allowed and removes a
 /// name.
 pub(super) fn is_attribute(bytes: &[u8]) -> bool {
     up_to_nul(bytes).iter().all(u8::is_ascii_graphic)

@@ -31,7 +31,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let Hello { version, credentials, name } = Hello::parse(args)?;
+    let HelloOptions { version, credentials, name } = HelloOptions::parse(args)?;
     if let Some((user, password)) = credentials {
         log_in(cx, user, password)?;
     }
@@ -72,13 +72,13 @@ fn describe(cx: &SessionContext<'_>, reply: &mut Reply<'_>) {
 }
 
 /// The options of a request.
-struct Hello<'a> {
+struct HelloOptions<'a> {
     version: Option<Version>,
     credentials: Option<(&'a [u8], &'a [u8])>,
     name: Option<&'a [u8]>,
 }
 
-impl<'a> Hello<'a> {
+impl<'a> HelloOptions<'a> {
     fn parse(args: Args<'a>) -> Result<Self, Error> {
         let version = match args.get(1) {
             Some(number) => {

@@ -1,14 +1,14 @@
-//! The area in which places are searched, and the ranges of scores that can lie in it.
+//! The area in which points are searched, and the ranges of scores that can lie in it.
 
 use std::ops::Range;
 
-use super::place::{
-    EARTH_RADIUS_METRES, LATITUDE_MAX, LONGITUDE_MAX, Place, STEPS, cell, interleaved,
+use super::point::{
+    EARTH_RADIUS_METRES, GeoPoint, LATITUDE_MAX, LONGITUDE_MAX, STEPS, cell, interleaved,
 };
 
-/// An area around a place. Lengths are in metres.
+/// An area around a point. Lengths are in metres.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Shape {
+pub(super) enum SearchShape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
@@ -16,24 +16,24 @@ pub(super) enum Shape {
 /// The area is covered by at most this many cells in a row.
 const CELLS: f64 = 3.0;
 
-impl Shape {
-    /// Returns the distance of a place from the centre, or `None` if it is outside.
-    pub(super) fn distance(self, centre: Place, place: Place) -> Option<f64> {
+impl SearchShape {
+    /// Returns the distance of a point from the centre, or `None` if it is outside.
+    pub(super) fn distance(self, centre: GeoPoint, point: GeoPoint) -> Option<f64> {
         match self {
             Self::Circle { radius } => {
-                Some(centre.distance(place)).filter(|distance| *distance <= radius)
+                Some(centre.distance(point)).filter(|distance| *distance <= radius)
             }
             Self::Box { width, height } => {
-                let beside = Place { longitude: centre.longitude, ..place };
-                let is_inside = centre.distance_of_latitudes(place) <= height / 2.0
-                    && place.distance(beside) <= width / 2.0;
-                is_inside.then(|| centre.distance(place))
+                let beside = GeoPoint { longitude: centre.longitude, ..point };
+                let is_inside = centre.distance_of_latitudes(point) <= height / 2.0
+                    && point.distance(beside) <= width / 2.0;
+                is_inside.then(|| centre.distance(point))
             }
         }
     }
 
-    /// Returns ascending ranges of scores in which all places of the area lie, and some others.
-    pub(super) fn scores(self, centre: Place) -> Vec<Range<f64>> {
+    /// Returns ascending ranges of scores in which all points of the area lie, and some others.
+    pub(super) fn scores(self, centre: GeoPoint) -> Vec<Range<f64>> {
         let (across, along) = match self {
             Self::Circle { radius } => (radius, radius),
             Self::Box { width, height } => (width / 2.0, height / 2.0),
@@ -42,7 +42,7 @@ impl Shape {
         let clamped = |latitude: f64| latitude.clamp(-LATITUDE_MAX, LATITUDE_MAX);
         let latitudes = (clamped(centre.latitude - height), clamped(centre.latitude + height));
         let width = half_width(across, latitudes.0.abs().max(latitudes.1.abs()));
-        // A cell of the grid has 360 degrees, divided by two so many times. It is as small as the number of cells allows.
+        // A cell of the grid has 360 degrees, divided by two that many times. It is as small as the number of cells allows.
         let fits = |steps: u32| {
             let cells = f64::from(1_u32 << steps);
             width * cells <= CELLS * LONGITUDE_MAX
@@ -64,7 +64,7 @@ impl Shape {
     }
 }
 
-/// Returns how many degrees to the east or west a place can be that is this many metres away, up to this latitude.
+/// Returns how many degrees to the east or west a point can be that is this many metres away, up to this latitude.
 fn half_width(metres: f64, latitude: f64) -> f64 {
     let angle = metres / (2.0 * EARTH_RADIUS_METRES);
     let sine = angle.min(std::f64::consts::FRAC_PI_2).sin() / latitude.to_radians().cos();
@@ -117,27 +117,27 @@ mod tests {
                 .wrapping_add(1_442_695_040_888_963_407);
             ((seed >> 11) as f64 / (1_u64 << 53) as f64 * 2.0 - 1.0) * max
         };
-        let mut place =
-            || Place { longitude: random(LONGITUDE_MAX), latitude: random(LATITUDE_MAX) };
-        let places: Vec<Place> = (0..2000).map(|_| place()).collect();
-        for (number, centre) in (0..400).map(|number| (number, place())) {
+        let mut point =
+            || GeoPoint { longitude: random(LONGITUDE_MAX), latitude: random(LATITUDE_MAX) };
+        let points: Vec<GeoPoint> = (0..2000).map(|_| point()).collect();
+        for (number, centre) in (0..400).map(|number| (number, point())) {
             let metres = 10_f64.powf(2.0 + f64::from(number % 60) / 10.0);
             for shape in [
-                Shape::Circle { radius: metres },
-                Shape::Box { width: metres, height: metres / 3.0 },
-                Shape::Box { width: metres / 3.0, height: metres },
+                SearchShape::Circle { radius: metres },
+                SearchShape::Box { width: metres, height: metres / 3.0 },
+                SearchShape::Box { width: metres / 3.0, height: metres },
             ] {
                 let ranges = shape.scores(centre);
                 assert!(ranges.len() <= 40, "{}", ranges.len());
-                for place in places
+                for point in points
                     .iter()
                     .chain([&centre])
-                    .filter(|place| shape.distance(centre, **place).is_some())
+                    .filter(|point| shape.distance(centre, **point).is_some())
                 {
-                    let score = place.score();
+                    let score = point.score();
                     assert!(
                         ranges.iter().any(|range| range.contains(&score)),
-                        "{shape:?} {centre:?} {place:?}"
+                        "{shape:?} {centre:?} {point:?}"
                     );
                 }
             }

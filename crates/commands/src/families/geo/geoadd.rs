@@ -1,6 +1,6 @@
 //! GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]
 //!
-//! Adds places to a sorted set. NX only adds, XX only changes. Returns how many are new, with CH also how many have changed.
+//! Adds points to a sorted set. NX only adds, XX only changes. Returns how many are new, with CH also how many have changed.
 //!
 //! > GEOADD sicily 13.361389 38.115556 Palermo 15.087269 37.502669 Catania
 //! (integer) 2
@@ -9,9 +9,9 @@
 //! > GEOADD sicily 200 0 nowhere
 //! (error) ERR invalid longitude,latitude pair 200.000000,0.000000
 
-use super::place::Place;
+use super::point::GeoPoint;
 use crate::api::prelude::*;
-use crate::families::sorted_set::add::{self, Options};
+use crate::families::sorted_set::add::{self, ZaddOptions};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "geoadd",
@@ -25,7 +25,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (mut options, mut at) = (Options::default(), 2);
+    let (mut options, mut at) = (ZaddOptions::default(), 2);
     while let Some(word @ (b"nx" | b"xx" | b"ch")) =
         args.get(at).map(<[u8]>::to_ascii_lowercase).as_deref()
     {
@@ -34,13 +34,13 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         }
         at += 1;
     }
-    let places = (at..args.len()).step_by(3);
+    let points = (at..args.len()).step_by(3);
     if !(args.len() - at).is_multiple_of(3) || options.contradict() {
         return Err(Error::Syntax);
     }
-    let pairs = places.map(|at| {
-        let place = Place::parse(args.at(at), args.at(at + 1))?;
-        Ok((place.score(), args.at(at + 2)))
+    let pairs = points.map(|at| {
+        let point = GeoPoint::parse(args.at(at), args.at(at + 1))?;
+        Ok((point.score(), args.at(at + 2)))
     });
     let pairs: Vec<(f64, &[u8])> = pairs.collect::<Result<_, Error>>()?;
     add::run(cx, args.at(1), &options, &pairs, reply)

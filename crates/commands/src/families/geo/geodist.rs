@@ -1,6 +1,6 @@
 //! GEODIST key member member [unit]
 //!
-//! The distance between two places, in metres or in the unit `km`, `ft` or `mi`; null if one of them is missing.
+//! The distance between two points, in metres or in the unit `km`, `ft` or `mi`; null if one of them is missing.
 //!
 //! > GEOADD sicily 13.361389 38.115556 Palermo 15.087269 37.502669 Catania
 //! (integer) 2
@@ -11,7 +11,7 @@
 
 use annulet_store::value::SortedSet;
 
-use super::place::Place;
+use super::point::GeoPoint;
 use super::{parse_unit, write_distance};
 use crate::api::prelude::*;
 
@@ -32,9 +32,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         5 => parse_unit(args.at(4))?,
         _ => return Err(Error::Syntax),
     };
-    let places = cx.view::<SortedSet>(args.at(1))?;
-    let place = |at| places.and_then(|places| places.score(args.at(at))).map(Place::of_score);
-    match (place(2), place(3)) {
+    let points = cx.view::<SortedSet>(args.at(1))?;
+    let point = |at| points.and_then(|points| points.score(args.at(at))).map(GeoPoint::of_score);
+    match (point(2), point(3)) {
         (Some(from), Some(to)) => write_distance(from.distance(to) / unit, reply),
         _ => reply.null(),
     }

@@ -1,7 +1,7 @@
 //! GEOHASH key [member ...]
 //!
-//! The geohashes of places: texts of 11 letters and digits, as other programs know them. The longer the beginning that two of
-//! them have in common, the nearer are the places. Null for those that are missing.
+//! The geohashes of points: texts of 11 letters and digits, as other programs know them. The longer the beginning that two of
+//! them have in common, the nearer are the points. Null for those that are missing.
 //!
 //! > GEOADD sicily 13.361389 38.115556 Palermo
 //! (integer) 1
@@ -11,7 +11,7 @@
 
 use annulet_store::value::SortedSet;
 
-use super::place::{LONGITUDE_MAX, Place, STEPS, cell, interleaved};
+use super::point::{GeoPoint, LONGITUDE_MAX, STEPS, cell, interleaved};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -30,20 +30,20 @@ const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 const POLE: f64 = 90.0;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let places = cx.view::<SortedSet>(args.at(1))?;
+    let points = cx.view::<SortedSet>(args.at(1))?;
     reply.array(args.len() - 2);
     for at in 2..args.len() {
-        match places.and_then(|places| places.score(args.at(at))) {
-            Some(score) => reply.bulk(&geohash(Place::of_score(score))),
+        match points.and_then(|points| points.score(args.at(at))) {
+            Some(score) => reply.bulk(&geohash(GeoPoint::of_score(score))),
             None => reply.null(),
         }
     }
     Ok(())
 }
 
-/// Returns the geohash. The last of its letters is always 0, since our places have no more bits.
-fn geohash(place: Place) -> [u8; 11] {
-    let bits = interleaved(cell(place.longitude, LONGITUDE_MAX), cell(place.latitude, POLE));
+/// Returns the geohash. The last of its letters is always 0, since our points have no more bits.
+fn geohash(point: GeoPoint) -> [u8; 11] {
+    let bits = interleaved(cell(point.longitude, LONGITUDE_MAX), cell(point.latitude, POLE));
     std::array::from_fn(|letter| match (2 * STEPS).checked_sub((letter as u32 + 1) * 5) {
         Some(shift) => LETTERS[(bits >> shift) as usize % LETTERS.len()],
         None => LETTERS[0],

@@ -1,6 +1,6 @@
 //! GEOPOS key [member ...]
 //!
-//! Longitude and latitude of places; null for those that are missing.
+//! Longitude and latitude of points; null for those that are missing.
 //!
 //! > GEOADD sicily 13.361389 38.115556 Palermo
 //! (integer) 1
@@ -11,8 +11,8 @@
 
 use annulet_store::value::SortedSet;
 
-use super::place::Place;
-use super::write_place;
+use super::point::GeoPoint;
+use super::write_point;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -27,11 +27,11 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let places = cx.view::<SortedSet>(args.at(1))?;
+    let points = cx.view::<SortedSet>(args.at(1))?;
     reply.array(args.len() - 2);
     for at in 2..args.len() {
-        match places.and_then(|places| places.score(args.at(at))) {
-            Some(score) => write_place(Place::of_score(score), reply),
+        match points.and_then(|points| points.score(args.at(at))) {
+            Some(score) => write_point(GeoPoint::of_score(score), reply),
             None => reply.null_array(),
         }
     }

@@ -2,7 +2,7 @@
 //! [STORE destination | STOREDIST destination], GEORADIUSBYMEMBER key member radius unit ..., GEORADIUS_RO,
 //! GEORADIUSBYMEMBER_RO without STORE
 //!
-//! The places in a circle, as GEOSEARCH finds them; STORE writes them to a key. These are older names.
+//! The points in a circle, as GEOSEARCH finds them; STORE writes them to a key. These are older names.
 //!
 //! > GEOADD {sicily} 13.361389 38.115556 Palermo 15.087269 37.502669 Catania
 //! (integer) 2
@@ -15,8 +15,8 @@
 
 use annulet_store::value::{Collection, SortedSet};
 
-use super::place::Place;
-use super::query::{Query, parse_radius, place_of};
+use super::point::GeoPoint;
+use super::query::{GeoQuery, parse_radius, point_of};
 use crate::api::prelude::*;
 
 pub(crate) const GEORADIUS: Spec = Spec {
@@ -27,7 +27,7 @@ pub(crate) const GEORADIUS: Spec = Spec {
     arity: Arity::AtLeast(6),
     keys: Keys::Radius(6),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
-    run: Run::Keys(|cx, args, reply| around_place(cx, args, true, reply)),
+    run: Run::Keys(|cx, args, reply| around_point(cx, args, true, reply)),
 };
 
 pub(crate) const GEORADIUS_RO: Spec = Spec {
@@ -35,7 +35,7 @@ pub(crate) const GEORADIUS_RO: Spec = Spec {
     since: "3.2.10",
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
-    run: Run::Keys(|cx, args, reply| around_place(cx, args, false, reply)),
+    run: Run::Keys(|cx, args, reply| around_point(cx, args, false, reply)),
     ..GEORADIUS
 };
 
@@ -57,15 +57,15 @@ pub(crate) const GEORADIUSBYMEMBER_RO: Spec = Spec {
     ..GEORADIUSBYMEMBER
 };
 
-fn around_place(
+fn around_point(
     cx: &mut Context<'_>,
     args: Args<'_>,
     may_store: bool,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    let places = cx.owned(args.at(1))?;
-    let centre = Place::parse(args.at(2), args.at(3))?;
-    run(cx, args, &places, (Some(centre), 4, may_store), reply)
+    let points = cx.owned(args.at(1))?;
+    let centre = GeoPoint::parse(args.at(2), args.at(3))?;
+    run(cx, args, &points, Some(centre), 4, may_store, reply)
 }
 
 fn around_member(
@@ -74,12 +74,12 @@ fn around_member(
     may_store: bool,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    let places: SortedSet = cx.owned(args.at(1))?;
-    let centre = match places.view().len() {
+    let points: SortedSet = cx.owned(args.at(1))?;
+    let centre = match points.view().len() {
         0 => None,
-        _ => Some(place_of(places.view(), args.at(2))?),
+        _ => Some(point_of(points.view(), args.at(2))?),
     };
-    run(cx, args, &places, (centre, 3, may_store), reply)
+    run(cx, args, &points, centre, 3, may_store, reply)
 }
 
 /// Reads the arguments from the radius on, and searches. Without a centre, because there is no key, the radius may be anything,
@@ -87,11 +87,13 @@ fn around_member(
 fn run<'a>(
     cx: &mut Context<'_>,
     args: Args<'a>,
-    places: &SortedSet,
-    (centre, radius, may_store): (Option<Place>, usize, bool),
+    points: &SortedSet,
+    centre: Option<GeoPoint>,
+    radius: usize,
+    may_store: bool,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    let mut query = Query { centre, ..Query::default() };
+    let mut query = GeoQuery { centre, ..GeoQuery::default() };
     if centre.is_some() {
         let (shape, unit) = parse_radius(args.at(radius), args.at(radius + 1))?;
         (query.shape, query.unit) = (Some(shape), unit);
@@ -112,5 +114,5 @@ fn run<'a>(
             words => words,
         };
     }
-    query.run(cx, (places.view(), "STORE option in GEORADIUS"), reply)
+    query.run(cx, points.view(), "STORE option in GEORADIUS", reply)
 }

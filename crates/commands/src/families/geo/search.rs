@@ -1,7 +1,7 @@
 //! GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
 //! [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH], GEOSEARCHSTORE destination key ... [STOREDIST]
 //!
-//! The places in a circle or in a rectangle. Units are `m`, `km`, `ft` and `mi`. COUNT returns the nearest, with ANY those that
+//! The points in a circle or in a rectangle. Units are `m`, `km`, `ft` and `mi`. COUNT returns the nearest, with ANY those that
 //! are found first, which is faster. GEOSEARCHSTORE writes them to a key and returns their number; with STOREDIST their scores
 //! are the distances.
 //!
@@ -19,8 +19,8 @@
 
 use annulet_store::value::{Collection, SortedSet, SortedSetView};
 
-use super::place::Place;
-use super::query::{Query, parse_box, parse_radius, place_of};
+use super::point::GeoPoint;
+use super::query::{GeoQuery, parse_box, parse_radius, point_of};
 use crate::api::prelude::*;
 
 pub(crate) const GEOSEARCH: Spec = Spec {
@@ -51,28 +51,28 @@ fn run<'a>(
     reply: &mut Reply<'_>,
 ) -> Outcome {
     let key = if destination.is_some() { 2 } else { 1 };
-    let places: SortedSet = cx.owned(args.at(key))?;
-    let places = places.view();
-    let (mut query, mut at) = (Query { destination, ..Query::default() }, key + 1);
+    let points: SortedSet = cx.owned(args.at(key))?;
+    let points = points.view();
+    let (mut query, mut at) = (GeoQuery { destination, ..GeoQuery::default() }, key + 1);
     while at < args.len() {
         at += match query.read_option(args, at)? {
-            0 => read_area(&mut query, places, args, at)?,
+            0 => read_area(&mut query, points, args, at)?,
             words => words,
         };
     }
     let name = String::from_utf8_lossy(args.at(0));
     let missing = match &query {
-        Query { centre: None, .. } => "FROMMEMBER or FROMLONLAT",
-        Query { shape: None, .. } => "BYRADIUS and BYBOX",
-        _ => return query.run(cx, (places, "GEOSEARCHSTORE"), reply),
+        GeoQuery { centre: None, .. } => "FROMMEMBER or FROMLONLAT",
+        GeoQuery { shape: None, .. } => "BYRADIUS and BYBOX",
+        _ => return query.run(cx, points, "GEOSEARCHSTORE", reply),
     };
     Err(Error::Other(format!("ERR exactly one of {missing} can be specified for {name}")))
 }
 
 /// Reads an option that says where to search. Returns how many words it takes.
 fn read_area(
-    query: &mut Query<'_>,
-    places: SortedSetView<'_>,
+    query: &mut GeoQuery<'_>,
+    points: SortedSetView<'_>,
     args: Args<'_>,
     at: usize,
 ) -> Result<usize, Error> {
@@ -80,16 +80,16 @@ fn read_area(
     let follow = args.len() - at - 1;
     match &*args.at(at).to_ascii_lowercase() {
         b"frommember" if query.centre.is_none() && follow >= 1 => {
-            // If there is no key, any place will do: nothing is found there.
-            query.centre = Some(match places.len() {
-                0 => Place::default(),
-                _ => place_of(places, args.at(at + 1))?,
+            // If there is no key, any point will do: nothing is found there.
+            query.centre = Some(match points.len() {
+                0 => GeoPoint::default(),
+                _ => point_of(points, args.at(at + 1))?,
             });
             Ok(2)
         }
         b"fromlonlat" if query.centre.is_none() && follow >= 2 => {
-            let place = Place::parse(args.at(at + 1), args.at(at + 2))?;
-            query.centre = Some(place);
+            let point = GeoPoint::parse(args.at(at + 1), args.at(at + 2))?;
+            query.centre = Some(point);
             Ok(3)
         }
         b"byradius" if is_unit_missing && follow >= 2 => {

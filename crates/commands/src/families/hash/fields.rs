@@ -1,6 +1,6 @@
 //! Arguments that the commands on deadlines of fields share: `FIELDS count field [field ...]` and the deadline.
 
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 /// The latest deadline that a field may have, in milliseconds since the epoch, as in Redis 8: 46 bits.
@@ -9,11 +9,11 @@ const DEADLINE_MAX: i64 = (1 << 46) - 1;
 /// What HTTL, HEXPIRE and HPERSIST answer for a field that does not exist.
 pub(super) const NO_FIELD: i64 = -2;
 
-/// Returns the fields of a request in which the word FIELDS has to stand at this position. `invalid_count` is the error for a
+/// Returns the fields of a request in which the word FIELDS has to be at this position. `invalid_count` is the error for a
 /// number of fields that is not positive.
 ///
 /// # Errors
-/// When the word is missing, or the number behind it is not that of the fields.
+/// When the word is missing, or the number after it is not that of the fields.
 pub(super) fn fields<'a>(
     args: Args<'a>,
     at: usize,
@@ -36,7 +36,7 @@ pub(super) fn fields<'a>(
 /// # Errors
 /// When it is no integer, negative, or beyond what a field may have.
 pub(super) fn deadline(
-    kind: Deadline,
+    kind: ExpiryFormat,
     number: &[u8],
     now: UnixMillis,
     command: &'static str,

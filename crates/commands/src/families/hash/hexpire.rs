@@ -22,7 +22,7 @@
 use annulet_store::value::{Hash, HashEdit};
 
 use super::fields::{self, NO_FIELD};
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const HEXPIRE: Spec = Spec {
@@ -33,34 +33,34 @@ pub(crate) const HEXPIRE: Spec = Spec {
     arity: Arity::AtLeast(6),
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::UPDATE),
-    run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::InSeconds, "hexpire", reply)),
+    run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::InSeconds, "hexpire", reply)),
 };
 
 pub(crate) const HPEXPIRE: Spec = Spec {
     name: "hpexpire",
     summary: "Sets how long fields of a hash will live, in milliseconds.",
-    run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::InMillis, "hpexpire", reply)),
+    run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::InMillis, "hpexpire", reply)),
     ..HEXPIRE
 };
 
 pub(crate) const HEXPIREAT: Spec = Spec {
     name: "hexpireat",
     summary: "Sets the expiry times of fields of a hash, in seconds since the epoch.",
-    run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::AtSeconds, "hexpireat", reply)),
+    run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::AtSeconds, "hexpireat", reply)),
     ..HEXPIRE
 };
 
 pub(crate) const HPEXPIREAT: Spec = Spec {
     name: "hpexpireat",
     summary: "Sets the expiry times of fields of a hash, in milliseconds since the epoch.",
-    run: Run::Keys(|cx, args, reply| expire(cx, args, Deadline::AtMillis, "hpexpireat", reply)),
+    run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::AtMillis, "hpexpireat", reply)),
     ..HEXPIRE
 };
 
 fn expire(
     cx: &mut Context<'_>,
     args: Args<'_>,
-    kind: Deadline,
+    kind: ExpiryFormat,
     command: &'static str,
     reply: &mut Reply<'_>,
 ) -> Outcome {
@@ -68,8 +68,8 @@ fn expire(
     // A key of another type is refused before anything else is.
     let mut hash = cx.edit::<Hash>(args.at(1))?;
     let deadline = fields::deadline(kind, args.at(2), now, command)?;
-    let condition = Condition::from_option(args.at(3));
-    let fields_at = if condition == Condition::None { 3 } else { 4 };
+    let condition = ExpireCondition::from_option(args.at(3));
+    let fields_at = if condition == ExpireCondition::None { 3 } else { 4 };
     let fields = fields::fields(args, fields_at, "Parameter `numFields` should be greater than 0")?;
     reply.array(fields.len());
     for field in fields {
@@ -92,7 +92,7 @@ fn expire(
 
 /// When a new deadline replaces the old one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Condition {
+enum ExpireCondition {
     None,
     Nx,
     Xx,
@@ -100,7 +100,7 @@ enum Condition {
     Lt,
 }
 
-impl Condition {
+impl ExpireCondition {
     fn from_option(option: &[u8]) -> Self {
         match option.to_ascii_lowercase().as_slice() {
             b"nx" => Self::Nx,

@@ -32,7 +32,7 @@ pub(crate) const HGETALL: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {
-        each(
+        write_fields(
             cx,
             args,
             reply,
@@ -49,7 +49,7 @@ pub(crate) const HKEYS: Spec = Spec {
     name: "hkeys",
     summary: "All fields of a hash.",
     run: Run::Keys(|cx, args, reply| {
-        each(
+        write_fields(
             cx,
             args,
             reply,
@@ -64,7 +64,7 @@ pub(crate) const HVALS: Spec = Spec {
     name: "hvals",
     summary: "The values of all fields of a hash.",
     run: Run::Keys(|cx, args, reply| {
-        each(
+        write_fields(
             cx,
             args,
             reply,
@@ -76,7 +76,7 @@ pub(crate) const HVALS: Spec = Spec {
 };
 
 /// Writes the length by `begin` and then each field by `write`.
-fn each(
+fn write_fields(
     cx: &mut Context<'_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,

@@ -20,7 +20,7 @@
 use annulet_store::value::{Hash, HashEdit};
 
 use super::fields;
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const HGETEX: Spec = Spec {
@@ -38,27 +38,28 @@ pub(crate) const HGETDEL: Spec = Spec {
     name: "hgetdel",
     summary: "Returns the values of fields of a hash and removes the fields.",
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
-    run: Run::Keys(|cx, args, reply| get_and(cx, args, reply, |_, _| Ok((Then::Remove, 2)))),
+    run: Run::Keys(|cx, args, reply| get_and(cx, args, reply, |_, _| Ok((TtlOption::Remove, 2)))),
     ..HGETEX
 };
 
 /// The change of a field whose value has been returned.
 #[derive(Clone, Copy)]
-enum Then {
+enum TtlOption {
     Nothing,
     Remove,
     SetDeadline(Option<UnixMillis>),
 }
 
-/// Returns what the options of HGETEX ask for, and where the word FIELDS has to stand.
-fn parse(args: Args<'_>, now: UnixMillis) -> Result<(Then, usize), Error> {
+/// Returns what the options of HGETEX ask for, and where the word FIELDS has to be.
+fn parse(args: Args<'_>, now: UnixMillis) -> Result<(TtlOption, usize), Error> {
     let option = args.at(2);
     if option.eq_ignore_ascii_case(b"persist") {
-        return Ok((Then::SetDeadline(None), 3));
+        return Ok((TtlOption::SetDeadline(None), 3));
     }
-    let Some(kind) = Deadline::from_option(option) else { return Ok((Then::Nothing, 2)) };
+    let Some(kind) = ExpiryFormat::from_option(option) else { return Ok((TtlOption::Nothing, 2)) };
     let deadline = fields::deadline(kind, args.at(3), now, HGETEX.name)?;
-    let then = if deadline <= now { Then::Remove } else { Then::SetDeadline(Some(deadline)) };
+    let then =
+        if deadline <= now { TtlOption::Remove } else { TtlOption::SetDeadline(Some(deadline)) };
     Ok((then, 4))
 }
 
@@ -66,7 +67,7 @@ fn get_and(
     cx: &mut Context<'_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
-    parse: impl FnOnce(Args<'_>, UnixMillis) -> Result<(Then, usize), Error>,
+    parse: impl FnOnce(Args<'_>, UnixMillis) -> Result<(TtlOption, usize), Error>,
 ) -> Outcome {
     let now = cx.now();
     // A key of another type is refused before anything else is.
@@ -83,11 +84,11 @@ fn get_and(
         };
         reply.bulk(found.value);
         match then {
-            Then::Remove => _ = hash.apply(HashEdit::Remove { field }),
-            Then::SetDeadline(deadline) if deadline != found.deadline => {
+            TtlOption::Remove => _ = hash.apply(HashEdit::Remove { field }),
+            TtlOption::SetDeadline(deadline) if deadline != found.deadline => {
                 hash.apply(HashEdit::SetDeadline { field, deadline });
             }
-            Then::SetDeadline(_) | Then::Nothing => {}
+            TtlOption::SetDeadline(_) | TtlOption::Nothing => {}
         }
     }
     Ok(())

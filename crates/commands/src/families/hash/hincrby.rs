@@ -17,7 +17,7 @@
 use annulet_store::value::{Hash, HashEdit};
 
 use crate::api::prelude::*;
-use crate::util::long_double::Extended;
+use crate::util::long_double::LongDouble;
 
 pub(crate) const HINCRBY: Spec = Spec {
     name: "hincrby",
@@ -51,12 +51,12 @@ fn add_integer(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
 }
 
 fn add_float(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let amount = Extended::parse(args.at(3)).ok_or(Error::NotAFloat)?;
-    if amount == Extended::Infinite {
+    let amount = LongDouble::parse(args.at(3)).ok_or(Error::NotAFloat)?;
+    if amount == LongDouble::Infinite {
         return Err(Error::Other("ERR value is NaN or Infinity".into()));
     }
     let sum = replace(cx, args, |old| {
-        let old = Extended::parse(old).ok_or_else(|| invalid("a float"))?;
+        let old = LongDouble::parse(old).ok_or_else(|| invalid("a float"))?;
         Ok(old.add(amount).ok_or(Error::NotFinite)?.to_string())
     })?;
     reply.bulk(sum.as_bytes());

@@ -41,15 +41,15 @@ pub(crate) const SPEC: Spec = Spec {
 const FIELDS_PASSED: usize = 32;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let choice = Choice::parse(args)?;
+    let options = SampleOptions::parse(args)?;
     let (now, mut random) = (cx.now(), cx.random(args.at(1)));
-    if let Some(Choice { count, .. }) = choice {
+    if let Some(SampleOptions { count, .. }) = options {
         cx.budget_members::<Hash>(args.at(1), Cost::Lookups, |hash| {
             sample::size(count, hash.len())
         })?;
     }
     let hash = cx.view::<Hash>(args.at(1))?;
-    let Some(Choice { count, with_values }) = choice else {
+    let Some(SampleOptions { count, with_values }) = options else {
         match hash.and_then(|hash| hash.random(now, random.next())) {
             Some(field) => reply.bulk(field.name),
             None => reply.null(),
@@ -64,21 +64,28 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let wanted = sample::size(count, length);
     sample::check_reply(wanted, reply)?;
     if count < 0 {
-        return repeated(hash, now, (wanted, length), &mut random, Writer { reply, with_values });
+        return repeated(
+            hash,
+            now,
+            wanted,
+            length,
+            &mut random,
+            FieldWriter { reply, with_values },
+        );
     }
-    let mut writer = Writer { reply, with_values };
+    let mut writer = FieldWriter { reply, with_values };
     writer.begin(wanted);
-    different(hash, now, (wanted, length), &mut random, |field| writer.field(field));
+    distinct(hash, now, wanted, length, &mut random, |field| writer.field(field));
     Ok(())
 }
 
 /// The options after the key.
-struct Choice {
+struct SampleOptions {
     count: i64,
     with_values: bool,
 }
 
-impl Choice {
+impl SampleOptions {
     fn parse(args: Args<'_>) -> Result<Option<Self>, Error> {
         let Some(count) = args.get(2) else { return Ok(None) };
         let count = parse_integer(count).ok_or(Error::NotAnInteger)?;
@@ -97,20 +104,21 @@ impl Choice {
     }
 }
 
-/// Passes `wanted` different fields of `length` to `show`, each choice as likely as any other.
-fn different<'h>(
+/// Passes `wanted` different fields of `length` to `emit`, each choice as likely as any other.
+fn distinct<'h>(
     hash: HashView<'h>,
     now: UnixMillis,
-    (wanted, length): (usize, usize),
+    wanted: usize,
+    length: usize,
     random: &mut Random,
-    mut show: impl FnMut(Field<'h>),
+    mut emit: impl FnMut(Field<'h>),
 ) {
     if wanted > length / FIELDS_PASSED || length < hash.len() {
         let mut left = (wanted, length);
         hash.iter(now).for_each(|field| {
             if random.below(left.1) < left.0 {
                 left.0 -= 1;
-                show(field);
+                emit(field);
             }
             left.1 -= 1;
         });
@@ -122,7 +130,7 @@ fn different<'h>(
         let number = random.below(last + 1);
         let number = if taken.insert(number) { number } else { last };
         taken.insert(number);
-        hash.nth(number).into_iter().for_each(&mut show);
+        hash.nth(number).into_iter().for_each(&mut emit);
     }
 }
 
@@ -130,19 +138,19 @@ fn different<'h>(
 fn repeated(
     hash: HashView<'_>,
     now: UnixMillis,
-    (wanted, length): (usize, usize),
+    wanted: usize,
+    length: usize,
     random: &mut Random,
-    mut writer: Writer<'_, '_>,
+    mut writer: FieldWriter<'_, '_>,
 ) -> Outcome {
-    let fields: Vec<Field<'_>> = match wanted > length / FIELDS_PASSED {
-        true => hash.iter(now).collect(),
-        false => Vec::new(),
-    };
+    let fields: Vec<Field<'_>> =
+        if wanted > length / FIELDS_PASSED { hash.iter(now).collect() } else { Vec::new() };
     writer.begin(wanted);
     for _ in 0..wanted {
-        let field = match fields.is_empty() {
-            true => hash.random(now, random.next()),
-            false => fields.get(random.below(fields.len())).copied(),
+        let field = if fields.is_empty() {
+            hash.random(now, random.next())
+        } else {
+            fields.get(random.below(fields.len())).copied()
         };
         field.into_iter().for_each(|field| writer.field(field));
         writer.reply.check_room(0)?;
@@ -151,12 +159,12 @@ fn repeated(
 }
 
 /// Writes fields, with their values if they are wanted.
-struct Writer<'r, 'o> {
+struct FieldWriter<'r, 'o> {
     reply: &'r mut Reply<'o>,
     with_values: bool,
 }
 
-impl Writer<'_, '_> {
+impl FieldWriter<'_, '_> {
     fn begin(&mut self, fields: usize) {
         let is_flat = self.with_values && self.reply.version() == Version::Resp2;
         self.reply.array(if is_flat { fields * 2 } else { fields });

@@ -43,7 +43,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut found = Vec::new();
     let next = loop {
         let next = hash.scan(now, position, |field| {
-            if scan.sees(field.name, field.value.len()) {
+            if scan.visit(field.name, field.value.len()) {
                 found.push(field);
             }
         });

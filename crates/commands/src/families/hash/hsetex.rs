@@ -20,7 +20,7 @@
 use annulet_store::value::{Hash, HashEdit, HashView};
 
 use super::fields::{self, other};
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -36,22 +36,22 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let now = cx.now();
-    let Options { condition, lifetime, first } = Options::parse(args, now)?;
+    let HsetexOptions { condition, lifetime, first } = HsetexOptions::parse(args, now)?;
     let pairs = || (first..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
     let mut hash = cx.edit::<Hash>(args.at(1))?;
     let is_wanted = pairs().all(|(field, _)| condition.holds(hash.view(), now, field));
     if is_wanted {
         for (field, value) in pairs() {
             match lifetime {
-                Lifetime::Until(deadline) if deadline <= now => {
+                TtlOption::Until(deadline) if deadline <= now => {
                     hash.apply(HashEdit::Remove { field });
                 }
-                Lifetime::Until(deadline) => {
+                TtlOption::Until(deadline) => {
                     hash.apply(HashEdit::Set { field, value, keeps_deadline: false });
                     hash.apply(HashEdit::SetDeadline { field, deadline: Some(deadline) });
                 }
-                Lifetime::AsBefore | Lifetime::AsTheHash => {
-                    let is_kept = lifetime == Lifetime::AsBefore;
+                TtlOption::AsBefore | TtlOption::AsTheHash => {
+                    let is_kept = lifetime == TtlOption::AsBefore;
                     let keeps_deadline = is_kept && hash.view().contains(now, field);
                     hash.apply(HashEdit::Set { field, value, keeps_deadline });
                 }
@@ -63,15 +63,15 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// The options before the fields.
-struct Options {
-    condition: Condition,
-    lifetime: Lifetime,
+struct HsetexOptions {
+    condition: SetCondition,
+    lifetime: TtlOption,
     /// Position of the first field.
     first: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Condition {
+enum SetCondition {
     None,
     /// `FNX`: only if none of the fields exists.
     IsMissing,
@@ -80,13 +80,13 @@ enum Condition {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Lifetime {
+enum TtlOption {
     AsTheHash,
     AsBefore,
     Until(UnixMillis),
 }
 
-impl Options {
+impl HsetexOptions {
     fn parse(args: Args<'_>, now: UnixMillis) -> Result<Self, Error> {
         let (mut condition, mut lifetime) = (None, None);
         let mut at = 2;
@@ -95,20 +95,20 @@ impl Options {
             match option.to_ascii_lowercase().as_slice() {
                 b"fields" => {
                     let first = check_count(args, at)?;
-                    let condition = condition.unwrap_or(Condition::None);
-                    let lifetime = lifetime.unwrap_or(Lifetime::AsTheHash);
+                    let condition = condition.unwrap_or(SetCondition::None);
+                    let lifetime = lifetime.unwrap_or(TtlOption::AsTheHash);
                     return Ok(Self { condition, lifetime, first });
                 }
-                b"fnx" => set(&mut condition, || Ok(Condition::IsMissing), ONE_CONDITION)?,
-                b"fxx" => set(&mut condition, || Ok(Condition::Exists), ONE_CONDITION)?,
-                b"keepttl" => set(&mut lifetime, || Ok(Lifetime::AsBefore), ONE_LIFETIME)?,
+                b"fnx" => set(&mut condition, || Ok(SetCondition::IsMissing), ONE_CONDITION)?,
+                b"fxx" => set(&mut condition, || Ok(SetCondition::Exists), ONE_CONDITION)?,
+                b"keepttl" => set(&mut lifetime, || Ok(TtlOption::AsBefore), ONE_LIFETIME)?,
                 option => {
                     let unknown =
                         || other(&format!("unknown argument: {}", typed(args.at(at - 1))));
-                    let kind = Deadline::from_option(option).ok_or_else(unknown)?;
+                    let kind = ExpiryFormat::from_option(option).ok_or_else(unknown)?;
                     let until = || {
                         let number = args.get(at).ok_or_else(|| other("missing expire time"))?;
-                        fields::deadline(kind, number, now, SPEC.name).map(Lifetime::Until)
+                        fields::deadline(kind, number, now, SPEC.name).map(TtlOption::Until)
                     };
                     set(&mut lifetime, until, ONE_LIFETIME)?;
                     at += 1;
@@ -144,13 +144,10 @@ fn check_count(args: Args<'_>, at: usize) -> Result<usize, Error> {
     let count = parse_integer(args.at(at)).and_then(|count| i32::try_from(count).ok());
     let count =
         count.filter(|count| *count > 0).ok_or_else(|| other("invalid number of fields"))?;
-    match args.len() - first == 2 * count as usize {
-        true => Ok(first),
-        false => Err(SPEC.wrong_arity()),
-    }
+    if args.len() - first == 2 * count as usize { Ok(first) } else { Err(SPEC.wrong_arity()) }
 }
 
-impl Condition {
+impl SetCondition {
     fn holds(self, hash: HashView<'_>, now: UnixMillis, field: &[u8]) -> bool {
         match self {
             Self::None => true,

@@ -6,7 +6,7 @@
 use annulet_resp::Error;
 
 use super::dense::{self, DENSE_BYTES};
-use super::sparse::{self, Raised};
+use super::sparse::{self, SparseUpdate};
 
 /// Number of registers.
 pub(super) const REGISTERS: usize = 16384;
@@ -56,8 +56,8 @@ pub(super) fn outdated(sketch: &[u8]) -> Option<(usize, u8)> {
 pub(super) fn raise(sketch: &mut Vec<u8>, register: usize, value: u8) -> Result<bool, Error> {
     if encoding(sketch)? == Encoding::Sparse {
         match sparse::raise(sketch, register, value).ok_or_else(damaged)? {
-            Raised::NeedsDense => make_dense(sketch)?,
-            raised => return Ok(raised == Raised::Yes),
+            SparseUpdate::NeedsDense => make_dense(sketch)?,
+            raised => return Ok(raised == SparseUpdate::Yes),
         }
     }
     let Some((at, bytes)) = dense::raised(sketch, register, value) else { return Ok(false) };

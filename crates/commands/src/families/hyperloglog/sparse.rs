@@ -16,19 +16,19 @@ const SPARSE_BYTES_MAX: usize = 3000;
 const VALUE_MAX: u8 = 32;
 const SHORT_ZEROS_MAX: usize = 64;
 const VALUES_MAX: usize = 4;
-/// After a change, so many runs from the one before it on are merged with their neighbours if they can be.
+/// After a change, that many runs from the one before it on are merged with their neighbours if they can be.
 const MERGED_RUNS: usize = 5;
 
 /// Several registers, one after the other, that have the same value.
 #[derive(Clone, Copy)]
-pub(super) struct Run {
+pub(super) struct RegisterRun {
     pub(super) value: u8,
     pub(super) length: usize,
     /// Length of its encoding.
     bytes: usize,
 }
 
-impl Run {
+impl RegisterRun {
     /// Reads the run that begins at this byte.
     fn read(sketch: &[u8], at: usize) -> Option<Self> {
         let first = *sketch.get(at)?;
@@ -55,10 +55,10 @@ impl Run {
 }
 
 /// Returns all runs of a sparse HyperLogLog, as far as they can be read.
-pub(super) fn runs(sketch: &[u8]) -> impl Iterator<Item = Run> {
+pub(super) fn runs(sketch: &[u8]) -> impl Iterator<Item = RegisterRun> {
     let mut at = HEADER_BYTES;
     std::iter::from_fn(move || {
-        let run = Run::read(sketch, at)?;
+        let run = RegisterRun::read(sketch, at)?;
         at += run.bytes;
         Some(run)
     })
@@ -66,7 +66,7 @@ pub(super) fn runs(sketch: &[u8]) -> impl Iterator<Item = Run> {
 
 /// The result of raising a register to a value.
 #[derive(PartialEq, Eq)]
-pub(super) enum Raised {
+pub(super) enum SparseUpdate {
     /// Nothing has changed: the register had this value or a higher one.
     No,
     Yes,
@@ -75,45 +75,45 @@ pub(super) enum Raised {
 }
 
 /// Raises a register to at least this value. Returns `None` if the runs end before it.
-pub(super) fn raise(sketch: &mut Vec<u8>, register: usize, value: u8) -> Option<Raised> {
+pub(super) fn raise(sketch: &mut Vec<u8>, register: usize, value: u8) -> Option<SparseUpdate> {
     if value > VALUE_MAX {
-        return Some(Raised::NeedsDense);
+        return Some(SparseUpdate::NeedsDense);
     }
     let (mut at, mut first, mut before) = (HEADER_BYTES, 0, HEADER_BYTES);
     let run = loop {
-        let run = Run::read(sketch, at)?;
+        let run = RegisterRun::read(sketch, at)?;
         if register < first + run.length {
             break run;
         }
         (before, at, first) = (at, at + run.bytes, first + run.length);
     };
     if run.value >= value {
-        return Some(Raised::No);
+        return Some(SparseUpdate::No);
     }
     let mut parts = Vec::with_capacity(5);
-    Run::write(run.value, register - first, &mut parts);
-    Run::write(value, 1, &mut parts);
-    Run::write(run.value, first + run.length - 1 - register, &mut parts);
+    RegisterRun::write(run.value, register - first, &mut parts);
+    RegisterRun::write(value, 1, &mut parts);
+    RegisterRun::write(run.value, first + run.length - 1 - register, &mut parts);
     if parts.len() > run.bytes && sketch.len() + parts.len() - run.bytes > SPARSE_BYTES_MAX {
-        return Some(Raised::NeedsDense);
+        return Some(SparseUpdate::NeedsDense);
     }
     sketch.splice(at..at + run.bytes, parts);
     merge(sketch, before);
-    Some(Raised::Yes)
+    Some(SparseUpdate::Yes)
 }
 
 /// Merges runs that have the same value, if one run can hold them.
 fn merge(sketch: &mut Vec<u8>, mut at: usize) {
     for _ in 0..MERGED_RUNS {
-        let Some(run) = Run::read(sketch, at) else { return };
-        match Run::read(sketch, at + run.bytes) {
+        let Some(run) = RegisterRun::read(sketch, at) else { return };
+        match RegisterRun::read(sketch, at + run.bytes) {
             Some(next)
                 if run.value > 0
                     && next.value == run.value
                     && run.length + next.length <= VALUES_MAX =>
             {
                 let mut merged = Vec::with_capacity(1);
-                Run::write(run.value, run.length + next.length, &mut merged);
+                RegisterRun::write(run.value, run.length + next.length, &mut merged);
                 sketch.splice(at..at + 2, merged);
             }
             _ => at += run.bytes,

@@ -33,13 +33,13 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let Copy { db, replace } = Copy::parse(args, cx.db())?;
+    let CopyOptions { db, replace } = CopyOptions::parse(args, cx.db())?;
     let (source, destination) = (args.at(1), args.at(2));
     if source == destination && db.is_none_or(|db| db == cx.db()) {
         return Err(Error::SameObject);
     }
     if let Some(other) = db {
-        database::check_within_reach(cx, other, destination)?;
+        database::check_locked(cx, other, destination)?;
     }
     let copied = match cx.cloned(source) {
         Some((value, expiry)) => cx.in_db(db.unwrap_or(cx.db()), |cx| {
@@ -56,12 +56,12 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// The options after the keys.
-pub(super) struct Copy {
+pub(super) struct CopyOptions {
     pub(super) db: Option<Db>,
     pub(super) replace: bool,
 }
 
-impl Copy {
+impl CopyOptions {
     pub(super) fn parse(args: Args<'_>, selected: Db) -> Result<Self, Error> {
         let mut copy = Self { db: None, replace: false };
         let mut options = args.iter().skip(3);

@@ -21,7 +21,7 @@
 //! > EXPIRE one 100 NX GT
 //! (error) ERR NX and XX, GT or LT options at the same time are not compatible
 
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -40,18 +40,18 @@ pub(super) const EXPIRE_FLAGS: Flags =
     Flags::WRITE.and(Flags::FAST).and(Flags::KEYSPACE).and(Flags::UPDATE);
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    expire(cx, args, Deadline::InSeconds, SPEC.name, reply)
+    expire(cx, args, ExpiryFormat::InSeconds, SPEC.name, reply)
 }
 
 /// Sets the deadline; `kind` is the unit of the number in the arguments.
 pub(super) fn expire(
     cx: &mut Context<'_>,
     args: Args<'_>,
-    kind: Deadline,
+    kind: ExpiryFormat,
     command: &'static str,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    let condition = Condition::parse(args)?;
+    let condition = ExpireCondition::parse(args)?;
     let number = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
     let deadline = kind.millis(number, cx.now()).ok_or(Error::InvalidExpireTime { command })?;
     let key = args.at(1);
@@ -70,14 +70,14 @@ pub(super) fn expire(
 
 /// Conditions for replacing the old deadline. All that are given have to hold.
 #[derive(Clone, Copy, Default)]
-struct Condition {
+struct ExpireCondition {
     nx: bool,
     xx: bool,
     gt: bool,
     lt: bool,
 }
 
-impl Condition {
+impl ExpireCondition {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let mut condition = Self::default();
         for option in args.iter().skip(3) {

@@ -12,7 +12,7 @@
 //! (integer) 0
 
 use super::expire::{EXPIRE_FLAGS, expire};
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -27,5 +27,5 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    expire(cx, args, Deadline::AtSeconds, SPEC.name, reply)
+    expire(cx, args, ExpiryFormat::AtSeconds, SPEC.name, reply)
 }

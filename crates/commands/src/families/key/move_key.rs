@@ -35,7 +35,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if target == cx.db() {
         return Err(Error::SameObject);
     }
-    database::check_within_reach(cx, target, key)?;
+    database::check_locked(cx, target, key)?;
     let Some((value, expiry)) = cx.cloned(key) else {
         reply.integer(0);
         return Ok(());

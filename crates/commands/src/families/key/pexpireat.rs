@@ -10,7 +10,7 @@
 //! (integer) 0
 
 use super::expire::{EXPIRE_FLAGS, expire};
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -25,5 +25,5 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    expire(cx, args, Deadline::AtMillis, SPEC.name, reply)
+    expire(cx, args, ExpiryFormat::AtMillis, SPEC.name, reply)
 }

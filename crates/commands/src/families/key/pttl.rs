@@ -11,7 +11,7 @@
 //! > PTTL one
 //! (integer) -1
 
-use super::ttl::Remaining;
+use super::ttl::TimeToLive;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -26,10 +26,10 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(match Remaining::of(cx, args.at(1)) {
-        Remaining::Missing => -2,
-        Remaining::Forever => -1,
-        Remaining::Millis(millis) => millis,
+    reply.integer(match TimeToLive::of(cx, args.at(1)) {
+        TimeToLive::Missing => -2,
+        TimeToLive::Forever => -1,
+        TimeToLive::Millis(millis) => millis,
     });
     Ok(())
 }

@@ -13,7 +13,7 @@
 //! (error) ERR DUMP payload version or checksum are wrong
 
 use crate::api::prelude::*;
-use crate::util::rdb::{self, Restored};
+use crate::util::rdb::{self, DecodedValue};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "restore",
@@ -33,7 +33,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
-    let Options { replaces, is_absolute } = Options::parse(args)?;
+    let RestoreOptions { replaces, is_absolute } = RestoreOptions::parse(args)?;
     if !replaces && cx.exists(key) {
         return Err(Error::Other("BUSYKEY Target key name already exists.".to_owned()));
     }
@@ -47,20 +47,20 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     };
     cx.budget(Cost::PayloadBytes(args.at(3).len()))?;
     match rdb::read(args.at(3), cx.maxmemory())? {
-        Restored::String(value) => cx.put_shared(key, value, expiry),
-        Restored::Collection(value) => cx.put_collection(key, value, expiry),
+        DecodedValue::String(value) => cx.put_shared(key, value, expiry),
+        DecodedValue::Collection(value) => cx.put_collection(key, value, expiry),
     }
     reply.ok();
     Ok(())
 }
 
 #[derive(Default)]
-struct Options {
+struct RestoreOptions {
     replaces: bool,
     is_absolute: bool,
 }
 
-impl Options {
+impl RestoreOptions {
     /// Reads the options. How often and when the key was used is checked and then left out: it counts as used now.
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let (mut options, mut at) = (Self::default(), 4);

@@ -42,8 +42,8 @@ pub(crate) const SPEC: Spec = Spec {
 const COUNT_DEFAULT: usize = 10;
 /// Entries that a call looks at, at most, whatever COUNT is.
 const COUNT_MAX: usize = 1_000_000;
-/// A slot may have millions of keys of other databases. To pass so many counts as looking at one entry.
-const PASSED_PER_ENTRY: usize = 256;
+/// A slot may have millions of keys of other databases. Skipping this many counts as examining one entry.
+const SKIPPED_PER_ENTRY: usize = 256;
 /// Bytes of keys after which a call ends.
 const KEYS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -84,8 +84,8 @@ impl<'a> ScanArgs<'a> {
 
     /// Looks at a bounded number of entries of the current slot and moves the cursor. [`compare`](Self::compare) adds those
     /// that match to the reply.
-    pub fn step(&self, cx: &SlotContext<'_>, scanned: &mut ScanPage) {
-        let Some(cursor) = scanned.next else { return };
+    pub fn step(&self, cx: &SlotContext<'_>, page: &mut ScanPage) {
+        let Some(cursor) = page.next else { return };
         debug_assert_eq!(cursor.slot(), cx.entries.slot());
         let mut seen = 0;
         let step = cx.entries.scan(cx.now, cx.db, cursor.position, |key, entry| {
@@ -95,15 +95,15 @@ impl<'a> ScanArgs<'a> {
             });
             match &self.pattern {
                 _ if !is_wanted => {}
-                Some(_) => scanned.gather.push_candidate(key),
-                None => scanned.gather.push(key),
+                Some(_) => page.gather.push_candidate(key),
+                None => page.gather.push(key),
             }
         });
-        scanned.passed += step.examined - seen;
-        seen += scanned.passed / PASSED_PER_ENTRY;
-        scanned.passed %= PASSED_PER_ENTRY;
-        scanned.gather.count = scanned.gather.count.saturating_add(seen as i64);
-        scanned.next = match step.next {
+        page.skipped += step.examined - seen;
+        seen += page.skipped / SKIPPED_PER_ENTRY;
+        page.skipped %= SKIPPED_PER_ENTRY;
+        page.gather.count = page.gather.count.saturating_add(seen as i64);
+        page.next = match step.next {
             Some(position) => Some(cursor.with_position(position)),
             None => cursor.next_slot(),
         };
@@ -111,15 +111,15 @@ impl<'a> ScanArgs<'a> {
 
     /// Compares the keys that were found with the pattern, for about as long as it takes to read `bytes` bytes, when no slot is
     /// locked. Returns false when there are more to compare.
-    pub fn compare(&self, scanned: &mut ScanPage, bytes: usize) -> bool {
-        self.pattern.as_ref().is_none_or(|pattern| scanned.gather.compare(pattern, bytes))
+    pub fn compare(&self, page: &mut ScanPage, bytes: usize) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| page.gather.compare(pattern, bytes))
     }
 
     /// Returns whether the call is complete: no slot is left, or it has looked at enough entries.
-    pub fn is_done(&self, scanned: &ScanPage) -> bool {
-        scanned.next.is_none()
-            || usize::try_from(scanned.gather.count).is_ok_and(|seen| seen >= self.count)
-            || scanned.gather.items_bytes() >= KEYS_BYTES_MAX
+    pub fn is_done(&self, page: &ScanPage) -> bool {
+        page.next.is_none()
+            || usize::try_from(page.gather.count).is_ok_and(|seen| seen >= self.count)
+            || page.gather.items_bytes() >= KEYS_BYTES_MAX
     }
 }
 

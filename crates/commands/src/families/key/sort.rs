@@ -1,7 +1,7 @@
 //! SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination], SORT_RO without STORE
 //!
 //! Returns the members of a list, a set or a sorted set in the order of their numbers, or of their bytes with ALPHA. With BY,
-//! the values of other keys decide: the `*` of the pattern stands for the member, and `->field` behind it names a field of a
+//! the values of other keys decide: the `*` of the pattern stands for the member, and `->field` after it names a field of a
 //! hash. GET returns such values in place of the members, `GET #` the members themselves.
 //!
 //! > RPUSH {s}list 3 1 2
@@ -28,13 +28,13 @@ mod options;
 mod pattern;
 
 use std::cmp::Ordering;
-use std::collections::HashMap;
+use std::collections::hash_map::{Entry, HashMap};
 
 use annulet_store::value::{
     AnyCollection, ByteStrings, Collection, List, ListEdit, Set, SortedSet,
 };
 
-use self::options::Sort;
+use self::options::SortOptions;
 use self::pattern::PatternReader;
 use crate::api::prelude::*;
 use crate::util::double;
@@ -68,14 +68,14 @@ pub(crate) const SORT_RO: Spec = Spec {
 const GROWTH_BYTES_MAX: u64 = 512 << 20;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (options, key) = (Sort::parse(cx, args)?, args.at(1));
+    let (options, key) = (SortOptions::parse(cx, args)?, args.at(1));
     let source =
         cx.value(key).map(|value| value.collection().ok_or(Error::WrongType)).transpose()?;
     let (len, bytes) = (cx.value_len(key), cx.value_bytes(key));
     cx.budget(Cost::Lookups(len.saturating_mul(options.gets.len())))?;
     cx.budget(Cost::Bytes(bytes))?;
     let mut members = source.as_ref().map_or(Ok(Vec::new()), |source| members(source, &options))?;
-    if options.orders {
+    if options.is_sorted {
         sort(cx, &options, &mut members)?;
     } else if options.is_descending {
         members.reverse();
@@ -102,22 +102,29 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// Returns the members of a list, a set or a sorted set, in their own order.
-fn members<'v>(source: &'v AnyCollection, options: &Sort<'_>) -> Result<Vec<&'v [u8]>, Error> {
-    if let Some(list) = List::of(source) {
-        return Ok(list.view().iter().collect());
+fn members<'v>(
+    source: &'v AnyCollection,
+    options: &SortOptions<'_>,
+) -> Result<Vec<&'v [u8]>, Error> {
+    if let Some(list) = view::<List>(source) {
+        return Ok(list.iter().collect());
     }
-    if let Some(set) = SortedSet::of(source) {
-        return Ok(set.view().iter().map(|(member, _)| member).collect());
+    if let Some(set) = view::<SortedSet>(source) {
+        return Ok(set.iter().map(|(member, _)| member).collect());
     }
-    let mut members: Vec<_> = Set::of(source).ok_or(Error::WrongType)?.view().iter().collect();
-    if !options.orders {
+    let mut members: Vec<_> = view::<Set>(source).ok_or(Error::WrongType)?.iter().collect();
+    if !options.is_sorted {
         // A set has no order of its own.
         members.sort_unstable();
     }
     Ok(members)
 }
 
-fn sort(cx: &mut Context<'_>, options: &Sort<'_>, members: &mut Vec<&[u8]>) -> Outcome {
+fn view<T: Collection>(source: &AnyCollection) -> Option<T::View<'_>> {
+    T::of(source).map(T::view)
+}
+
+fn sort(cx: &mut Context<'_>, options: &SortOptions<'_>, members: &mut Vec<&[u8]>) -> Outcome {
     let directed = |order: Ordering| if options.is_descending { order.reverse() } else { order };
     let mut reader = PatternReader::default();
     if !options.is_alphabetic {
@@ -134,11 +141,13 @@ fn sort(cx: &mut Context<'_>, options: &Sort<'_>, members: &mut Vec<&[u8]>) -> O
         // Equal members share one weight, so the weights take no more memory than the values that they are read from.
         let mut weights = HashMap::new();
         for member in members.iter() {
-            weights.insert(*member, reader.value(cx, pattern, member)?);
+            if let Entry::Vacant(entry) = weights.entry(*member) {
+                entry.insert(reader.value(cx, pattern, member)?);
+            }
         }
         let mut weighted: Vec<_> =
             members.drain(..).map(|member| (&weights[member], member)).collect();
-        weighted.sort_by(|a, b| directed(a.0.cmp(b.0)));
+        weighted.sort_by(|a, b| if a.1 == b.1 { Ordering::Equal } else { directed(a.0.cmp(b.0)) });
         members.extend(weighted.into_iter().map(|(_, member)| member));
     } else {
         members.sort_unstable_by(|a, b| directed(a.cmp(b)));
@@ -149,7 +158,7 @@ fn sort(cx: &mut Context<'_>, options: &Sort<'_>, members: &mut Vec<&[u8]>) -> O
 /// Passes the value of each GET pattern for each member to `emit`.
 fn for_each_value(
     cx: &mut Context<'_>,
-    options: &Sort<'_>,
+    options: &SortOptions<'_>,
     members: &[&[u8]],
     mut emit: impl FnMut(Option<&[u8]>) -> Outcome,
 ) -> Outcome {
@@ -163,7 +172,11 @@ fn for_each_value(
 }
 
 /// Returns the result for STORE. Its size is limited, because GET can repeat one value any number of times.
-fn to_list(cx: &mut Context<'_>, options: &Sort<'_>, members: &[&[u8]]) -> Result<List, Error> {
+fn to_list(
+    cx: &mut Context<'_>,
+    options: &SortOptions<'_>,
+    members: &[&[u8]],
+) -> Result<List, Error> {
     let bytes_max = match cx.maxmemory() {
         0 => cx.entry_bytes() + GROWTH_BYTES_MAX,
         bytes => bytes,

@@ -13,7 +13,7 @@
 use annulet_store::value::AnyCollection;
 use annulet_store::{ClockShift, Db};
 
-use super::copy::Copy;
+use super::copy::CopyOptions;
 use crate::api::context::OwnedValue;
 use crate::api::database;
 use crate::api::prelude::*;
@@ -51,7 +51,7 @@ impl<'a> CrossDbTransfer<'a> {
                 Self { key, new: key, target, moves: true, replaces: false }
             }
             "copy" => {
-                let Copy { db: target, replace } = Copy::parse(args, db).ok()?;
+                let CopyOptions { db: target, replace } = CopyOptions::parse(args, db).ok()?;
                 let (key, new) = (args.at(1), args.at(2));
                 Self { key, new, target: target?, moves: false, replaces: replace }
             }

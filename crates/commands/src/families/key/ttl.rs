@@ -23,22 +23,22 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(match Remaining::of(cx, args.at(1)) {
-        Remaining::Missing => -2,
-        Remaining::Forever => -1,
-        Remaining::Millis(millis) => millis.saturating_add(500) / 1000,
+    reply.integer(match TimeToLive::of(cx, args.at(1)) {
+        TimeToLive::Missing => -2,
+        TimeToLive::Forever => -1,
+        TimeToLive::Millis(millis) => millis.saturating_add(500) / 1000,
     });
     Ok(())
 }
 
 /// The remaining time of a key.
-pub(super) enum Remaining {
+pub(super) enum TimeToLive {
     Missing,
     Forever,
     Millis(i64),
 }
 
-impl Remaining {
+impl TimeToLive {
     pub(super) fn of(cx: &mut Context<'_>, key: &[u8]) -> Self {
         match cx.expiry(key) {
             None => Self::Missing,

@@ -6,14 +6,14 @@ use crate::api::prelude::*;
 
 /// One end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum End {
+pub(super) enum ListEnd {
     /// The head.
     Left,
     /// The tail.
     Right,
 }
 
-impl End {
+impl ListEnd {
     /// Reads LEFT or RIGHT.
     pub(super) fn parse(word: &[u8]) -> Result<Self, Error> {
         if word.eq_ignore_ascii_case(b"left") {
@@ -31,7 +31,8 @@ impl End {
 pub(super) fn pop(
     cx: &mut Context<'_>,
     key: &[u8],
-    (end, count): (End, usize),
+    end: ListEnd,
+    count: usize,
     write: impl FnOnce(usize, &mut dyn Iterator<Item = &[u8]>) -> Outcome,
 ) -> Result<bool, Error> {
     if count > 1 {
@@ -44,13 +45,13 @@ pub(super) fn pop(
     }
     let count = count.min(len);
     let position = match end {
-        End::Left => 0,
-        End::Right => len - count,
+        ListEnd::Left => 0,
+        ListEnd::Right => len - count,
     };
     let mut members = list.view().range(position..position + count);
     match end {
-        End::Left => write(count, &mut members)?,
-        End::Right => write(count, &mut members.rev())?,
+        ListEnd::Left => write(count, &mut members)?,
+        ListEnd::Right => write(count, &mut members.rev())?,
     }
     if count > 0 {
         list.remove(count, ListEdit::Remove { position, count });

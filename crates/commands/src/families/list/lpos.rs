@@ -30,13 +30,13 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Keys(run),
 };
 
-struct Search {
+struct LposOptions {
     rank: i64,
     count: Option<usize>,
     compared_max: usize,
 }
 
-impl Search {
+impl LposOptions {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let mut search = Self { rank: 1, count: None, compared_max: usize::MAX };
         let mut options = args.iter().skip(3);
@@ -84,7 +84,7 @@ impl Search {
 }
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let search = Search::parse(args)?;
+    let search = LposOptions::parse(args)?;
     cx.budget_members::<List>(args.at(1), Cost::Members, |list| {
         list.len().min(search.compared_max)
     })?;

@@ -12,7 +12,7 @@
 //! > LPOP nobody
 //! (nil)
 
-use super::ends::{End, pop};
+use super::ends::{ListEnd, pop};
 use crate::api::prelude::*;
 
 pub(crate) const LPOP: Spec = Spec {
@@ -23,24 +23,24 @@ pub(crate) const LPOP: Spec = Spec {
     arity: Arity::AtLeast(2),
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
-    run: Run::Keys(|cx, args, reply| run(cx, args, reply, End::Left)),
+    run: Run::Keys(|cx, args, reply| run(cx, args, reply, ListEnd::Left)),
 };
 
 pub(crate) const RPOP: Spec = Spec {
     name: "rpop",
     summary: "Pops the last elements of a list.",
-    run: Run::Keys(|cx, args, reply| run(cx, args, reply, End::Right)),
+    run: Run::Keys(|cx, args, reply| run(cx, args, reply, ListEnd::Right)),
     ..LPOP
 };
 
-fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: End) -> Outcome {
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: ListEnd) -> Outcome {
     if args.len() > 3 {
         return Err(Error::WrongArity {
-            command: if end == End::Left { LPOP.name } else { RPOP.name },
+            command: if end == ListEnd::Left { LPOP.name } else { RPOP.name },
         });
     }
     let Some(count) = args.get(2) else {
-        let found = pop(cx, args.at(1), (end, 1), |_, members| {
+        let found = pop(cx, args.at(1), end, 1, |_, members| {
             members.for_each(|member| reply.bulk(member));
             reply.check_room(0)
         })?;
@@ -51,7 +51,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: End) ->
     };
     let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
     let count = count.ok_or(Error::NotPositive)?;
-    let found = pop(cx, args.at(1), (end, count), |count, members| {
+    let found = pop(cx, args.at(1), end, count, |count, members| {
         reply.array(count);
         members.for_each(|member| reply.bulk(member));
         reply.check_room(0)

@@ -1,6 +1,6 @@
 //! LPUSH key element [element ...], RPUSH, LPUSHX, RPUSHX
 //!
-//! Puts elements in front of a list, or behind it; answers its new length. The list is created when there is none, but not by LPUSHX
+//! Puts elements in front of a list, or after it; answers its new length. The list is created when there is none, but not by LPUSHX
 //! and RPUSHX.
 //!
 //! > RPUSH letters b c
@@ -17,7 +17,7 @@
 use annulet_store::value::{ByteStrings, List, ListEdit};
 use smallvec::SmallVec;
 
-use super::ends::End;
+use super::ends::ListEnd;
 use crate::api::prelude::*;
 
 pub(crate) const LPUSH: Spec = Spec {
@@ -28,13 +28,13 @@ pub(crate) const LPUSH: Spec = Spec {
     arity: Arity::AtLeast(3),
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::INSERT),
-    run: Run::Keys(|cx, args, reply| push(cx, args, reply, End::Left)),
+    run: Run::Keys(|cx, args, reply| push(cx, args, reply, ListEnd::Left)),
 };
 
 pub(crate) const RPUSH: Spec = Spec {
     name: "rpush",
     summary: "Adds elements to the tail of a list.",
-    run: Run::Keys(|cx, args, reply| push(cx, args, reply, End::Right)),
+    run: Run::Keys(|cx, args, reply| push(cx, args, reply, ListEnd::Right)),
     ..LPUSH
 };
 
@@ -42,7 +42,7 @@ pub(crate) const LPUSHX: Spec = Spec {
     name: "lpushx",
     summary: "Adds elements to the head of a list that exists.",
     since: "2.2.0",
-    run: Run::Keys(|cx, args, reply| push_if_there(cx, args, reply, End::Left)),
+    run: Run::Keys(|cx, args, reply| push_if_exists(cx, args, reply, ListEnd::Left)),
     ..LPUSH
 };
 
@@ -50,22 +50,27 @@ pub(crate) const RPUSHX: Spec = Spec {
     name: "rpushx",
     summary: "Adds elements to the tail of a list that exists.",
     since: "2.2.0",
-    run: Run::Keys(|cx, args, reply| push_if_there(cx, args, reply, End::Right)),
+    run: Run::Keys(|cx, args, reply| push_if_exists(cx, args, reply, ListEnd::Right)),
     ..LPUSH
 };
 
-fn push(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: End) -> Outcome {
+fn push(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: ListEnd) -> Outcome {
     let members: SmallVec<[&[u8]; 8]> = args.iter().skip(2).collect();
     let members = ByteStrings::Given(&members);
     let len = cx.edit::<List>(args.at(1))?.apply(match end {
-        End::Left => ListEdit::PushFront(members),
-        End::Right => ListEdit::PushBack(members),
+        ListEnd::Left => ListEdit::PushFront(members),
+        ListEnd::Right => ListEdit::PushBack(members),
     });
     reply.integer(len as i64);
     Ok(())
 }
 
-fn push_if_there(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: End) -> Outcome {
+fn push_if_exists(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    end: ListEnd,
+) -> Outcome {
     if cx.view::<List>(args.at(1))?.is_none() {
         reply.integer(0);
         return Ok(());

@@ -63,13 +63,13 @@ pub(crate) const LRANGE: Spec = Spec {
         let (start, stop) = (parse_integer(args.at(2)), parse_integer(args.at(3)));
         let (start, stop) = start.zip(stop).ok_or(Error::NotAnInteger)?;
         cx.budget_members::<List>(args.at(1), Cost::Members, |list| {
-            range((start, stop), list.len()).len()
+            range(start, stop, list.len()).len()
         })?;
         let Some(list) = cx.view::<List>(args.at(1))? else {
             reply.array(0);
             return Ok(());
         };
-        let members = list.range(range((start, stop), list.len()));
+        let members = list.range(range(start, stop, list.len()));
         reply.array(members.len());
         members.for_each(|member| reply.bulk(member));
         Ok(())

@@ -36,7 +36,7 @@ pub(super) fn check(args: Args<'_>) -> Result<Option<Glob<'_>>, Error> {
     }
 }
 
-/// Most keys of a slot that is flushed in one call although it has keys of other databases, which have to be told apart.
+/// Most keys of a slot that is flushed in one call although it has keys of other databases, which have to be filtered.
 const KEYS_PER_STEP: usize = 4096;
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {

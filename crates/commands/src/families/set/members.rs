@@ -121,7 +121,7 @@ fn change(
     let changed: usize = args.iter().skip(2).map(|member| set.apply(edit(member)).0).sum();
     drop(set);
     if changed == 0 {
-        cx.has_changed_nothing();
+        cx.discard_change_events();
     }
     reply.integer(changed as i64);
     Ok(())
@@ -137,7 +137,7 @@ fn scan(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     let mut found = Vec::new();
     let next = loop {
         let next = set.scan(position, |member| {
-            if scan.sees(member, 0) {
+            if scan.visit(member, 0) {
                 found.push(member);
             }
         });

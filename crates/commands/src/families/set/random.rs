@@ -36,7 +36,7 @@ pub(crate) const SRANDMEMBER: Spec = Spec {
     name: "srandmember",
     summary: "Random members of a set.",
     flags: Flags::READ.and(Flags::ACCESS),
-    run: Run::Keys(show),
+    run: Run::Keys(random_members),
     ..SPOP
 };
 
@@ -71,7 +71,7 @@ fn pop(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     Ok(())
 }
 
-fn show(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn random_members(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() > 3 {
         return Err(Error::Syntax);
     }

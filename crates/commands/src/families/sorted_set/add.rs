@@ -42,7 +42,7 @@ pub(crate) const ZINCRBY: Spec = Spec {
             return Err(Error::Syntax);
         }
         let pair = [(score(args.at(2))?, args.at(3))];
-        let options = Options { increments: true, ..Options::default() };
+        let options = ZaddOptions { increments: true, ..ZaddOptions::default() };
         run(cx, args.at(1), &options, &pair, reply)
     }),
     ..ZADD
@@ -50,7 +50,7 @@ pub(crate) const ZINCRBY: Spec = Spec {
 
 /// Which scores may change, and what is returned.
 #[derive(Default)]
-pub(crate) struct Options {
+pub(crate) struct ZaddOptions {
     only_new: bool,
     only_old: bool,
     only_greater: bool,
@@ -59,7 +59,7 @@ pub(crate) struct Options {
     increments: bool,
 }
 
-impl Options {
+impl ZaddOptions {
     /// Returns the option that a word names.
     pub(crate) fn named(&mut self, word: &[u8]) -> Option<&mut bool> {
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -98,7 +98,7 @@ impl Options {
 }
 
 fn add(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (mut options, mut at) = (Options::default(), 2);
+    let (mut options, mut at) = (ZaddOptions::default(), 2);
     while let Some(word) = args.get(at) {
         let Some(option) = options.named(word) else { break };
         *option = true;
@@ -128,7 +128,7 @@ fn add(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 pub(crate) fn run(
     cx: &mut Context<'_>,
     key: &[u8],
-    options: &Options,
+    options: &ZaddOptions,
     pairs: &[(f64, &[u8])],
     reply: &mut Reply<'_>,
 ) -> Outcome {
@@ -138,7 +138,7 @@ pub(crate) fn run(
         let change = set.apply(SortedSetEdit::Add(ScoredMembers::Given(pairs)));
         drop(set);
         if change.added + change.updated == 0 {
-            cx.has_changed_nothing();
+            cx.discard_change_events();
         }
         let changed = if options.counts_changed { change.updated } else { 0 };
         reply.integer((change.added + changed) as i64);
@@ -160,7 +160,7 @@ pub(crate) fn run(
     }
     drop(set);
     if added + updated == 0 {
-        cx.has_changed_nothing();
+        cx.discard_change_events();
     }
     match (options.increments, last) {
         (true, Some(score)) => reply.double(score),

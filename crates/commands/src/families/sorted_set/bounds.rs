@@ -10,18 +10,18 @@ use crate::util::double;
 
 /// The form in which a range is given.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum By {
+pub(super) enum RangeKind {
     /// By two positions, which count from the end if they are negative.
     Rank,
-    /// By two scores, each without those that are equal to it if a `(` stands before it.
+    /// By two scores, each without those that are equal to it if a `(` is before it.
     Score,
-    /// By two members behind `[` or `(`, or `-` and `+` for the ends.
+    /// By two members after `[` or `(`, or `-` and `+` for the ends.
     Lex,
 }
 
 /// A range as the client gave it.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Bounds<'a> {
+pub(super) enum RangeLimits<'a> {
     Rank(i64, i64),
     Score(ScoreBound, ScoreBound),
     Lex(LexBound<'a>, LexBound<'a>),
@@ -41,22 +41,22 @@ pub(super) enum LexBound<'a> {
     Open(&'a [u8]),
 }
 
-impl<'a> Bounds<'a> {
+impl<'a> RangeLimits<'a> {
     /// Reads the lower and the upper end.
-    pub(super) fn parse(by: By, low: &'a [u8], high: &'a [u8]) -> Result<Self, Error> {
+    pub(super) fn parse(by: RangeKind, low: &'a [u8], high: &'a [u8]) -> Result<Self, Error> {
         match by {
-            By::Rank => {
+            RangeKind::Rank => {
                 let ends = parse_integer(low).zip(parse_integer(high));
                 let (start, stop) = ends.ok_or(Error::NotAnInteger)?;
                 Ok(Self::Rank(start, stop))
             }
-            By::Score => {
+            RangeKind::Score => {
                 let ends = score_bound(low).zip(score_bound(high));
                 let invalid = || Error::Other("ERR min or max is not a float".to_owned());
                 let (low, high) = ends.ok_or_else(invalid)?;
                 Ok(Self::Score(low, high))
             }
-            By::Lex => {
+            RangeKind::Lex => {
                 let ends = lex_bound(low).zip(lex_bound(high));
                 let invalid =
                     || Error::Other("ERR min or max not valid string range item".to_owned());
@@ -71,7 +71,7 @@ impl<'a> Bounds<'a> {
         let len = set.len();
         let range = match self {
             Self::Rank(start, stop) => {
-                let range = list::range((start, stop), len);
+                let range = list::range(start, stop, len);
                 if reversed { len - range.end..len - range.start } else { range }
             }
             Self::Score(low, high) => {

@@ -15,7 +15,7 @@
 
 use annulet_store::value::{SortedSet, SortedSetEdit};
 
-use super::bounds::{Bounds, By};
+use super::bounds::{RangeKind, RangeLimits};
 use crate::api::prelude::*;
 
 pub(crate) const ZCOUNT: Spec = Spec {
@@ -26,14 +26,14 @@ pub(crate) const ZCOUNT: Spec = Spec {
     arity: Arity::Exactly(4),
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
-    run: Run::Keys(|cx, args, reply| count(cx, args, reply, By::Score)),
+    run: Run::Keys(|cx, args, reply| count(cx, args, reply, RangeKind::Score)),
 };
 
 pub(crate) const ZLEXCOUNT: Spec = Spec {
     name: "zlexcount",
     summary: "The number of members between two others in the order of bytes.",
     since: "2.8.9",
-    run: Run::Keys(|cx, args, reply| count(cx, args, reply, By::Lex)),
+    run: Run::Keys(|cx, args, reply| count(cx, args, reply, RangeKind::Lex)),
     ..ZCOUNT
 };
 
@@ -41,7 +41,7 @@ pub(crate) const ZREMRANGEBYRANK: Spec = Spec {
     name: "zremrangebyrank",
     summary: "Removes the members between two positions.",
     flags: Flags::WRITE.and(Flags::DELETE),
-    run: Run::Keys(|cx, args, reply| remove(cx, args, reply, By::Rank)),
+    run: Run::Keys(|cx, args, reply| remove(cx, args, reply, RangeKind::Rank)),
     ..ZCOUNT
 };
 
@@ -49,7 +49,7 @@ pub(crate) const ZREMRANGEBYSCORE: Spec = Spec {
     name: "zremrangebyscore",
     summary: "Removes the members between two scores.",
     since: "1.2.0",
-    run: Run::Keys(|cx, args, reply| remove(cx, args, reply, By::Score)),
+    run: Run::Keys(|cx, args, reply| remove(cx, args, reply, RangeKind::Score)),
     ..ZREMRANGEBYRANK
 };
 
@@ -57,24 +57,21 @@ pub(crate) const ZREMRANGEBYLEX: Spec = Spec {
     name: "zremrangebylex",
     summary: "Removes the members between two others in the order of bytes.",
     since: "2.8.9",
-    run: Run::Keys(|cx, args, reply| remove(cx, args, reply, By::Lex)),
+    run: Run::Keys(|cx, args, reply| remove(cx, args, reply, RangeKind::Lex)),
     ..ZREMRANGEBYRANK
 };
 
-fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, by: By) -> Outcome {
-    let bounds = Bounds::parse(by, args.at(2), args.at(3))?;
+fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, by: RangeKind) -> Outcome {
+    let bounds = RangeLimits::parse(by, args.at(2), args.at(3))?;
     let set = cx.view::<SortedSet>(args.at(1))?;
     reply.integer(set.map_or(0, |set| bounds.positions(set, false).len()) as i64);
     Ok(())
 }
 
-fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, by: By) -> Outcome {
-    let bounds = Bounds::parse(by, args.at(2), args.at(3))?;
+fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, by: RangeKind) -> Outcome {
+    let bounds = RangeLimits::parse(by, args.at(2), args.at(3))?;
     let mut set = cx.edit::<SortedSet>(args.at(1))?;
-    let positions = match set.view().is_empty() {
-        true => 0..0,
-        false => bounds.positions(set.view(), false),
-    };
+    let positions = if set.view().is_empty() { 0..0 } else { bounds.positions(set.view(), false) };
     let removed = positions.len();
     if Cost::Lookups(removed).is_high() {
         drop(set);

@@ -36,7 +36,7 @@ pub(crate) const ZREM: Spec = Spec {
         let edit = SortedSetEdit::Remove(ByteStrings::Given(&members));
         let change = cx.edit::<SortedSet>(args.at(1))?.apply(edit);
         if change.removed == 0 {
-            cx.has_changed_nothing();
+            cx.discard_change_events();
         }
         reply.integer(change.removed as i64);
         Ok(())
@@ -90,7 +90,7 @@ pub(crate) const ZRANK: Spec = Spec {
     summary: "The number of members with a lower score.",
     since: "2.0.0",
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
-    run: Run::Keys(|cx, args, reply| rank(cx, args, reply, ("zrank", |position, _| position))),
+    run: Run::Keys(|cx, args, reply| rank(cx, args, reply, "zrank", |position, _| position)),
     ..ZREM
 };
 
@@ -98,7 +98,7 @@ pub(crate) const ZREVRANK: Spec = Spec {
     name: "zrevrank",
     summary: "The number of members with a higher score.",
     run: Run::Keys(|cx, args, reply| {
-        rank(cx, args, reply, ("zrevrank", |position, len| len - 1 - position))
+        rank(cx, args, reply, "zrevrank", |position, len| len - 1 - position)
     }),
     ..ZRANK
 };
@@ -114,7 +114,8 @@ fn rank(
     cx: &mut Context<'_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
-    (command, rank): (&'static str, fn(usize, usize) -> usize),
+    command: &'static str,
+    rank: fn(usize, usize) -> usize,
 ) -> Outcome {
     if args.len() > 4 {
         return Err(Error::WrongArity { command });

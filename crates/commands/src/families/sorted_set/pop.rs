@@ -34,13 +34,13 @@ pub(crate) const ZPOPMIN: Spec = Spec {
     arity: Arity::AtLeast(2),
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
-    run: Run::Keys(|cx, args, reply| pop(cx, args, Side::Min, reply)),
+    run: Run::Keys(|cx, args, reply| pop(cx, args, PopSide::Min, reply)),
 };
 
 pub(crate) const ZPOPMAX: Spec = Spec {
     name: "zpopmax",
     summary: "Pops the members with the highest scores.",
-    run: Run::Keys(|cx, args, reply| pop(cx, args, Side::Max, reply)),
+    run: Run::Keys(|cx, args, reply| pop(cx, args, PopSide::Max, reply)),
     ..ZPOPMIN
 };
 
@@ -51,7 +51,7 @@ pub(crate) const BZPOPMIN: Spec = Spec {
     keys: Keys::AllButLast,
     flags: ZPOPMIN.flags.and(Flags::BLOCKING),
     run: Run::Blocking(BlockingSpec {
-        run: |cx, args, reply| pop_one(cx, args, Side::Min, reply),
+        run: |cx, args, reply| pop_one(cx, args, PopSide::Min, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
         pin: None,
         awaits: WakeCondition::Value(Type::SortedSet),
@@ -63,7 +63,7 @@ pub(crate) const BZPOPMAX: Spec = Spec {
     name: "bzpopmax",
     summary: "Pops the member with the highest score from the first sorted set that has any, or waits for one.",
     run: Run::Blocking(BlockingSpec {
-        run: |cx, args, reply| pop_one(cx, args, Side::Max, reply),
+        run: |cx, args, reply| pop_one(cx, args, PopSide::Max, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
         pin: None,
         awaits: WakeCondition::Value(Type::SortedSet),
@@ -92,7 +92,7 @@ pub(crate) const BZMPOP: Spec = Spec {
         run: |cx, args, reply| pop_many(cx, args, 2, reply),
         timeout: |args| {
             // A wrong number of keys is reported before a wrong time.
-            PopArgs::parse(args, 2, Side::parse)?;
+            PopArgs::parse(args, 2, PopSide::parse)?;
             timeout(args.at(1))
         },
         pin: None,
@@ -105,12 +105,12 @@ pub(crate) const BZMPOP: Spec = Spec {
 const SCORE_BYTES_MAX: usize = 40;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Side {
+enum PopSide {
     Min,
     Max,
 }
 
-impl Side {
+impl PopSide {
     /// Reads MIN or MAX.
     fn parse(word: &[u8]) -> Result<Self, Error> {
         match word.to_ascii_lowercase().as_slice() {
@@ -125,7 +125,7 @@ impl Side {
 fn take(
     cx: &mut Context<'_>,
     key: &[u8],
-    side: Side,
+    side: PopSide,
     count: usize,
     reply: &mut Reply<'_>,
 ) -> Result<Vec<(Vec<u8>, f64)>, Error> {
@@ -137,8 +137,8 @@ fn take(
     let count = count.min(len);
     let owned = |(member, score): (&[u8], f64)| (member.to_vec(), score);
     let taken: Vec<_> = match side {
-        Side::Min => set.view().range(0..count).map(owned).collect(),
-        Side::Max => set.view().range(len - count..len).rev().map(owned).collect(),
+        PopSide::Min => set.view().range(0..count).map(owned).collect(),
+        PopSide::Max => set.view().range(len - count..len).rev().map(owned).collect(),
     };
     let bytes = taken.iter().map(|(member, _)| Reply::bulk_bytes(member) + SCORE_BYTES_MAX);
     reply.check_room(Reply::bulk_bytes(key) + bytes.sum::<usize>())?;
@@ -147,7 +147,7 @@ fn take(
         [(member, _)] => _ = set.apply(SortedSetEdit::Remove(ByteStrings::Given(&[member]))),
         // Neighbours are removed together, which takes a fraction of the time.
         [first, .., last] => {
-            let (first, last) = if side == Side::Min { (first, last) } else { (last, first) };
+            let (first, last) = if side == PopSide::Min { (first, last) } else { (last, first) };
             let [first, last] = [first, last].map(|(member, score)| (*score, &member[..]));
             set.remove(taken.len(), SortedSetEdit::RemoveBetween { first, last });
         }
@@ -155,7 +155,7 @@ fn take(
     Ok(taken)
 }
 
-fn pop(cx: &mut Context<'_>, args: Args<'_>, side: Side, reply: &mut Reply<'_>) -> Outcome {
+fn pop(cx: &mut Context<'_>, args: Args<'_>, side: PopSide, reply: &mut Reply<'_>) -> Outcome {
     if args.len() > 3 {
         return Err(Error::Syntax);
     }
@@ -177,7 +177,7 @@ fn pop(cx: &mut Context<'_>, args: Args<'_>, side: Side, reply: &mut Reply<'_>) 
     Ok(())
 }
 
-fn pop_one(cx: &mut Context<'_>, args: Args<'_>, side: Side, reply: &mut Reply<'_>) -> Outcome {
+fn pop_one(cx: &mut Context<'_>, args: Args<'_>, side: PopSide, reply: &mut Reply<'_>) -> Outcome {
     for key in args.iter().take(args.len() - 1).skip(1) {
         if let Some((member, score)) = take(cx, key, side, 1, reply)?.first() {
             reply.array(3);
@@ -193,7 +193,7 @@ fn pop_one(cx: &mut Context<'_>, args: Args<'_>, side: Side, reply: &mut Reply<'
 
 /// Runs ZMPOP and BZMPOP; `at` is the position of the number of keys.
 fn pop_many(cx: &mut Context<'_>, args: Args<'_>, at: usize, reply: &mut Reply<'_>) -> Outcome {
-    let PopArgs { keys, side, count } = PopArgs::parse(args, at, Side::parse)?;
+    let PopArgs { keys, side, count } = PopArgs::parse(args, at, PopSide::parse)?;
     for key in keys.map(|at| args.at(at)) {
         let taken = take(cx, key, side, count, reply)?;
         if taken.is_empty() {

@@ -21,7 +21,7 @@ use std::ops::Range;
 
 use annulet_store::value::{Collection, ScoredMembers, SortedSet, SortedSetEdit, SortedSetView};
 
-use super::bounds::{Bounds, By};
+use super::bounds::{RangeKind, RangeLimits};
 use super::write_members;
 use crate::api::prelude::*;
 
@@ -33,46 +33,48 @@ pub(crate) const ZRANGE: Spec = Spec {
     arity: Arity::AtLeast(4),
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
-    run: Run::Keys(|cx, args, reply| list(cx, args, reply, Form { by: None, reversed: None })),
+    run: Run::Keys(|cx, args, reply| {
+        list(cx, args, reply, ImpliedOptions { by: None, reversed: None })
+    }),
 };
 
-const fn older(name: &'static str, summary: &'static str, since: &'static str) -> Spec {
+const fn legacy(name: &'static str, summary: &'static str, since: &'static str) -> Spec {
     Spec { name, summary, since, ..ZRANGE }
 }
 
 pub(crate) const ZREVRANGE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
-        list(cx, args, reply, Form { by: Some(By::Rank), reversed: Some(true) })
+        list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Rank), reversed: Some(true) })
     }),
-    ..older("zrevrange", "The members in a range of positions, the highest score first.", "1.2.0")
+    ..legacy("zrevrange", "The members in a range of positions, the highest score first.", "1.2.0")
 };
 
 pub(crate) const ZRANGEBYSCORE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
-        list(cx, args, reply, Form { by: Some(By::Score), reversed: Some(false) })
+        list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Score), reversed: Some(false) })
     }),
-    ..older("zrangebyscore", "The members between two scores.", "1.0.5")
+    ..legacy("zrangebyscore", "The members between two scores.", "1.0.5")
 };
 
 pub(crate) const ZREVRANGEBYSCORE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
-        list(cx, args, reply, Form { by: Some(By::Score), reversed: Some(true) })
+        list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Score), reversed: Some(true) })
     }),
-    ..older("zrevrangebyscore", "The members between two scores, the highest first.", "2.2.0")
+    ..legacy("zrevrangebyscore", "The members between two scores, the highest first.", "2.2.0")
 };
 
 pub(crate) const ZRANGEBYLEX: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
-        list(cx, args, reply, Form { by: Some(By::Lex), reversed: Some(false) })
+        list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Lex), reversed: Some(false) })
     }),
-    ..older("zrangebylex", "The members between two others in the order of bytes.", "2.8.9")
+    ..legacy("zrangebylex", "The members between two others in the order of bytes.", "2.8.9")
 };
 
 pub(crate) const ZREVRANGEBYLEX: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
-        list(cx, args, reply, Form { by: Some(By::Lex), reversed: Some(true) })
+        list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Lex), reversed: Some(true) })
     }),
-    ..older(
+    ..legacy(
         "zrevrangebylex",
         "The members between two others in the order of bytes, the last first.",
         "2.8.9",
@@ -92,13 +94,13 @@ pub(crate) const ZRANGESTORE: Spec = Spec {
 
 /// The options that the name of a command implies.
 #[derive(Clone, Copy)]
-struct Form {
-    by: Option<By>,
+struct ImpliedOptions {
+    by: Option<RangeKind>,
     reversed: Option<bool>,
 }
 
-struct Query<'a> {
-    bounds: Bounds<'a>,
+struct RangeQuery<'a> {
+    bounds: RangeLimits<'a>,
     reversed: bool,
     offset: i64,
     /// The limit; negative if there is none.
@@ -106,10 +108,15 @@ struct Query<'a> {
     with_scores: bool,
 }
 
-impl<'a> Query<'a> {
+impl<'a> RangeQuery<'a> {
     /// Reads the arguments; `at` is the position of the first bound.
-    fn parse(args: Args<'a>, at: usize, form: Form, may_have_scores: bool) -> Result<Self, Error> {
-        let (mut by, mut reversed, mut with_scores) = (form.by, form.reversed, false);
+    fn parse(
+        args: Args<'a>,
+        at: usize,
+        implied: ImpliedOptions,
+        may_have_scores: bool,
+    ) -> Result<Self, Error> {
+        let (mut by, mut reversed, mut with_scores) = (implied.by, implied.reversed, false);
         let mut limit = None;
         let mut words = args.iter().skip(at + 2);
         while let Some(word) = words.next() {
@@ -120,28 +127,28 @@ impl<'a> Query<'a> {
                     let numbers = parse_integer(offset).zip(parse_integer(count));
                     limit = Some(numbers.ok_or(Error::NotAnInteger)?);
                 }
-                b"rev" if form.reversed.is_none() => reversed = Some(true),
-                b"byscore" if form.by.is_none() => by = Some(By::Score),
-                b"bylex" if form.by.is_none() => by = Some(By::Lex),
+                b"rev" if implied.reversed.is_none() => reversed = Some(true),
+                b"byscore" if implied.by.is_none() => by = Some(RangeKind::Score),
+                b"bylex" if implied.by.is_none() => by = Some(RangeKind::Lex),
                 _ => return Err(Error::Syntax),
             }
         }
-        let (by, reversed) = (by.unwrap_or(By::Rank), reversed.unwrap_or(false));
+        let (by, reversed) = (by.unwrap_or(RangeKind::Rank), reversed.unwrap_or(false));
         let other = |text: &str| Err(Error::Other(text.to_owned()));
         // As in Redis, which takes a count of -1 for none.
-        let limit = limit.filter(|(_, count)| by != By::Rank || *count != -1);
-        if limit.is_some() && by == By::Rank {
+        let limit = limit.filter(|(_, count)| by != RangeKind::Rank || *count != -1);
+        if limit.is_some() && by == RangeKind::Rank {
             return other(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             );
         }
-        if with_scores && by == By::Lex {
+        if with_scores && by == RangeKind::Lex {
             return other("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
         }
         let (first, second) = (args.at(at), args.at(at + 1));
-        let is_swapped = reversed && by != By::Rank;
+        let is_swapped = reversed && by != RangeKind::Rank;
         let (low, high) = if is_swapped { (second, first) } else { (first, second) };
-        let bounds = Bounds::parse(by, low, high)?;
+        let bounds = RangeLimits::parse(by, low, high)?;
         let (offset, count) = limit.unwrap_or((0, -1));
         Ok(Self { bounds, reversed, offset, count, with_scores })
     }
@@ -155,30 +162,37 @@ impl<'a> Query<'a> {
         let Ok(offset) = usize::try_from(self.offset) else { return 0..0 };
         let skipped = offset.min(range.len());
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(range.len() - skipped);
-        match self.reversed {
-            false => range.start + skipped..range.start + skipped + count,
-            true => range.end - skipped - count..range.end - skipped,
+        if self.reversed {
+            range.end - skipped - count..range.end - skipped
+        } else {
+            range.start + skipped..range.start + skipped + count
         }
     }
 }
 
-fn list(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, form: Form) -> Outcome {
-    let query = Query::parse(args, 2, form, true)?;
+fn list(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    implied: ImpliedOptions,
+) -> Outcome {
+    let query = RangeQuery::parse(args, 2, implied, true)?;
     query.budget(cx, args.at(1), Cost::Lookups)?;
     let Some(set) = cx.view::<SortedSet>(args.at(1))? else {
         reply.array(0);
         return Ok(());
     };
     let members = set.range(query.positions(set));
-    match query.reversed {
-        false => write_members(members.len(), members, query.with_scores, reply),
-        true => write_members(members.len(), members.rev(), query.with_scores, reply),
+    if query.reversed {
+        write_members(members.len(), members.rev(), query.with_scores, reply)
+    } else {
+        write_members(members.len(), members, query.with_scores, reply)
     }
     Ok(())
 }
 
 fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let query = Query::parse(args, 3, Form { by: None, reversed: None }, false)?;
+    let query = RangeQuery::parse(args, 3, ImpliedOptions { by: None, reversed: None }, false)?;
     query.budget(cx, args.at(2), Cost::Edits)?;
     let source: SortedSet = cx.owned(args.at(2))?;
     let set = source.view();

@@ -35,7 +35,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut found = Vec::new();
     let next = loop {
         let next = set.scan(position, |member, score| {
-            if scan.sees(member, 0) {
+            if scan.visit(member, 0) {
                 found.push((member, score));
             }
         });

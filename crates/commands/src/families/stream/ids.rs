@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 const TEXT_BYTES_MAX: usize = 127;
 
 /// Reads an id whose sequence number may be left out; then it is the number that is given.
-pub(super) type Parse = fn(&[u8], u64) -> Result<StreamId, Error>;
+pub(super) type IdParser = fn(&[u8], u64) -> Result<StreamId, Error>;
 
 /// Reads an id whose sequence number may be missing; then it is `missing_seq`.
 pub(super) fn parse(text: &[u8], missing_seq: u64) -> Result<StreamId, Error> {

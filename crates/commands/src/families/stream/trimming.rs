@@ -10,14 +10,14 @@ const LIMIT: u64 = 10_000;
 
 /// The trimming options of a request.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Trimming {
+pub(super) struct TrimOptions {
     remains: Option<StreamTrim>,
     is_approximate: bool,
     limit: Option<u64>,
 }
 
-impl Trimming {
-    /// Reads the option at `at`. Returns the position behind it, or `None` if it is another option.
+impl TrimOptions {
+    /// Reads the option at `at`. Returns the position after it, or `None` if it is another option.
     pub(super) fn parse_option(
         &mut self,
         args: Args<'_>,
@@ -44,9 +44,10 @@ impl Trimming {
             _ => (value, at + 2),
         };
         self.is_approximate = end == at + 3 && args.at(at + 1) == b"~";
-        self.remains = Some(match is_length {
-            true => StreamTrim::Length(length(value)?),
-            false => StreamTrim::From(ids::parse(value, 0)?),
+        self.remains = Some(if is_length {
+            StreamTrim::Length(length(value)?)
+        } else {
+            StreamTrim::From(ids::parse(value, 0)?)
         });
         Ok(Some(end))
     }
@@ -78,9 +79,10 @@ impl Trimming {
 
     /// Returns the last entry to be removed, `None` if there is none.
     pub(super) fn last_to_trim(&self, stream: StreamView<'_>) -> Option<StreamId> {
-        match self.is_approximate {
-            true => stream.last_to_trim_by_pages(self.remains?, self.limit.unwrap_or(LIMIT)),
-            false => stream.last_to_trim(self.remains?),
+        if self.is_approximate {
+            stream.last_to_trim_by_pages(self.remains?, self.limit.unwrap_or(LIMIT))
+        } else {
+            stream.last_to_trim(self.remains?)
         }
     }
 }

@@ -22,7 +22,7 @@
 use annulet_store::value::{Stream, StreamEdit, StreamFields, StreamId};
 use smallvec::SmallVec;
 
-use super::trimming::Trimming;
+use super::trimming::TrimOptions;
 use super::{ids, replies};
 use crate::api::events::EventClass;
 use crate::api::prelude::*;
@@ -39,9 +39,9 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let Request { trimming, is_made, id, fields } = Request::parse(args)?;
+    let XaddArgs { trimming, creates_stream, id, fields } = XaddArgs::parse(args)?;
     let (key, now) = (args.at(1), cx.now());
-    if !is_made && cx.view::<Stream>(key)?.is_none() {
+    if !creates_stream && cx.view::<Stream>(key)?.is_none() {
         reply.null();
         return Ok(());
     }
@@ -60,10 +60,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// The arguments after the key.
-struct Request {
-    trimming: Trimming,
+struct XaddArgs {
+    trimming: TrimOptions,
     /// Whether a missing stream is created.
-    is_made: bool,
+    creates_stream: bool,
     id: NewId,
     /// Position of the first field.
     fields: usize,
@@ -78,9 +78,9 @@ enum NewId {
     Given(StreamId),
 }
 
-impl Request {
+impl XaddArgs {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
-        let (mut trimming, mut is_made, mut at) = (Trimming::default(), true, 2);
+        let (mut trimming, mut creates_stream, mut at) = (TrimOptions::default(), true, 2);
         let id = loop {
             let option = args.get(at).unwrap_or(b"*");
             if option == b"*" {
@@ -89,7 +89,7 @@ impl Request {
             if let Some(next) = trimming.parse_option(args, at)? {
                 at = next;
             } else if option.eq_ignore_ascii_case(b"nomkstream") {
-                (is_made, at) = (false, at + 1);
+                (creates_stream, at) = (false, at + 1);
             } else {
                 break NewId::parse(option)?;
             }
@@ -103,7 +103,7 @@ impl Request {
             let problem = "ERR The ID specified in XADD must be greater than 0-0";
             return Err(Error::Other(problem.into()));
         }
-        Ok(Self { trimming, is_made, id, fields })
+        Ok(Self { trimming, creates_stream, id, fields })
     }
 }
 

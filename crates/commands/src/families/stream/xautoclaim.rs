@@ -1,6 +1,6 @@
 //! XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 //!
-//! Gives entries of a consumer group that have been pending for long to another consumer, from an id on. Answers the id to go on with
+//! Gives entries of a consumer group that have been pending for long to another consumer, from an id on. Answers the id to continue with
 //! (`0-0` at the end), the entries, and the ids of those that were deleted from the stream and are pending no longer.
 //!
 //! > XADD orders 1 item tea
@@ -41,10 +41,10 @@ const COUNT: usize = 100;
 /// The highest COUNT: what fits 64 bits, times 16.
 const COUNT_MAX: i64 = i64::MAX / 16;
 /// Pending entries that are examined for each one of COUNT, at most.
-const LOOKED_AT_PER_ENTRY: usize = 10;
+const ATTEMPTS_PER_ENTRY: usize = 10;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let request = Request::parse(args)?;
+    let request = XautoclaimArgs::parse(args)?;
     let (key, group, consumer, now) = (args.at(1), args.at(2), args.at(3), cx.now());
     if cx.view::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
         return Err(replies::no_group(key, group));
@@ -52,7 +52,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     cx.budget_members::<Stream>(key, Cost::PendingEntries, |stream| {
         request.count.min(super::pending_len(stream, group))
     })?;
-    report_consumer(cx, key, (group, consumer));
+    report_consumer(cx, key, group, consumer);
     let mut stream = cx.edit::<Stream>(key)?;
     let (claimed, deleted, next) = request.find(stream.view(), group, now);
     reply.array(3);
@@ -67,14 +67,14 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// The arguments after the consumer.
-struct Request {
+struct XautoclaimArgs {
     idle_min: u64,
     start: StreamId,
     count: usize,
     is_just_id: bool,
 }
 
-impl Request {
+impl XautoclaimArgs {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let idle_min = idle_min(args.at(4), "XAUTOCLAIM")?;
         let start = ids::parse_start(args.at(5))?;
@@ -94,7 +94,7 @@ impl Request {
         Ok(request)
     }
 
-    /// Finds the entries that are claimed, those that are pending and deleted, and where the next call goes on.
+    /// Finds the entries that are claimed, those that are pending and deleted, and where the next call continues.
     fn find(
         &self,
         stream: StreamView<'_>,
@@ -106,7 +106,7 @@ impl Request {
         let deliveries = group.deliveries(self.start, StreamId::MAX);
         for (looked_at, (delivery, _)) in deliveries.enumerate() {
             let is_full = claimed.len() + deleted.len() >= self.count;
-            if is_full || looked_at >= self.count.saturating_mul(LOOKED_AT_PER_ENTRY) {
+            if is_full || looked_at >= self.count.saturating_mul(ATTEMPTS_PER_ENTRY) {
                 return (claimed, deleted, delivery.id);
             }
             if stream.get(delivery.id).is_none() {

@@ -45,8 +45,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name, consumer, now) = (args.at(1), args.at(2), args.at(3), cx.now());
     let group = cx.view::<Stream>(key)?.and_then(|stream| stream.group(name));
     let last_id = group.ok_or_else(|| replies::no_group(key, name))?.last_id();
-    let request = Request::parse(args, now)?;
-    report_consumer(cx, key, (name, consumer));
+    let request = XclaimArgs::parse(args, now)?;
+    report_consumer(cx, key, name, consumer);
     let mut stream = cx.edit::<Stream>(key)?;
     let (claimed, deleted) = request.find(stream.view(), name, now);
     write_claimed(stream.view(), &claimed, request.is_just_id, reply);
@@ -105,7 +105,7 @@ impl Claims<'_> {
 }
 
 /// The arguments of XCLAIM after the name of the consumer.
-struct Request {
+struct XclaimArgs {
     idle_min: u64,
     ids: Vec<StreamId>,
     /// The time of delivery that the entries get.
@@ -116,7 +116,7 @@ struct Request {
     last_id: StreamId,
 }
 
-impl Request {
+impl XclaimArgs {
     fn parse(args: Args<'_>, now: UnixMillis) -> Result<Self, Error> {
         let mut request = Self {
             idle_min: idle_min(args.at(4), "XCLAIM")?,

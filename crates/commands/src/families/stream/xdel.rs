@@ -35,7 +35,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let removed = stream.apply(StreamEdit::Remove { ids: StreamIds::given(&ids) });
     drop(stream);
     if removed == 0 {
-        cx.has_changed_nothing();
+        cx.discard_change_events();
     }
     reply.integer(removed as i64);
     Ok(())

@@ -49,14 +49,14 @@ fn check_group(cx: &mut Context<'_>, key: &[u8], group: &[u8]) -> Outcome {
 }
 
 /// The arguments of XGROUP CREATE and SETID after the group.
-struct Position<'a> {
+struct GroupPosition<'a> {
     id: &'a [u8],
     entries_read: Option<u64>,
     /// Whether a missing stream is created.
     is_made: bool,
 }
 
-impl<'a> Position<'a> {
+impl<'a> GroupPosition<'a> {
     fn parse(args: Args<'a>, spec: &Spec) -> Result<Self, Error> {
         let mut position = Self { id: args.at(4), entries_read: None, is_made: false };
         let mut options = args.iter().skip(5);
@@ -82,7 +82,7 @@ impl<'a> Position<'a> {
     }
 
     /// Returns the id in a stream whose last one is `last`.
-    fn id(&self, last: StreamId, parse: ids::Parse) -> Result<StreamId, Error> {
+    fn id(&self, last: StreamId, parse: ids::IdParser) -> Result<StreamId, Error> {
         match self.id {
             b"$" => Ok(last),
             id => parse(id, 0),

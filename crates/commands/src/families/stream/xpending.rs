@@ -40,7 +40,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let request = Request::parse(args)?;
+    let request = XpendingArgs::parse(args)?;
     let (key, name, now) = (args.at(1), args.at(2), cx.now());
     cx.budget_members::<Stream>(key, Cost::Lookups, |stream| match &request {
         // IDLE may skip any number of entries.
@@ -79,14 +79,14 @@ fn write_summary(group: &StreamGroup, reply: &mut Reply<'_>) {
 }
 
 /// The range of pending entries to show.
-struct Request<'a> {
+struct XpendingArgs<'a> {
     idle_min: i64,
     range: RangeInclusive<StreamId>,
     count: usize,
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> XpendingArgs<'a> {
     /// Reads the arguments; `None` when only the summary is wanted.
     fn parse(args: Args<'a>) -> Result<Option<Self>, Error> {
         match args.len() {
@@ -107,21 +107,18 @@ impl<'a> Request<'a> {
 
     fn write(&self, group: &StreamGroup, now: UnixMillis, reply: &mut Reply<'_>) {
         let idle = |time: UnixMillis| now.0.saturating_sub(time.0) as i64;
-        let is_meant = |time| self.idle_min <= 0 || idle(time) >= self.idle_min;
+        let is_idle = |time| self.idle_min <= 0 || idle(time) >= self.idle_min;
         let (first, last) = (*self.range.start(), *self.range.end());
         let found: Vec<_> = match self.consumer.map(|name| group.consumer(name)) {
             Some(None) => vec![],
             Some(Some(consumer)) => {
                 let deliveries = group.deliveries_to(consumer, first, last);
-                let deliveries = deliveries.filter(|delivery| is_meant(delivery.time));
+                let deliveries = deliveries.filter(|delivery| is_idle(delivery.time));
                 deliveries.map(|delivery| (delivery, consumer)).take(self.count).collect()
             }
             None => {
                 let deliveries = group.deliveries(first, last);
-                deliveries
-                    .filter(|(delivery, _)| is_meant(delivery.time))
-                    .take(self.count)
-                    .collect()
+                deliveries.filter(|(delivery, _)| is_idle(delivery.time)).take(self.count).collect()
             }
         };
         reply.array(found.len());

@@ -1,7 +1,7 @@
 //! XRANGE key start end [COUNT count], XREVRANGE key end start [COUNT count]
 //!
 //! The entries of a stream from one id to another, in order or back. `-` and `+` are the lowest and the highest id, `(` excludes
-//! the id behind it, and an id without a sequence number stands for the whole millisecond.
+//! the id after it, and an id without a sequence number stands for the whole millisecond.
 //!
 //! > XADD orders 1 item tea
 //! "1-0"

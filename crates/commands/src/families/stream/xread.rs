@@ -1,6 +1,6 @@
 //! XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
 //!
-//! The entries of some streams behind an id each, null when there are none. `$` is the last id of a stream.
+//! The entries of some streams after an id each, null when there are none. `$` is the last id of a stream.
 //!
 //! > XADD orders 1 item tea
 //! "1-0"
@@ -35,7 +35,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let request = Request::parse(args, &SPEC)?;
+    let request = XreadArgs::parse(args, &SPEC)?;
     let (mut found, mut total) = (Vec::new(), 0);
     for (key, id) in request.streams(args) {
         let stream = cx.view::<Stream>(key)?;
@@ -88,7 +88,7 @@ pub(super) fn begin_stream(key: &[u8], reply: &mut Reply<'_>) {
 }
 
 /// The options of XREAD and XREADGROUP.
-pub(super) struct Request<'a> {
+pub(super) struct XreadArgs<'a> {
     /// Entries of each stream at most.
     pub(super) count: usize,
     /// Names of the group and of the consumer.
@@ -103,7 +103,7 @@ pub(super) struct Request<'a> {
     ids: usize,
 }
 
-impl<'a> Request<'a> {
+impl<'a> XreadArgs<'a> {
     pub(super) fn parse(args: Args<'a>, spec: &Spec) -> Result<Self, Error> {
         let has_group = spec.name == "xreadgroup";
         let mut request = Self {
@@ -168,13 +168,13 @@ fn block(timeout: &[u8]) -> Result<u64, Error> {
 /// Returns the timeout of XREAD or XREADGROUP: none without BLOCK.
 pub(super) fn timeout(args: Args<'_>) -> Result<Option<u64>, Error> {
     let spec = if args.name().len() == SPEC.name.len() { &SPEC } else { &super::xreadgroup::SPEC };
-    Request::parse(args, spec).map(|request| request.block)
+    XreadArgs::parse(args, spec).map(|request| request.block)
 }
 
 /// Replaces `$` by the last ids of the streams, so that later entries are read.
 fn pin(cx: &mut Context<'_>, args: Args<'_>) -> OwnedArgs {
     let mut words: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
-    if let Ok(request) = Request::parse(args, &SPEC) {
+    if let Ok(request) = XreadArgs::parse(args, &SPEC) {
         for (at, (key, id)) in request.streams(args).enumerate() {
             if id == b"$"
                 && let Ok(stream) = cx.view::<Stream>(key)

@@ -3,7 +3,7 @@
 //! Delivers entries of some streams to a consumer of a group, null when there are none.
 //!
 //! - `>`: entries that no consumer of the group has got yet. They are pending until XACK, or not at all with `NOACK`.
-//! - an id: the entries behind it that are pending with this consumer. Those that were deleted have no fields.
+//! - an id: the entries after it that are pending with this consumer. Those that were deleted have no fields.
 //!
 //! > XADD orders 1 item tea
 //! "1-0"
@@ -25,8 +25,8 @@ use annulet_store::value::{
     Stream, StreamDeliveries, StreamDelivery, StreamEdit, StreamGroup, StreamId, StreamView,
 };
 
-use super::xread::{Request, begin_stream, begin_streams};
-use super::{ids, progress, replies, report_consumer};
+use super::xread::{XreadArgs, begin_stream, begin_streams};
+use super::{ids, lag, replies, report_consumer};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -46,7 +46,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let request = Request::parse(args, &SPEC)?;
+    let request = XreadArgs::parse(args, &SPEC)?;
     let Some((group, consumer)) = request.group else {
         return Err(Error::Other("ERR Missing GROUP option for XREADGROUP".into()));
     };
@@ -76,12 +76,12 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         reply_bytes += Reply::bulk_bytes(key) + delivery.entries.reply_bytes(view);
         if let Err(error) = reply.check_room(reply_bytes) {
             // New entries of earlier streams are delivered already. Those of this one stay for the next read.
-            if found.iter().any(|(_, entries)| matches!(entries, Entries::New(..))) {
+            if found.iter().any(|(_, entries)| matches!(entries, DeliveredEntries::New(..))) {
                 break;
             }
             return Err(error);
         }
-        report_consumer(cx, key, (group, consumer));
+        report_consumer(cx, key, group, consumer);
         let mut stream = cx.edit::<Stream>(key)?;
         let is_active = !delivery.pending.is_empty() && from.is_none();
         let active = is_active.then_some(now);
@@ -93,7 +93,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             let deliveries = StreamDeliveries::given(&delivery.pending);
             stream.apply(StreamEdit::Deliver { group, consumer, deliveries });
         }
-        if !matches!(delivery.entries, Entries::None) {
+        if !matches!(delivery.entries, DeliveredEntries::None) {
             found.push((key, delivery.entries));
         }
     }
@@ -128,7 +128,7 @@ fn parse_from(id: &[u8]) -> Result<Option<StreamId>, Error> {
 
 /// The entries of one stream for a consumer.
 struct Delivery {
-    entries: Entries,
+    entries: DeliveredEntries,
     /// Entries that are pending with the consumer from now on.
     pending: Vec<StreamDelivery>,
     /// The new progress of the group: its last entry, and the number of entries up to there.
@@ -136,7 +136,7 @@ struct Delivery {
 }
 
 /// The entries that are shown.
-enum Entries {
+enum DeliveredEntries {
     None,
     /// All entries from one id to another.
     New(StreamId, StreamId),
@@ -148,14 +148,14 @@ impl Delivery {
     /// Finds the entries for the consumer; `None` when there is no such group.
     fn find(
         stream: StreamView<'_>,
-        request: &Request<'_>,
+        request: &XreadArgs<'_>,
         from: Option<StreamId>,
         now: UnixMillis,
     ) -> Option<Self> {
         let (group, consumer) = request.group?;
         let group = stream.group(group)?;
         Some(match from {
-            Some(id) => Self::pending(stream, group, (consumer, id), (request.count, now)),
+            Some(id) => Self::pending(stream, group, consumer, id, request.count, now),
             None => Self::new(stream, group, request, now),
         })
     }
@@ -164,7 +164,7 @@ impl Delivery {
     fn new(
         stream: StreamView<'_>,
         group: &StreamGroup,
-        request: &Request<'_>,
+        request: &XreadArgs<'_>,
         now: UnixMillis,
     ) -> Self {
         let (mut last_id, mut entries_read) = (group.last_id(), group.entries_read());
@@ -173,13 +173,14 @@ impl Delivery {
         let entries = stream.range(start, StreamId::MAX).filter(|entry| entry.id > group.last_id());
         for entry in entries.take(request.count) {
             first = first.or(Some(entry.id));
-            entries_read = progress::entries_read(stream, (last_id, entries_read), entry.id);
+            entries_read = lag::entries_read(stream, last_id, entries_read, entry.id);
             last_id = entry.id;
             if !request.is_acknowledged {
                 pending.push(StreamDelivery { id: last_id, time: now, count: 1 });
             }
         }
-        let entries = first.map_or(Entries::None, |first| Entries::New(first, last_id));
+        let entries =
+            first.map_or(DeliveredEntries::None, |first| DeliveredEntries::New(first, last_id));
         Self { entries, pending, position: first.map(|_| (last_id, entries_read)) }
     }
 
@@ -187,8 +188,10 @@ impl Delivery {
     fn pending(
         stream: StreamView<'_>,
         group: &StreamGroup,
-        (consumer, after): (&[u8], StreamId),
-        (count, now): (usize, UnixMillis),
+        consumer: &[u8],
+        after: StreamId,
+        count: usize,
+        now: UnixMillis,
     ) -> Self {
         let (mut ids, mut pending) = (Vec::new(), Vec::new());
         if let (Some(consumer), Some(first)) = (group.consumer(consumer), after.next()) {
@@ -200,11 +203,11 @@ impl Delivery {
                 }
             }
         }
-        Self { entries: Entries::Pending(ids), pending, position: None }
+        Self { entries: DeliveredEntries::Pending(ids), pending, position: None }
     }
 }
 
-impl Entries {
+impl DeliveredEntries {
     /// Returns about how many bytes [`Self::write`] writes.
     fn reply_bytes(&self, stream: StreamView<'_>) -> usize {
         match self {

@@ -1,6 +1,6 @@
 //! XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
 //!
-//! Sets the id after which a stream goes on, and what it remembers of entries that it no longer has.
+//! Sets the id after which a stream continues, and what it remembers of entries that it no longer has.
 //!
 //! > XADD orders 1 item tea
 //! "1-0"
@@ -28,7 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let request = Request::parse(args)?;
+    let request = XsetidArgs::parse(args)?;
     let stream = cx.view::<Stream>(args.at(1))?.ok_or(Error::NoSuchKey)?;
     request.check(stream)?;
     let edit = StreamEdit::SetCounters {
@@ -42,13 +42,13 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// The options after the key.
-struct Request {
+struct XsetidArgs {
     last_id: StreamId,
     entries_added: Option<u64>,
     max_deleted_id: Option<StreamId>,
 }
 
-impl Request {
+impl XsetidArgs {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let last_id = ids::parse(args.at(2), 0)?;
         let (mut entries_added, mut max_deleted_id) = (None, None);

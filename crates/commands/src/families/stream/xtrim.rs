@@ -16,7 +16,7 @@
 
 use annulet_store::value::{Stream, StreamEdit};
 
-use super::trimming::Trimming;
+use super::trimming::TrimOptions;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -31,7 +31,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (mut trimming, mut at) = (Trimming::default(), 2);
+    let (mut trimming, mut at) = (TrimOptions::default(), 2);
     while at < args.len() {
         at = trimming.parse_option(args, at)?.ok_or(Error::Syntax)?;
     }

@@ -18,7 +18,7 @@
 //! > GETEX session EX 0
 //! (error) ERR invalid expire time in 'getex' command
 
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -33,18 +33,18 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let change = Change::parse(args)?;
+    let change = TtlOption::parse(args)?;
     let (key, now) = (args.at(1), cx.now());
     if !super::reply_before_change(cx, key, reply)? {
         return Ok(());
     }
     match change {
-        Change::None => {}
-        Change::Persist => {
+        TtlOption::None => {}
+        TtlOption::Persist => {
             cx.clear_expiry(key);
         }
         // The number is checked only when the key exists.
-        Change::Deadline(kind, number) => match kind.parse(number, now, SPEC.name)? {
+        TtlOption::Deadline(kind, number) => match kind.parse(number, now, SPEC.name)? {
             deadline if deadline <= now => {
                 cx.remove(key);
             }
@@ -57,18 +57,18 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// The option after the key.
-enum Change<'a> {
+enum TtlOption<'a> {
     None,
     Persist,
-    Deadline(Deadline, &'a [u8]),
+    Deadline(ExpiryFormat, &'a [u8]),
 }
 
-impl<'a> Change<'a> {
+impl<'a> TtlOption<'a> {
     fn parse(args: Args<'a>) -> Result<Self, Error> {
         let mut change = Self::None;
         let mut options = args.iter().skip(2);
         while let Some(option) = options.next() {
-            change = match (Deadline::from_option(option), &change) {
+            change = match (ExpiryFormat::from_option(option), &change) {
                 (None, Self::None | Self::Persist) if option.eq_ignore_ascii_case(b"persist") => {
                     Self::Persist
                 }
@@ -82,7 +82,7 @@ impl<'a> Change<'a> {
         Ok(change)
     }
 
-    fn deadline(kind: Deadline, number: Option<&'a [u8]>) -> Result<Self, Error> {
+    fn deadline(kind: ExpiryFormat, number: Option<&'a [u8]>) -> Result<Self, Error> {
         number.map(|number| Self::Deadline(kind, number)).ok_or(Error::Syntax)
     }
 }

@@ -42,10 +42,7 @@ fn part(length: usize, start: i64, end: i64) -> Range<usize> {
         return 0..0;
     }
     let (start, end) = (from_front(start, length), from_front(end, length).min(length as i64 - 1));
-    match start <= end {
-        true => start as usize..end as usize + 1,
-        false => 0..0,
-    }
+    if start <= end { start as usize..end as usize + 1 } else { 0..0 }
 }
 
 /// Returns a position that counts from the front. A negative one counts from the end of `length` places, and one before the

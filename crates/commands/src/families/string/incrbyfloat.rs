@@ -19,7 +19,7 @@
 
 use super::incr::ADD_FLAGS;
 use crate::api::prelude::*;
-use crate::util::long_double::Extended;
+use crate::util::long_double::LongDouble;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "incrbyfloat",
@@ -33,10 +33,10 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let number = |text| Extended::parse(text).ok_or(Error::NotAFloat);
+    let number = |text| LongDouble::parse(text).ok_or(Error::NotAFloat);
     let (old, expiry) = match cx.string_and_expiry(args.at(1))? {
         Some((value, expiry)) => (number(value)?, expiry),
-        None => (Extended::ZERO, Expiry::Never),
+        None => (LongDouble::ZERO, Expiry::Never),
     };
     let sum = old.add(number(args.at(2))?).ok_or(Error::NotFinite)?.to_string();
     cx.put(args.at(1), sum.as_bytes(), expiry);

@@ -38,7 +38,7 @@ pub(crate) fn overwrite(
     Ok(cx.append(key, &suffix))
 }
 
-/// Writes to a position far behind the end of a string.
+/// Writes to a position far after the end of a string.
 fn fill_gap(cx: &mut Context<'_>, key: &[u8], offset: usize, part: &[u8]) -> Result<usize, Error> {
     let mut value = vec![0; offset + part.len()];
     value[offset..].copy_from_slice(part);

@@ -7,7 +7,7 @@
 //! > PTTL session
 //! (integer) 60000
 
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let deadline = Deadline::InMillis.parse(args.at(2), cx.now(), SPEC.name)?;
+    let deadline = ExpiryFormat::InMillis.parse(args.at(2), cx.now(), SPEC.name)?;
     cx.put_arg(args.at(1), args, 3, Expiry::At(deadline));
     reply.ok();
     Ok(())

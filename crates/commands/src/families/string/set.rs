@@ -20,7 +20,7 @@
 //! > SET door open EX 0
 //! (error) ERR invalid expire time in 'set' command
 
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -39,22 +39,23 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let Set { condition, lifetime, get } = Set::parse(args, cx.now())?;
+    let SetOptions { condition, lifetime, get } = SetOptions::parse(args, cx.now())?;
     let key = args.at(1);
 
-    let old = match get {
-        true => super::reply_before_change(cx, key, reply)?,
-        false => condition != Condition::Always && cx.exists(key),
+    let old = if get {
+        super::reply_before_change(cx, key, reply)?
+    } else {
+        condition != SetCondition::Always && cx.exists(key)
     };
     let wanted = match condition {
-        Condition::Always => true,
-        Condition::IfMissing => !old,
-        Condition::IfExists => old,
+        SetCondition::Always => true,
+        SetCondition::IfMissing => !old,
+        SetCondition::IfExists => old,
     };
     if wanted {
         match lifetime {
-            Lifetime::Until(expiry) => cx.put_arg(key, args, 2, expiry),
-            Lifetime::Unchanged => {
+            TtlOption::Until(expiry) => cx.put_arg(key, args, 2, expiry),
+            TtlOption::Unchanged => {
                 let expiry = cx.expiry(key).unwrap_or(Expiry::Never);
                 cx.put_arg(key, args, 2, expiry);
             }
@@ -69,42 +70,42 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// The options after the value.
-struct Set {
-    condition: Condition,
-    lifetime: Lifetime,
+struct SetOptions {
+    condition: SetCondition,
+    lifetime: TtlOption,
     get: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Condition {
+enum SetCondition {
     Always,
     IfMissing,
     IfExists,
 }
 
-enum Lifetime {
+enum TtlOption {
     Until(Expiry),
     Unchanged,
 }
 
-impl Set {
+impl SetOptions {
     fn parse(args: Args<'_>, now: UnixMillis) -> Result<Self, Error> {
-        let mut condition = Condition::Always;
+        let mut condition = SetCondition::Always;
         let mut get = false;
         let mut keep = false;
-        let mut deadline: Option<(Deadline, &[u8])> = None;
+        let mut deadline: Option<(ExpiryFormat, &[u8])> = None;
 
         let mut options = args.iter().skip(3);
         while let Some(option) = options.next() {
-            if option.eq_ignore_ascii_case(b"nx") && condition != Condition::IfExists {
-                condition = Condition::IfMissing;
-            } else if option.eq_ignore_ascii_case(b"xx") && condition != Condition::IfMissing {
-                condition = Condition::IfExists;
+            if option.eq_ignore_ascii_case(b"nx") && condition != SetCondition::IfExists {
+                condition = SetCondition::IfMissing;
+            } else if option.eq_ignore_ascii_case(b"xx") && condition != SetCondition::IfMissing {
+                condition = SetCondition::IfExists;
             } else if option.eq_ignore_ascii_case(b"get") {
                 get = true;
             } else if option.eq_ignore_ascii_case(b"keepttl") && deadline.is_none() {
                 keep = true;
-            } else if let Some(kind) = Deadline::from_option(option)
+            } else if let Some(kind) = ExpiryFormat::from_option(option)
                 && !keep
                 && deadline.is_none_or(|(other, _)| other == kind)
                 && let Some(amount) = options.next()
@@ -116,10 +117,10 @@ impl Set {
         }
         let lifetime = match deadline {
             Some((kind, amount)) => {
-                Lifetime::Until(Expiry::At(kind.parse(amount, now, SPEC.name)?))
+                TtlOption::Until(Expiry::At(kind.parse(amount, now, SPEC.name)?))
             }
-            None if keep => Lifetime::Unchanged,
-            None => Lifetime::Until(Expiry::Never),
+            None if keep => TtlOption::Unchanged,
+            None => TtlOption::Until(Expiry::Never),
         };
         Ok(Self { condition, lifetime, get })
     }

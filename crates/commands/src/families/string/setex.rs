@@ -9,7 +9,7 @@
 //! > SETEX session 0 token
 //! (error) ERR invalid expire time in 'setex' command
 
-use crate::api::expiry::Deadline;
+use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -24,7 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let deadline = Deadline::InSeconds.parse(args.at(2), cx.now(), SPEC.name)?;
+    let deadline = ExpiryFormat::InSeconds.parse(args.at(2), cx.now(), SPEC.name)?;
     cx.put_arg(args.at(1), args, 3, Expiry::At(deadline));
     reply.ok();
     Ok(())

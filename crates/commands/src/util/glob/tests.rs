@@ -181,8 +181,8 @@ proptest! {
         // KEYS and SCAN show all keys for a single star, the empty one included, before they compare anything.
         let expected = pattern == b"*" || reference(&pattern, &text, 0);
         prop_assert_eq!(glob.matches(&text), expected);
-        let mut matching = MatchState::default();
-        let in_steps = std::iter::repeat_with(|| glob.go_on(&mut matching, &text, step));
+        let mut state = MatchState::default();
+        let in_steps = std::iter::repeat_with(|| glob.resume(&mut state, &text, step));
         prop_assert_eq!(in_steps.flatten().next(), Some(expected));
     }
 }

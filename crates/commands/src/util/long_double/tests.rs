@@ -1,9 +1,9 @@
 //! Sums and texts, compared with those of `long double` in C on x86.
 
-use super::Extended;
+use super::LongDouble;
 
 fn sum(left: &str, right: &str) -> Option<String> {
-    let [left, right] = [left, right].map(|text| Extended::parse(text.as_bytes()));
+    let [left, right] = [left, right].map(|text| LongDouble::parse(text.as_bytes()));
     Some(left?.add(right?)?.to_string())
 }
 
@@ -56,7 +56,7 @@ fn the_largest_numbers_are_written_with_all_their_digits() {
 #[test]
 fn an_infinity_is_a_number_that_gives_no_sum() {
     for text in ["inf", "-INF", "+Infinity"] {
-        assert_eq!(Extended::parse(text.as_bytes()), Some(Extended::Infinite));
+        assert_eq!(LongDouble::parse(text.as_bytes()), Some(LongDouble::Infinite));
         assert_eq!(sum(text, "1"), None);
         assert_eq!(sum("1", text), None);
     }
@@ -96,15 +96,15 @@ fn what_is_not_a_number_from_end_to_end_is_refused() {
         &long,
     ];
     for text in refused {
-        assert_eq!(Extended::parse(text.as_bytes()), None, "{text:?}");
+        assert_eq!(LongDouble::parse(text.as_bytes()), None, "{text:?}");
     }
     assert!(
-        Extended::parse(&long.as_bytes()[1..]).is_none(),
+        LongDouble::parse(&long.as_bytes()[1..]).is_none(),
         "5119 digits are beyond the largest number"
     );
     let accepted = ["0x1p16383", "0x1p-16445", "4e-4951", "1e-4950", "1.18973149535723176502e4932"];
     for text in accepted {
-        assert!(Extended::parse(text.as_bytes()).is_some(), "{text:?}");
+        assert!(LongDouble::parse(text.as_bytes()).is_some(), "{text:?}");
     }
 }
 
@@ -114,11 +114,11 @@ fn what_is_written_is_read_back_as_the_same_number() {
     for step in 0..2000_u64 {
         let mantissa = step.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (step % 64);
         for exponent in [-17, -3, 0, 1, 63, 64, 65, 500, 5000] {
-            let number = Extended::Finite { negative: step % 2 == 1, mantissa, exponent };
+            let number = LongDouble::Finite { negative: step % 2 == 1, mantissa, exponent };
             let text = number.to_string();
-            let read = Extended::parse(text.as_bytes()).expect("a number");
+            let read = LongDouble::parse(text.as_bytes()).expect("a number");
             assert_eq!(read.to_string(), text);
-            let opposite = Extended::Finite { negative: step % 2 == 0, mantissa, exponent };
+            let opposite = LongDouble::Finite { negative: step % 2 == 0, mantissa, exponent };
             assert_eq!(read.add(opposite).expect("a sum").to_string(), "0", "{text}");
         }
     }

@@ -9,9 +9,9 @@ use annulet_store::value::{
     SetEdit, SortedSet, SortedSetEdit,
 };
 
-use super::limit::SizeLimit;
-use super::packs::{Element, integers, listpack, ziplist};
-use super::reader::Reader;
+use super::compact_encodings::{Element, integers, listpack, ziplist};
+use super::reader::PayloadReader;
+use super::size_limit::SizeLimit;
 use super::{CHECKSUM, FOOTER_BYTES, stream_read, types};
 use crate::util::double;
 
@@ -19,7 +19,7 @@ use crate::util::double;
 const FIRST_OF_VALKEY: u16 = 80;
 
 /// The value of a payload.
-pub(crate) enum Restored {
+pub(crate) enum DecodedValue {
     String(Arc<Vec<u8>>),
     Collection(AnyCollection),
 }
@@ -28,7 +28,7 @@ pub(crate) enum Restored {
 ///
 /// # Errors
 /// When the payload is damaged, holds what we cannot store, or expands beyond its [`SizeLimit`].
-pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<Restored, Error> {
+pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<DecodedValue, Error> {
     let wrong = || Error::Other("ERR DUMP payload version or checksum are wrong".to_owned());
     let end = payload.len().checked_sub(FOOTER_BYTES).ok_or_else(wrong)?;
     let (summed, sum) = payload.split_at(end + 2);
@@ -36,7 +36,7 @@ pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<Restored, Error> {
         return Err(wrong());
     }
     let version = u16::from_le_bytes([payload[end], payload[end + 1]]);
-    let mut reader = Reader::new(&payload[..end]);
+    let mut reader = PayloadReader::new(&payload[..end]);
     let limit = &SizeLimit::new(payload, maxmemory);
     let value =
         value(limit, &mut reader, version >= FIRST_OF_VALKEY).filter(|_| reader.rest.is_empty());
@@ -45,10 +45,14 @@ pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<Restored, Error> {
     })
 }
 
-fn value(limit: &SizeLimit, reader: &mut Reader<'_>, is_of_valkey: bool) -> Option<Restored> {
+fn value(
+    limit: &SizeLimit,
+    reader: &mut PayloadReader<'_>,
+    is_of_valkey: bool,
+) -> Option<DecodedValue> {
     let collection = match reader.byte()? {
         types::STRING => {
-            return Some(Restored::String(Arc::new(reader.string(limit)?.into_owned())));
+            return Some(DecodedValue::String(Arc::new(reader.string(limit)?.into_owned())));
         }
         types::LIST => list(limit, strings(limit, reader, 1)?)?,
         types::SET => set(limit, strings(limit, reader, 1)?)?,
@@ -97,13 +101,13 @@ fn value(limit: &SizeLimit, reader: &mut Reader<'_>, is_of_valkey: bool) -> Opti
         _ => return None,
     };
     // Redis refuses collections without elements, too.
-    (!collection.is_gone()).then_some(Restored::Collection(collection))
+    (!collection.is_gone()).then_some(DecodedValue::Collection(collection))
 }
 
-/// Reads a count, and so many times `each` strings.
+/// Reads a count, and that many times `each` strings.
 fn strings<'a>(
     limit: &SizeLimit,
-    reader: &mut Reader<'a>,
+    reader: &mut PayloadReader<'a>,
     each: usize,
 ) -> Option<impl Iterator<Item = Option<Element<'a>>>> {
     let count = reader.count()?.checked_mul(each)?;
@@ -132,8 +136,8 @@ fn list<'a>(
 
 /// Reads a list that is stored in nodes. `read` appends the elements of one.
 fn nodes(
-    reader: &mut Reader<'_>,
-    read: impl Fn(&mut Reader<'_>, &mut List) -> Option<()>,
+    reader: &mut PayloadReader<'_>,
+    read: impl Fn(&mut PayloadReader<'_>, &mut List) -> Option<()>,
 ) -> Option<AnyCollection> {
     let mut list = List::default();
     for _ in 0..reader.count()? {
@@ -189,8 +193,8 @@ type Field<'a> = (Element<'a>, Element<'a>, Option<u64>);
 
 fn hash_with_deadlines<'a>(
     limit: &SizeLimit,
-    reader: &mut Reader<'a>,
-    read: impl Fn(&mut Reader<'a>) -> Option<Field<'a>>,
+    reader: &mut PayloadReader<'a>,
+    read: impl Fn(&mut PayloadReader<'a>) -> Option<Field<'a>>,
 ) -> Option<AnyCollection> {
     let mut hash = Hash::default();
     for _ in 0..reader.count()? {
@@ -232,8 +236,8 @@ fn add(limit: &SizeLimit, set: &mut SortedSet, member: &[u8], score: f64) -> Opt
 
 fn sorted_set(
     limit: &SizeLimit,
-    reader: &mut Reader<'_>,
-    score: impl Fn(&mut Reader<'_>) -> Option<f64>,
+    reader: &mut PayloadReader<'_>,
+    score: impl Fn(&mut PayloadReader<'_>) -> Option<f64>,
 ) -> Option<AnyCollection> {
     let mut set = SortedSet::default();
     for _ in 0..reader.count()? {
@@ -256,7 +260,7 @@ fn packed_sorted_set<'a>(
 }
 
 /// Reads a score as Redis wrote it before version 4: its length and its text, or one byte for what has no digits.
-fn text_score(reader: &mut Reader<'_>) -> Option<f64> {
+fn text_score(reader: &mut PayloadReader<'_>) -> Option<f64> {
     match reader.byte()? {
         255 => Some(f64::NEG_INFINITY),
         254 => Some(f64::INFINITY),
@@ -300,10 +304,10 @@ mod tests {
                 for byte in [0, 1, 0x7f, 0x80, 0x81, 0xc3, 0xf0, 0xf4, 0xff] {
                     let mut damaged = whole.to_vec();
                     damaged[at] = byte;
-                    let _ = value(limit, &mut Reader::new(&damaged), at % 2 == 0);
+                    let _ = value(limit, &mut PayloadReader::new(&damaged), at % 2 == 0);
                 }
                 assert!(
-                    value(limit, &mut Reader::new(&whole[..at]), false).is_none(),
+                    value(limit, &mut PayloadReader::new(&whole[..at]), false).is_none(),
                     "{at} of {line}"
                 );
             }

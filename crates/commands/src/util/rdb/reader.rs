@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::limit::SizeLimit;
+use super::size_limit::SizeLimit;
 
 /// The most bytes that one byte of LZF stands for: a copy of 264 bytes takes three.
 const LZF_RATIO_MAX: usize = 88;
@@ -10,11 +10,11 @@ const LZF_RATIO_MAX: usize = 88;
 const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// The rest of a payload.
-pub(super) struct Reader<'a> {
+pub(super) struct PayloadReader<'a> {
     pub(super) rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> PayloadReader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
@@ -40,8 +40,8 @@ impl<'a> Reader<'a> {
     /// Reads a length or another number of variable size.
     pub(super) fn number(&mut self) -> Option<u64> {
         match self.length()? {
-            Length::Number(number) => Some(number),
-            Length::Special(_) => None,
+            LengthEncoding::Number(number) => Some(number),
+            LengthEncoding::Special(_) => None,
         }
     }
 
@@ -54,11 +54,11 @@ impl<'a> Reader<'a> {
     pub(super) fn string(&mut self, limit: &SizeLimit) -> Option<Cow<'a, [u8]>> {
         let integer = |number: i64| Some(Cow::Owned(number.to_string().into_bytes()));
         match self.length()? {
-            Length::Number(length) => self.take(length.try_into().ok()?).map(Cow::Borrowed),
-            Length::Special(0) => integer(i8::from_le_bytes(self.array()?).into()),
-            Length::Special(1) => integer(i16::from_le_bytes(self.array()?).into()),
-            Length::Special(2) => integer(i32::from_le_bytes(self.array()?).into()),
-            Length::Special(3) => {
+            LengthEncoding::Number(length) => self.take(length.try_into().ok()?).map(Cow::Borrowed),
+            LengthEncoding::Special(0) => integer(i8::from_le_bytes(self.array()?).into()),
+            LengthEncoding::Special(1) => integer(i16::from_le_bytes(self.array()?).into()),
+            LengthEncoding::Special(2) => integer(i32::from_le_bytes(self.array()?).into()),
+            LengthEncoding::Special(3) => {
                 let packed = usize::try_from(self.number()?).ok()?;
                 let length = usize::try_from(self.number()?).ok()?;
                 let packed = self.take(packed)?;
@@ -69,25 +69,25 @@ impl<'a> Reader<'a> {
                 let unpacked = lzf::decompress(packed, length).ok()?;
                 (unpacked.len() == length).then_some(Cow::Owned(unpacked))
             }
-            Length::Special(_) => None,
+            LengthEncoding::Special(_) => None,
         }
     }
 
-    fn length(&mut self) -> Option<Length> {
+    fn length(&mut self) -> Option<LengthEncoding> {
         let first = self.byte()?;
         let low = first & 0x3f;
         Some(match first >> 6 {
-            0 => Length::Number(low.into()),
-            1 => Length::Number(u64::from(low) << 8 | u64::from(self.byte()?)),
-            2 if first == 0x80 => Length::Number(u32::from_be_bytes(self.array()?).into()),
-            2 if first == 0x81 => Length::Number(u64::from_be_bytes(self.array()?)),
-            3 => Length::Special(low),
+            0 => LengthEncoding::Number(low.into()),
+            1 => LengthEncoding::Number(u64::from(low) << 8 | u64::from(self.byte()?)),
+            2 if first == 0x80 => LengthEncoding::Number(u32::from_be_bytes(self.array()?).into()),
+            2 if first == 0x81 => LengthEncoding::Number(u64::from_be_bytes(self.array()?)),
+            3 => LengthEncoding::Special(low),
             _ => return None,
         })
     }
 }
 
-enum Length {
+enum LengthEncoding {
     Number(u64),
     /// A string that is stored in another way.
     Special(u8),

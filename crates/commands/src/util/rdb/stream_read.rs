@@ -10,9 +10,9 @@ use annulet_store::value::{
     StreamId,
 };
 
-use super::limit::SizeLimit;
-use super::packs::{Element, listpack};
-use super::reader::Reader;
+use super::compact_encodings::{Element, listpack};
+use super::reader::PayloadReader;
+use super::size_limit::SizeLimit;
 
 /// Most fields of an entry: an XADD takes no more.
 const FIELDS_MAX: usize = 512 * 1024;
@@ -23,7 +23,11 @@ const SAME_FIELDS: i64 = 2;
 const COUNT_MAX: u64 = i64::MAX as u64;
 
 /// Reads a stream in the form that Redis 5 (1), 7.0 (2), 7.2 (3), 8.6 (4) or 8.8 (5) writes.
-pub(super) fn read(limit: &SizeLimit, reader: &mut Reader<'_>, form: u8) -> Option<AnyCollection> {
+pub(super) fn read(
+    limit: &SizeLimit,
+    reader: &mut PayloadReader<'_>,
+    form: u8,
+) -> Option<AnyCollection> {
     let mut stream = Stream::default();
     for _ in 0..reader.count()? {
         let base = id_of(&reader.string(limit)?)?;
@@ -51,7 +55,7 @@ pub(super) fn read(limit: &SizeLimit, reader: &mut Reader<'_>, form: u8) -> Opti
 }
 
 /// Skips what Redis keeps for the option IDMP of XADD, which we refuse: no command of ours could use it.
-fn skip_producers(limit: &SizeLimit, reader: &mut Reader<'_>) -> Option<()> {
+fn skip_producers(limit: &SizeLimit, reader: &mut PayloadReader<'_>) -> Option<()> {
     let (_seconds, _ids_max) = (reader.number()?, reader.number()?);
     for _ in 0..reader.count()? {
         let _producer = reader.string(limit)?;
@@ -74,7 +78,7 @@ fn id_of(bytes: &[u8]) -> Option<StreamId> {
     Some(StreamId::new(u64::from_be_bytes(*ms), u64::from_be_bytes(seq.try_into().ok()?)))
 }
 
-fn read_id(reader: &mut Reader<'_>) -> Option<StreamId> {
+fn read_id(reader: &mut PayloadReader<'_>) -> Option<StreamId> {
     Some(StreamId::new(reader.number()?, reader.number()?))
 }
 
@@ -96,13 +100,15 @@ fn entries<'a>(
             |part: u64| Some(part.wrapping_add_signed(parse_integer(&elements.next()??)?));
         let id = StreamId::new(after(base.ms)?, after(base.seq)?);
         let has_names = flags & SAME_FIELDS == 0;
-        let own: Vec<Element<'_>> = match has_names {
-            true => words(&mut elements, 2)?,
-            false => elements.by_ref().take(names.len()).collect::<Option<_>>()?,
+        let own: Vec<Element<'_>> = if has_names {
+            words(&mut elements, 2)?
+        } else {
+            elements.by_ref().take(names.len()).collect::<Option<_>>()?
         };
-        let fields: Vec<&[u8]> = match has_names {
-            true => own.iter().map(|word| &**word).collect(),
-            false => names.iter().zip(&own).flat_map(|(name, value)| [&**name, &**value]).collect(),
+        let fields: Vec<&[u8]> = if has_names {
+            own.iter().map(|word| &**word).collect()
+        } else {
+            names.iter().zip(&own).flat_map(|(name, value)| [&**name, &**value]).collect()
         };
         // How many elements the entry has, for reading backwards.
         elements.next()??;
@@ -114,7 +120,7 @@ fn entries<'a>(
     Some(())
 }
 
-/// Reads a count, and so many times `each` elements.
+/// Reads a count, and that many times `each` elements.
 fn words<'a>(
     elements: &mut impl Iterator<Item = Option<Element<'a>>>,
     each: usize,
@@ -124,7 +130,12 @@ fn words<'a>(
     elements.take(count * each).collect()
 }
 
-fn group(limit: &SizeLimit, stream: &mut Stream, reader: &mut Reader<'_>, form: u8) -> Option<()> {
+fn group(
+    limit: &SizeLimit,
+    stream: &mut Stream,
+    reader: &mut PayloadReader<'_>,
+    form: u8,
+) -> Option<()> {
     let (group, last_id) = (reader.string(limit)?, read_id(reader)?);
     let entries_read = if form >= 2 { reader.number()? } else { u64::MAX };
     let entries_read = Some(entries_read).filter(|read| *read <= COUNT_MAX);

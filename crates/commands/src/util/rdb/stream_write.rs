@@ -2,13 +2,13 @@
 
 use annulet_store::value::{StreamEntry, StreamGroup, StreamId, StreamView};
 
-use super::packs::length_bytes;
+use super::compact_encodings::length_bytes;
 use super::types;
 use super::write::{write_number, write_string};
 
 /// The most entries in a node.
 const NODE_ENTRIES_MAX: usize = 100;
-/// Lengths of strings in bytes behind which Redis 7.0 expects one byte more in a listpack than Redis 8 and Valkey do.
+/// Lengths of strings in bytes after which Redis 7.0 expects one byte more in a listpack than Redis 8 and Valkey do.
 const AMBIGUOUS_LENGTHS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
 
 pub(super) fn write(out: &mut Vec<u8>, stream: StreamView<'_>) {

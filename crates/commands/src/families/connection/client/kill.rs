@@ -35,7 +35,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() == 3 {
-        let filter = Filter { address: Some(args.at(2)), ..Filter::default() };
+        let filter = ClientFilter { address: Some(args.at(2)), ..ClientFilter::default() };
         return match kill(cx, &filter) {
             0 => Err(Error::NoSuchClient),
             _ => {
@@ -44,13 +44,13 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
             }
         };
     }
-    let filter = Filter::parse(args)?;
+    let filter = ClientFilter::parse(args)?;
     reply.integer(kill(cx, &filter) as i64);
     Ok(())
 }
 
 /// Closes every connection that matches; returns their number. The client's own one still gets its reply.
-fn kill(cx: &mut SessionContext<'_>, filter: &Filter<'_>) -> usize {
+fn kill(cx: &mut SessionContext<'_>, filter: &ClientFilter<'_>) -> usize {
     let own = cx.session.id;
     let meant =
         |client: &ClientSnapshot| (!filter.spare_own || client.id != own) && filter.accepts(client);
@@ -65,7 +65,7 @@ fn kill(cx: &mut SessionContext<'_>, filter: &Filter<'_>) -> usize {
 
 /// The conditions that a connection must meet.
 #[derive(Default)]
-struct Filter<'a> {
+struct ClientFilter<'a> {
     id: Option<u64>,
     address: Option<&'a [u8]>,
     local_address: Option<&'a [u8]>,
@@ -74,7 +74,7 @@ struct Filter<'a> {
     spare_own: bool,
 }
 
-impl<'a> Filter<'a> {
+impl<'a> ClientFilter<'a> {
     fn parse(args: Args<'a>) -> Result<Self, Error> {
         let mut filter = Self { spare_own: true, ..Self::default() };
         let mut words = args.iter().skip(2);

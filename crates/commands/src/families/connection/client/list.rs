@@ -25,16 +25,16 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let filter = Filter::parse(args)?;
+    let filter = ClientFilter::parse(args)?;
     let clients = connections(cx);
     let mut text = String::new();
     match filter {
-        Filter::All => clients.iter().for_each(|client| write_line(&mut text, client)),
-        Filter::Type(wanted) => {
+        ClientFilter::All => clients.iter().for_each(|client| write_line(&mut text, client)),
+        ClientFilter::Type(wanted) => {
             let clients = clients.iter().filter(|client| ClientType::of(client) == wanted);
             clients.for_each(|client| write_line(&mut text, client));
         }
-        Filter::Ids(ids) => {
+        ClientFilter::Ids(ids) => {
             for id in ids {
                 if let Ok(found) = clients.binary_search_by_key(&id, |client| client.id as i64) {
                     write_line(&mut text, &clients[found]);
@@ -47,13 +47,13 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 }
 
 /// Which connections are asked for.
-enum Filter {
+enum ClientFilter {
     All,
     Type(ClientType),
     Ids(Vec<i64>),
 }
 
-impl Filter {
+impl ClientFilter {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let Some(option) = args.get(2) else { return Ok(Self::All) };
         if option.eq_ignore_ascii_case(b"type") && args.len() == 4 {

@@ -10,7 +10,7 @@
 
 use super::OWN_FLAGS;
 use crate::api::prelude::*;
-use crate::api::session::Replies;
+use crate::api::session::ReplyMode;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|reply",
@@ -26,12 +26,12 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match args.at(2).to_ascii_lowercase().as_slice() {
         b"on" => {
-            cx.session.replies = Replies::All;
+            cx.session.replies = ReplyMode::All;
             reply.ok();
         }
-        b"off" => cx.session.replies = Replies::None,
-        b"skip" if cx.session.replies != Replies::None => {
-            cx.session.replies = Replies::SkipNext;
+        b"off" => cx.session.replies = ReplyMode::None,
+        b"skip" if cx.session.replies != ReplyMode::None => {
+            cx.session.replies = ReplyMode::SkipNext;
         }
         b"skip" => {}
         _ => return Err(Error::Syntax),

@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 /// The value of one field.
-enum Value {
+enum StatValue {
     Bytes(i64),
     Ratio(f64),
     /// The tables of one database. They are counted with the entries that they hold, in `dataset.bytes`.
@@ -34,9 +34,9 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
     for (name, value) in fields {
         reply.bulk(name.as_bytes());
         match value {
-            Value::Bytes(bytes) => reply.integer(bytes),
-            Value::Ratio(ratio) => reply.double(ratio),
-            Value::Tables => {
+            StatValue::Bytes(bytes) => reply.integer(bytes),
+            StatValue::Ratio(ratio) => reply.double(ratio),
+            StatValue::Tables => {
                 reply.map(2);
                 for part in ["overhead.hashtable.main", "overhead.hashtable.expires"] {
                     reply.bulk(part.as_bytes());
@@ -49,7 +49,7 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
 }
 
 /// Returns the fields in Redis's order, worked out from the sections `Memory` and `Keyspace` of INFO.
-fn fields(info: &str) -> Vec<(String, Value)> {
+fn fields(info: &str) -> Vec<(String, StatValue)> {
     let lines = || info.lines().filter_map(|line| line.split_once(':'));
     let number = |wanted: &str| -> i64 {
         let value = lines().find(|(name, _)| *name == wanted).map(|(_, value)| value.trim());
@@ -64,40 +64,41 @@ fn fields(info: &str) -> Vec<(String, Value)> {
     let (active, held) = (number("allocator_active"), number("allocator_resident"));
     let (resident, peak) = (number("used_memory_rss"), number("used_memory_peak").max(used));
     let keys = databases().map(keys_of).sum::<i64>();
-    let ratio = |part: i64, whole: i64| Value::Ratio(part as f64 / whole.max(1) as f64);
-    let percent = |part: i64, whole: i64| Value::Ratio(100.0 * part as f64 / whole.max(1) as f64);
+    let ratio = |part: i64, whole: i64| StatValue::Ratio(part as f64 / whole.max(1) as f64);
+    let percent =
+        |part: i64, whole: i64| StatValue::Ratio(100.0 * part as f64 / whole.max(1) as f64);
     let first = [
-        ("peak.allocated", Value::Bytes(peak)),
-        ("total.allocated", Value::Bytes(used)),
-        ("startup.allocated", Value::Bytes(0)),
-        ("replication.backlog", Value::Bytes(0)),
-        ("clients.slaves", Value::Bytes(0)),
-        ("clients.normal", Value::Bytes(number("mem_clients_normal"))),
-        ("cluster.links", Value::Bytes(0)),
-        ("aof.buffer", Value::Bytes(0)),
-        ("lua.caches", Value::Bytes(0)),
-        ("functions.caches", Value::Bytes(0)),
+        ("peak.allocated", StatValue::Bytes(peak)),
+        ("total.allocated", StatValue::Bytes(used)),
+        ("startup.allocated", StatValue::Bytes(0)),
+        ("replication.backlog", StatValue::Bytes(0)),
+        ("clients.slaves", StatValue::Bytes(0)),
+        ("clients.normal", StatValue::Bytes(number("mem_clients_normal"))),
+        ("cluster.links", StatValue::Bytes(0)),
+        ("aof.buffer", StatValue::Bytes(0)),
+        ("lua.caches", StatValue::Bytes(0)),
+        ("functions.caches", StatValue::Bytes(0)),
     ];
-    let tables = databases().map(|(name, _)| (name.replacen("db", "db.", 1), Value::Tables));
+    let tables = databases().map(|(name, _)| (name.replacen("db", "db.", 1), StatValue::Tables));
     let rest = [
-        ("overhead.total", Value::Bytes(used - dataset)),
-        ("keys.count", Value::Bytes(keys)),
-        ("keys.bytes-per-key", Value::Bytes(dataset / keys.max(1))),
-        ("dataset.bytes", Value::Bytes(dataset)),
+        ("overhead.total", StatValue::Bytes(used - dataset)),
+        ("keys.count", StatValue::Bytes(keys)),
+        ("keys.bytes-per-key", StatValue::Bytes(dataset / keys.max(1))),
+        ("dataset.bytes", StatValue::Bytes(dataset)),
         ("dataset.percentage", percent(dataset, used)),
         ("peak.percentage", percent(used, peak)),
-        ("allocator.allocated", Value::Bytes(used)),
-        ("allocator.active", Value::Bytes(active)),
-        ("allocator.resident", Value::Bytes(held)),
+        ("allocator.allocated", StatValue::Bytes(used)),
+        ("allocator.active", StatValue::Bytes(active)),
+        ("allocator.resident", StatValue::Bytes(held)),
         ("allocator-fragmentation.ratio", ratio(active, used)),
-        ("allocator-fragmentation.bytes", Value::Bytes(active - used)),
+        ("allocator-fragmentation.bytes", StatValue::Bytes(active - used)),
         ("allocator-rss.ratio", ratio(held, active)),
-        ("allocator-rss.bytes", Value::Bytes(held - active)),
+        ("allocator-rss.bytes", StatValue::Bytes(held - active)),
         ("rss-overhead.ratio", ratio(resident, held)),
-        ("rss-overhead.bytes", Value::Bytes(resident - held)),
+        ("rss-overhead.bytes", StatValue::Bytes(resident - held)),
         ("fragmentation", ratio(resident, used)),
-        ("fragmentation.bytes", Value::Bytes(resident - used)),
+        ("fragmentation.bytes", StatValue::Bytes(resident - used)),
     ];
-    let named = |(name, value): (&str, Value)| (name.to_owned(), value);
+    let named = |(name, value): (&str, StatValue)| (name.to_owned(), value);
     first.into_iter().map(named).chain(tables).chain(rest.into_iter().map(named)).collect()
 }

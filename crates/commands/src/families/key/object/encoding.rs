@@ -39,7 +39,7 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Keys(run),
 };
 
-/// The longest string that Redis keeps in one piece with its header, in bytes.
+/// The longest string that Redis keeps embedded in its object, in bytes.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -54,10 +54,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     Ok(())
 }
 
-/// Most fields of a hash that Redis keeps in one piece.
-const PIECE_FIELDS_MAX: usize = 512;
-/// Longest name or value in a hash that Redis keeps in one piece, in bytes.
-const PIECE_WORD_BYTES_MAX: usize = 64;
+/// Most fields of a hash that Redis keeps in a compact encoding.
+const LISTPACK_FIELDS_MAX: usize = 512;
+/// Longest name or value in a hash that Redis keeps in a compact encoding, in bytes.
+const LISTPACK_VALUE_BYTES_MAX: usize = 64;
 
 /// Returns the encoding that Redis would use for a collection.
 fn encoding_of(value: Value<'_>, now: UnixMillis) -> &'static str {
@@ -73,8 +73,8 @@ fn encoding_of(value: Value<'_>, now: UnixMillis) -> &'static str {
 
 fn encoding_of_hash(hash: HashView<'_>, now: UnixMillis) -> &'static str {
     let is_short =
-        |field: Field<'_>| field.name.len().max(field.value.len()) <= PIECE_WORD_BYTES_MAX;
-    if hash.len() > PIECE_FIELDS_MAX || !hash.iter(now).all(is_short) {
+        |field: Field<'_>| field.name.len().max(field.value.len()) <= LISTPACK_VALUE_BYTES_MAX;
+    if hash.len() > LISTPACK_FIELDS_MAX || !hash.iter(now).all(is_short) {
         "hashtable"
     } else if hash.next_deadline().is_some() {
         "listpackex"
@@ -83,40 +83,41 @@ fn encoding_of_hash(hash: HashView<'_>, now: UnixMillis) -> &'static str {
     }
 }
 
-/// Most members of a set of integers that Redis keeps in one piece.
-const PIECE_INTEGERS_MAX: usize = 512;
-/// Most members of any other set that Redis keeps in one piece.
-const PIECE_MEMBERS_MAX: usize = 128;
+/// Most members of a set of integers that Redis keeps in a compact encoding.
+const INTSET_MEMBERS_MAX: usize = 512;
+/// Most members of any other set that Redis keeps in a compact encoding.
+const LISTPACK_MEMBERS_MAX: usize = 128;
 
 fn encoding_of_set(set: SetView<'_>) -> &'static str {
-    let is_short = |member: &[u8]| member.len() <= PIECE_WORD_BYTES_MAX;
+    let is_short = |member: &[u8]| member.len() <= LISTPACK_VALUE_BYTES_MAX;
     let is_integer = |member: &[u8]| parse_integer(member).is_some();
-    if set.len() <= PIECE_INTEGERS_MAX && set.iter().all(is_integer) {
+    if set.len() <= INTSET_MEMBERS_MAX && set.iter().all(is_integer) {
         "intset"
-    } else if set.len() <= PIECE_MEMBERS_MAX && set.iter().all(is_short) {
+    } else if set.len() <= LISTPACK_MEMBERS_MAX && set.iter().all(is_short) {
         "listpack"
     } else {
         "hashtable"
     }
 }
 
-/// Longest list that Redis keeps in one piece, in bytes.
-const PIECE_LIST_BYTES_MAX: usize = 8 * 1024;
+/// Longest list that Redis keeps in a compact encoding, in bytes.
+const LISTPACK_LIST_BYTES_MAX: usize = 8 * 1024;
 
 fn encoding_of_list(list: ListView<'_>) -> &'static str {
     // Includes what Redis stores around each member.
     let mut bytes = 0;
     let fits = |member: &[u8]| {
         bytes += member.len() + 2;
-        bytes <= PIECE_LIST_BYTES_MAX
+        bytes <= LISTPACK_LIST_BYTES_MAX
     };
     if list.iter().all(fits) { "listpack" } else { "quicklist" }
 }
 
 fn encoding_of_sorted_set(set: SortedSetView<'_>) -> &'static str {
-    let is_short = |(member, _): (&[u8], f64)| member.len() <= PIECE_WORD_BYTES_MAX;
-    match set.len() <= PIECE_MEMBERS_MAX && set.iter().all(is_short) {
-        true => "listpack",
-        false => "skiplist",
+    let is_short = |(member, _): (&[u8], f64)| member.len() <= LISTPACK_VALUE_BYTES_MAX;
+    if set.len() <= LISTPACK_MEMBERS_MAX && set.iter().all(is_short) {
+        "listpack"
+    } else {
+        "skiplist"
     }
 }

@@ -24,9 +24,10 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    match cx.exists(args.at(2)) {
-        true => reply.integer(1),
-        false => reply.null(),
+    if cx.exists(args.at(2)) {
+        reply.integer(1)
+    } else {
+        reply.null()
     }
     Ok(())
 }

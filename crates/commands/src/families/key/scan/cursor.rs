@@ -32,7 +32,7 @@ impl ScanCursor {
         Self { slot: self.slot, position }
     }
 
-    /// Returns where to go on when there is nothing more in this slot. `None` behind the last slot.
+    /// Returns where to continue when there is nothing more in this slot. `None` after the last slot.
     pub fn next_slot(self) -> Option<Self> {
         Slot::new(self.slot.get() + 1).map(Self::at)
     }

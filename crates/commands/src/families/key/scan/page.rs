@@ -13,18 +13,18 @@ const END: u64 = u64::MAX;
 
 /// The progress of a call.
 pub struct ScanPage {
-    /// Where to go on; `None` after the last slot.
+    /// Where to continue; `None` after the last slot.
     pub next: Option<ScanCursor>,
     /// The keys; its count is the number of entries looked at.
     pub gather: PartialResult,
     /// Entries of other databases that were passed since the count last rose for them.
-    pub(super) passed: usize,
+    pub(super) skipped: usize,
 }
 
 impl ScanPage {
     /// Starts a call at this cursor.
     pub fn at(cursor: Option<ScanCursor>) -> Self {
-        Self { next: cursor, gather: PartialResult::new(), passed: 0 }
+        Self { next: cursor, gather: PartialResult::new(), skipped: 0 }
     }
 
     /// Returns a request for the rest of the call with these arguments.
@@ -71,7 +71,7 @@ impl ScanPage {
             END => None,
             number => Some(ScanCursor::decode(number)?),
         };
-        Some(Self { next, gather: PartialResult::decode(gather)?, passed: 0 })
+        Some(Self { next, gather: PartialResult::decode(gather)?, skipped: 0 })
     }
 
     fn number(&self) -> u64 {
@@ -87,22 +87,22 @@ mod tests {
 
     use super::*;
 
-    fn scanned(slot: u16, key: &str) -> ScanPage {
-        let mut scanned = ScanPage::at(Slot::new(slot).map(ScanCursor::at));
-        scanned.gather.push(key.as_bytes());
-        scanned.gather.count = 3;
-        scanned
+    fn page(slot: u16, key: &str) -> ScanPage {
+        let mut page = ScanPage::at(Slot::new(slot).map(ScanCursor::at));
+        page.gather.push(key.as_bytes());
+        page.gather.count = 3;
+        page
     }
 
-    fn written(scanned: &ScanPage) -> String {
+    fn written(page: &ScanPage) -> String {
         let mut out = BytesMut::new();
-        scanned.write(&mut Reply::new(&mut out, Version::Resp3));
+        page.write(&mut Reply::new(&mut out, Version::Resp3));
         String::from_utf8(out.to_vec()).unwrap()
     }
 
     #[test]
     fn a_reply_is_the_next_cursor_and_the_keys() {
-        assert_eq!(written(&scanned(0, "k").ended()), "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n");
+        assert_eq!(written(&page(0, "k").ended()), "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n");
         assert_eq!(
             written(&ScanPage::at(Slot::new(1).map(ScanCursor::at))),
             "*2\r\n$12\r\n549755813888\r\n*0\r\n"
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn what_is_encoded_is_decoded() {
-        for part in [scanned(7, "k"), scanned(7, "").ended(), scanned(0, "the beginning")] {
+        for part in [page(7, "k"), page(7, "").ended(), page(0, "the beginning")] {
             let mut bytes = Vec::new();
             part.encode(&mut bytes);
             let decoded = ScanPage::decode(&bytes).unwrap();
@@ -131,9 +131,9 @@ mod tests {
 
     #[test]
     fn a_scan_goes_on_where_another_node_has_come_and_never_back() {
-        let mut call = scanned(7, "a");
-        assert!(!call.advance(&scanned(6, "x")));
-        assert!(call.advance(&scanned(9, "b")) && call.advance(&scanned(9, "c").ended()));
+        let mut call = page(7, "a");
+        assert!(!call.advance(&page(6, "x")));
+        assert!(call.advance(&page(9, "b")) && call.advance(&page(9, "c").ended()));
         assert_eq!((call.next, call.gather.items_len(), call.gather.count), (None, 3, 9));
     }
 
@@ -141,7 +141,7 @@ mod tests {
     fn the_rest_of_a_call_is_the_call_from_there_with_another_count() {
         let args = OwnedArgs::from_iter(["SCAN", "0", "COUNT", "10", "MATCH", "a*"]);
         let scan = ScanArgs::parse(args.as_args()).unwrap();
-        let rest = scanned(1, "k").rest(&scan, args.as_args());
+        let rest = page(1, "k").rest(&scan, args.as_args());
         let expected = ["SCAN", "549755813888", "COUNT", "10", "MATCH", "a*", "COUNT", "7"];
         assert_eq!(rest, OwnedArgs::from_iter(expected));
     }

@@ -6,11 +6,11 @@ use super::pattern;
 use crate::api::prelude::*;
 
 /// What a request asks for.
-pub(super) struct Sort<'a> {
+pub(super) struct SortOptions<'a> {
     /// The pattern of the keys whose values decide the order.
     pub(super) by: Option<&'a [u8]>,
     /// Whether the members are sorted at all.
-    pub(super) orders: bool,
+    pub(super) is_sorted: bool,
     pub(super) is_alphabetic: bool,
     pub(super) is_descending: bool,
     /// The patterns of the values that are returned for each member; `#`, the member itself, if there is no GET.
@@ -21,15 +21,15 @@ pub(super) struct Sort<'a> {
     count: i64,
 }
 
-impl<'a> Sort<'a> {
+impl<'a> SortOptions<'a> {
     /// Reads the arguments.
     ///
     /// # Errors
-    /// Unknown options, and patterns whose keys may lie in other slots than the key that is sorted.
+    /// Unknown options, and patterns whose keys may be in other slots than the key that is sorted.
     pub(super) fn parse(cx: &Context<'_>, args: Args<'a>) -> Result<Self, Error> {
         let mut sort = Self {
             by: None,
-            orders: true,
+            is_sorted: true,
             is_alphabetic: false,
             is_descending: false,
             gets: Vec::new(),
@@ -66,7 +66,7 @@ impl<'a> Sort<'a> {
                 (b"by", Some(pattern), _) => {
                     sort.by = Some(pattern);
                     pattern::check_slot(cx, "BY", pattern)?;
-                    sort.orders &= pattern.contains(&b'*');
+                    sort.is_sorted &= pattern.contains(&b'*');
                     2
                 }
                 (b"get", Some(pattern), _) => {

@@ -29,7 +29,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let call = Call::parse(cx.dispatcher, args)?;
+    let call = InspectedCommand::parse(cx.dispatcher, args)?;
     let keys = call.keys();
     reply.array(keys.len());
     keys.for_each(|key| reply.bulk(key));
@@ -37,7 +37,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 }
 
 /// A command among the arguments, from the third on.
-pub(super) struct Call {
+pub(super) struct InspectedCommand {
     pub(super) spec: &'static Spec,
     args: OwnedArgs,
 }
@@ -45,7 +45,7 @@ pub(super) struct Call {
 /// Where the command begins.
 const START: usize = 2;
 
-impl Call {
+impl InspectedCommand {
     /// Parses a command whose arguments are valid as far as its keys are concerned.
     pub(super) fn parse(table: &dyn Dispatcher, args: Args<'_>) -> Result<Self, Error> {
         let spec = Self::spec(table, args).ok_or(Error::InvalidCommand)?;
@@ -81,14 +81,14 @@ impl Call {
         }
     }
 
-    /// Returns the keys, in the order in which they were typed.
+    /// Returns the keys, in the order in which they were given.
     pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         let args = self.args.as_args();
         self.spec.keys.positions(args).map(move |position| args.at(position))
     }
 
     /// Returns whether one of the command's words from a position on is this one, in any case.
-    pub(super) fn says(&self, at: usize, wanted: &[u8]) -> bool {
+    pub(super) fn has_option(&self, at: usize, wanted: &[u8]) -> bool {
         self.args.as_args().iter().skip(at).any(|word| word.eq_ignore_ascii_case(wanted))
     }
 }

@@ -3,9 +3,9 @@
 //! The keys among the arguments of a command, each with its flags.
 
 use super::COMMAND_FLAGS;
-use super::getkeys::Call;
+use super::getkeys::InspectedCommand;
 use super::info::write_names;
-use crate::api::key_spec::KeySearch;
+use crate::api::key_spec::KeySpec;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let call = Call::parse(cx.dispatcher, args)?;
+    let call = InspectedCommand::parse(cx.dispatcher, args)?;
     let keys = call.keys();
     reply.array(keys.len());
     for (index, key) in keys.enumerate() {
@@ -32,16 +32,16 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 }
 
 /// Returns the flags of the key with this index.
-fn flags(call: &Call, index: usize) -> Flags {
+fn flags(call: &InspectedCommand, index: usize) -> Flags {
     let flags = call.spec.flags;
     if !flags.contains(Flags::VARIABLE) {
-        return KeySearch::access(call.spec.keys, flags, index);
+        return KeySpec::access(call.spec.keys, flags, index);
     }
     // SET and BITFIELD: their options decide, which follow the value and the key.
     let is_set = call.spec.name == "set";
-    if is_set && !call.says(3, b"get") {
+    if is_set && !call.has_option(3, b"get") {
         Flags::OVERWRITE.and(Flags::UPDATE)
-    } else if is_set || call.says(2, b"set") || call.says(2, b"incrby") {
+    } else if is_set || call.has_option(2, b"set") || call.has_option(2, b"incrby") {
         Flags::ACCESS.and(Flags::UPDATE)
     } else {
         Flags::READ.and(Flags::ACCESS)

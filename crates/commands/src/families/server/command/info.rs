@@ -4,7 +4,7 @@
 //! key specifications, subcommands. Null for a name that is none; without names, every command.
 
 use super::COMMAND_FLAGS;
-use crate::api::key_spec::{Begin, Find, KeySearch};
+use crate::api::key_spec::{BeginSearch, FindKeys, KeySpec};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -39,7 +39,7 @@ pub(super) fn write(table: &dyn Dispatcher, spec: &'static Spec, reply: &mut Rep
     reply.array(10);
     reply.bulk(spec.name.as_bytes());
     reply.integer(spec.arity.as_redis());
-    let searches = KeySearch::all(spec.keys, spec.flags);
+    let searches = KeySpec::all(spec.keys, spec.flags);
     write_flags(spec, &searches, reply);
     let (first, last, step) = range(&searches);
     reply.integer(first);
@@ -50,7 +50,7 @@ pub(super) fn write(table: &dyn Dispatcher, spec: &'static Spec, reply: &mut Rep
     reply.set(tips.len());
     tips.iter().for_each(|tip| reply.bulk(tip.as_bytes()));
     reply.set(searches.len());
-    searches.iter().for_each(|search| write_key_search(search, reply));
+    searches.iter().for_each(|search| write_key_spec(search, reply));
 
     let subcommands = table.subcommands(spec).iter().copied();
     match subcommands.len() {
@@ -60,7 +60,7 @@ pub(super) fn write(table: &dyn Dispatcher, spec: &'static Spec, reply: &mut Rep
     subcommands.for_each(|subcommand| write(table, subcommand, reply));
 }
 
-fn write_flags(spec: &Spec, searches: &[KeySearch], reply: &mut Reply<'_>) {
+fn write_flags(spec: &Spec, searches: &[KeySpec], reply: &mut Reply<'_>) {
     // Clients that know only the range of positions do not find all keys.
     let is_movable = searches.iter().any(|search| search.range().is_none());
     let movable = is_movable.then_some("movablekeys");
@@ -68,8 +68,8 @@ fn write_flags(spec: &Spec, searches: &[KeySearch], reply: &mut Reply<'_>) {
 }
 
 /// Returns the position of the first key, of the last (negative: from the end), and their distance, if they are fixed.
-fn range(searches: &[KeySearch]) -> (i64, i64, i64) {
-    let ranges = searches.iter().filter_map(KeySearch::range);
+fn range(searches: &[KeySpec]) -> (i64, i64, i64) {
+    let ranges = searches.iter().filter_map(KeySpec::range);
     let whole = ranges.reduce(|(first, _, step), (_, last, _)| (first, last, step));
     whole.unwrap_or((0, 0, 0))
 }
@@ -85,41 +85,41 @@ pub(super) fn write_names<'n>(
 }
 
 /// Writes a key specification.
-fn write_key_search(search: &KeySearch, reply: &mut Reply<'_>) {
+fn write_key_spec(search: &KeySpec, reply: &mut Reply<'_>) {
     reply.map(3);
     reply.bulk(b"flags");
     write_names(search.access.key_names(), "", reply);
 
     reply.bulk(b"begin_search");
     match search.begin {
-        Begin::Index(position) => {
+        BeginSearch::Index(position) => {
             write_kind("index", 1, reply);
             write_number("index", position.into(), reply);
         }
-        Begin::Keyword(word, from) => {
+        BeginSearch::Keyword(word, from) => {
             write_kind("keyword", 2, reply);
             reply.bulk(b"keyword");
             reply.bulk(word.as_bytes());
             write_number("startfrom", from.into(), reply);
         }
-        Begin::Unknown => write_kind("unknown", 0, reply),
+        BeginSearch::Unknown => write_kind("unknown", 0, reply),
     }
 
     reply.bulk(b"find_keys");
     match search.find {
-        Find::Range { last, step, limit } => {
+        FindKeys::Range { last, step, limit } => {
             write_kind("range", 3, reply);
             write_number("lastkey", last.into(), reply);
             write_number("keystep", step.into(), reply);
             write_number("limit", limit.into(), reply);
         }
-        Find::Counted => {
+        FindKeys::Counted => {
             write_kind("keynum", 3, reply);
             write_number("keynumidx", 0, reply);
             write_number("firstkey", 1, reply);
             write_number("keystep", 1, reply);
         }
-        Find::Unknown => write_kind("unknown", 0, reply),
+        FindKeys::Unknown => write_kind("unknown", 0, reply),
     }
 }
 

@@ -28,7 +28,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     let names: Vec<&str> = match args.len() {
         2 => cx.dispatcher.commands().into_iter().map(|spec| spec.name).collect(),
         5 if args.at(2).eq_ignore_ascii_case(b"filterby") => {
-            let filter = Filter::parse(args.at(3), args.at(4))?;
+            let filter = CommandFilter::parse(args.at(3), args.at(4))?;
             cx.dispatcher
                 .specs()
                 .iter()
@@ -43,13 +43,13 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     Ok(())
 }
 
-enum Filter<'a> {
+enum CommandFilter<'a> {
     Module,
     Category(&'a [u8]),
     Pattern(Glob<'a>),
 }
 
-impl<'a> Filter<'a> {
+impl<'a> CommandFilter<'a> {
     fn parse(kind: &[u8], value: &'a [u8]) -> Result<Self, Error> {
         match kind.to_ascii_lowercase().as_slice() {
             b"module" => Ok(Self::Module),

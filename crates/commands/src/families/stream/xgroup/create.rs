@@ -1,6 +1,6 @@
 //! XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]
 //!
-//! Makes a consumer group that reads the entries behind an id; `$` is the last one.
+//! Makes a consumer group that reads the entries after an id; `$` is the last one.
 //!
 //! - `MKSTREAM`: the stream is made, too, when there is none.
 //! - `ENTRIESREAD`: how many entries the stream had up to there, for XINFO.
@@ -12,7 +12,7 @@
 
 use annulet_store::value::{Stream, StreamEdit};
 
-use super::Position;
+use super::GroupPosition;
 use crate::api::prelude::*;
 use crate::families::stream::ids;
 
@@ -28,7 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let position = Position::parse(args, &SPEC)?;
+    let position = GroupPosition::parse(args, &SPEC)?;
     let (key, group) = (args.at(2), args.at(3));
     if !position.is_made {
         super::stream(cx, key)?;

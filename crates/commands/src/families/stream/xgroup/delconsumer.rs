@@ -33,10 +33,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     })?;
     let mut stream = cx.edit::<Stream>(key)?;
     let exists = stream.view().group(group).is_some_and(|group| group.consumer(consumer).is_some());
-    let pending = match exists {
-        true => stream.apply(StreamEdit::RemoveConsumer { group, consumer }),
-        false => 0,
-    };
+    let pending =
+        if exists { stream.apply(StreamEdit::RemoveConsumer { group, consumer }) } else { 0 };
     reply.integer(pending as i64);
     Ok(())
 }

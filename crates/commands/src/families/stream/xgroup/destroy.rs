@@ -32,7 +32,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     cx.budget(Cost::Members(freed))?;
     let removed = cx.edit::<Stream>(key)?.apply(StreamEdit::RemoveGroup { group });
     if removed == 0 {
-        cx.has_changed_nothing();
+        cx.discard_change_events();
     }
     reply.integer(removed as i64);
     Ok(())

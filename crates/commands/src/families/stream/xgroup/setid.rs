@@ -11,7 +11,7 @@
 
 use annulet_store::value::{Stream, StreamEdit};
 
-use super::Position;
+use super::GroupPosition;
 use crate::api::prelude::*;
 use crate::families::stream::ids;
 
@@ -27,7 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let position = Position::parse(args, &SPEC)?;
+    let position = GroupPosition::parse(args, &SPEC)?;
     let (key, group) = (args.at(2), args.at(3));
     super::check_group(cx, key, group)?;
     let mut stream = cx.edit::<Stream>(key)?;

@@ -4,7 +4,7 @@ use annulet_store::value::{StreamConsumer, StreamDelivery, StreamGroup, StreamId
 
 use super::{number, number_or_null};
 use crate::api::prelude::*;
-use crate::families::stream::{progress, replies};
+use crate::families::stream::{lag, replies};
 
 /// Returns about how many items [`write()`] writes.
 pub(super) fn size(stream: StreamView<'_>, count: usize) -> usize {
@@ -28,7 +28,7 @@ pub(super) fn write(stream: StreamView<'_>, count: usize, reply: &mut Reply<'_>)
         reply.bulk(b"last-delivered-id");
         replies::id(group.last_id(), reply);
         number_or_null("entries-read", group.entries_read(), reply);
-        number_or_null("lag", progress::lag(stream, group), reply);
+        number_or_null("lag", lag::lag(stream, group), reply);
         number("pel-count", group.pending_len(), reply);
         reply.bulk(b"pending");
         let deliveries = group.deliveries(StreamId::MIN, StreamId::MAX).take(count);

@@ -13,7 +13,7 @@ use annulet_store::value::Stream;
 
 use super::{number, number_or_null, view};
 use crate::api::prelude::*;
-use crate::families::stream::{progress, replies};
+use crate::families::stream::{lag, replies};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xinfo|groups",
@@ -39,7 +39,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         reply.bulk(b"last-delivered-id");
         replies::id(group.last_id(), reply);
         number_or_null("entries-read", group.entries_read(), reply);
-        number_or_null("lag", progress::lag(stream, group), reply);
+        number_or_null("lag", lag::lag(stream, group), reply);
     }
     Ok(())
 }

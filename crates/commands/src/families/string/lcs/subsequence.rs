@@ -82,9 +82,10 @@ mod tests {
         let mut lengths = vec![vec![0; b.len() + 1]; a.len() + 1];
         for (i, from_a) in a.iter().enumerate() {
             for (j, from_b) in b.iter().enumerate() {
-                lengths[i + 1][j + 1] = match from_a == from_b {
-                    true => lengths[i][j] + 1,
-                    false => lengths[i][j + 1].max(lengths[i + 1][j]),
+                lengths[i + 1][j + 1] = if from_a == from_b {
+                    lengths[i][j] + 1
+                } else {
+                    lengths[i][j + 1].max(lengths[i + 1][j])
                 };
             }
         }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::reader::Reader;
+use super::reader::PayloadReader;
 
 /// An element of a small collection. Integers are returned as text.
 pub(super) type Element<'a> = Cow<'a, [u8]>;
@@ -21,7 +21,7 @@ pub(super) fn listpack(pack: &[u8]) -> impl Iterator<Item = Option<Element<'_>>>
     })
 }
 
-/// Returns how many bytes the length of a listpack's element takes. It stands behind the element, for reading backwards.
+/// Returns how many bytes the length of a listpack's element takes. It is after the element, for reading backwards.
 pub(super) fn length_bytes(length: usize) -> usize {
     [1 << 7, 1 << 14, 1 << 21, 1 << 28].iter().take_while(|max| length >= **max).count() + 1
 }
@@ -37,14 +37,14 @@ pub(super) fn ziplist(pack: &[u8]) -> impl Iterator<Item = Option<Element<'_>>> 
     })
 }
 
-/// Reads elements from behind the header up to the byte that ends them, or to the first one that is damaged.
+/// Reads elements from after the header up to the byte that ends them, or to the first one that is damaged.
 fn elements<'a>(
     pack: &'a [u8],
     header: usize,
-    mut read: impl FnMut(&mut Reader<'a>) -> Option<Element<'a>>,
+    mut read: impl FnMut(&mut PayloadReader<'a>) -> Option<Element<'a>>,
 ) -> impl Iterator<Item = Option<Element<'a>>> {
     const END: u8 = 0xff;
-    let mut reader = pack.get(header..).map(Reader::new);
+    let mut reader = pack.get(header..).map(PayloadReader::new);
     let mut has_ended = false;
     std::iter::from_fn(move || {
         if has_ended || reader.as_ref().is_some_and(|reader| reader.rest == [END]) {
@@ -56,7 +56,7 @@ fn elements<'a>(
     })
 }
 
-fn listpack_element<'a>(reader: &mut Reader<'a>) -> Option<Element<'a>> {
+fn listpack_element<'a>(reader: &mut PayloadReader<'a>) -> Option<Element<'a>> {
     let first = reader.byte()?;
     let low = |bits: u32| usize::from(first) & ((1 << bits) - 1);
     match first {
@@ -79,7 +79,7 @@ fn listpack_element<'a>(reader: &mut Reader<'a>) -> Option<Element<'a>> {
     }
 }
 
-fn ziplist_element<'a>(reader: &mut Reader<'a>) -> Option<Element<'a>> {
+fn ziplist_element<'a>(reader: &mut PayloadReader<'a>) -> Option<Element<'a>> {
     let first = reader.byte()?;
     let length = match first {
         0..0x40 => first.into(),
@@ -98,7 +98,7 @@ fn ziplist_element<'a>(reader: &mut Reader<'a>) -> Option<Element<'a>> {
 
 /// Returns the members of a set of integers, or `None` if it is damaged.
 pub(super) fn integers(pack: &[u8]) -> Option<impl Iterator<Item = Option<Element<'_>>>> {
-    let mut reader = Reader::new(pack);
+    let mut reader = PayloadReader::new(pack);
     let bytes = u32::from_le_bytes(reader.array()?) as usize;
     let count = u32::from_le_bytes(reader.array()?) as usize;
     let is_whole = [2, 4, 8].contains(&bytes) && reader.rest.len() == count.checked_mul(bytes)?;
@@ -106,7 +106,7 @@ pub(super) fn integers(pack: &[u8]) -> Option<impl Iterator<Item = Option<Elemen
 }
 
 /// Reads a little-endian integer with a sign, of 1 to 8 bytes.
-fn integer(reader: &mut Reader<'_>, bytes: usize) -> Option<i64> {
+fn integer(reader: &mut PayloadReader<'_>, bytes: usize) -> Option<i64> {
     let mut number = [0; 8];
     number[8 - bytes..].copy_from_slice(reader.take(bytes)?);
     Some(i64::from_le_bytes(number) >> (64 - 8 * bytes))

@@ -17,7 +17,7 @@
 
 use annulet_store::value::{ByteStrings, List, ListEdit, Type};
 
-use super::ends::{End, pop};
+use super::ends::{ListEnd, pop};
 use crate::api::pop_args::timeout;
 use crate::api::prelude::*;
 
@@ -75,21 +75,24 @@ pub(crate) const BRPOPLPUSH: Spec = Spec {
 };
 
 fn move_named(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    move_one(cx, (args.at(1), args.at(2)), ends(args)?, reply)
+    let (from, to) = ends(args)?;
+    move_one(cx, args.at(1), args.at(2), from, to, reply)
 }
 
-fn ends(args: Args<'_>) -> Result<(End, End), Error> {
-    Ok((End::parse(args.at(3))?, End::parse(args.at(4))?))
+fn ends(args: Args<'_>) -> Result<(ListEnd, ListEnd), Error> {
+    Ok((ListEnd::parse(args.at(3))?, ListEnd::parse(args.at(4))?))
 }
 
 fn move_to_head(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    move_one(cx, (args.at(1), args.at(2)), (End::Right, End::Left), reply)
+    move_one(cx, args.at(1), args.at(2), ListEnd::Right, ListEnd::Left, reply)
 }
 
 fn move_one(
     cx: &mut Context<'_>,
-    (source, destination): (&[u8], &[u8]),
-    (from, to): (End, End),
+    source: &[u8],
+    destination: &[u8],
+    from: ListEnd,
+    to: ListEnd,
     reply: &mut Reply<'_>,
 ) -> Outcome {
     if cx.view::<List>(source)?.is_none() {
@@ -97,12 +100,12 @@ fn move_one(
         return Ok(());
     }
     if source == destination {
-        return move_within(cx, source, (from, to), reply);
+        return move_within(cx, source, from, to, reply);
     }
     // Refuses a destination of another type before anything is popped.
     cx.view::<List>(destination)?;
     let mut moved = Vec::new();
-    pop(cx, source, (from, 1), |_, members| {
+    pop(cx, source, from, 1, |_, members| {
         members.for_each(|member| moved = member.to_vec());
         reply.check_room(Reply::bulk_bytes(&moved))
     })?;
@@ -116,23 +119,24 @@ fn move_one(
 fn move_within(
     cx: &mut Context<'_>,
     key: &[u8],
-    (from, to): (End, End),
+    from: ListEnd,
+    to: ListEnd,
     reply: &mut Reply<'_>,
 ) -> Outcome {
     let mut list = cx.edit::<List>(key)?;
-    let position = if from == End::Left { 0 } else { list.view().len() - 1 };
+    let position = if from == ListEnd::Left { 0 } else { list.view().len() - 1 };
     let moved = list.view().get(position).unwrap_or_default().to_vec();
     reply.check_room(Reply::bulk_bytes(&moved))?;
     list.apply(push(to, &[&moved[..]]));
-    let position = if to == End::Left { position + 1 } else { position };
+    let position = if to == ListEnd::Left { position + 1 } else { position };
     list.apply(ListEdit::Remove { position, count: 1 });
     reply.bulk(&moved);
     Ok(())
 }
 
-fn push<'a>(to: End, members: &'a [&'a [u8]]) -> ListEdit<'a> {
+fn push<'a>(to: ListEnd, members: &'a [&'a [u8]]) -> ListEdit<'a> {
     match to {
-        End::Left => ListEdit::PushFront(ByteStrings::Given(members)),
-        End::Right => ListEdit::PushBack(ByteStrings::Given(members)),
+        ListEnd::Left => ListEdit::PushFront(ByteStrings::Given(members)),
+        ListEnd::Right => ListEdit::PushBack(ByteStrings::Given(members)),
     }
 }

@@ -17,7 +17,7 @@
 
 use annulet_store::value::{List, Type};
 
-use super::ends::{End, pop};
+use super::ends::{ListEnd, pop};
 use crate::api::pop_args::{PopArgs, timeout};
 use crate::api::prelude::*;
 
@@ -42,7 +42,7 @@ pub(crate) const BLMPOP: Spec = Spec {
         run: |cx, args, reply| pop_many(cx, args, 2, reply),
         timeout: |args| {
             // A wrong number of keys is reported before a wrong time.
-            PopArgs::parse(args, 2, End::parse)?;
+            PopArgs::parse(args, 2, ListEnd::parse)?;
             timeout(args.at(1))
         },
         pin: None,
@@ -59,7 +59,7 @@ pub(crate) const BLPOP: Spec = Spec {
     keys: Keys::AllButLast,
     flags: LMPOP.flags.and(Flags::BLOCKING),
     run: Run::Blocking(BlockingSpec {
-        run: |cx, args, reply| pop_one(cx, args, End::Left, reply),
+        run: |cx, args, reply| pop_one(cx, args, ListEnd::Left, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
         pin: None,
         awaits: WakeCondition::Value(Type::List),
@@ -71,7 +71,7 @@ pub(crate) const BRPOP: Spec = Spec {
     name: "brpop",
     summary: "Pops the last element of the first list that has any, or waits for one.",
     run: Run::Blocking(BlockingSpec {
-        run: |cx, args, reply| pop_one(cx, args, End::Right, reply),
+        run: |cx, args, reply| pop_one(cx, args, ListEnd::Right, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
         pin: None,
         awaits: WakeCondition::Value(Type::List),
@@ -79,9 +79,9 @@ pub(crate) const BRPOP: Spec = Spec {
     ..BLPOP
 };
 
-fn pop_one(cx: &mut Context<'_>, args: Args<'_>, end: End, reply: &mut Reply<'_>) -> Outcome {
+fn pop_one(cx: &mut Context<'_>, args: Args<'_>, end: ListEnd, reply: &mut Reply<'_>) -> Outcome {
     for key in args.iter().take(args.len() - 1).skip(1) {
-        let found = pop(cx, key, (end, 1), |_, members| {
+        let found = pop(cx, key, end, 1, |_, members| {
             reply.array(2);
             reply.bulk(key);
             members.for_each(|member| reply.bulk(member));
@@ -97,12 +97,12 @@ fn pop_one(cx: &mut Context<'_>, args: Args<'_>, end: End, reply: &mut Reply<'_>
 
 /// Runs LMPOP and BLMPOP; `at` is the position of the number of keys.
 fn pop_many(cx: &mut Context<'_>, args: Args<'_>, at: usize, reply: &mut Reply<'_>) -> Outcome {
-    let PopArgs { keys, side: end, count } = PopArgs::parse(args, at, End::parse)?;
+    let PopArgs { keys, side: end, count } = PopArgs::parse(args, at, ListEnd::parse)?;
     for key in keys.map(|at| args.at(at)) {
         if cx.view::<List>(key)?.is_none() {
             continue;
         }
-        pop(cx, key, (end, count), |count, members| {
+        pop(cx, key, end, count, |count, members| {
             reply.array(2);
             reply.bulk(key);
             reply.array(count);

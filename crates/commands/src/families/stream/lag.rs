@@ -20,7 +20,8 @@ pub(super) fn lag(stream: StreamView<'_>, group: &StreamGroup) -> Option<u64> {
 /// `last_id`.
 pub(super) fn entries_read(
     stream: StreamView<'_>,
-    (last_id, before): (StreamId, Option<u64>),
+    last_id: StreamId,
+    before: Option<u64>,
     id: StreamId,
 ) -> Option<u64> {
     let has_begun = stream.first_entry().is_some_and(|first| first.id <= last_id);
@@ -39,7 +40,7 @@ fn has_gaps(stream: StreamView<'_>, start: StreamId) -> bool {
         && stream.first_entry().is_some_and(|first| first.id <= deleted)
 }
 
-/// Returns the number of entries up to `id` that the stream ever had, if that can be told.
+/// Returns the number of entries up to `id` that the stream ever had, if that is known.
 fn entries_up_to(stream: StreamView<'_>, id: StreamId) -> Option<u64> {
     let added = stream.entries_added();
     if added == 0 {

@@ -86,14 +86,14 @@ pub(crate) const SINTERCARD: Spec = Spec {
     ..SINTER
 };
 
-/// Combines sets, empty ones for missing keys, and passes each member to `show` once, until that returns false. Fails before it
+/// Combines sets, empty ones for missing keys, and passes each member to `emit` once, until that returns false. Fails before it
 /// begins if it has to be offloaded.
-type Combine = fn(&mut Context<'_>, &[Rc<Set>], &mut dyn FnMut(&[u8]) -> bool) -> Outcome;
+type SetOperation = fn(&mut Context<'_>, &[Rc<Set>], &mut dyn FnMut(&[u8]) -> bool) -> Outcome;
 
 fn intersection(
     cx: &mut Context<'_>,
     sets: &[Rc<Set>],
-    show: &mut dyn FnMut(&[u8]) -> bool,
+    emit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome {
     let mut sets = sets.to_vec();
     sets.sort_by_key(|set| set.view().len());
@@ -102,29 +102,29 @@ fn intersection(
     let _ = smallest
         .view()
         .iter()
-        .all(|member| !others.iter().all(|set| set.view().contains(member)) || show(member));
+        .all(|member| !others.iter().all(|set| set.view().contains(member)) || emit(member));
     Ok(())
 }
 
-fn union(cx: &mut Context<'_>, sets: &[Rc<Set>], show: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+fn union(cx: &mut Context<'_>, sets: &[Rc<Set>], emit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
     budget(cx, sets, 1)?;
     let mut seen = HashSet::new();
     let mut members = sets.iter().flat_map(|set| set.view().iter());
-    let _ = members.all(|member| !seen.insert(member) || show(member));
+    let _ = members.all(|member| !seen.insert(member) || emit(member));
     Ok(())
 }
 
 fn difference(
     cx: &mut Context<'_>,
     sets: &[Rc<Set>],
-    show: &mut dyn FnMut(&[u8]) -> bool,
+    emit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome {
     let Some((first, others)) = sets.split_first() else { return Ok(()) };
     budget(cx, &sets[..1], sets.len())?;
     let _ = first
         .view()
         .iter()
-        .all(|member| others.iter().any(|set| set.view().contains(member)) || show(member));
+        .all(|member| others.iter().any(|set| set.view().contains(member)) || emit(member));
     Ok(())
 }
 
@@ -142,7 +142,12 @@ fn sets<'a>(
     super::load_operands(keys, |key| cx.owned(key))
 }
 
-fn list(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, combine: Combine) -> Outcome {
+fn list(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    combine: SetOperation,
+) -> Outcome {
     let sets = sets(cx, args.iter().skip(1))?;
     let mut members = Vec::new();
     combine(cx, &sets, &mut |member| {
@@ -154,7 +159,12 @@ fn list(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, combine: Co
     Ok(())
 }
 
-fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, combine: Combine) -> Outcome {
+fn store(
+    cx: &mut Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    combine: SetOperation,
+) -> Outcome {
     let sets = sets(cx, args.iter().skip(2))?;
     let mut result = Set::default();
     combine(cx, &sets, &mut |member| {
@@ -213,13 +223,13 @@ mod tests {
         set
     }
 
-    fn nowhere() -> Context<'static> {
+    fn empty_context() -> Context<'static> {
         Context::new(UnixMillis(0), Db::default(), [])
     }
 
-    fn combined(combine: Combine, sets: &[Rc<Set>]) -> BTreeSet<String> {
+    fn combined(combine: SetOperation, sets: &[Rc<Set>]) -> BTreeSet<String> {
         let mut members = BTreeSet::new();
-        combine(&mut nowhere(), sets, &mut |member| {
+        combine(&mut empty_context(), sets, &mut |member| {
             assert!(members.insert(String::from_utf8_lossy(member).into_owned()), "once");
             true
         })
@@ -244,7 +254,7 @@ mod tests {
         }
         let sets = vec![Rc::new(large); 4];
         for combine in [intersection, union, difference] {
-            let mut cx = nowhere();
+            let mut cx = empty_context();
             cx.limit_cost();
             assert_eq!(
                 combine(&mut cx, &sets, &mut |_| panic!("it has begun")),

@@ -40,20 +40,20 @@ pub(crate) const ZUNION: Spec = Spec {
     arity: Arity::AtLeast(3),
     keys: Keys::Counted(1),
     flags: Flags::READ.and(Flags::ACCESS),
-    run: Run::Keys(|cx, args, reply| list(cx, args, reply, ("zunion", Way::Union))),
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zunion", SetOperation::Union)),
 };
 
 pub(crate) const ZINTER: Spec = Spec {
     name: "zinter",
     summary: "The members that all of several sorted sets have.",
-    run: Run::Keys(|cx, args, reply| list(cx, args, reply, ("zinter", Way::Intersection))),
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zinter", SetOperation::Intersection)),
     ..ZUNION
 };
 
 pub(crate) const ZDIFF: Spec = Spec {
     name: "zdiff",
     summary: "The members of a sorted set that other sorted sets do not have.",
-    run: Run::Keys(|cx, args, reply| list(cx, args, reply, ("zdiff", Way::Difference))),
+    run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zdiff", SetOperation::Difference)),
     ..ZUNION
 };
 
@@ -64,14 +64,16 @@ pub(crate) const ZUNIONSTORE: Spec = Spec {
     arity: Arity::AtLeast(4),
     keys: Keys::IntoCounted,
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
-    run: Run::Keys(|cx, args, reply| store(cx, args, reply, ("zunionstore", Way::Union))),
+    run: Run::Keys(|cx, args, reply| store(cx, args, reply, "zunionstore", SetOperation::Union)),
     ..ZUNION
 };
 
 pub(crate) const ZINTERSTORE: Spec = Spec {
     name: "zinterstore",
     summary: "Stores the members that all of several sorted sets have.",
-    run: Run::Keys(|cx, args, reply| store(cx, args, reply, ("zinterstore", Way::Intersection))),
+    run: Run::Keys(|cx, args, reply| {
+        store(cx, args, reply, "zinterstore", SetOperation::Intersection)
+    }),
     ..ZUNIONSTORE
 };
 
@@ -79,7 +81,9 @@ pub(crate) const ZDIFFSTORE: Spec = Spec {
     name: "zdiffstore",
     summary: "Stores the members of a sorted set that other sorted sets do not have.",
     since: "6.2.0",
-    run: Run::Keys(|cx, args, reply| store(cx, args, reply, ("zdiffstore", Way::Difference))),
+    run: Run::Keys(|cx, args, reply| {
+        store(cx, args, reply, "zdiffstore", SetOperation::Difference)
+    }),
     ..ZUNIONSTORE
 };
 
@@ -92,7 +96,7 @@ pub(crate) const ZINTERCARD: Spec = Spec {
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum SetOperation {
     Union,
     Intersection,
     Difference,
@@ -131,12 +135,12 @@ impl Aggregate {
 }
 
 /// One of the combined sets. It does not borrow the slot: large ones share their pages.
-enum Source {
+enum InputSet {
     Sorted(SortedSet),
     Plain(Set),
 }
 
-impl Source {
+impl InputSet {
     fn of(cx: &mut Context<'_>, key: &[u8]) -> Result<Self, Error> {
         match cx.value(key).map(Value::type_of) {
             Some(Type::Set) => cx.owned(key).map(Self::Plain),
@@ -177,20 +181,21 @@ impl Source {
     }
 }
 
-struct Query {
+struct SetOperationArgs {
     /// The sets to combine, each with its weight.
-    sources: Vec<(Rc<Source>, f64)>,
+    sources: Vec<(Rc<InputSet>, f64)>,
     aggregate: Aggregate,
     with_scores: bool,
 }
 
-impl Query {
+impl SetOperationArgs {
     /// Reads the arguments; `at` is the position of the number of keys.
     fn parse(
         cx: &mut Context<'_>,
         args: Args<'_>,
         at: usize,
-        (name, way): (&str, Way),
+        name: &str,
+        operation: SetOperation,
     ) -> Result<Self, Error> {
         let keys = parse_integer(args.at(at)).ok_or(Error::NotAnInteger)?;
         let keys = usize::try_from(keys).ok().filter(|keys| *keys > 0).ok_or_else(|| {
@@ -200,13 +205,13 @@ impl Query {
             return Err(Error::Syntax);
         }
         let sources =
-            load_operands(args.iter().skip(at + 1).take(keys), |key| Source::of(cx, key))?;
+            load_operands(args.iter().skip(at + 1).take(keys), |key| InputSet::of(cx, key))?;
         let sources = sources.into_iter().map(|source| (source, 1.0)).collect();
         let mut query = Self { sources, aggregate: Aggregate::Sum, with_scores: false };
         let mut words = args.iter().skip(at + 1 + keys);
         while let Some(word) = words.next() {
             match word.to_ascii_lowercase().as_slice() {
-                b"weights" if way != Way::Difference => {
+                b"weights" if operation != SetOperation::Difference => {
                     for (_, weight) in &mut query.sources {
                         let word = words.next().ok_or(Error::Syntax)?;
                         *weight = score(word).map_err(|_| {
@@ -214,7 +219,7 @@ impl Query {
                         })?;
                     }
                 }
-                b"aggregate" if way != Way::Difference => {
+                b"aggregate" if operation != SetOperation::Difference => {
                     query.aggregate = match words.next().map(<[u8]>::to_ascii_lowercase).as_deref()
                     {
                         Some(b"sum") => Aggregate::Sum,
@@ -227,24 +232,24 @@ impl Query {
                 _ => return Err(Error::Syntax),
             }
         }
-        if way != Way::Difference {
+        if operation != SetOperation::Difference {
             // Redis puts scores together in this order, which decides how sums are rounded and where infinities cancel out.
             query.sources.sort_by_key(|(source, _)| source.len());
         }
         Ok(query)
     }
 
-    fn combine(&self, cx: &mut Context<'_>, way: Way) -> Result<SortedSet, Error> {
-        let total = |size: fn(&Source) -> usize| {
+    fn combine(&self, cx: &mut Context<'_>, operation: SetOperation) -> Result<SortedSet, Error> {
+        let total = |size: fn(&InputSet) -> usize| {
             let mut sizes = self.sources.iter().map(|(source, _)| size(source));
-            if way == Way::Union {
+            if operation == SetOperation::Union {
                 sizes.sum()
             } else {
                 sizes.next().unwrap_or(0) * self.sources.len()
             }
         };
-        cx.budget(Cost::Lookups(total(Source::len)))?;
-        cx.budget(Cost::Bytes(total(Source::bytes)))?;
+        cx.budget(Cost::Lookups(total(InputSet::len)))?;
+        cx.budget(Cost::Bytes(total(InputSet::bytes)))?;
         let mut result = SortedSet::default();
         let mut add = |score: f64, member: &[u8]| {
             result.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
@@ -253,8 +258,8 @@ impl Query {
             score if score.is_nan() => 0.0,
             score => score,
         };
-        match way {
-            Way::Union => {
+        match operation {
+            SetOperation::Union => {
                 let mut scores = HashMap::<&[u8], f64>::new();
                 for (source, weight) in &self.sources {
                     source.for_each(|member, score| {
@@ -272,7 +277,7 @@ impl Query {
                 scores.sort_unstable_by(|(a, _), (b, _)| a.total_cmp(b));
                 result.apply(SortedSetEdit::Add(ScoredMembers::Given(&scores)));
             }
-            Way::Intersection => {
+            SetOperation::Intersection => {
                 let Some(((smallest, weight), others)) = self.sources.split_first() else {
                     return Ok(result);
                 };
@@ -286,7 +291,7 @@ impl Query {
                     true
                 });
             }
-            Way::Difference => {
+            SetOperation::Difference => {
                 let Some(((first, _), others)) = self.sources.split_first() else {
                     return Ok(result);
                 };
@@ -306,10 +311,11 @@ fn list(
     cx: &mut Context<'_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
-    (name, way): (&str, Way),
+    name: &str,
+    operation: SetOperation,
 ) -> Outcome {
-    let query = Query::parse(cx, args, 1, (name, way))?;
-    let result = query.combine(cx, way)?;
+    let query = SetOperationArgs::parse(cx, args, 1, name, operation)?;
+    let result = query.combine(cx, operation)?;
     let members = result.view().iter();
     write_members(members.len(), members, query.with_scores, reply);
     Ok(())
@@ -319,9 +325,10 @@ fn store(
     cx: &mut Context<'_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
-    (name, way): (&str, Way),
+    name: &str,
+    operation: SetOperation,
 ) -> Outcome {
-    let result = Query::parse(cx, args, 2, (name, way))?.combine(cx, way)?;
+    let result = SetOperationArgs::parse(cx, args, 2, name, operation)?.combine(cx, operation)?;
     reply.integer(result.view().len() as i64);
     cx.put_collection(args.at(1), result, Expiry::Never);
     Ok(())
@@ -336,7 +343,7 @@ fn count(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     if keys > args.len() - 2 {
         return Err(Error::Syntax);
     }
-    let sources = load_operands(args.iter().skip(2).take(keys), |key| Source::of(cx, key))?;
+    let sources = load_operands(args.iter().skip(2).take(keys), |key| InputSet::of(cx, key))?;
     let limit = match (args.get(2 + keys), args.get(3 + keys)) {
         (None, _) => 0,
         (Some(word), Some(limit)) if word.eq_ignore_ascii_case(b"limit") => {

@@ -131,11 +131,11 @@ fn trim(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     let (start, stop) = (parse_integer(args.at(2)), parse_integer(args.at(3)));
     let (start, stop) = start.zip(stop).ok_or(Error::NotAnInteger)?;
     cx.budget_members::<List>(args.at(1), Cost::Members, |list| {
-        list.len() - range((start, stop), list.len()).len()
+        list.len() - range(start, stop, list.len()).len()
     })?;
     let mut list = cx.edit::<List>(args.at(1))?;
     let len = list.view().len();
-    let kept = range((start, stop), len);
+    let kept = range(start, stop, len);
     // The tail is removed first, which leaves the positions before it unchanged.
     for removed in [kept.end..len, 0..kept.start] {
         if !removed.is_empty() {

@@ -6,34 +6,34 @@ use memchr::memmem;
 
 /// A part of a pattern without stars.
 #[derive(Debug)]
-pub(super) enum Run<'p> {
+pub(super) enum Segment<'p> {
     /// Bytes that stand for themselves.
     Literal(Cow<'p, [u8]>),
     /// What each byte of the text must be, with at least one that may differ.
-    Mixed(Vec<Element>),
+    Mixed(Vec<PatternToken>),
 }
 
 /// What one byte of the text must be.
 #[derive(Debug, PartialEq)]
-pub(super) enum Element {
+pub(super) enum PatternToken {
     Byte(u8),
     Any,
-    Class(Box<Class>),
+    Class(Box<CharClass>),
 }
 
 /// A set of bytes.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Class([u64; 4]);
+pub(super) struct CharClass([u64; 4]);
 
-/// The result of a search for a run.
-pub(super) enum Found {
+/// The result of a search for a segment.
+pub(super) enum SearchResult {
     At(usize),
-    /// The search ran out of time. The run does not begin before this position.
+    /// The search ran out of time. The segment does not begin before this position.
     NotBefore(usize),
     Nowhere,
 }
 
-impl Default for Run<'_> {
+impl Default for Segment<'_> {
     fn default() -> Self {
         Self::Literal(Cow::Borrowed(&[]))
     }
@@ -44,9 +44,9 @@ pub(super) fn is_special(byte: u8) -> bool {
     matches!(byte, b'*' | b'?' | b'[' | b'\\')
 }
 
-impl<'p> Run<'p> {
-    /// Parses the run with which `pattern` begins; returns it and the rest, which is empty or begins with a star. With
-    /// `ignore_case` the run matches texts in lower case.
+impl<'p> Segment<'p> {
+    /// Parses the segment with which `pattern` begins; returns it and the rest, which is empty or begins with a star. With
+    /// `ignore_case` the segment matches texts in lower case.
     pub(super) fn parse(pattern: &'p [u8], ignore_case: bool) -> (Self, &'p [u8]) {
         let plain = pattern.iter().position(|byte| is_special(*byte)).unwrap_or(pattern.len());
         if !ignore_case && matches!(pattern.get(plain), None | Some(b'*')) {
@@ -58,25 +58,25 @@ impl<'p> Run<'p> {
         loop {
             let element = match rest {
                 [] | [b'*', ..] => break,
-                [b'?', ..] => Element::Any,
+                [b'?', ..] => PatternToken::Any,
                 [b'[', inside @ ..] => {
-                    let (class, behind) = Class::parse(inside, ignore_case);
-                    elements.push(Element::Class(Box::new(class)));
+                    let (class, behind) = CharClass::parse(inside, ignore_case);
+                    elements.push(PatternToken::Class(Box::new(class)));
                     rest = behind;
                     continue;
                 }
                 [b'\\', escaped, ..] => {
                     rest = &rest[1..];
-                    Element::Byte(fold(*escaped))
+                    PatternToken::Byte(fold(*escaped))
                 }
-                [byte, ..] => Element::Byte(fold(*byte)),
+                [byte, ..] => PatternToken::Byte(fold(*byte)),
             };
             elements.push(element);
             rest = &rest[1..];
         }
         let literal = elements.iter().map(|element| match element {
-            Element::Byte(byte) => Some(*byte),
-            Element::Any | Element::Class(_) => None,
+            PatternToken::Byte(byte) => Some(*byte),
+            PatternToken::Any | PatternToken::Class(_) => None,
         });
         match literal.collect::<Option<Vec<u8>>>() {
             Some(literal) => (Self::Literal(Cow::Owned(literal)), rest),
@@ -100,7 +100,7 @@ impl<'p> Run<'p> {
         matches!(self, Self::Literal(_))
     }
 
-    /// Returns the most bytes of text that are read to compare the run at one position.
+    /// Returns the most bytes of text that are read to compare the segment at one position.
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Literal(_) => 1,
@@ -120,9 +120,9 @@ impl<'p> Run<'p> {
     }
 
     /// Searches for the first match, for about as long as it takes to read `bytes` bytes.
-    pub(super) fn find(&self, text: &[u8], bytes: usize) -> Found {
-        let Some(last) = text.len().checked_sub(self.len()) else { return Found::Nowhere };
-        // Checks at least as many positions as the run is long, since preparing the search costs as much.
+    pub(super) fn find(&self, text: &[u8], bytes: usize) -> SearchResult {
+        let Some(last) = text.len().checked_sub(self.len()) else { return SearchResult::Nowhere };
+        // Checks at least as many positions as the segment is long, since preparing the search costs as much.
         let places = (bytes / self.weight()).max(self.len()).max(1);
         let end = last.min(places - 1);
         let found = match self {
@@ -130,14 +130,14 @@ impl<'p> Run<'p> {
             Self::Mixed(_) => (0..=end).find(|start| self.is_at(text, *start)),
         };
         match found {
-            Some(start) => Found::At(start),
-            None if end == last => Found::Nowhere,
-            None => Found::NotBefore(end + 1),
+            Some(start) => SearchResult::At(start),
+            None if end == last => SearchResult::Nowhere,
+            None => SearchResult::NotBefore(end + 1),
         }
     }
 }
 
-impl Element {
+impl PatternToken {
     fn holds(&self, byte: u8) -> bool {
         match self {
             Self::Byte(own) => *own == byte,
@@ -147,9 +147,9 @@ impl Element {
     }
 }
 
-impl Class {
-    /// Parses a class behind its opening bracket; returns it and the rest. A class that is not closed ends with the pattern. A
-    /// range may stand in either order, and its ends are compared as signed numbers, as Redis does on x86.
+impl CharClass {
+    /// Parses a class after its opening bracket; returns it and the rest. A class that is not closed ends with the pattern. A
+    /// range may be in either order, and its ends are compared as signed numbers, as Redis does on x86.
     fn parse(mut pattern: &[u8], ignore_case: bool) -> (Self, &[u8]) {
         let fold = |byte: u8| if ignore_case { byte.to_ascii_lowercase() } else { byte };
         let mut class = Self::default();

@@ -1,6 +1,6 @@
-//! A place on the globe, and the number that stands for it as a score.
+//! A point on the globe, and the number that stands for it as a score.
 //!
-//! Longitude and latitude are divided into 2^26 cells each. The bits of both numbers alternate in the score, so that places
+//! Longitude and latitude are divided into 2^26 cells each. The bits of both numbers alternate in the score, so that points
 //! with near scores are near each other. Scores and distances are those of Redis, to the bit.
 
 use annulet_resp::Error;
@@ -14,14 +14,14 @@ pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
 pub(super) const STEPS: u32 = 26;
 pub(super) const EARTH_RADIUS_METRES: f64 = 6_372_797.560_856;
 
-/// A place, in degrees.
+/// A point, in degrees.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Place {
+pub(super) struct GeoPoint {
     pub(super) longitude: f64,
     pub(super) latitude: f64,
 }
 
-impl Place {
+impl GeoPoint {
     /// Reads longitude and latitude.
     pub(super) fn parse(longitude: &[u8], latitude: &[u8]) -> Result<Self, Error> {
         let longitude = double::parse(longitude).ok_or(Error::NotAFloat)?;
@@ -34,7 +34,7 @@ impl Place {
         }
     }
 
-    /// Returns the score of the place.
+    /// Returns the score of the point.
     pub(super) fn score(self) -> f64 {
         interleaved(cell(self.longitude, LONGITUDE_MAX), cell(self.latitude, LATITUDE_MAX)) as f64
     }
@@ -48,7 +48,7 @@ impl Place {
         }
     }
 
-    /// Returns the distance to another place in metres, on a sphere.
+    /// Returns the distance to another point in metres, on a sphere.
     pub(super) fn distance(self, other: Self) -> f64 {
         let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
         let across = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
@@ -60,7 +60,7 @@ impl Place {
         2.0 * EARTH_RADIUS_METRES * chord.sqrt().asin()
     }
 
-    /// Returns how far another place is to the north or to the south, in metres.
+    /// Returns how far another point is to the north or to the south, in metres.
     pub(super) fn distance_of_latitudes(self, other: Self) -> f64 {
         EARTH_RADIUS_METRES * (other.latitude.to_radians() - self.latitude.to_radians()).abs()
     }
@@ -77,12 +77,12 @@ fn middle(cell: u32, max: f64) -> f64 {
     ((low + high) / 2.0).clamp(-max, max)
 }
 
-/// Returns a number whose bits alternate: those of the latitude are at even places.
+/// Returns a number whose bits alternate: those of the latitude are at even positions.
 pub(super) fn interleaved(longitude: u32, latitude: u32) -> u64 {
     spread(longitude) << 1 | spread(latitude)
 }
 
-/// How far the bits of a number move when they are spread, and which places they may be in then.
+/// How far the bits of a number move when they are spread, and which positions they may be in then.
 const SPREADING: [(u32, u64); 5] = [
     (16, 0x0000_ffff_0000_ffff),
     (8, 0x00ff_00ff_00ff_00ff),
@@ -93,16 +93,16 @@ const SPREADING: [(u32, u64); 5] = [
 
 /// Puts a zero before each bit.
 fn spread(bits: u32) -> u64 {
-    SPREADING.iter().fold(bits.into(), |bits, (by, places)| (bits | bits << by) & places)
+    SPREADING.iter().fold(bits.into(), |bits, (by, points)| (bits | bits << by) & points)
 }
 
-/// Returns the bits at even places.
+/// Returns the bits at even positions.
 fn gathered(bits: u64) -> u32 {
     let mut bits = bits & SPREADING[4].1;
-    for (by, places) in
+    for (by, points) in
         [(1, SPREADING[3].1), (2, SPREADING[2].1), (4, SPREADING[1].1), (8, SPREADING[0].1)]
     {
-        bits = (bits | bits >> by) & places;
+        bits = (bits | bits >> by) & points;
     }
     (bits | bits >> 16) as u32
 }
@@ -116,14 +116,14 @@ mod tests {
         for (longitude, latitude) in
             [(13.361389, 38.115556), (0.0, 0.0), (-180.0, -85.0), (180.0, 85.05112878)]
         {
-            let place = Place { longitude, latitude };
-            let again = Place::of_score(place.score());
+            let point = GeoPoint { longitude, latitude };
+            let again = GeoPoint::of_score(point.score());
             assert!((again.longitude - longitude).abs() < 1e-5, "{again:?}");
             assert!((again.latitude - latitude).abs() < 1e-5, "{again:?}");
         }
-        let palermo = Place { longitude: 13.361389, latitude: 38.115556 };
+        let palermo = GeoPoint { longitude: 13.361389, latitude: 38.115556 };
         assert_eq!(palermo.score(), 3_479_099_956_230_698.0);
-        let catania = Place { longitude: 15.087269, latitude: 37.502669 };
+        let catania = GeoPoint { longitude: 15.087269, latitude: 37.502669 };
         assert_eq!(palermo.distance(catania).round(), 166_274.0);
     }
 }
