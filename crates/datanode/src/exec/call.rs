@@ -93,7 +93,9 @@ impl KeysCommand {
             Keys::Into(_) | Keys::IntoCounted | Keys::Radius(_) | Keys::Sort { .. } => true,
             _ => TABLE[self.number].flags.contains(Flags::OVERWRITE),
         };
-        self.runs_others || self.write && !overwrites()
+        // The patterns of SORT name keys that a snapshot of its arguments lacks.
+        let sorts = TABLE[self.number].flags.contains(Flags::SORTS);
+        sorts || self.runs_others || self.write && !overwrites()
     }
 
     /// Returns which of its keys the command stores its result in, if it stores one: the first, and for GEORADIUS and SORT the last.

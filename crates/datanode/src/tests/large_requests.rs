@@ -105,16 +105,30 @@ async fn a_message_takes_memory_once_however_many_clients_do_not_read_it() {
 async fn others_are_served_while_long_strings_are_compared() {
     let member = Member::new();
     let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
-    let [a, b] = ["ab", "ba"].map(|pair| pair.repeat(2500));
+    let [a, b] = ["ab", "ba"].map(|pair| pair.repeat(5000));
     slow.send(&request(&["MSET", "{t}a", &a, "{t}b", &b])).await;
     slow.receives(b"+OK\r\n").await;
-    slow.send(&request(&["LCS", "{t}a", "{t}b", "LEN"]).repeat(3)).await;
+    slow.send(&request(&["LCS", "{t}a", "{t}b", "LEN"])).await;
     member.waits(1).await;
-    for _ in 0..20 {
-        other.send(OPEN).await;
-        other.receives(b"$-1\r\n").await;
+    other.send(OPEN).await;
+    other.receives(b"$-1\r\n").await;
+    assert!(slow.0.try_read(&mut [0]).is_err(), "LCS was answered first");
+    slow.receives(b":9999\r\n").await;
+}
+
+#[tokio::test]
+async fn an_offloaded_sort_reads_the_keys_of_its_patterns() {
+    let member = Member::new();
+    let mut client = Wire::to(&member.client).await;
+    let numbers = (0..20_000).map(|number| number.to_string());
+    let words: Vec<_> = std::iter::once("{t}".to_owned()).chain(numbers).collect();
+    client.send(&command("RPUSH", &words)).await;
+    client.send(&request(&["SET", "{t}77", "-1"])).await;
+    client.receives(b":20000\r\n+OK\r\n").await;
+    for name in ["SORT", "SORT_RO"] {
+        client.send(&request(&[name, "{t}", "BY", "{t}*", "LIMIT", "0", "1"])).await;
+        client.receives(b"*1\r\n$2\r\n77\r\n").await;
     }
-    slow.receives(&b":4999\r\n".repeat(3)).await;
 }
 
 #[tokio::test]
