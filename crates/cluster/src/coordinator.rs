@@ -123,16 +123,16 @@ pub const STATUS_REQUESTS_MAX: usize = 64;
 pub struct Options {
     /// How long a new cluster waits after the first registration, so that nodes that are started together share the
     /// slots.
-    pub formation_ms: u64,
+    pub bootstrap_ms: u64,
     /// A new cluster waits no longer when this many nodes have registered; 0: it waits the whole time.
-    pub formation_nodes: usize,
+    pub bootstrap_nodes: usize,
     /// How often members send heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { formation_ms: 1000, formation_nodes: 0, heartbeat_ms: 200 }
+        Self { bootstrap_ms: 1000, bootstrap_nodes: 0, heartbeat_ms: 200 }
     }
 }
 

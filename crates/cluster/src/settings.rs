@@ -41,6 +41,11 @@ impl Settings {
         self.0.get(name).map(|setting| setting.value.as_str())
     }
 
+    /// Returns the names of all settings, including those whose value is [`DEFAULT`].
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     /// Returns the names and values of the settings that override those of the nodes: all that are not [`DEFAULT`].
     pub fn overrides(&self) -> BTreeMap<String, String> {
         let set = self.0.iter().filter(|(_, it)| !it.value.eq_ignore_ascii_case(DEFAULT));

@@ -1,141 +1,36 @@
-//! The settings of a DataNode. `config/datanode.toml` states every key with its default.
+//! The settings of a DataNode, and the addresses that follow from them.
+//!
+//! `table` declares every setting once; `config/datanode.toml` describes them for users. This layer has no state and no
+//! threads: a [`Config`] is parsed before the node starts, and `state::settings` applies later changes to the node.
 
 pub(crate) mod eviction_policy;
 mod password;
-pub(crate) mod size;
+mod size;
+mod table;
 
 use std::net::{IpAddr, Ipv6Addr};
-use std::path::PathBuf;
 
 use annulet_cluster::message::Addresses;
 use annulet_net::secret::{Secret, SecretError};
 use annulet_ring::{InvalidNodeId, NodeId};
-use serde::{Deserialize, Serialize};
 
-use self::eviction_policy::Policy;
 pub use self::password::Password;
-use self::size::memory_or_percent;
+pub use self::table::Config;
 
 /// The value of `maxmemory` by which a node works out its limit itself.
-pub(crate) const AUTO: &str = "auto";
+const AUTO: &str = "auto";
 
-/// Distance of the cluster port from the client port.
+/// Distance of the cluster port from the sharded port.
 const CLUSTER_PORT_OFFSET: u16 = 100;
-/// Distance of the peer port from the client port.
+/// Distance of the peer port from the sharded port.
 const PEER_PORT_OFFSET: u16 = 200;
-/// Distance of the drain port from the client port.
+/// Distance of the drain port from the sharded port.
 const DRAIN_PORT_OFFSET: u16 = 300;
-/// Distance of the port for unsharded databases from the client port.
+/// Distance of the port for unsharded databases from the sharded port.
 const UNSHARDED_PORT_OFFSET: u16 = 400;
 
 /// The value of `cluster_listen`, `unsharded_listen`, `drain_listen` or `metrics_listen` that turns the port off.
 const PORT_OFF: &str = "off";
-
-/// The slowest limit for copies: with less, batches that share it would look as if they stood still.
-pub(crate) const MOVE_RATE_MIN: u64 = 1024 * 1024;
-
-/// The settings of a DataNode.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Config {
-    /// Name of the node in the cluster; by default the announced address of its client port.
-    pub id: Option<String>,
-    /// `host:port` of the sharded port.
-    pub listen: String,
-    /// `host:port` for cluster clients, or "off"; by default the client port + 100.
-    pub cluster_listen: Option<String>,
-    /// `host:port` of the unsharded port, or "off"; by default the client port + 400.
-    pub unsharded_listen: Option<String>,
-    /// `host:port` for other nodes; by default the client port + 200.
-    pub peer_listen: Option<String>,
-    /// `host:port` of the telnet drain port, or "off"; by default the client port + 300, on loopback.
-    pub drain_listen: Option<String>,
-    /// Lets the drain port listen on addresses that other machines reach.
-    pub drain_open: bool,
-    /// `host:port` for `GET /metrics`, `/healthz` and `/readyz`; none by default.
-    pub metrics_listen: Option<String>,
-    /// `host` or `host:port` where others reach the client port; by default `listen`.
-    pub announce: Option<String>,
-    /// `host` or `host:port` where others reach the cluster port; by default the host of `announce`, and a port as far
-    /// from its port as `cluster_listen` is from `listen`.
-    pub cluster_announce: Option<String>,
-    /// `host` or `host:port` where others reach the peer port; by default derived like `cluster_announce`.
-    pub peer_announce: Option<String>,
-    /// `host:port` of the NameNode.
-    pub namenode: String,
-    /// Worker threads that serve clients; 0 = one per core.
-    pub threads: usize,
-    /// Share of the slots relative to other nodes.
-    pub weight: u32,
-    /// Password of the user `default`; without one, clients need none.
-    pub requirepass: Option<Password>,
-    /// Refuses clients of other machines while no password is set.
-    pub protected_mode: bool,
-    /// File with the cluster secret.
-    pub secret_file: Option<PathBuf>,
-    /// The cluster secret itself, instead of the file. Not a key of the settings file.
-    #[serde(skip)]
-    pub secret: Option<Secret>,
-    /// The largest number of client connections.
-    pub maxclients: usize,
-    /// Seconds after which an idle client is closed; 0 = never.
-    pub timeout: u32,
-    /// Memory in bytes that unread replies and unfinished requests of all clients may take together; 0 = a sixteenth of what
-    /// the process may take, between 32 MiB and 1 GiB.
-    pub client_buffers_max: u64,
-    /// How long a command may wait for a slot that moves or an owner that does not answer, in milliseconds.
-    pub forward_timeout_ms: u64,
-    /// How long a drain after SIGTERM may take, in seconds.
-    pub drain_timeout_s: u64,
-    /// Memory that entries and their tables may take: "2gb", "70%" of the memory that the
-    /// process may use, "0" for no limit, or "auto" for 70 % of it, shared by the DataNodes of the machine.
-    pub maxmemory: String,
-    /// Which keys of the sharded port are evicted when memory is full: a policy by its name in Redis.
-    pub maxmemory_policy: String,
-    /// Which keys of the unsharded port are evicted when memory is full: a policy by its name in Redis.
-    pub unsharded_maxmemory_policy: String,
-    /// Limit for the copies of slots that leave this node, in bytes a second; 0 = none.
-    pub move_rate_max: u64,
-    /// The process has other nodes (`annulet dev`), so that no message may advise to stop it. Not a key of the settings
-    /// file.
-    #[serde(skip)]
-    pub shares_process: bool,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            id: None,
-            listen: "127.0.0.1:7001".to_owned(),
-            cluster_listen: None,
-            unsharded_listen: None,
-            peer_listen: None,
-            drain_listen: None,
-            drain_open: false,
-            metrics_listen: None,
-            announce: None,
-            cluster_announce: None,
-            peer_announce: None,
-            namenode: "127.0.0.1:7000".to_owned(),
-            threads: 0,
-            weight: 100,
-            requirepass: None,
-            protected_mode: true,
-            secret_file: None,
-            secret: None,
-            maxclients: 10_000,
-            timeout: 0,
-            client_buffers_max: 0,
-            forward_timeout_ms: 5_000,
-            drain_timeout_s: 30,
-            maxmemory: "auto".to_owned(),
-            maxmemory_policy: Policy::default().name().to_owned(),
-            unsharded_maxmemory_policy: Policy::NoEviction.name().to_owned(),
-            move_rate_max: 0,
-            shares_process: false,
-        }
-    }
-}
 
 /// A setting that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -150,9 +45,6 @@ pub enum ConfigError {
         /// The address that both settings have.
         address: String,
     },
-    /// `maxclients` is 0.
-    #[error("maxclients = 0 would refuse every client; choose at least 1")]
-    NoClients,
     /// An address is not `host:port`.
     #[error("{key} = {value:?} is not HOST:PORT with a port from 1 to 65535")]
     Address {
@@ -210,52 +102,30 @@ pub enum ConfigError {
         /// The address of the peer port.
         listen: String,
     },
-    /// The drain port could be reached by other machines, and `drain_open` is not set.
+    /// The drain port could be reached by other machines, and `drain_allow_remote` is not set.
     #[error(
-        "drain_listen = {listen:?} is not loopback: any machine that reaches it can drain this node without a password; use 127.0.0.1 (\"annulet drain\" works from anywhere), or set drain_open = true on a network that you trust"
+        "drain_listen = {listen:?} is not loopback: any machine that reaches it can drain this node without a password; use 127.0.0.1 (\"annulet drain\" works from anywhere), or set drain_allow_remote = true on a network that you trust"
     )]
-    DrainOpen {
+    RemoteDrainPort {
         /// The address of the drain port.
         listen: String,
     },
-    /// The password is empty.
-    #[error("requirepass = \"\" is no password; leave the key out if clients need none")]
-    EmptyPassword,
-    /// Copies would be slower than their targets accept.
-    #[error("move_rate_max = {0} is too slow; give 0 for no limit, or {MOVE_RATE_MIN} or more")]
-    MoveRate(u64),
-    /// The memory limit is not a size.
-    #[error(
-        "maxmemory = {0:?} is not a size: give \"2gb\", \"70%\", \"auto\", or \"0\" for no limit"
-    )]
-    MaxMemory(String),
-    /// The setting names no eviction policy.
-    #[error("{key} = {value:?} is unknown: there are {names}", names = Policy::names())]
-    MaxMemoryPolicy {
-        /// The setting's key.
-        key: &'static str,
-        /// The setting's value.
-        value: String,
-    },
-    /// The weight is zero.
-    #[error("weight = 0 is not possible; give 1 or more (100 is usual)")]
-    Weight,
 }
 
 /// The addresses that are derived from the settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resolved {
+pub struct ResolvedAddresses {
     /// Name of the node.
     pub id: NodeId,
     /// Addresses to listen on.
-    pub listen: Ports,
+    pub listen: ListenAddresses,
     /// Addresses that are told to others.
     pub announce: Addresses,
 }
 
 /// The addresses on which a node listens; `None` for a port that is off.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ports {
+pub struct ListenAddresses {
     /// The address of the sharded port.
     pub client: String,
     /// The address for cluster clients.
@@ -275,38 +145,15 @@ impl Config {
     ///
     /// # Errors
     /// The first setting that cannot be used.
-    pub fn resolve(&self) -> Result<Resolved, ConfigError> {
-        if self.weight == 0 {
-            return Err(ConfigError::Weight);
-        }
-        if self.maxmemory != AUTO && memory_or_percent(&self.maxmemory, 1).is_none() {
-            return Err(ConfigError::MaxMemory(self.maxmemory.clone()));
-        }
-        for (key, value) in [
-            ("maxmemory_policy", &self.maxmemory_policy),
-            ("unsharded_maxmemory_policy", &self.unsharded_maxmemory_policy),
-        ] {
-            if Policy::parse(value).is_none() {
-                return Err(ConfigError::MaxMemoryPolicy { key, value: value.clone() });
-            }
-        }
-        if self.maxclients == 0 {
-            return Err(ConfigError::NoClients);
-        }
-        if (1..MOVE_RATE_MIN).contains(&self.move_rate_max) {
-            return Err(ConfigError::MoveRate(self.move_rate_max));
-        }
-        if self.requirepass.as_ref().is_some_and(|password| password.reveal().is_empty()) {
-            return Err(ConfigError::EmptyPassword);
-        }
+    pub fn resolve(&self) -> Result<ResolvedAddresses, ConfigError> {
         let listen = self.listen()?;
         let announce = self.announce(&listen)?;
         let id = self.id.as_ref().unwrap_or(&announce.client);
         let id = NodeId::new(id).map_err(|reason| ConfigError::Id { value: id.clone(), reason })?;
-        Ok(Resolved { id, listen, announce })
+        Ok(ResolvedAddresses { id, listen, announce })
     }
 
-    fn listen(&self) -> Result<Ports, ConfigError> {
+    fn listen(&self) -> Result<ListenAddresses, ConfigError> {
         let (host, port) = split("listen", &self.listen)?;
         let follow = |key, set: &Option<String>, host: &str, offset: u16| match set {
             Some(address) => split(key, address).map(|_| address.clone()),
@@ -319,7 +166,7 @@ impl Config {
             Some(PORT_OFF) => Ok(None),
             _ => follow(key, set, host, offset).map(Some),
         };
-        let ports = Ports {
+        let ports = ListenAddresses {
             client: self.listen.clone(),
             cluster: optional("cluster_listen", &self.cluster_listen, host, CLUSTER_PORT_OFFSET)?,
             unsharded: optional(
@@ -352,7 +199,7 @@ impl Config {
         Ok(ports)
     }
 
-    fn announce(&self, listen: &Ports) -> Result<Addresses, ConfigError> {
+    fn announce(&self, listen: &ListenAddresses) -> Result<Addresses, ConfigError> {
         let (listen_host, listen_port) = split("listen", &listen.client)?;
         let announced = announced("announce", self.announce.as_deref())?;
         let (host, port) = match announced {

@@ -30,7 +30,7 @@ mod tasks;
 mod tests;
 mod util;
 
-pub use config::{Config, ConfigError, Password, Ports, Resolved};
+pub use config::{Config, ConfigError, ListenAddresses, Password, ResolvedAddresses};
 pub use server::start::{DataNode, DrainError, StartError};
 #[cfg(annulet_sim)]
 pub use state::audit;

@@ -66,10 +66,6 @@ const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the client may take no bytes of the last replies before a connection is closed.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may stay open without authentication.
-const PASSWORD_TIMEOUT_MS: u64 = 10_000;
-/// Delay before the next request of a connection that has sent several wrong passwords.
-const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 /// Batches that run before other connections of the worker get their turn.
 const BATCHES_PER_TURN: usize = 16;
 /// The time after which other connections get their turn even after fewer batches, in microseconds.
@@ -202,7 +198,8 @@ impl Connection {
                 Err(_) => return,
             }
             if std::mem::take(&mut self.session.slowed_down) && !self.session.closing {
-                tokio::time::sleep(WRONG_PASSWORD_DELAY).await;
+                let delay_ms = self.shared.node.config.auth_failure_delay_ms;
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 continue;
             }
             let has_room = self.has_room();
@@ -272,7 +269,8 @@ impl Connection {
             return None;
         }
         let now_ms = clock::boot_millis();
-        let until_ms = *self.stranger_until_ms.get_or_insert(now_ms + PASSWORD_TIMEOUT_MS);
+        let until_ms =
+            *self.stranger_until_ms.get_or_insert(now_ms + self.shared.node.config.auth_timeout_ms);
         Some(Duration::from_millis(until_ms.saturating_sub(now_ms)))
     }
 

@@ -50,6 +50,8 @@ pub(crate) struct ServerState {
     pub(crate) local_address: SocketAddr,
     /// The cluster secret, if there is one.
     pub(crate) secret: Option<Secret>,
+    /// How long a connection may stay open without authentication.
+    pub(crate) auth_timeout: Duration,
     pub(crate) started_ms: u64,
     links: AtomicU64,
     sessions: AtomicU64,
@@ -90,9 +92,6 @@ impl NameNode {
     /// # Errors
     /// When the address is taken, the store cannot be used, or a setting is invalid.
     pub async fn start(config: Config, store: Box<dyn MetaStore>) -> Result<Self, StartError> {
-        if let Some(fault) = config.fault() {
-            return Err(StartError::Config(fault));
-        }
         let secret = config.cluster_secret().map_err(StartError::Config)?;
         // The port first: if it is taken, the store is not touched.
         let listener = tcp::listen(&config.listen)?;
@@ -127,8 +126,8 @@ impl NameNode {
         );
         let ceiling = process::connections_max();
         let unauthenticated_max = UNAUTHENTICATED_MAX.min(ceiling / 4);
-        let authenticated_max = config.connections_max.min(ceiling - unauthenticated_max);
-        if authenticated_max < config.connections_max {
+        let authenticated_max = config.maxclients.min(ceiling - unauthenticated_max);
+        if authenticated_max < config.maxclients {
             tracing::warn!(
                 "maxclients is reduced to {authenticated_max} by the limit of open files; raise it with ulimit -n or LimitNOFILE"
             );
@@ -138,6 +137,7 @@ impl NameNode {
             publisher,
             local_address,
             secret,
+            auth_timeout: Duration::from_millis(config.auth_timeout_ms),
             started_ms: clock::boot_millis(),
             links: AtomicU64::new(0),
             sessions: AtomicU64::new(0),

@@ -24,8 +24,6 @@ use crate::{control_link, info};
 
 /// How long the machine may take to answer: longer only when the store accepts no writes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection may stay open without authentication, as on the peer port.
-const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take to read its replies.
 const READING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of wrong secrets that are answered at once. Each further one is answered after [`WRONG_SECRET_DELAY`].
@@ -112,7 +110,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
         watcher: None,
         writer: FrameWriter::new(write),
     };
-    let mut too_late = pin!(tokio::time::sleep(AUTH_TIMEOUT));
+    let mut too_late = pin!(tokio::time::sleep(session.shared.auth_timeout));
     loop {
         let was_open = session.handshake.is_authenticated();
         let next = tokio::select! {
@@ -223,7 +221,7 @@ impl Session {
     }
 
     fn log_auth_timeout(&self) {
-        let seconds = AUTH_TIMEOUT.as_secs();
+        let seconds = self.shared.auth_timeout.as_secs_f64();
         tracing::debug!(caller = %self.caller, "closed: not authenticated within {seconds} s");
     }
 

@@ -20,7 +20,7 @@ use support::{Client, FakeNode, eventually, settled};
 const ANY: &str = "127.0.0.1:0";
 
 fn config() -> Config {
-    Config { listen: ANY.to_owned(), formation_nodes: 3, formation_ms: 60_000, ..Config::default() }
+    Config { listen: ANY.to_owned(), bootstrap_nodes: 3, bootstrap_ms: 60_000, ..Config::default() }
 }
 
 async fn start(store: Box<dyn MetaStore>) -> (NameNode, String) {
@@ -222,7 +222,7 @@ async fn a_second_process_with_a_living_id_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn draining_the_last_node_is_refused_both_ways() {
     let name_node = NameNode::start(
-        Config { formation_nodes: 1, ..config() },
+        Config { bootstrap_nodes: 1, ..config() },
         Box::new(MemoryStore::default()),
     )
     .await

@@ -105,8 +105,7 @@ async fn quit_and_bytes_that_are_no_request_end_the_connection() {
 
 #[tokio::test]
 async fn one_connection_too_many_is_told_so() {
-    let (name_node, mut client) =
-        start_with(Config { connections_max: 1, ..Config::default() }).await;
+    let (name_node, mut client) = start_with(Config { maxclients: 1, ..Config::default() }).await;
     assert_eq!(client.call(&["PING"]).await.text(), "PONG");
     let mut second = Client::connect(&name_node.local_address().to_string()).await;
     assert_eq!(second.read().await.text(), "ERR max number of clients reached");
@@ -135,15 +134,6 @@ async fn a_control_link_that_carries_nonsense_is_closed() {
     assert_eq!(refused.items()[0].text(), "REFUSED");
     assert_eq!(refused.items()[1].json()["refusal"], "other_protocol");
     assert!(client.is_closed().await);
-}
-
-#[tokio::test]
-async fn settings_that_make_no_sense_are_refused() {
-    let config =
-        Config { heartbeat_ms: 5000, listen: "127.0.0.1:0".to_owned(), ..Config::default() };
-    let error =
-        NameNode::start(config, Box::new(MemoryStore::default())).await.expect_err("too slow");
-    assert_eq!(error.to_string(), "heartbeat_ms = 5000 is out of range; choose 1 to 500");
 }
 
 const SECRET: &str = "the secret of this cluster";

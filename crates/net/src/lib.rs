@@ -11,6 +11,7 @@ pub mod log;
 pub mod process;
 pub mod random;
 pub mod secret;
+pub mod settings;
 #[cfg(annulet_sim)]
 pub mod sim;
 pub mod task;

@@ -139,7 +139,7 @@ pub(crate) async fn namenode(world: Rc<SimCluster>) -> turmoil::Result {
     world.boot(NAMENODE_HOST);
     let config = annulet_namenode::Config {
         listen: "0.0.0.0:7000".to_owned(),
-        formation_nodes: world.initial_nodes,
+        bootstrap_nodes: world.initial_nodes,
         ..annulet_namenode::Config::default()
     };
     let ended = match NameNode::start(config, Box::new(world.disk.clone())).await {

@@ -6,7 +6,7 @@ use annulet_cluster::message::Addresses;
 use annulet_datanode::{Config, DataNode, DrainError, StartError, Workers};
 
 use crate::args::DatanodeArgs;
-use crate::config::{self, Setting};
+use crate::config;
 use crate::error::{CliError, CliResult};
 use crate::output::announce;
 use crate::secret;
@@ -55,19 +55,15 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.
 fn settings(args: &DatanodeArgs) -> CliResult<Config> {
-    let mut settings: Vec<Setting> = Vec::new();
-    let usage = |error: config::ConfigError| CliError::Usage(error.to_string());
-    if let Some(path) = &args.config {
-        settings.extend(config::from_file(path).map_err(usage)?);
-    }
-    settings.extend(config::from_variables("datanode", std::env::vars()));
-    settings.extend(config::from_flag("listen", args.listen.clone()));
-    settings.extend(config::from_flag("namenode", args.namenode.clone()));
-    settings.extend(config::from_flag("threads", args.threads));
-    settings.extend(config::from_flag("id", args.id.clone()));
-    settings.extend(config::from_flag("announce", args.announce.clone()));
-    settings.extend(config::from_flag("weight", args.weight));
-    let config: Config = config::merge(settings).map_err(usage)?;
+    let flags = [
+        ("listen", args.listen.clone()),
+        ("namenode", args.namenode.clone()),
+        ("threads", args.threads.map(|threads| threads.to_string())),
+        ("id", args.id.clone()),
+        ("announce", args.announce.clone()),
+        ("weight", args.weight.map(|weight| weight.to_string())),
+    ];
+    let config = config::load("DATANODE", args.config.as_deref(), &flags)?;
     Ok(Config { secret: secret::load(args.secret_file.as_deref())?, ..config })
 }
 
@@ -170,11 +166,6 @@ mod tests {
         };
         let config = settings(&args).expect("good");
         assert_eq!((config.listen.as_str(), config.threads, config.weight), ("127.0.0.1:9", 3, 50));
-    }
-
-    #[test]
-    fn the_file_in_config_states_the_defaults() {
-        config::tests::assert_states_the_defaults::<Config>("datanode.toml");
     }
 
     #[test]

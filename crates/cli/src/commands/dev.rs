@@ -28,6 +28,7 @@ const IGNORED_VARIABLES: &[&str] = &[
     "ANNULET_DATANODE__CLUSTER_ANNOUNCE",
     "ANNULET_DATANODE__PEER_ANNOUNCE",
     "ANNULET_NAMENODE__LISTEN",
+    "ANNULET_NAMENODE__BOOTSTRAP_NODES",
     "ANNULET_NAMENODE__FORMATION_NODES",
     "ANNULET_NAMENODE__DATA_DIR",
 ];
@@ -55,15 +56,13 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
 async fn serve(args: &DevArgs) -> CliResult {
     let namenode = format!("127.0.0.1:{}", args.port - 1);
     let secret = secret::load(None)?;
-    let usage = |error: config::ConfigError| CliError::Usage(error.to_string());
-    let common: Config =
-        config::merge(config::from_variables("datanode", std::env::vars())).map_err(usage)?;
+    let common: Config = config::load("DATANODE", None, &[])?;
     let settings = annulet_namenode::Config {
         listen: namenode.clone(),
-        formation_nodes: usize::from(args.nodes),
+        bootstrap_nodes: usize::from(args.nodes),
         secret: secret.clone(),
         password_secret: secret::from_password(),
-        ..config::merge(config::from_variables("namenode", std::env::vars())).map_err(usage)?
+        ..config::load("NAMENODE", None, &[])?
     };
     for name in IGNORED_VARIABLES.iter().filter(|name| std::env::var_os(name).is_some()) {
         tracing::warn!("{name} is ignored: \"annulet dev\" chooses this setting itself");
@@ -81,7 +80,6 @@ async fn serve(args: &DevArgs) -> CliResult {
             namenode: namenode.clone(),
             threads: args.threads,
             secret: secret.clone(),
-            requirepass: secret::password().map(Into::into),
             shares_process: true,
             // Settings that differ for each node.
             id: None,

@@ -7,7 +7,7 @@ use annulet_net::tcp;
 
 use crate::args::NamenodeArgs;
 use crate::commands::program;
-use crate::config::{self, Setting};
+use crate::config;
 use crate::error::{CliError, CliResult};
 use crate::output::announce;
 use crate::secret;
@@ -19,7 +19,7 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     let mut signals =
         StopSignals::listen(HangupAction::Ignore).map_err(|error| cannot_start(&error))?;
     // Checked first, so that a NameNode that cannot start leaves nothing on disk.
-    config.check().map_err(CliError::Usage)?;
+    config.cluster_secret().map_err(CliError::Usage)?;
     drop(tcp::reserve(&config.listen).map_err(|error| cannot_start(&error))?);
     let store = RedbStore::open(&config.data_dir).map_err(|error| cannot_start(&error))?;
     let banner = banner(&config, &program());
@@ -42,15 +42,8 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.
 fn settings(args: &NamenodeArgs) -> CliResult<Config> {
-    let mut settings: Vec<Setting> = Vec::new();
-    let usage = |error: config::ConfigError| CliError::Usage(error.to_string());
-    if let Some(path) = &args.config {
-        settings.extend(config::from_file(path).map_err(usage)?);
-    }
-    settings.extend(config::from_variables("namenode", std::env::vars()));
-    settings.extend(config::from_flag("listen", args.listen.clone()));
-    settings.extend(config::from_flag("data_dir", args.data_dir.clone()));
-    let config: Config = config::merge(settings).map_err(usage)?;
+    let flags = [("listen", args.listen.clone()), ("data_dir", args.data_dir.clone())];
+    let config = config::load("NAMENODE", args.config.as_deref(), &flags)?;
     let secret = secret::load(args.secret_file.as_deref())?;
     Ok(Config { secret, password_secret: secret::from_password(), ..config })
 }
@@ -74,11 +67,6 @@ fn banner(config: &Config, annulet: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_file_in_config_states_the_defaults() {
-        config::tests::assert_states_the_defaults::<Config>("namenode.toml");
-    }
 
     #[test]
     fn the_hint_names_an_address_that_the_namenode_and_other_nodes_can_reach() {

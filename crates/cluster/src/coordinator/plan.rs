@@ -246,7 +246,7 @@ impl Coordinator {
     pub(super) fn finish_bootstrap(&mut self, now_ms: u64) {
         let BootstrapState::WaitingUntil(until_ms) = self.bootstrap else { return };
         let nodes = self.members.values().filter(|member| member.has_share()).count();
-        let enough = self.options.formation_nodes > 0 && nodes >= self.options.formation_nodes;
+        let enough = self.options.bootstrap_nodes > 0 && nodes >= self.options.bootstrap_nodes;
         if now_ms < until_ms && !enough {
             return;
         }

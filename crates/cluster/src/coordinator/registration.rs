@@ -202,7 +202,7 @@ impl Coordinator {
 
     /// Makes `link` the link of a member and welcomes the node on it.
     fn attach(&mut self, now_ms: u64, link: LinkId, node: &NodeRef) {
-        self.bootstrap.start(now_ms + self.options.formation_ms);
+        self.bootstrap.start(now_ms + self.options.bootstrap_ms);
         self.recovery.obeyed |= !self.is_store_stale();
         let Some(member) = self.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);

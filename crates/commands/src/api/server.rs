@@ -39,12 +39,12 @@ pub trait Server {
     fn config(&self) -> Vec<(&'static str, String)>;
 
     /// Changes settings at run time: all of them, or none. Each is named once and is one that [`config`](Self::config) returns;
-    /// its new value differs from the old one unless it [may differ elsewhere](Self::may_differ_elsewhere). The error is
+    /// its new value differs from the old one unless it [is mutable](Self::is_config_mutable). The error is
     /// [`Error::ConfigSet`] with the first setting that cannot be changed to its value.
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome;
 
-    /// Returns whether to change a setting even to the value that it has here, because other nodes may have another one.
-    fn may_differ_elsewhere(&self, _name: &str) -> bool {
+    /// Returns whether a setting can change. It is then set even to the value that it has here: peers may have another.
+    fn is_config_mutable(&self, _name: &str) -> bool {
         false
     }
 

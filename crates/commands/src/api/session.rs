@@ -32,7 +32,7 @@ pub struct Session {
     pub authenticated: bool,
     /// Wrong passwords that the connection has sent before the right one.
     pub(crate) wrong_passwords: u32,
-    /// Whether the next request has to wait a second. Set by a wrong password, and reset by the DataNode when the time is over.
+    /// Whether the next request is delayed. Set by a wrong password, and reset by the DataNode when the time is over.
     pub slowed_down: bool,
     /// The numbers of channels, patterns and sharded channels to which the connection has subscribed, 65535 at most. The
     /// DataNode keeps them up to date.

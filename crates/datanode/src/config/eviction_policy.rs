@@ -5,7 +5,7 @@ use annulet_store::{EvictionOrder, EvictionRule};
 /// Which keys are evicted when memory is full: `maxmemory-policy` of Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
-pub(crate) enum Policy {
+pub(crate) enum EvictionPolicy {
     /// No keys: writes that need memory are refused.
     NoEviction,
     /// The keys that are least likely to be used again.
@@ -21,35 +21,30 @@ pub(crate) enum Policy {
     VolatileTtl,
 }
 
-impl Policy {
-    const ALL: [(Policy, &'static str); 8] = [
-        (Policy::NoEviction, "noeviction"),
-        (Policy::AllKeysLru, "allkeys-lru"),
-        (Policy::AllKeysLfu, "allkeys-lfu"),
-        (Policy::AllKeysRandom, "allkeys-random"),
-        (Policy::VolatileLru, "volatile-lru"),
-        (Policy::VolatileLfu, "volatile-lfu"),
-        (Policy::VolatileRandom, "volatile-random"),
-        (Policy::VolatileTtl, "volatile-ttl"),
+impl EvictionPolicy {
+    const ALL: [(EvictionPolicy, &'static str); 8] = [
+        (EvictionPolicy::NoEviction, "noeviction"),
+        (EvictionPolicy::AllKeysLru, "allkeys-lru"),
+        (EvictionPolicy::AllKeysLfu, "allkeys-lfu"),
+        (EvictionPolicy::AllKeysRandom, "allkeys-random"),
+        (EvictionPolicy::VolatileLru, "volatile-lru"),
+        (EvictionPolicy::VolatileLfu, "volatile-lfu"),
+        (EvictionPolicy::VolatileRandom, "volatile-random"),
+        (EvictionPolicy::VolatileTtl, "volatile-ttl"),
     ];
 
     /// Returns the policy with this name, in any case.
-    pub(crate) fn parse(name: &str) -> Option<Policy> {
+    pub(crate) fn parse(name: &str) -> Option<EvictionPolicy> {
         Self::ALL
             .iter()
             .find(|(_, known)| known.eq_ignore_ascii_case(name))
             .map(|(policy, _)| *policy)
     }
 
-    /// Returns the number that stands for the policy.
-    pub(crate) fn number(self) -> u64 {
-        self as u64
-    }
-
-    /// Returns the policy whose [`number`](Self::number) is `number`, or the default.
-    pub(crate) fn of(number: u64) -> Policy {
+    /// Returns the policy whose discriminant is `number`, or the default.
+    pub(crate) fn from_repr(number: u8) -> EvictionPolicy {
         let mut policies = Self::ALL.iter().map(|(policy, _)| *policy);
-        policies.find(|policy| policy.number() == number).unwrap_or_default()
+        policies.find(|policy| *policy as u8 == number).unwrap_or_default()
     }
 
     /// Returns the names of all policies, for an error message.
@@ -64,18 +59,22 @@ impl Policy {
 
     /// Returns whether every access to a key is counted.
     pub(crate) fn is_lfu(self) -> bool {
-        matches!(self, Policy::AllKeysLfu | Policy::VolatileLfu)
+        matches!(self, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu)
     }
 
     /// Returns the rule by which keys are selected; `None`: nothing is evicted.
     pub(crate) fn rule(self) -> Option<EvictionRule> {
         let (volatile_only, first) = match self {
-            Policy::NoEviction => return None,
-            Policy::AllKeysLru | Policy::AllKeysLfu => (false, EvictionOrder::Coldest),
-            Policy::AllKeysRandom => (false, EvictionOrder::Random),
-            Policy::VolatileLru | Policy::VolatileLfu => (true, EvictionOrder::Coldest),
-            Policy::VolatileRandom => (true, EvictionOrder::Random),
-            Policy::VolatileTtl => (true, EvictionOrder::SoonestToExpire),
+            EvictionPolicy::NoEviction => return None,
+            EvictionPolicy::AllKeysLru | EvictionPolicy::AllKeysLfu => {
+                (false, EvictionOrder::Coldest)
+            }
+            EvictionPolicy::AllKeysRandom => (false, EvictionOrder::Random),
+            EvictionPolicy::VolatileLru | EvictionPolicy::VolatileLfu => {
+                (true, EvictionOrder::Coldest)
+            }
+            EvictionPolicy::VolatileRandom => (true, EvictionOrder::Random),
+            EvictionPolicy::VolatileTtl => (true, EvictionOrder::SoonestToExpire),
         };
         Some(EvictionRule { volatile_only, first })
     }

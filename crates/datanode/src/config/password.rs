@@ -2,17 +2,20 @@
 
 use std::fmt;
 
-use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use annulet_net::settings::SettingValue;
 
-/// Replaces the password wherever settings are shown.
-const HIDDEN: &str = "...";
-
-/// A password of `requirepass`. Neither its `Debug` nor its serialised form shows it, nor an error about a wrong one.
+/// A password of `requirepass`. Its `Debug` output does not show it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
 
 impl Password {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        if text.is_empty() {
+            return Err("the password is empty; remove the setting if clients need none".into());
+        }
+        Ok(Self(text.to_owned()))
+    }
+
     /// The password itself.
     pub fn reveal(&self) -> &str {
         &self.0
@@ -27,22 +30,14 @@ impl From<String> for Password {
 
 impl fmt::Debug for Password {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Password({HIDDEN})")
+        write!(f, "Password(...)")
     }
 }
 
-impl Serialize for Password {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(HIDDEN)
-    }
-}
-
-impl<'de> Deserialize<'de> for Password {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Serde's own error would quote what it found.
-        String::deserialize(deserializer)
-            .map(Self)
-            .map_err(|_| D::Error::custom("a password is a text, in quotes"))
+impl SettingValue for Password {
+    /// Returns the password itself, which CONFIG GET shows to authenticated clients as in Redis.
+    fn to_text(&self) -> String {
+        self.0.clone()
     }
 }
 

@@ -12,11 +12,15 @@ const UNITS: [(&str, u64); 8] = [
     ("gb", 1 << 30),
 ];
 
+/// The lowest limit other than 0. With less, the empty tables would fill `maxmemory`, `maxmemory-clients` would refuse the
+/// client that wants to raise it, and rate-limited migrations would time out.
+const LIMIT_BYTES_MIN: u64 = 1024 * 1024;
+
 /// Longer numbers are refused, even if most digits are zeros.
 const DIGITS_MAX: usize = 127;
 
 /// Parses a number of bytes; `None` if it is invalid or too large. Unlike in Redis, an empty text is invalid and not 0.
-pub(crate) fn memory(text: &str) -> Option<u64> {
+fn memory(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     if digits > DIGITS_MAX {
         return None;
@@ -27,7 +31,7 @@ pub(crate) fn memory(text: &str) -> Option<u64> {
 }
 
 /// Parses a number of bytes, or a percentage of `whole`.
-pub(crate) fn memory_or_percent(text: &str, whole: u64) -> Option<u64> {
+pub(super) fn memory_or_percent(text: &str, whole: u64) -> Option<u64> {
     let Some(percent) = text.strip_suffix('%') else { return memory(text) };
     let is_number =
         percent.len() <= DIGITS_MAX && percent.bytes().all(|byte| byte.is_ascii_digit());
@@ -35,20 +39,22 @@ pub(crate) fn memory_or_percent(text: &str, whole: u64) -> Option<u64> {
     Some((u128::from(whole) * u128::from(percent) / 100) as u64)
 }
 
-/// Parses a size of at least `min` bytes, or 0. The error is worded as in Redis.
-pub(crate) fn bytes(text: &str, min: u64) -> Result<u64, String> {
-    at_least(min, memory(text).ok_or("argument must be a memory value")?)
+/// Parses a size of at least 1 MiB, or 0. The error is worded as in Redis.
+pub(super) fn limit(text: &str) -> Result<u64, String> {
+    check_minimum(memory(text).ok_or("argument must be a memory value")?)
 }
 
-/// Parses a size of at least `min` bytes, or a percentage of `whole`, or 0. The error is worded as in Redis.
-pub(crate) fn part(text: &str, whole: u64, min: u64) -> Result<u64, String> {
+/// Parses a size of at least 1 MiB, or a percentage of `whole`, or 0. The error is worded as in Redis.
+pub(super) fn limit_or_percent(text: &str, whole: u64) -> Result<u64, String> {
     let size = memory_or_percent(text, whole);
-    at_least(min, size.ok_or("argument must be a memory or percent value")?)
+    check_minimum(size.ok_or("argument must be a memory or percent value")?)
 }
 
-fn at_least(min: u64, size: u64) -> Result<u64, String> {
+fn check_minimum(size: u64) -> Result<u64, String> {
     match size {
-        1.. if size < min => Err(format!("argument must be 0 or at least {min}")),
+        1.. if size < LIMIT_BYTES_MIN => {
+            Err(format!("argument must be 0 or at least {LIMIT_BYTES_MIN}"))
+        }
         _ => Ok(size),
     }
 }

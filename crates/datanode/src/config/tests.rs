@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn resolved(change: impl FnOnce(&mut Config)) -> Resolved {
+fn resolved(change: impl FnOnce(&mut Config)) -> ResolvedAddresses {
     let mut config = Config::default();
     change(&mut config);
     config.resolve().expect("usable")
@@ -62,17 +62,14 @@ fn an_announced_port_takes_the_others_with_it_unless_they_are_announced_themselv
 }
 
 #[test]
-fn settings_that_cannot_work_are_refused_with_the_way_out() {
+fn settings_that_cannot_work_are_refused_with_advice() {
     assert!(refused(|c| c.listen = "7001".to_owned()).contains("HOST:PORT"));
     assert!(refused(|c| c.listen = "127.0.0.1:65500".to_owned()).contains("cluster_listen"));
     assert!(refused(|c| c.listen = "0.0.0.0:7001".to_owned()).contains("set announce"));
     assert!(refused(|c| c.listen = "[::]:7001".to_owned()).contains("set announce"));
     assert!(refused(|c| c.announce = some("h:65500")).contains("cluster_announce"));
-    assert!(refused(|c| c.requirepass = some("").map(Password::from)).contains("requirepass"));
     assert!(refused(|c| c.peer_listen = some("off")).contains("HOST:PORT"));
-    assert!(refused(|c| c.weight = 0).contains("weight"));
     assert!(refused(|c| c.id = some("a b")).contains("id"));
-    assert!(refused(|c| c.maxclients = 0).contains("at least 1"));
     let same = refused(|c| c.drain_listen = some("127.0.0.1:7101"));
     assert_eq!(
         same,
@@ -82,13 +79,5 @@ fn settings_that_cannot_work_are_refused_with_the_way_out() {
         assert!(refused(|c| c.announce = some(address)).starts_with("announce = "), "{address:?}");
         let told = refused(|c| c.peer_announce = some(address));
         assert!(told.starts_with("peer_announce = "), "{address:?}");
-    }
-}
-
-#[test]
-fn a_move_may_be_slow_but_not_stand_still() {
-    assert!(refused(|c| c.move_rate_max = 1).contains("move_rate_max = 1 is too slow"));
-    for rate in [0, MOVE_RATE_MIN] {
-        resolved(|c| c.move_rate_max = rate);
     }
 }

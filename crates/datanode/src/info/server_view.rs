@@ -14,10 +14,9 @@ use annulet_store::{DATABASES, Db, UnixMillis};
 
 use super::metrics;
 use super::metrics::Figures;
-use crate::config::Password;
 use crate::state::node::Node;
 use crate::state::settings;
-use crate::state::settings::{Change, TABLE};
+use crate::state::settings::ConfigChange;
 
 /// The server as seen by a client on one of its ports.
 pub(crate) struct ServerView<'a> {
@@ -27,7 +26,7 @@ pub(crate) struct ServerView<'a> {
     pub(crate) local: &'a str,
     /// The change of cluster settings that the command asks for. The caller of the command has it made, and then
     /// replies.
-    pub(crate) change: Cell<Option<Change>>,
+    pub(crate) change: Cell<Option<ConfigChange>>,
 }
 
 /// The largest number of keys that CLUSTER GETKEYSINSLOT returns at once.
@@ -68,7 +67,6 @@ impl Server for ServerView<'_> {
     fn config(&self) -> Vec<(&'static str, String)> {
         let text = |value: &str| value.to_owned();
         let port = port(self.local).to_string();
-        let password = self.node.config.requirepass.as_ref();
         let cluster = if self.mode == Mode::Cluster { "yes" } else { "no" };
         let mut settings = vec![
             ("appendonly", text("no")),
@@ -80,24 +78,16 @@ impl Server for ServerView<'_> {
             ("dbfilename", String::new()),
             ("dir", text("/")),
             ("hz", text("10")),
-            ("io-threads", self.node.workers.count().to_string()),
             ("latency-tracking", text("yes")),
             ("port", port),
             ("proto-max-bulk-len", text("536870912")),
             ("replica-read-only", text("yes")),
-            ("requirepass", text(password.map_or("", Password::reveal))),
             ("save", String::new()),
             ("slave-read-only", text("yes")),
             ("tcp-keepalive", text("300")),
             ("tls-port", text("0")),
         ];
-        settings.extend(TABLE.iter().map(|setting| (setting.name, (setting.read)(self.node))));
-        if self.mode == Mode::Unsharded {
-            let policy = settings.iter_mut().find(|(name, _)| *name == "maxmemory-policy");
-            policy
-                .into_iter()
-                .for_each(|(_, value)| *value = text(self.node.memory.policy_of(self.mode).name()));
-        }
+        settings.extend(settings::current_values(self.node, self.mode));
         settings.sort_unstable_by_key(|(name, _)| *name);
         settings
     }
@@ -111,7 +101,7 @@ impl Server for ServerView<'_> {
     }
 
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
-        let change = Change::check(self.node, self.mode, settings)?;
+        let change = ConfigChange::check(self.node, self.mode, settings)?;
         match self.mode {
             Mode::Standalone | Mode::Unsharded => self.change.set(Some(change)),
             Mode::Cluster => change.apply(self.node),
@@ -119,8 +109,8 @@ impl Server for ServerView<'_> {
         Ok(())
     }
 
-    fn may_differ_elsewhere(&self, name: &str) -> bool {
-        self.mode != Mode::Cluster && settings::find(name).is_some()
+    fn is_config_mutable(&self, name: &str) -> bool {
+        settings::is_mutable(name)
     }
 
     fn reset_stats(&self) {

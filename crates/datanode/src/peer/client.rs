@@ -29,11 +29,8 @@ pub(super) const OPEN_TIMEOUT: Duration = Duration::from_millis(1000);
 const RETIRE_GRACE: Duration = Duration::from_millis(300);
 /// How often a link checks for requests whose deadline has passed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-/// When a node that owes an answer has been silent for this long, it is sent a PROBE, in milliseconds.
-const PROBE_AFTER_MS: u64 = 500;
-/// When a node that owes an answer has been silent for this long, its connection is closed: a link can break without
-/// notice. A thread of a node may wait for a slot while one script runs there, and then run another one.
-const SILENCE_MS: u64 = 3000;
+/// A peer that owes a response is sent a PROBE when it has been silent for 1/6 of `peer_timeout_ms`.
+const PROBE_AFTER_SHARE: u64 = 6;
 /// How much longer than the owner's time limit the sender waits for its answer, in milliseconds.
 const ANSWER_GRACE_MS: u64 = 250;
 /// Unsent bytes of one link, above which it takes no more requests.
@@ -79,6 +76,8 @@ struct InFlightRequest {
 pub(crate) struct Link {
     from: NodeRef,
     to: NodeRef,
+    /// How long the peer may be silent while it owes a response: a connection can break without notice.
+    timeout_ms: u64,
     state: RefCell<LinkState>,
     /// Raised when there is something to send.
     wake: Signal,
@@ -129,6 +128,7 @@ impl Links {
         let link = Rc::new(Link {
             from: me,
             to: member.node.clone(),
+            timeout_ms: node.config.peer_timeout_ms,
             state: RefCell::default(),
             wake: Signal::default(),
             retiring: Cell::new(false),
@@ -295,7 +295,7 @@ impl Link {
                             pieces.take(args).ok_or("it sent an unexpected piece of a frame")?;
                         input.advance(length);
                         self.state.borrow_mut().receiving_until_ms =
-                            clock::boot_millis() + SILENCE_MS;
+                            clock::boot_millis() + self.timeout_ms;
                         if let Some(mut whole) = whole {
                             self.take_answers(&mut whole, &mut RequestParser::new(LIMITS), None)?;
                             (whole.is_empty())
@@ -388,10 +388,10 @@ impl Link {
             state.heard(now_ms);
         }
         let silent_ms = now_ms.saturating_sub(state.heard_ms);
-        if silent_ms >= SILENCE_MS {
+        if silent_ms >= self.timeout_ms {
             return Err(format!("it has been silent for {silent_ms} ms"));
         }
-        if silent_ms >= PROBE_AFTER_MS && !state.probed {
+        if silent_ms >= self.timeout_ms / PROBE_AFTER_SHARE && !state.probed {
             state.probed = true;
             write_request(&mut socket.output, [b"PROBE".as_slice()]);
         }

@@ -5,7 +5,7 @@ use std::io;
 use annulet_commands::Mode;
 use annulet_net::tcp::{self, ReservedPort, TcpListener};
 
-use crate::config::Ports;
+use crate::config::ListenAddresses;
 
 /// The ports of a node that has not registered yet, without those that are off.
 pub(super) struct BoundPorts {
@@ -27,7 +27,7 @@ impl BoundPorts {
     ///
     /// # Errors
     /// When a port is in use, or its address is not one of this machine.
-    pub(super) fn bind(ports: &Ports) -> io::Result<Self> {
+    pub(super) fn bind(ports: &ListenAddresses) -> io::Result<Self> {
         let reserve = |setting, address: &str| tcp::reserve(address).map_err(naming(setting));
         // Two processes can reserve the same port, but only one can listen on it. Nodes on different addresses of one
         // machine have the same drain port by default: the second one has to fail before it registers and is given keys.

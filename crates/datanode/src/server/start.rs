@@ -105,10 +105,10 @@ impl DataNode {
         }
         let secret = secret.or_else(|| config.password_secret());
         if let Some(drain) = &ports.drain
-            && !config.drain_open
+            && !config.drain_allow_remote
             && !tcp::is_loopback(drain)?
         {
-            return Err(ConfigError::DrainOpen { listen: drain.clone() }.into());
+            return Err(ConfigError::RemoteDrainPort { listen: drain.clone() }.into());
         }
         let BoundPorts { clients, peer, drain, metrics } = BoundPorts::bind(ports)?;
         let (control, queue) = mpsc::channel(CONTROL_QUEUE_MESSAGES_MAX);
@@ -271,7 +271,7 @@ async fn open(
                 break;
             }
         }
-        memory::share(&node);
+        memory::set_limit(&node, &node.current_config.lock());
         let syncing = Arc::clone(&node);
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
         node.channels.snapshots_received().await;

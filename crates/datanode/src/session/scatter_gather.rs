@@ -17,7 +17,7 @@ use super::{barrier, forward};
 use crate::exec::gather::gather_local;
 use crate::peer::wire::GatherRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::state::settings::{Change, change_cluster};
+use crate::state::settings::{ConfigChange, change_cluster};
 use crate::util::notify;
 use crate::util::time_slice::TimeSlice;
 
@@ -52,7 +52,11 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
 }
 
 /// Changes settings of the whole cluster. Later requests of the client see the change.
-pub(super) fn change_settings(shared: &Rc<ConnectionState>, request: Request<'_>, change: Change) {
+pub(super) fn change_settings(
+    shared: &Rc<ConnectionState>,
+    request: Request<'_>,
+    change: ConfigChange,
+) {
     barrier::spawn(shared, request, async move |shared, command, out| {
         change_cluster(&shared.node, change).await?;
         Reply::new(out, command.head.version).ok();

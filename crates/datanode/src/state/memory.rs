@@ -29,9 +29,8 @@ use self::usage::{RESERVE_SHARE, Usage};
 use super::clients::Clients;
 use super::node::Node;
 use super::stats;
-pub(crate) use crate::config::eviction_policy::Policy;
-use crate::config::size::memory_or_percent;
-use crate::config::{AUTO, Config};
+use crate::config::Config;
+pub(crate) use crate::config::eviction_policy::EvictionPolicy;
 use crate::util::lazy_free::free_here;
 use crate::util::notify;
 
@@ -47,8 +46,6 @@ const OVERDRAFT_SHARE: u64 = 8;
 const REQUEST_SHARE: u64 = 8;
 /// How long the background thread evicts before its other tasks run, in milliseconds.
 const TURN_MS: u64 = 5;
-/// With how many random entries an evicted one is compared, in effect: `maxmemory-samples` of Redis.
-pub(crate) const SAMPLES: u32 = 16;
 /// A write that has evicted for this long runs even if no memory is free, in milliseconds.
 const EVICTING_WRITE_MS: u64 = 250;
 /// The reply to a read may take this many bytes, however low the limit is.
@@ -88,7 +85,7 @@ struct Eviction {
 impl Eviction {
     fn new(kind: DbKind, policy: &str) -> Self {
         Self {
-            policy: AtomicU8::new(Policy::parse(policy).unwrap_or_default() as u8),
+            policy: AtomicU8::new(EvictionPolicy::parse(policy).unwrap_or_default() as u8),
             evictor: Mutex::new(Evictor::new(kind, random::u64())),
             in_vain_until_ms: AtomicU64::new(0),
             has_skipped: AtomicBool::new(false),
@@ -97,17 +94,16 @@ impl Eviction {
 }
 
 impl MemoryLimit {
-    /// Creates the limit that the settings name. "auto" means none until [`share`] has worked it out.
+    /// Creates the limit that the settings name. "auto" means none until [`set_limit`] has worked it out.
     pub(crate) fn of(config: &Config) -> Self {
-        let max = memory_or_percent(&config.maxmemory, process::memory_limit_bytes());
         Self {
-            max: AtomicU64::new(max.unwrap_or(0)),
+            max: AtomicU64::new(config.maxmemory_bytes().unwrap_or(0)),
             evictions: [
                 Eviction::new(DbKind::Sharded, &config.maxmemory_policy),
                 Eviction::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
             ],
             shortage: Notify::new(),
-            samples: AtomicU32::new(SAMPLES),
+            samples: AtomicU32::new(config.maxmemory_samples),
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
             resident: Resident::default(),
@@ -134,12 +130,12 @@ impl MemoryLimit {
     }
 
     /// Returns the eviction policy of a keyspace.
-    pub(crate) fn policy(&self, kind: DbKind) -> Policy {
-        Policy::of(u64::from(self.evictions[kind as usize].policy.load(Relaxed)))
+    pub(crate) fn policy(&self, kind: DbKind) -> EvictionPolicy {
+        EvictionPolicy::from_repr(self.evictions[kind as usize].policy.load(Relaxed))
     }
 
     /// Returns the eviction policy for the databases of a port.
-    pub(crate) fn policy_of(&self, mode: Mode) -> Policy {
+    pub(crate) fn policy_of(&self, mode: Mode) -> EvictionPolicy {
         self.policy(mode.first_db().kind())
     }
 
@@ -154,26 +150,22 @@ impl MemoryLimit {
 }
 
 /// Sets the eviction policy of one keyspace. The node must have joined a cluster.
-pub(crate) fn set_policy(node: &Node, kind: DbKind, policy: Policy) {
+pub(crate) fn set_policy(node: &Node, kind: DbKind, name: &str) {
+    let policy = EvictionPolicy::parse(name).unwrap_or_default();
     let eviction = &node.memory.evictions[kind as usize];
     eviction.policy.store(policy as u8, Relaxed);
     eviction.in_vain_until_ms.store(0, Relaxed);
     node.keyspace().track_frequency(kind, policy.is_lfu());
 }
 
-/// Sets the limit of a node whose `maxmemory` is "auto", once it knows the other members. A cluster setting overrides the
-/// node's own. The limit stays when others start later.
-pub(crate) fn share(node: &Node) {
-    let overrides = node.view().settings().overrides();
-    match overrides.get("maxmemory").unwrap_or(&node.config.maxmemory).eq_ignore_ascii_case(AUTO) {
-        true => node.memory.set_max(auto_max(node), &node.clients),
-        false => node.clients.follow_memory_limit(node.memory.max()),
-    }
+/// Sets the limit to `maxmemory`. "auto" depends on the members that the node knows now, and stays when others start later.
+pub(crate) fn set_limit(node: &Node, config: &Config) {
+    node.memory.set_max(config.maxmemory_bytes().unwrap_or_else(|| auto_max(node)), &node.clients);
 }
 
 /// Returns the limit in bytes that "auto" means: the node's share of the memory for all DataNodes that run on this machine
 /// now. 0 if the memory of the machine is unknown.
-pub(crate) fn auto_max(node: &Node) -> u64 {
+fn auto_max(node: &Node) -> u64 {
     let limit = process::memory_limit_bytes();
     if limit == u64::MAX {
         return 0;
@@ -211,7 +203,7 @@ fn taken_bytes(node: &Node) -> u64 {
 /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
 /// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
 fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
-    if node.memory.policy(db.kind()) != Policy::NoEviction {
+    if node.memory.policy(db.kind()) != EvictionPolicy::NoEviction {
         return max;
     }
     let request_bytes: usize = request.into_iter().flat_map(Args::iter).map(<[u8]>::len).sum();
@@ -247,7 +239,7 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
         }
         if !evict(node, usage, max) {
             let evicts_later = DbKind::ALL.into_iter().any(|kind| {
-                node.memory.policy(kind) != Policy::NoEviction
+                node.memory.policy(kind) != EvictionPolicy::NoEviction
                     && usage.excess_bytes(kind, max) > 0
                     && node.memory.evictions[kind as usize].has_skipped.load(Relaxed)
             });

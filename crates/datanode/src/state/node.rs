@@ -31,8 +31,8 @@ use super::settings::PendingConfigChanges;
 use super::stats::Stats;
 use super::unreachable_peers::UnreachablePeers;
 use super::workers::Workers;
-use super::{clients, memory, settings, stats};
-use crate::config::{Config, Resolved};
+use super::{clients, settings, stats};
+use crate::config::{Config, ResolvedAddresses};
 use crate::exec::{blocking, offload};
 
 /// Capacity of the queue of the control link. Senders wait when it is full.
@@ -44,8 +44,11 @@ pub(crate) const WAITING_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// One DataNode.
 pub(crate) struct Node {
+    /// The settings with which the node was started.
     pub(crate) config: Config,
-    pub(crate) resolved: Resolved,
+    /// The settings with the changes of CONFIG SET. Requests read the atomics that `settings` copies them to.
+    pub(crate) current_config: Mutex<Config>,
+    pub(crate) resolved: ResolvedAddresses,
     /// The cluster secret, if there is one.
     pub(crate) secret: Option<Secret>,
     pub(crate) workers: Arc<Workers>,
@@ -65,7 +68,7 @@ pub(crate) struct Node {
     /// Keyspace notifications.
     pub(crate) key_events: KeyEvents,
     /// Changes of the cluster's settings that clients of this node have asked for.
-    pub(crate) asked: PendingConfigChanges,
+    pub(crate) config_changes: PendingConfigChanges,
     pub(crate) stats: Stats,
     /// Limits how many commands that take long run at the same time.
     pub(crate) turns_for_long: Arc<Semaphore>,
@@ -122,7 +125,7 @@ pub(crate) struct ServedTotals {
 impl Node {
     pub(crate) fn new(
         (config, secret): (Config, Option<Secret>),
-        resolved: Resolved,
+        resolved: ResolvedAddresses,
         workers: Arc<Workers>,
         control: mpsc::Sender<ToNameNode>,
     ) -> Self {
@@ -133,20 +136,21 @@ impl Node {
             clients: Clients::new(
                 config.maxclients,
                 process::connections_max(),
-                clients::buffers_max(config.client_buffers_max),
+                clients::buffers_max(config.maxmemory_clients),
             ),
             memory: MemoryLimit::of(&config),
             channels: Arc::clone(&channels),
             waiting: blocking::BlockedClients::default(),
-            migration: MigrationState::new(config.move_rate_max),
+            migration: MigrationState::new(config.migration_rate_limit),
             unevictable: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             idle_timeout_s: AtomicU32::new(config.timeout),
-            busy_reply_threshold_ms: AtomicU64::new(5000),
+            busy_reply_threshold_ms: AtomicU64::new(config.busy_reply_threshold),
             is_protected: AtomicBool::new(config.protected_mode),
             key_events: KeyEvents::new(channels),
-            asked: PendingConfigChanges::default(),
+            config_changes: PendingConfigChanges::default(),
             scripts: ScriptCache::default(),
+            current_config: Mutex::new(config.clone()),
             config,
             secret,
             resolved,
@@ -190,10 +194,10 @@ impl Node {
         self.hash_seed.get_or_init(|| hash_seed);
         // All nodes hash the members of sets with the same seed, so that SSCAN can continue at another node.
         annulet_store::value::set_member_seed(hash_seed);
-        self.cluster
-            .get_or_init(|| (cluster_id, Keyspace::new(hash_seed, |_| SlotRole::default())));
-        for kind in annulet_store::DbKind::ALL {
-            memory::set_policy(self, kind, self.memory.policy(kind));
+        if self.cluster.get().is_none() {
+            self.cluster
+                .get_or_init(|| (cluster_id, Keyspace::new(hash_seed, |_| SlotRole::default())));
+            settings::apply_initial(self);
         }
     }
 
@@ -300,7 +304,7 @@ impl Node {
                 }
             }
         }
-        settings::obey(self, &before.settings().clone().learn(view.settings()));
+        settings::apply(self, &before.settings().clone().learn(view.settings()));
         self.view.store(Arc::new(view));
         self.changed();
         Ok(dropped)

@@ -8,7 +8,7 @@ use annulet_store::{DATABASES, Db};
 use super::node::Node;
 use super::slot_stats::Database;
 use super::stats;
-use crate::config::eviction_policy::Policy;
+use crate::config::eviction_policy::EvictionPolicy;
 
 /// Percentage of the memory limit from which a node is reported as full.
 const FULL_PERCENT: u64 = 90;
@@ -68,8 +68,9 @@ pub(crate) fn database_loads(node: &Node) -> Vec<DatabaseLoad> {
 pub(crate) fn is_full(node: &Node, databases: &[DatabaseLoad]) -> bool {
     let unsharded: u64 = databases.iter().map(|database| database.bytes).sum();
     let sharded = stats::get(&node.stats.used_bytes).saturating_sub(unsharded);
-    let kept =
-        |mode, bytes| if node.memory.policy_of(mode) == Policy::NoEviction { bytes } else { 0 };
+    let kept = |mode, bytes| {
+        if node.memory.policy_of(mode) == EvictionPolicy::NoEviction { bytes } else { 0 }
+    };
     let kept = kept(Mode::Unsharded, unsharded) + kept(Mode::Standalone, sharded);
     let max = node.memory.max();
     max > 0 && kept >= max / 100 * FULL_PERCENT

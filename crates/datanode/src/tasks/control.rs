@@ -34,10 +34,8 @@ const RETRY_MAX_MS: u64 = 2_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// How long the NameNode may take to answer a registration: it may have to probe an earlier holder of the id.
 const REGISTER_TIMEOUT: Duration = Duration::from_millis(5_000);
-/// A link that has received nothing for this long, not even a grant, is closed.
-const SILENCE_TIMEOUT: Duration = Duration::from_millis(3_000);
 /// A link that takes no message for this long is closed.
-const WRITE_TIMEOUT: Duration = SILENCE_TIMEOUT;
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The shortest time over which the rate of commands is measured.
 const PACE_WINDOW_MS: u64 = 20;
@@ -73,7 +71,7 @@ pub(crate) async fn run(
             ended = link.run() => ended,
             _ = stop.wait_for(|stop| *stop) => return,
         };
-        node.asked.link_lost();
+        node.config_changes.link_lost();
         let joined = *standing.borrow() != ControlLinkState::New;
         let reason = match ended {
             Ended::Left => return,
@@ -271,7 +269,7 @@ impl Link<'_> {
                     beat = true;
                 }
                 Some(message) = self.queue.recv() => {
-                    if self.node.asked.may_leave(&message)
+                    if self.node.config_changes.start_sending(&message)
                         && let Err(error) = send(&mut writer, &message).await
                     {
                         return ended(&error);
@@ -287,7 +285,7 @@ impl Link<'_> {
                 }
             }
             let silent_ms = clock::boot_millis().saturating_sub(heard_at);
-            if applying.is_none() && silent_ms > SILENCE_TIMEOUT.as_millis() as u64 {
+            if applying.is_none() && silent_ms > self.node.config.namenode_timeout_ms {
                 return ended(&"it is silent");
             }
         }
@@ -358,7 +356,7 @@ impl Link<'_> {
                     return Err(Ended::Left);
                 }
             }
-            ToNode::Changed { number, refused } => self.node.asked.answer(number, refused),
+            ToNode::Changed { number, refused } => self.node.config_changes.answer(number, refused),
             ToNode::Config(_) | ToNode::Grant { .. } | ToNode::Welcome { .. } => {}
             ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => return Err(Ended::StartOver),
             ToNode::Refused { reason, .. } => return Err(Ended::Refused(reason)),

@@ -3,7 +3,6 @@
 use annulet_store::{Db, DbKind, UnixMillis};
 
 use super::*;
-use crate::config::eviction_policy::Policy;
 use crate::exec::run::{KeysCommand, run_keys};
 use crate::state::memory;
 
@@ -97,17 +96,17 @@ async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_wri
 async fn two_keyspaces_that_evict_share_the_memory_and_refuse_nothing() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
     let (node, unsharded) = (&member.node, Db::unsharded(0).expect("a database"));
-    memory::set_policy(node, DbKind::Unsharded, Policy::AllKeysLru);
+    memory::set_policy(node, DbKind::Unsharded, "allkeys-lru");
     assert_eq!(overfill(node, unsharded) + overfill(node, Db::default()), 0);
     assert!(matches!(shares(node), [48..=51, 48..=51]), "{:?}", shares(node));
-    memory::set_policy(node, DbKind::Sharded, Policy::NoEviction);
+    memory::set_policy(node, DbKind::Sharded, "noeviction");
     assert!(overfill(node, Db::default()) > 0);
     assert_eq!(overfill(node, unsharded), 0, "it has a reserve, too");
 }
 
 #[tokio::test]
 async fn reads_that_have_waited_for_a_slot_run_as_fast_as_the_client_takes_their_replies() {
-    let member = Member::with(Config { client_buffers_max: LIMIT, ..Config::default() });
+    let member = Member::with(Config { maxmemory_clients: LIMIT, ..Config::default() });
     let value = "v".repeat(1_000_000);
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["SET", "a", &value])).await;
@@ -171,7 +170,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
 async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_writes() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
     let (node, db) = (&member.node, Db::unsharded(0).expect("a database"));
-    memory::set_policy(node, DbKind::Unsharded, Policy::AllKeysLru);
+    memory::set_policy(node, DbKind::Unsharded, "allkeys-lru");
     let put = |db: Db, key: &[u8], bytes: u64| {
         let mut guard = node.keyspace().lock(db.slot_of(key));
         guard.entries().put(UnixMillis(1), db, key, &vec![0; bytes as usize], None);

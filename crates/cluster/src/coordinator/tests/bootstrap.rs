@@ -32,10 +32,10 @@ fn one_node_alone_gets_everything_when_the_time_is_over() {
 }
 
 #[test]
-fn the_expected_number_of_nodes_ends_the_formation_early() {
+fn the_expected_number_of_nodes_ends_the_bootstrap_early() {
     let mut world = TestCluster::with(Options {
-        formation_nodes: 2,
-        formation_ms: 60_000,
+        bootstrap_nodes: 2,
+        bootstrap_ms: 60_000,
         ..Options::default()
     });
     world.start("a");
@@ -45,15 +45,15 @@ fn the_expected_number_of_nodes_ends_the_formation_early() {
 }
 
 #[test]
-fn a_formation_time_of_zero_serves_the_first_node_at_once() {
-    let mut world = TestCluster::with(Options { formation_ms: 0, ..Options::default() });
+fn a_bootstrap_time_of_zero_serves_the_first_node_at_once() {
+    let mut world = TestCluster::with(Options { bootstrap_ms: 0, ..Options::default() });
     world.start("a");
     world.assert_balanced(&["a"]);
     assert_eq!(world.state("a"), Some(MemberState::Active));
 }
 
 #[test]
-fn a_node_that_dies_in_the_formation_gets_nothing() {
+fn a_node_that_dies_in_the_bootstrap_gets_nothing() {
     let mut world = TestCluster::new();
     world.start("a");
     world.start("b");
@@ -64,7 +64,7 @@ fn a_node_that_dies_in_the_formation_gets_nothing() {
 }
 
 #[test]
-fn a_name_node_that_restarts_in_the_formation_waits_for_the_nodes_again() {
+fn a_name_node_that_restarts_in_the_bootstrap_waits_for_the_nodes_again() {
     let mut world = TestCluster::new();
     world.start("a");
     world.start("b");

@@ -60,7 +60,7 @@ pub(crate) fn log_in(cx: &mut SessionContext<'_>, user: &[u8], password: &[u8]) 
     Ok(())
 }
 
-/// Counts a wrong password. To slow down guessing, each one beyond the first few delays the next request by a second, and the
+/// Counts a wrong password. To slow down guessing, each one beyond the first few delays the next request, and the
 /// last one closes the connection.
 fn count_wrong_password(cx: &mut SessionContext<'_>) {
     let session = &mut *cx.session;

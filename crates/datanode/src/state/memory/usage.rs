@@ -2,7 +2,7 @@
 
 use annulet_store::DbKind;
 
-use crate::config::eviction_policy::Policy;
+use crate::config::eviction_policy::EvictionPolicy;
 use crate::state::node::Node;
 
 /// The reserve of a keyspace is 1/32 of the limit.
@@ -28,7 +28,7 @@ impl Usage {
             sharded: node.keyspace().used_bytes_of(DbKind::Sharded),
             unsharded: node.keyspace().used_bytes_of(DbKind::Unsharded),
             wasted: node.memory.resident.wasted(),
-            evicts_unsharded: node.memory.policy(DbKind::Unsharded) != Policy::NoEviction,
+            evicts_unsharded: node.memory.policy(DbKind::Unsharded) != EvictionPolicy::NoEviction,
         }
     }
 

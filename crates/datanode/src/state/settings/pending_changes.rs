@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::Change;
+use super::ConfigChange;
 use crate::state::node::Node;
 
 /// How long a change may wait for the link to the NameNode.
@@ -23,73 +23,73 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(RECOVERY_WAIT_MS + 1000);
 
 /// Changes that clients wait for.
 #[derive(Default)]
-pub(crate) struct PendingConfigChanges(Mutex<Waiting>);
+pub(crate) struct PendingConfigChanges(Mutex<PendingTable>);
 
 #[derive(Default)]
-struct Waiting {
+struct PendingTable {
     issued: u64,
-    questions: BTreeMap<u64, ConfigRequest>,
+    by_number: BTreeMap<u64, PendingChange>,
 }
 
-struct ConfigRequest {
+struct PendingChange {
     is_sent: bool,
     /// Receives the reason for a refusal, or `None` when the change was made.
     answer: oneshot::Sender<Option<String>>,
 }
 
 impl PendingConfigChanges {
-    /// Whether a message may be sent: a change whose client does not wait any more is dropped.
-    pub(crate) fn may_leave(&self, message: &ToNameNode) -> bool {
+    /// Marks a change as sent. False: its client does not wait any more, and the message must be dropped.
+    pub(crate) fn start_sending(&self, message: &ToNameNode) -> bool {
         let ToNameNode::Change { number, .. } = message else { return true };
         let mut waiting = self.0.lock();
-        let question = waiting.questions.get_mut(number);
-        question.map(|question| question.is_sent = true).is_some()
+        let pending = waiting.by_number.get_mut(number);
+        pending.map(|pending| pending.is_sent = true).is_some()
     }
 
     /// Handles the answer of the NameNode. An accepted change holds on this node already.
     pub(crate) fn answer(&self, number: u64, refused: Option<String>) {
-        if let Some(question) = self.0.lock().questions.remove(&number) {
+        if let Some(pending) = self.0.lock().by_number.remove(&number) {
             // Fails only if the client has gone away.
-            let _ = question.answer.send(refused);
+            let _ = pending.answer.send(refused);
         }
     }
 
     /// Ends the wait for changes that were sent on a link that is lost.
     pub(crate) fn link_lost(&self) {
-        self.0.lock().questions.retain(|_, question| !question.is_sent);
+        self.0.lock().by_number.retain(|_, pending| !pending.is_sent);
     }
 
-    fn begin(&self) -> (Place<'_>, oneshot::Receiver<Option<String>>) {
+    fn begin(&self) -> (PendingGuard<'_>, oneshot::Receiver<Option<String>>) {
         let (answer, answered) = oneshot::channel();
         let mut waiting = self.0.lock();
         waiting.issued += 1;
         let number = waiting.issued;
-        waiting.questions.insert(number, ConfigRequest { is_sent: false, answer });
-        (Place { asked: self, number }, answered)
+        waiting.by_number.insert(number, PendingChange { is_sent: false, answer });
+        (PendingGuard { changes: self, number }, answered)
     }
 }
 
 /// A registered change whose answer a client waits for. Dropping it removes the change from the list.
-struct Place<'a> {
-    asked: &'a PendingConfigChanges,
+struct PendingGuard<'a> {
+    changes: &'a PendingConfigChanges,
     number: u64,
 }
 
-impl Place<'_> {
+impl PendingGuard<'_> {
     /// Withdraws the change. False: it was sent already.
-    fn take_back(&self) -> bool {
-        let mut waiting = self.asked.0.lock();
-        let is_here = waiting.questions.get(&self.number).is_some_and(|question| !question.is_sent);
-        if is_here {
-            waiting.questions.remove(&self.number);
+    fn withdraw(&self) -> bool {
+        let mut waiting = self.changes.0.lock();
+        let is_unsent = waiting.by_number.get(&self.number).is_some_and(|pending| !pending.is_sent);
+        if is_unsent {
+            waiting.by_number.remove(&self.number);
         }
-        is_here
+        is_unsent
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.asked.0.lock().questions.remove(&self.number);
+        self.changes.0.lock().by_number.remove(&self.number);
     }
 }
 
@@ -97,13 +97,13 @@ impl Drop for Place<'_> {
 ///
 /// # Errors
 /// When the NameNode is down or refuses, and nothing was changed; or when the outcome is unknown.
-pub(crate) async fn change_cluster(node: &Node, change: Change) -> Result<(), Error> {
+pub(crate) async fn change_cluster(node: &Node, change: ConfigChange) -> Result<(), Error> {
     let refused = |reason| Error::Other(format!("ERR nothing was changed: {reason}"));
-    let settings = change.into_texts();
+    let settings = change.into_texts(node);
     // Limits are checked here first: larger values might exceed those of the link.
     Settings::default().set(settings.clone(), 0).map_err(refused)?;
-    let (place, mut answered) = node.asked.begin();
-    let message = ToNameNode::Change { number: place.number, settings };
+    let (guard, mut answered) = node.config_changes.begin();
+    let message = ToNameNode::Change { number: guard.number, settings };
     let exchange = async {
         // Fails only when the node stops.
         let _ = node.control.send(message).await;
@@ -111,9 +111,9 @@ pub(crate) async fn change_cluster(node: &Node, change: Change) -> Result<(), Er
     };
     let answer = match timeout(SEND_TIMEOUT, exchange).await {
         Ok(answer) => answer,
-        Err(_) if place.take_back() => {
+        Err(_) if guard.withdraw() => {
             let reason = format!(
-                "the NameNode at {} is down, which keeps the settings of the cluster; nothing was changed (a cluster port changes them for one node)",
+                "the NameNode at {} is unreachable, and it stores the cluster settings; nothing was changed (a cluster port changes them for one node)",
                 node.config.namenode
             );
             return Err(Error::TryAgain { reason });
@@ -124,7 +124,7 @@ pub(crate) async fn change_cluster(node: &Node, change: Change) -> Result<(), Er
         Some(None) => Ok(()),
         Some(Some(reason)) => Err(refused(reason)),
         None => {
-            let reason = "the NameNode did not answer; CONFIG GET shows what holds, and the same change may be sent again";
+            let reason = "the NameNode did not answer; CONFIG GET shows the current value, and the same change may be sent again";
             Err(Error::Indeterminate { reason: reason.to_owned() })
         }
     }
@@ -139,29 +139,29 @@ mod tests {
     }
 
     #[test]
-    fn a_change_leaves_only_while_somebody_waits_for_it() {
-        let asked = PendingConfigChanges::default();
-        let (place, _answered) = asked.begin();
-        let (taken_back, _answered) = asked.begin();
-        assert!(taken_back.take_back());
-        assert!(!asked.may_leave(&message(taken_back.number)));
-        assert!(asked.may_leave(&message(place.number)));
-        assert!(!place.take_back(), "it has left");
-        let number = place.number;
-        drop(place);
-        assert!(!asked.may_leave(&message(number)), "the client has gone");
-        assert!(asked.may_leave(&ToNameNode::Leave { stay: false }));
+    fn a_change_is_sent_only_while_a_client_waits_for_it() {
+        let changes = PendingConfigChanges::default();
+        let (guard, _answered) = changes.begin();
+        let (withdrawn, _answered) = changes.begin();
+        assert!(withdrawn.withdraw());
+        assert!(!changes.start_sending(&message(withdrawn.number)));
+        assert!(changes.start_sending(&message(guard.number)));
+        assert!(!guard.withdraw(), "it has left");
+        let number = guard.number;
+        drop(guard);
+        assert!(!changes.start_sending(&message(number)), "the client has gone");
+        assert!(changes.start_sending(&ToNameNode::Leave { stay: false }));
     }
 
     #[test]
     fn a_lost_link_ends_the_wait_for_what_was_sent_on_it() {
-        let asked = PendingConfigChanges::default();
-        let ((sent, mut lost), (unsent, mut answered)) = (asked.begin(), asked.begin());
-        assert!(asked.may_leave(&message(sent.number)));
-        asked.link_lost();
+        let changes = PendingConfigChanges::default();
+        let ((sent, mut lost), (unsent, mut answered)) = (changes.begin(), changes.begin());
+        assert!(changes.start_sending(&message(sent.number)));
+        changes.link_lost();
         assert_eq!(lost.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        assert!(asked.may_leave(&message(unsent.number)), "the next link takes it");
-        asked.answer(unsent.number, None);
+        assert!(changes.start_sending(&message(unsent.number)), "the next link takes it");
+        changes.answer(unsent.number, None);
         assert_eq!(answered.try_recv(), Ok(None));
     }
 }

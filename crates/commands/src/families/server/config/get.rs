@@ -1,6 +1,6 @@
 //! CONFIG GET pattern [pattern ...]
 //!
-//! Names and values of the settings that match a pattern; case does not matter.
+//! Names and values of the settings that match a pattern; case does not matter, and `_` may stand for `-`.
 //!
 //! > CONFIG GET databases
 //! 1) "databases"
@@ -34,7 +34,11 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     let patterns: Vec<_> =
         args.iter().skip(2).map(Glob::ignoring_case).collect::<Result<_, _>>()?;
     let wanted = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
-    let found: Vec<_> = settings(&own).filter(|(name, _)| wanted(name)).collect();
+    // Clients look a setting up in the reply under the spelling that they asked for.
+    let spelling =
+        |name: &str| [name.to_owned(), name.replace('-', "_")].into_iter().find(|it| wanted(it));
+    let found: Vec<_> =
+        settings(&own).filter_map(|(name, value)| Some((spelling(name)?, value))).collect();
     reply.map(found.len());
     for (name, value) in found {
         reply.bulk(name.as_bytes());
@@ -54,7 +58,6 @@ pub(super) fn settings<'a>(
 /// Values of settings that only Redis has, for clients and tools that ask for them.
 const FIXED: &[(&str, &str)] = &[
     ("appendonly", "no"),
-    ("busy-reply-threshold", "5000"),
     ("client-output-buffer-limit", "normal 0 0 0 slave 0 0 0 pubsub 0 0 0"),
     ("client-query-buffer-limit", "1073741824"),
     ("cluster-require-full-coverage", "yes"),
@@ -68,7 +71,6 @@ const FIXED: &[(&str, &str)] = &[
     ("lfu-decay-time", "1"),
     ("lfu-log-factor", "10"),
     ("list-max-listpack-size", "-2"),
-    ("lua-time-limit", "5000"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
     ("maxmemory-samples", "5"),

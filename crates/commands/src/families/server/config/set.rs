@@ -40,7 +40,11 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     let mut changes: Vec<(&str, &[u8])> = Vec::new();
     for position in (2..args.len()).step_by(2) {
         let (word, value) = (args.at(position), args.at(position + 1));
-        let known = |(name, _): &&(&str, &str)| name.as_bytes().eq_ignore_ascii_case(word);
+        let known = |(name, _): &&(&str, &str)| {
+            let normalized =
+                |byte: &u8| if *byte == b'_' { b'-' } else { byte.to_ascii_lowercase() };
+            word.iter().map(normalized).eq(name.bytes())
+        };
         let Some(&(name, old)) = settings.iter().find(known) else {
             return Err(Error::UnknownSetting { name: typed(word) });
         };
@@ -52,7 +56,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
             return Err(refused("duplicate parameter"));
         }
         named.push(name);
-        if old.as_bytes() != value || cx.server.may_differ_elsewhere(name) {
+        if old.as_bytes() != value || cx.server.is_config_mutable(name) {
             changes.push((name, value));
         }
     }

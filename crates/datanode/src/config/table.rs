@@ -1,0 +1,134 @@
+//! The table of a DataNode's settings, for the file, the environment, flags, CONFIG GET and CONFIG SET.
+//!
+//! To add a setting, add a row here and describe it in `config/datanode.toml`. If it can change at run time, also tell
+//! `state/settings.rs` how to apply it.
+
+use std::path::PathBuf;
+
+use annulet_commands::EventClasses;
+use annulet_net::process;
+use annulet_net::secret::Secret;
+use annulet_net::settings::{boolean, duration, integer, path, string};
+
+use super::eviction_policy::EvictionPolicy;
+use super::{AUTO, Password, size};
+
+annulet_net::settings! {
+    /// The settings of a DataNode. Values are checked when they are parsed, addresses by [`Config::resolve`].
+    pub struct Config {
+        /// Name of the node in the cluster; by default the announced address of its sharded port.
+        id: Option<String> = None, string;
+        /// `host:port` of the sharded port.
+        listen: String = "127.0.0.1:7001".into(), string;
+        /// `host:port` for cluster clients, or "off"; by default the sharded port + 100.
+        cluster_listen: Option<String> = None, string;
+        /// `host:port` of the unsharded port, or "off"; by default the sharded port + 400.
+        unsharded_listen: Option<String> = None, string;
+        /// `host:port` for peers; by default the sharded port + 200.
+        peer_listen: Option<String> = None, string;
+        /// `host:port` of the telnet drain port, or "off"; by default the sharded port + 300, on loopback.
+        drain_listen: Option<String> = None, string;
+        /// Lets the drain port listen on addresses that other machines reach.
+        drain_allow_remote | drain_open: bool = false, boolean;
+        /// `host:port` for `GET /metrics`, `/healthz` and `/readyz`; none by default.
+        metrics_listen: Option<String> = None, string;
+        /// `host` or `host:port` where others reach the sharded port; by default `listen`.
+        announce: Option<String> = None, string;
+        /// `host` or `host:port` where others reach the cluster port; by default the host of `announce`, and a port as
+        /// far from its port as `cluster_listen` is from `listen`.
+        cluster_announce: Option<String> = None, string;
+        /// `host` or `host:port` where others reach the peer port; by default derived like `cluster_announce`.
+        peer_announce: Option<String> = None, string;
+        /// `host:port` of the NameNode.
+        namenode: String = "127.0.0.1:7000".into(), string;
+        /// Worker threads that serve clients; 0 = one per core.
+        threads | io_threads: usize = 0, integer::<usize>(0..=u16::MAX.into());
+        /// Share of the slots relative to other nodes.
+        weight: u32 = 100, integer::<u32>(1..=u32::MAX.into());
+
+        /// Password of the user `default`; without one, clients need none.
+        requirepass: Option<Password> = None, Password::parse;
+        /// Refuses clients of other machines while no password is set.
+        protected_mode: bool = true, boolean;
+        /// File with the cluster secret.
+        secret_file: Option<PathBuf> = None, path;
+        /// How long a client may stay connected without the password, in milliseconds.
+        auth_timeout_ms: u64 = 10_000, duration(100);
+        /// Delay before the next request of a client that has sent several wrong passwords, in milliseconds.
+        auth_failure_delay_ms: u64 = 1000, duration(0);
+
+        /// The largest number of client connections.
+        maxclients | clients_max: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
+        /// Seconds after which an idle client is closed; 0 = never.
+        timeout: u32 = 0, integer::<u32>(0..=i32::MAX.into());
+        /// Milliseconds after which commands on the slots of a running script get `-BUSY`; 0 = never.
+        busy_reply_threshold | lua_time_limit: u64 = 5000, integer::<u64>(0..=i64::MAX);
+        /// How long a command may wait for a migrating slot or an unreachable owner, in milliseconds.
+        forward_timeout_ms: u64 = 5000, duration(0);
+        /// How long a peer that owes a response may be silent before the link to it is closed, in milliseconds.
+        peer_timeout_ms: u64 = 3000, duration(1000);
+        /// How long the NameNode may be silent before the link to it is closed, in milliseconds.
+        namenode_timeout_ms: u64 = 3000, duration(1000);
+        /// How long a drain after SIGTERM may take, in seconds.
+        drain_timeout_s: u64 = 30, duration(0);
+
+        /// Memory that entries and their tables may take: "2gb", "70%" of the memory that the process may use, "0" for
+        /// no limit, or "auto" for 70 % of it, shared by the DataNodes of the machine.
+        maxmemory | memory_max: String = AUTO.into(), maxmemory;
+        /// The eviction policy of the sharded port, by its name in Redis.
+        maxmemory_policy: String = "allkeys-lru".into(), policy;
+        /// The eviction policy of the unsharded port, by its name in Redis.
+        unsharded_maxmemory_policy: String = "noeviction".into(), policy;
+        /// With how many random entries an evicted one is compared, in effect.
+        maxmemory_samples: u32 = 16, integer::<u32>(1..=64);
+        /// Bytes that unread replies and unfinished requests of all clients may take together; 0 = a sixteenth of what
+        /// the process may take, between 32 MiB and 1 GiB.
+        maxmemory_clients | client_buffers_max: u64 = 0, client_buffers;
+        /// Limit for the outgoing migration streams of this node, in bytes a second; 0 = none.
+        migration_rate_limit | move_rate_max: u64 = 0, size::limit;
+
+        /// The classes of keyspace events that are published, by Redis's letters.
+        notify_keyspace_events: String = String::new(), event_classes;
+        /// Microseconds from which a command enters the slow log; -1 = never.
+        slowlog_log_slower_than: i64 = 10_000, integer::<i64>(-1..=i64::MAX);
+        /// The largest number of entries of the slow log, which take up to 4 KiB each.
+        slowlog_max_len: usize = 128, integer::<usize>(0..=100_000);
+        /// Milliseconds from which LATENCY records an event; 0 = never.
+        latency_monitor_threshold: u64 = 0, integer::<u64>(0..=i64::MAX);
+    }
+    internal {
+        /// The cluster secret itself, instead of `secret_file`.
+        secret: Option<Secret>;
+        /// The process has other nodes (`annulet dev`), so that no message may advise to stop it.
+        shares_process: bool;
+    }
+}
+
+impl Config {
+    /// Returns `maxmemory` in bytes; `None` for "auto".
+    pub(crate) fn maxmemory_bytes(&self) -> Option<u64> {
+        size::memory_or_percent(&self.maxmemory, process::memory_limit_bytes())
+    }
+}
+
+fn maxmemory(text: &str) -> Result<&str, String> {
+    if !text.eq_ignore_ascii_case(AUTO) {
+        size::limit_or_percent(text, process::memory_limit_bytes())?;
+    }
+    Ok(text)
+}
+
+fn client_buffers(text: &str) -> Result<u64, String> {
+    size::limit_or_percent(text, process::system_memory_bytes())
+}
+
+fn policy(text: &str) -> Result<&str, String> {
+    let unknown =
+        || format!("argument(s) must be one of the following: {}", EvictionPolicy::names());
+    EvictionPolicy::parse(text).map(EvictionPolicy::name).ok_or_else(unknown)
+}
+
+fn event_classes(text: &str) -> Result<String, String> {
+    let classes = EventClasses::parse(text);
+    Ok(classes.ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?.to_string())
+}
