@@ -163,8 +163,8 @@ fn a_drain_port_off_loopback_does_not_open_unless_that_is_said() {
     };
     let off = ("ANNULET_DATANODE__DRAIN_LISTEN", drain.as_str());
     let told = refusal(start(&[off]), 2);
-    assert!(told.contains(&drain) && told.contains("drain_open = true"), "{told}");
-    let mut node = start(&[off, ("ANNULET_DATANODE__DRAIN_OPEN", "true")]);
+    assert!(told.contains(&drain) && told.contains("drain_allow_remote = true"), "{told}");
+    let mut node = start(&[off, ("ANNULET_DATANODE__DRAIN_ALLOW_REMOTE", "true")]);
     wait_open(&mut node, port + DRAIN);
 }
 
@@ -232,8 +232,13 @@ fn without_a_password_clients_of_other_machines_are_turned_away_as_redis_does_it
 #[test]
 fn with_a_password_nothing_runs_before_it_is_shown() {
     let mut cluster = Cluster::start_with_secret(1, OURS);
-    let (port, _node) =
-        outer_node(&mut cluster, &[("ANNULET_DATANODE__REQUIREPASS", "open sesame")]);
+    let (port, _node) = outer_node(
+        &mut cluster,
+        &[
+            ("ANNULET_DATANODE__REQUIREPASS", "open sesame"),
+            ("ANNULET_DATANODE__AUTH_FAILURE_DELAY_MS", "50"),
+        ],
+    );
     let wrong = Value::error("WRONGPASS invalid username-password pair or user is disabled.");
     let no_auth = Value::error("NOAUTH Authentication required.");
     let outer: SocketAddr = format!("{}:{port}", outer_address()).parse().expect("an address");
@@ -291,7 +296,7 @@ fn with_a_password_nothing_runs_before_it_is_shown() {
     for _ in 0..8 {
         assert_eq!(guesser.call(&["AUTH", "no"]), wrong);
     }
-    assert!(began.elapsed() >= Duration::from_secs(5), "{:?}", began.elapsed());
+    assert!(began.elapsed() >= Duration::from_millis(5 * 50), "{:?}", began.elapsed());
     assert!(guesser.try_call(&["AUTH", "open sesame"]).is_err(), "it has been hung up on");
 
     let eleven: Vec<String> = std::iter::repeat_n("DEL".to_owned(), 11).collect();
@@ -301,39 +306,46 @@ fn with_a_password_nothing_runs_before_it_is_shown() {
     assert_eq!(error, Value::error("ERR Protocol error: unauthenticated bulk length"));
 }
 
-/// Sends PING at intervals until the other side has closed the connection, and returns the time.
+/// Sends PING until the server closes the connection, which must be no sooner than its timeout of 300 ms after `began`.
 #[track_caller]
-fn time_to_close(mut client: Client, within: Duration) -> Duration {
-    let began = Instant::now();
-    wait::until("the stranger is hung up on", within, || {
-        std::thread::sleep(Duration::from_millis(200));
+fn assert_times_out(began: Instant, mut client: Client) {
+    wait::until("the connection is closed", Duration::from_secs(20), || {
         client.try_call(&["PING"]).is_err()
     });
-    began.elapsed()
+    assert!(began.elapsed() >= Duration::from_millis(290), "{:?}", began.elapsed());
 }
 
 #[test]
-fn who_does_not_show_the_secret_or_the_password_in_time_gives_its_seat_back() {
+fn a_connection_that_does_not_authenticate_in_time_is_closed() {
     let mut cluster = Cluster::start_with_secret(1, OURS);
-    let (port, _node) =
-        outer_node(&mut cluster, &[("ANNULET_DATANODE__REQUIREPASS", "open sesame")]);
-    let mut known = [Client::connect(cluster.namenode_port()), Client::connect(port)];
-    assert_eq!(known[0].call(&["AUTH", OURS]), Value::ok());
-    assert_eq!(known[1].call(&["AUTH", "open sesame"]), Value::ok());
-    // One connection sends nothing, one sends requests all the time.
-    for (port, seconds) in [(cluster.namenode_port(), 5), (port, 10)] {
+    let variables =
+        [("ANNULET_DATANODE__REQUIREPASS", OURS), ("ANNULET_DATANODE__AUTH_TIMEOUT_MS", "300")];
+    let (node_port, _node) = outer_node(&mut cluster, &variables);
+    // A NameNode without nodes, so that the short timeout cannot hit those.
+    let (namenode_port, directory) = (cluster.next_port(), cluster.directory.path());
+    let (listen, data) = (format!("127.0.0.1:{namenode_port}"), directory.join("strict"));
+    let arguments = ["namenode", "--listen", &listen, "--data-dir", data.to_str().expect("text")];
+    let variables = [(SECRET, OURS), ("ANNULET_NAMENODE__AUTH_TIMEOUT_MS", "300")];
+    let mut namenode = Process::start(directory, "strict", &arguments, &variables);
+    wait_open(&mut namenode, namenode_port);
+
+    for port in [namenode_port, node_port] {
+        let mut authenticated = Client::connect(port);
+        wait::until("AUTH arrives in time", Duration::from_secs(20), || {
+            authenticated = Client::connect(port);
+            authenticated.try_call(&["AUTH", OURS]).is_ok()
+        });
+        // One connection sends nothing, one sends requests all the time.
         let mut silent = Client::connect(port);
-        let took = time_to_close(Client::connect(port), Duration::from_secs(seconds + 15));
-        assert!(took >= Duration::from_secs(seconds) - Duration::from_millis(500), "{took:?}");
+        assert_times_out(Instant::now(), Client::connect(port));
         let error = silent.read().expect_err("closed as well");
         assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof, "{error}");
+        assert_eq!(authenticated.call(&["PING"]), Value::Simple("PONG".to_owned()));
+        if port == node_port {
+            // RESET removes the authentication, and the time for it starts again.
+            let began = Instant::now();
+            assert_eq!(authenticated.call(&["RESET"]), Value::Simple("RESET".to_owned()));
+            assert_times_out(began, authenticated);
+        }
     }
-    // RESET removes the authentication, and the time for it starts again.
-    for client in &mut known {
-        assert_eq!(client.call(&["PING"]), Value::Simple("PONG".to_owned()));
-    }
-    let [_, mut client] = known;
-    assert_eq!(client.call(&["RESET"]), Value::Simple("RESET".to_owned()));
-    assert_eq!(client.call(&["AUTH", "open sesame"]), Value::ok());
-    assert_eq!(client.call(&["PING"]), Value::Simple("PONG".to_owned()));
 }

@@ -1,13 +1,8 @@
 //! A connection between two nodes breaks without notice: no data arrives, and there is no reset.
 
-use std::time::{Duration, Instant};
-
-use crate::support::cluster::{Cluster, key_of_each};
+use crate::support::cluster::{Cluster, LONG_FORWARD_TIMEOUT, SHORT_PEER_TIMEOUT, key_of_each};
 use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
 use crate::support::{Client, Value};
-
-/// Longer than a link with an outstanding answer may be silent, and shorter than a command may wait.
-const NOTICED_WITHIN: Duration = Duration::from_millis(4500);
 
 /// A client of one node, and a key with the value "1" on another one behind a proxy.
 struct Fixture {
@@ -19,7 +14,7 @@ struct Fixture {
 
 impl Fixture {
     fn begin() -> Self {
-        let mut cluster = Cluster::start(1);
+        let mut cluster = Cluster::start_with(1, &[SHORT_PEER_TIMEOUT, LONG_FORWARD_TIMEOUT]);
         let near = cluster.ports()[0];
         let far = ProxiedNode::start(&mut cluster);
         cluster.settle();
@@ -36,21 +31,16 @@ fn a_link_that_died_in_silence_is_replaced_before_a_command_has_waited_for_long(
 
     // A write that may have run or not: the client gets that error.
     far.peer.set_trap(("FWD", Direction::In, 0), FrameAction::Swallow, |_| {});
-    let began = Instant::now();
     let answer = client.call(&["INCR", &key]).text();
     far.peer.wait_until_fired();
     assert!(answer.starts_with("INDETERMINATE") && answer.contains("silent"), "{answer}");
-    assert!(began.elapsed() < NOTICED_WITHIN, "only after {:?}", began.elapsed());
     assert_eq!(client.call(&["GET", &key]), Value::bulk("1"), "over a new link");
 
     // A read is repeated on another link: it only takes longer.
     far.peer.set_trap(("FWD", Direction::In, 0), FrameAction::Swallow, |_| {});
-    let began = Instant::now();
     let answer = client.call(&["GET", &key]);
-    let took = began.elapsed();
-    assert_eq!(answer, Value::bulk("1"), "after {took:?}");
-    assert!(took > NOTICED_WITHIN / 4, "the link has not died: {took:?}");
-    assert!(took < NOTICED_WITHIN, "only after {took:?}");
+    far.peer.wait_until_fired();
+    assert_eq!(answer, Value::bulk("1"), "before the forward timeout");
     assert_eq!(client.call(&["INCR", &key]), Value::Integer(2));
 }
 

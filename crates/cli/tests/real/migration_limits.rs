@@ -115,7 +115,7 @@ fn a_move_keeps_to_the_rate_that_its_source_is_given_and_the_status_shows_it() {
     let (target, namenode) = (cluster.ports()[0], cluster.namenode_address());
     let source = cluster.next_port();
     let rate = RATE.to_string();
-    cluster.start_node_by(source, &namenode, &[("ANNULET_DATANODE__MOVE_RATE_MAX", &rate)]);
+    cluster.start_node_by(source, &namenode, &[("ANNULET_DATANODE__MIGRATION_RATE_LIMIT", &rate)]);
     cluster.settle();
     let mut client = Client::connect(source);
     for number in 0..VALUES {

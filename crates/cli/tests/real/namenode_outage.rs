@@ -1,30 +1,29 @@
 //! The NameNode is stopped, dies and returns: clients are not affected, and no slots move because of it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
 use crate::crash::{message, subscribe};
-use crate::support::cluster::{Cluster, address, assert_holds, fill, info_text};
+use crate::support::cluster::{
+    Cluster, SHORT_NAMENODE_TIMEOUT, address, assert_holds, fill, info_text,
+};
 use crate::support::load::ClusterChange;
 use crate::support::process::Process;
 use crate::support::{Client, Load, wait};
 
-/// How long the NameNode is stopped: longer than heartbeats, probes and the time-out of links.
-const STANDSTILL: Duration = Duration::from_secs(4);
-
 #[test]
 fn a_namenode_that_stands_still_takes_no_data_traffic_down_and_nothing_moves() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, &[SHORT_NAMENODE_TIMEOUT]);
     let ports = cluster.ports();
     fill(ports[0], "k", 2000);
     let (ring, owners) = (cluster.ask("RING"), cluster.owners());
     let load = Load::start(&ports, ClusterChange::Resize);
     cluster.namenode().signal(Signal::STOP);
-    let stopped = Instant::now();
-    while stopped.elapsed() < STANDSTILL {
-        load.wait_for_more(100);
-    }
+    wait::until("every link to the NameNode has timed out", Duration::from_secs(20), || {
+        ports.iter().all(|&port| info_text(port, "annulet_namenode_link") == "down")
+    });
+    load.wait_for_more(500);
     cluster.namenode().signal(Signal::CONT);
     cluster.settle();
     load.finish().assert_no_faults();

@@ -142,3 +142,42 @@ fn without_the_namenode_nothing_changes_and_the_client_is_told_so() {
     assert_eq!(get(port, "maxclients"), "10000", "what was refused does not come later");
     assert!(set(port + CLUSTER, "databases", "3").is_error());
 }
+
+#[test]
+fn the_environment_and_config_share_names_and_aliases() {
+    let cluster = Cluster::start_with(
+        2,
+        &[
+            ("ANNULET_DATANODE__LUA_TIME_LIMIT", "70"),
+            ("ANNULET_DATANODE__SLOWLOG_LOG_SLOWER_THAN", "0"),
+            ("ANNULET_DATANODE__SLOWLOG_MAX_LEN", "2"),
+            ("ANNULET_DATANODE__NOTIFY_KEYSPACE_EVENTS", "E$"),
+        ],
+    );
+    let ports = cluster.ports();
+    let [mut client, mut subscriber] = [ports[0]; 2].map(Client::connect);
+    let key = &key_of_each(&cluster)[&ports[0]];
+    subscriber.call(&["SUBSCRIBE", "__keyevent@0__:set"]);
+    for _ in 0..3 {
+        client.call(&["SET", key, "v"]);
+    }
+    assert_eq!(subscriber.read().expect("an event").items()[2], Value::bulk(key));
+    assert_eq!(Client::connect(ports[0] + CLUSTER).call(&["SLOWLOG", "LEN"]).integer(), 2);
+
+    for (name, value, shown) in
+        [("lua-time-limit", "0", "0"), ("Busy_Reply_Threshold", "default", "70")]
+    {
+        assert_eq!(set(ports[0], name, value), Value::ok());
+        wait_for(&ports, "busy-reply-threshold", shown);
+        let reply = client.call(&["CONFIG", "GET", "lua_time_limit"]).items();
+        assert_eq!(reply, [Value::bulk("lua_time_limit"), Value::bulk(shown)]);
+    }
+    assert_eq!(get(ports[0], "weight"), "100");
+    for (name, value, reason) in
+        [("weight", "5", "immutable"), ("maxclients", "4294967295", "operating system")]
+    {
+        let reply = client.call(&["CONFIG", "SET", "timeout", "500", name, value]);
+        assert!(reply.text().contains(reason), "{reply:?}");
+        assert_eq!(get(ports[0], "timeout"), "0");
+    }
+}

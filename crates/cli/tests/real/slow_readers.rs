@@ -37,7 +37,7 @@ fn a_pipeline_that_is_sent_whole_before_the_first_reply_is_read_gets_all_replies
 fn clients_that_read_nothing_are_closed_when_their_requests_fill_the_room_of_all() {
     let mut cluster = Cluster::start(1);
     let port = cluster.next_port();
-    let limit = ("ANNULET_DATANODE__CLIENT_BUFFERS_MAX", "64000000");
+    let limit = ("ANNULET_DATANODE__MAXMEMORY_CLIENTS", "64000000");
     let namenode = cluster.namenode_address();
     cluster.start_node_by(port, &namenode, &[limit]);
     let mut reader = Client::connect(port);

@@ -6,7 +6,9 @@ use std::time::Duration;
 use annulet_ring::{Slot, SlotSet};
 use rustix::process::Signal;
 
-use crate::support::cluster::{Cluster, address, info};
+use crate::support::cluster::{
+    Cluster, FORWARD_TIMEOUT, LONG_FORWARD_TIMEOUT, SHORT_PEER_TIMEOUT, Variable, address, info,
+};
 use crate::support::process::{Process, signal};
 use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
 use crate::support::resp::request;
@@ -15,7 +17,7 @@ use crate::support::{Client, Value, wait};
 /// Number of batches that move before the NameNode is stopped at a COMMIT.
 const BATCHES: u32 = 3;
 /// Longer than a link with an outstanding answer may be silent, and shorter than a command may wait.
-const STANDSTILL: Duration = Duration::from_millis(3300);
+const STANDSTILL: Duration = Duration::from_millis(1800);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a key in a slot that the COMMIT among these bytes names.
@@ -41,8 +43,8 @@ struct StalledMigration {
 }
 
 impl StalledMigration {
-    fn new() -> Self {
-        let mut cluster = Cluster::start(1);
+    fn new(variables: &[Variable]) -> Self {
+        let mut cluster = Cluster::start_with(1, variables);
         let bystander = cluster.ports()[0];
         let (source, target) = (ProxiedNode::start(&mut cluster), ProxiedNode::start(&mut cluster));
         cluster.settle();
@@ -66,7 +68,7 @@ impl StalledMigration {
 
 #[test]
 fn a_command_at_a_slot_in_doubt_is_told_to_try_again_when_its_time_is_over_and_has_not_run() {
-    let mut story = StalledMigration::new();
+    let mut story = StalledMigration::new(&[(FORWARD_TIMEOUT, "1500")]);
     let ports = [story.source.port, story.bystander];
     let mut clients = ports.map(Client::connect);
     for client in &mut clients {
@@ -83,7 +85,7 @@ fn a_command_at_a_slot_in_doubt_is_told_to_try_again_when_its_time_is_over_and_h
 
 #[test]
 fn clients_that_die_with_commands_at_a_slot_in_doubt_leave_nothing_and_the_next_one_is_served() {
-    let mut story = StalledMigration::new();
+    let mut story = StalledMigration::new(&[SHORT_PEER_TIMEOUT, LONG_FORWARD_TIMEOUT]);
     let (key, source, bystander) = (story.key.clone(), story.source.port, story.bystander);
 
     let append = |letter: &str| request(&["APPEND", &key, letter]);

@@ -18,9 +18,17 @@ use super::wait;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time-out for `annulet status --wait`, in seconds.
 const SETTLE_TIMEOUT_S: &str = "40";
-/// How long commands wait in tests whose NameNode restarts, in milliseconds: shorter than the time-out of the tests'
-/// client.
-const PATIENCE_MS: &str = "25000";
+/// An environment variable and its value.
+pub(crate) type Variable = (&'static str, &'static str);
+/// The variable for how long commands wait for their slot, in milliseconds.
+pub(crate) const FORWARD_TIMEOUT: &str = "ANNULET_DATANODE__FORWARD_TIMEOUT_MS";
+/// Commands wait nearly as long as the tests' client does.
+pub(crate) const LONG_FORWARD_TIMEOUT: Variable = (FORWARD_TIMEOUT, "25000");
+/// A timeout for links to peers that adds no flakiness: a node that stalls for so long is declared dead anyway.
+pub(crate) const SHORT_PEER_TIMEOUT: Variable = ("ANNULET_DATANODE__PEER_TIMEOUT_MS", "1500");
+/// A timeout for the link to the NameNode that is just longer than heartbeats and probes take together.
+pub(crate) const SHORT_NAMENODE_TIMEOUT: Variable =
+    ("ANNULET_DATANODE__NAMENODE_TIMEOUT_MS", "1800");
 /// Distances of a DataNode's other ports from its client port.
 pub(crate) const CLUSTER: u16 = 100;
 pub(crate) const DRAIN: u16 = 300;
@@ -38,49 +46,61 @@ pub(crate) struct Cluster {
     block: PortRange,
     /// The cluster secret, which every process of the test has.
     secret: Option<&'static str>,
-    /// How long commands wait for their slot on every DataNode, in milliseconds. `None`: the default.
-    patience_ms: Option<&'static str>,
+    /// The settings of every DataNode.
+    variables: Vec<Variable>,
 }
 
 impl Cluster {
     /// Starts a NameNode and this many DataNodes, and waits until the cluster is settled.
     pub(crate) fn start(nodes: u16) -> Self {
-        Self::start_on(PortRange::take(), nodes, None, None)
+        Self::start_on(PortRange::take(), nodes, None, &[])
+    }
+
+    /// Starts a cluster whose DataNodes, also later ones, have these environment variables.
+    pub(crate) fn start_with(nodes: u16, variables: &[Variable]) -> Self {
+        Self::start_on(PortRange::take(), nodes, None, variables)
     }
 
     /// Starts a cluster with a cluster secret.
     pub(crate) fn start_with_secret(nodes: u16, secret: &'static str) -> Self {
-        Self::start_on(PortRange::take(), nodes, Some(secret), None)
+        Self::start_on(PortRange::take(), nodes, Some(secret), &[])
     }
 
     /// Starts a cluster whose commands wait long for the NameNode, so that it has time to restart even on a slow disk.
     pub(crate) fn start_patient(nodes: u16) -> Self {
-        Self::start_on(PortRange::take(), nodes, None, Some(PATIENCE_MS))
+        Self::start_with(nodes, &[LONG_FORWARD_TIMEOUT])
     }
 
     /// Starts a cluster whose commands wait for 200 ms at most.
     pub(crate) fn start_impatient(nodes: u16) -> Self {
-        Self::start_on(PortRange::take(), nodes, None, Some("200"))
+        Self::start_with(nodes, &[(FORWARD_TIMEOUT, "200")])
     }
 
     /// Starts a cluster for a test that measures time: no other test cluster runs at the same time.
     pub(crate) fn start_alone(nodes: u16) -> Self {
-        Self::start_on(PortRange::take_all(), nodes, None, None)
+        Self::start_on(PortRange::take_all(), nodes, None, &[])
     }
 
     fn start_on(
         block: PortRange,
         nodes: u16,
         secret: Option<&'static str>,
-        patience_ms: Option<&'static str>,
+        variables: &[Variable],
     ) -> Self {
         let directory = TempDir::new().expect("a temporary directory");
-        let formation = nodes.to_string();
-        let namenode = start_namenode(&directory, block.base, &formation, secret);
+        let bootstrap = nodes.to_string();
+        let namenode = start_namenode(&directory, block.base, &bootstrap, secret);
         let last_port = block.base;
         let started = BTreeMap::new();
-        let mut cluster =
-            Self { nodes: started, namenode, last_port, directory, block, secret, patience_ms };
+        let mut cluster = Self {
+            nodes: started,
+            namenode,
+            last_port,
+            directory,
+            block,
+            secret,
+            variables: variables.to_vec(),
+        };
         wait_open(&mut cluster.namenode, cluster.block.base);
         for _ in 0..nodes {
             let port = cluster.next_port();
@@ -118,7 +138,8 @@ impl Cluster {
         let listen = address(port);
         let all = ["datanode", "--listen", &listen, "--namenode", namenode];
         let name = format!("datanode-{port}");
-        let mut process = Process::start(self.directory.path(), &name, &all, variables);
+        let variables = [&self.variables, variables].concat();
+        let mut process = Process::start(self.directory.path(), &name, &all, &variables);
         wait_open(&mut process, port);
         let pid = process.pid();
         self.nodes.insert(port, process);
@@ -131,8 +152,7 @@ impl Cluster {
         let mut all = vec!["datanode", "--listen", &listen, "--namenode", &namenode];
         all.extend(arguments);
         let secret = self.secret.map(|secret| (SECRET, secret));
-        let patience = self.patience_ms.map(|time| ("ANNULET_DATANODE__FORWARD_TIMEOUT_MS", time));
-        let variables: Vec<_> = secret.into_iter().chain(patience).collect();
+        let variables = [secret.as_slice(), &self.variables].concat();
         Process::start(self.directory.path(), &format!("datanode-{port}"), &all, &variables)
     }
 
@@ -291,7 +311,7 @@ pub(crate) const SECRET: &str = "ANNULET_SECRET";
 fn start_namenode(
     directory: &TempDir,
     port: u16,
-    formation_nodes: &str,
+    bootstrap_nodes: &str,
     secret: Option<&str>,
 ) -> Process {
     let listen = address(port);
@@ -299,8 +319,8 @@ fn start_namenode(
     let data = data.to_str().expect("a path of text");
     // The NameNode waits for this many nodes.
     let mut variables = vec![
-        ("ANNULET_NAMENODE__FORMATION_NODES", formation_nodes),
-        ("ANNULET_NAMENODE__FORMATION_MS", "10000"),
+        ("ANNULET_NAMENODE__BOOTSTRAP_NODES", bootstrap_nodes),
+        ("ANNULET_NAMENODE__BOOTSTRAP_MS", "10000"),
     ];
     variables.extend(secret.map(|secret| (SECRET, secret)));
     let arguments = ["namenode", "--listen", &listen, "--data-dir", data];
