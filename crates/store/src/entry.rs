@@ -30,7 +30,7 @@ pub use entry_ref::{EntryRef, Value};
 const PACKED_BYTES_MAX: usize = 4096;
 
 /// From this size on, freeing returns memory to the system, which takes long.
-const SLOW_TO_FREE_BYTES: usize = 64 * 1024;
+pub(crate) const SLOW_TO_FREE_BYTES: usize = 64 * 1024;
 
 const _: () =
     assert!(DATABASES == 16, "the number of the database takes four bits of the meta byte");
@@ -43,7 +43,8 @@ const MEMBERS: u8 = 0x40;
 const DEADLINE_BYTES: usize = size_of::<u64>();
 const LONG_KEY_BYTES: usize = size_of::<u32>();
 
-/// One entry. `Eq` and `Hash` compare database and key only.
+/// One entry. `Eq` and `Hash` compare database and key only. A clone shares a large value.
+#[derive(Clone)]
 pub(crate) struct Entry(EntryBlock);
 
 impl Entry {
@@ -308,6 +309,27 @@ impl Entry {
             return;
         }
         *self = Entry::joined(self.header(), [self.string(), suffix]);
+    }
+
+    /// Shortens a string that has its own allocation, and frees the memory beyond `capacity` bytes.
+    pub(crate) fn truncate(&mut self, length: usize, capacity: usize) {
+        if let BlockView::Large(LargeEntry { value: LargeValue::String(value), .. }) =
+            self.0.view_mut()
+            && value.len() > length
+        {
+            let value = Arc::make_mut(value);
+            value.truncate(length);
+            value.shrink_to(capacity);
+        }
+    }
+
+    /// Returns whether a reply or a clone shares the whole value, so that dropping the entry does not free it.
+    pub(crate) fn is_shared(&self) -> bool {
+        let BlockView::Large(large) = self.0.view() else { return false };
+        match &large.value {
+            LargeValue::String(value) => Arc::strong_count(value) > 1,
+            LargeValue::Collection(members) => members.is_shared(),
+        }
     }
 
     /// Reserves memory for a string of `length` bytes, if it has its own allocation and is not shared.

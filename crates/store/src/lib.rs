@@ -26,7 +26,7 @@ pub use keyspace::{
 };
 pub use log::{CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow};
 pub use slot::{
-    ChangeKind, CollectionEditor, Entries, ExportProgress, KeyChange, ScanStep, SlotGuard,
-    Snapshot, WatchToken, WrongType,
+    ChangeKind, CollectionEditor, Entries, ExportProgress, KeyChange, OwnedEntries, ScanStep,
+    SlotGuard, WatchToken, WrongType,
 };
 pub use table::Detached;

@@ -2,26 +2,28 @@
 //!
 //! A [`SlotGuard`] lends [`Entries`], which has all reads and writes. A write takes these steps:
 //! 1. It removes the key if that has expired ([`expiry`]).
-//! 2. It takes a sequence number and tells the slot's observers: WATCH and keyspace notifications ([`watch`]) and a running
-//!    [`export`]. Without observers this is one test.
+//! 2. It takes a sequence number and tells the slot's observers: WATCH and keyspace notifications ([`watch`]), a running
+//!    [`export`] and the [`undo`] log. Without observers this is one test.
 //! 3. It changes the table and the counters ([`metadata`]).
 //!
 //! When the guard is dropped, it adds the change of memory to the node's total ([`shared`]), unlocks, and then frees large
 //! values. A migration target writes through [`import`], which skips steps 1 and 2.
 //!
-//! Threads: one thread at a time has the entries of a slot. The time of its next expiry scan and the address of its table
-//! are hints that any thread reads.
+//! Threads: one thread at a time has the entries of a slot, under its lock or through a [`checkout`]. The time of its next
+//! expiry scan and the address of its table are hints that any thread reads.
 //!
 //! Invariants
 //! - The counters equal the sums over the entries.
 //! - An expired entry is never returned.
 //! - The target of an export that is up to date has the same entries.
 
+mod checkout;
 mod defrag;
 mod edit;
 mod entries;
 pub(crate) mod expiry;
 mod export;
+mod flush;
 pub(crate) mod guard;
 mod import;
 mod metadata;
@@ -29,12 +31,13 @@ mod partial_export;
 mod scan;
 pub(crate) mod shared;
 mod snapshot;
+mod undo;
 mod watch;
 
+pub use checkout::OwnedEntries;
 pub use edit::{CollectionEditor, WrongType};
 pub use entries::Entries;
 pub use export::ExportProgress;
 pub use guard::SlotGuard;
 pub use scan::ScanStep;
-pub use snapshot::Snapshot;
 pub use watch::{ChangeKind, KeyChange, WatchToken};

@@ -10,6 +10,7 @@
 mod any_collection;
 mod byte_strings;
 mod capacity;
+mod copy_on_write;
 mod hash;
 mod hash_edit;
 mod list;
@@ -32,6 +33,7 @@ mod tree;
 pub(crate) use any_collection::TypeVisitor;
 pub use any_collection::{AnyCollection, CollectionType, Type};
 pub use byte_strings::ByteStrings;
+pub(crate) use copy_on_write::take_copied_bytes;
 pub use hash::{Field, Hash, HashView};
 pub use hash_edit::{HashChange, HashEdit, HashRows};
 pub use list::{List, ListEdit, ListPositions, ListRange, ListView};
@@ -91,6 +93,9 @@ pub trait Collection: CollectionType + Clone + Default + Send + Sync + 'static {
 
     /// Returns the bytes of the collection's allocations. Takes constant time.
     fn heap_bytes(&self) -> u64;
+
+    /// Returns whether an unchanged clone shares all pages.
+    fn is_shared(&self) -> bool;
 
     /// Appends the encoding of an edit to `out`.
     fn encode(edit: Self::Edit<'_>, out: &mut Vec<u8>);

@@ -10,7 +10,7 @@ use annulet_commands::{
 use annulet_net::clock;
 use annulet_resp::{Args, Reply, Version};
 use annulet_ring::Slot;
-use annulet_store::{Db, KeyChange, SlotGuard, Snapshot, UnixMillis};
+use annulet_store::{Db, KeyChange, OwnedEntries, SlotGuard, UnixMillis};
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
@@ -188,7 +188,7 @@ impl<'n> LockedSlots<'n> {
         command: KeysCommand,
         (db, now): (Db, UnixMillis),
         args: Args<'_>,
-    ) -> Option<Vec<Snapshot<'n>>> {
+    ) -> Option<Vec<OwnedEntries<'n>>> {
         let is_alone = self.guards.len() == 1;
         let is_large = self.guards.iter_mut().any(|guard| {
             let (slot, mut entries) = (guard.slot(), guard.entries());
@@ -206,7 +206,7 @@ impl<'n> LockedSlots<'n> {
         command: KeysCommand,
         (db, now): (Db, UnixMillis),
         args: Args<'_>,
-    ) -> Vec<Snapshot<'n>> {
+    ) -> Vec<OwnedEntries<'n>> {
         let is_alone = self.guards.len() == 1;
         let copy = |guard: &mut SlotGuard<'n, SlotRole>| {
             let slot = guard.slot();
@@ -221,7 +221,7 @@ impl<'n> LockedSlots<'n> {
         command: KeysCommand,
         (copied, (db, now)): ((Db, UnixMillis), (Db, UnixMillis)),
         args: Args<'_>,
-        copies: &mut [Snapshot<'_>],
+        copies: &mut [OwnedEntries<'_>],
     ) -> bool {
         let is_only_key = TABLE[command.number].keys.is_single();
         self.guards.iter_mut().zip(copies).all(|(guard, copy)| {
@@ -242,11 +242,11 @@ impl<'n> LockedSlots<'n> {
         command: KeysCommand,
         (db, now): (Db, UnixMillis),
         args: Args<'_>,
-        copies: &mut [Snapshot<'_>],
+        copies: &mut [OwnedEntries<'_>],
     ) {
         let Some(index) = command.stored_key(args) else { return };
         let Some(key) = keys_in(command, db, args, (Slot::FIRST, true)).nth(index) else { return };
-        let copies = copies.iter_mut().map(Snapshot::entries);
+        let copies = copies.iter_mut().map(OwnedEntries::entries);
         let result = Context::new(now, db, copies).cloned(key);
         let store = |context: &mut Context<'_>, _: Args<'_>, _: &mut Reply<'_>| {
             match result {
@@ -366,7 +366,7 @@ fn queue_events(
 #[cold]
 pub(crate) fn read_copies(
     node: &Node,
-    copies: &mut [Snapshot<'_>],
+    copies: &mut [OwnedEntries<'_>],
     command: KeysCommand,
     (db, now): (Db, UnixMillis),
     args: Args<'_>,
@@ -374,7 +374,7 @@ pub(crate) fn read_copies(
 ) -> CallStats {
     let stats = &node.stats;
     let began = stats.calls.begin(command.number, true);
-    let context = Context::new(now, db, copies.iter_mut().map(Snapshot::entries));
+    let context = Context::new(now, db, copies.iter_mut().map(OwnedEntries::entries));
     let mut events = None;
     let published = (&mut Vec::new(), &mut events);
     let mut lookups = run_in(node, context, command, args, reply, published, command.run);

@@ -19,7 +19,6 @@ pub(crate) struct AccessStats(u32);
 
 impl AccessStats {
     /// The access bytes of an entry that was never used.
-    #[cfg(test)]
     pub(crate) const NEVER: AccessStats = AccessStats(0);
 
     /// Returns the access bytes of an entry that is new at `now`.

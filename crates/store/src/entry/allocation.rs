@@ -47,6 +47,7 @@ struct LargeBlock {
 }
 
 /// An entry whose value is too large to be packed.
+#[derive(Clone)]
 pub(crate) struct LargeEntry {
     pub(crate) expires_at: Option<UnixMillis>,
     pub(crate) key: Box<[u8]>,
@@ -54,6 +55,7 @@ pub(crate) struct LargeEntry {
 }
 
 /// The value of a large entry.
+#[derive(Clone)]
 pub(crate) enum LargeValue {
     /// Shared with replies that are still being sent. Copied before a change while it is shared.
     String(Arc<Vec<u8>>),
@@ -202,6 +204,15 @@ impl EntryBlock {
         // SAFETY: both constructors leave an initialised `BlockHeader` there, and this value owns it.
         let length = unsafe { (*self.head()).length };
         (length != LARGE).then_some(usize::from(length))
+    }
+}
+
+impl Clone for EntryBlock {
+    fn clone(&self) -> EntryBlock {
+        match self.view() {
+            BlockView::Packed(bytes) => EntryBlock::packed(self.tag(), [bytes, &[], &[], &[]]),
+            BlockView::Large(large) => EntryBlock::large(self.tag(), large.clone()),
+        }
     }
 }
 

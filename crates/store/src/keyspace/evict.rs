@@ -117,7 +117,7 @@ impl Evictor {
     }
 
     /// Runs one round: looks at up to 4,096 entries and evicts the least valuable until enough memory is free. Skips
-    /// slots for which `lock` returns `None`.
+    /// slots that are checked out or for which `lock` returns `None`.
     ///
     /// Locks one slot at a time, for some hundred entries each.
     pub fn round<'k, S>(
@@ -148,7 +148,7 @@ impl Evictor {
             if let Some(ahead) = Slot::new((number + SLOTS_AHEAD) as u16) {
                 keyspace.prefetch_slot(ahead);
             }
-            let Some(mut guard) = lock(slot) else {
+            let Some(mut guard) = lock(slot).filter(|guard| !guard.is_checked_out()) else {
                 round.evicted.has_skipped = true;
                 self.next_slot(goal);
                 continue;

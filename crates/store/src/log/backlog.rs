@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::log::Effect;
@@ -62,6 +63,11 @@ impl BacklogBudget {
         Ok(())
     }
 
+    /// Counts the bytes of a restored backlog, whatever the limit is.
+    pub(crate) fn add(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     fn release(&self, bytes: usize) {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -70,9 +76,10 @@ impl BacklogBudget {
 /// The log of one slot.
 ///
 /// Invariant: `bytes` is the total length of the blocks and is included in [`BacklogBudget`]. No block is empty.
-#[derive(Default)]
+/// A clone shares the blocks and is not included.
+#[derive(Clone, Default)]
 pub(crate) struct Backlog {
-    blocks: VecDeque<Vec<u8>>,
+    blocks: VecDeque<Arc<Vec<u8>>>,
     bytes: usize,
 }
 
@@ -94,11 +101,13 @@ impl Backlog {
         budget.take(bytes)?;
         self.bytes += bytes;
         match self.blocks.back_mut() {
-            Some(block) if block.len() + bytes <= BLOCK_BYTES_MAX => effect.encode(block),
+            Some(block) if block.len() + bytes <= BLOCK_BYTES_MAX => {
+                effect.encode(Arc::make_mut(block))
+            }
             Some(_) | None => {
                 let mut block = Vec::new();
                 effect.encode(&mut block);
-                self.blocks.push_back(block);
+                self.blocks.push_back(Arc::new(block));
             }
         }
         Ok(())
@@ -109,7 +118,7 @@ impl Backlog {
         let block = self.blocks.pop_front_if(|block| block.len() <= bytes_max)?;
         self.bytes -= block.len();
         budget.release(block.len());
-        Some(block)
+        Some(Arc::unwrap_or_clone(block))
     }
 
     /// Drops all blocks.

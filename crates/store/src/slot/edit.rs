@@ -7,6 +7,7 @@ use crate::entry::{Entry, EntryHeader};
 use crate::log::Effect;
 use crate::slot::entries::KeyLocation;
 use crate::slot::metadata::SlotMetadata;
+use crate::slot::undo::WriteKind;
 use crate::slot::{ChangeKind, Entries};
 use crate::value::{AnyCollection, Collection, Hash, HashEdit, Type};
 
@@ -70,6 +71,7 @@ impl<'b> Entries<'b> {
         key: &'e [u8],
         location: KeyLocation,
     ) -> Result<CollectionEditor<'e, 'b, T>, WrongType> {
+        self.save_key(db, key, WriteKind::Modify);
         let value = match location.bucket.and_then(|index| self.tables.get_mut(index)) {
             None => T::default(),
             Some(entry) => take_value(entry, self.metadata).ok_or(WrongType)?,
@@ -168,16 +170,19 @@ impl Entries<'_> {
             return;
         }
         let mut bytes = Vec::new();
-        T::encode(edit, &mut bytes);
+        if self.is_exporting() {
+            T::encode(edit, &mut bytes);
+        }
         self.record(Effect::Edit { db, key, of: T::TYPE, edit: &bytes });
     }
 
     /// Removes up to [`FIELDS_PER_CALL`] expired fields from the hash in this bucket, and the entry when no field is
     /// left. Returns the next deadline of a field, which may have passed.
     pub(crate) fn expire_fields(&mut self, now: UnixMillis, index: usize) -> Option<UnixMillis> {
-        let entry = self.tables.get_mut(index)?;
+        let entry = self.tables.get(index)?;
         let (db, key) = (entry.db(), entry.key().to_vec());
-        let mut hash: Hash = take_value(entry, self.metadata)?;
+        self.save_key(db, &key, WriteKind::Modify);
+        let mut hash: Hash = take_value(self.tables.get_mut(index)?, self.metadata)?;
         let due = hash.view().due(now, FIELDS_PER_CALL);
         let due: Vec<Vec<u8>> = due.into_iter().map(|field| field.name.to_vec()).collect();
         for field in &due {
@@ -247,6 +252,9 @@ impl Entries<'_> {
         if is_changed && T::TYPE == Type::Hash {
             let deadline = entry.next_field_deadline();
             self.note_deadline(deadline);
+        }
+        if self.metadata.has_undo() {
+            self.count_copied_pages(index);
         }
     }
 }

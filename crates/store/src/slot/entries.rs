@@ -13,11 +13,11 @@ use crate::log::Effect;
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::metadata::{ExportStage, SlotMetadata};
 use crate::slot::shared::SharedState;
+use crate::slot::undo::WriteKind;
 use crate::table::Detached;
 use crate::table::detached::Garbage;
 use crate::table::prefetch::TableAddress;
-use crate::table::scan_position::SCAN_POSITIONS;
-use crate::table::tables::{Tables, index_of, parts_of};
+use crate::table::tables::{Tables, parts_of};
 
 /// The entries of one locked slot.
 ///
@@ -221,45 +221,6 @@ impl Entries<'_> {
             }
         }
     }
-
-    /// Removes all entries of one database, or of all. Takes constant time unless other databases have keys in the
-    /// slot: see [`flush_some`](Self::flush_some).
-    pub fn flush(&mut self, db: Option<Db>) -> Detached {
-        self.note_flush(db);
-        self.record(Effect::Flush { db });
-        self.take_all(db)
-    }
-
-    /// Removes the entries of `db` from one of the slot's tables, which has up to 8,192 buckets. `position` is 0 in the
-    /// first call, then the result of the previous call; `None` means that the database is empty. Entries written
-    /// before the position meanwhile stay.
-    ///
-    /// A slot that has keys of no other database is emptied at once, in constant time.
-    pub fn flush_some(&mut self, db: Db, position: u64) -> (Detached, Option<u64>) {
-        if self.len(db) == 0 {
-            return (Detached::default(), None);
-        }
-        if self.len(db) == self.total_len() {
-            return (self.flush(Some(db)), None);
-        }
-        let (number, table) = self.tables.at(position);
-        let end = table.end();
-        let mut entries = Vec::new();
-        self.take_from_table(number, Some(db), |slot, entry| {
-            slot.record(Effect::Delete { db, key: entry.key() });
-            entries.push(entry);
-        });
-        (Detached::of(entries), Some(end).filter(|end| *end < SCAN_POSITIONS && self.len(db) > 0))
-    }
-
-    /// Removes everything because the slot has migrated to another node. Ends an export and resets the sequence number.
-    pub fn detach(&mut self) -> Detached {
-        self.stop_export();
-        self.metadata.sequence = 0;
-        self.metadata.set_watched(None);
-        self.metadata.set_changed(None);
-        self.take_all(None)
-    }
 }
 
 /// Unlogged operations, used by reads, writes and the target of an export.
@@ -406,49 +367,21 @@ impl Entries<'_> {
         }
     }
 
+    /// Frees removed entries when the slot has been unlocked.
+    pub(crate) fn discard_all(&mut self, entries: Detached) {
+        self.garbage.get_or_insert_default().detached.push(entries);
+    }
+
     pub(crate) fn take(&mut self, index: usize) -> Option<Entry> {
         let entry = self.tables.take(index)?;
         self.metadata.subtract(&entry);
+        if self.metadata.has_undo() {
+            self.save(entry.db(), entry.key(), Some(&entry), WriteKind::Remove);
+        }
         if self.tables.len() == 0 {
             self.next_expiry.store(NO_EXPIRY, Ordering::Relaxed);
         }
         Some(entry)
-    }
-
-    /// Removes all entries of one database, or of all. Takes constant time if no other database has keys in the slot.
-    pub(crate) fn take_all(&mut self, db: Option<Db>) -> Detached {
-        if db.is_none_or(|db| self.len(db) == self.total_len()) {
-            self.metadata.clear();
-            self.next_expiry.store(NO_EXPIRY, Ordering::Relaxed);
-            let all = self.tables.take_all(&mut self.metadata.generation);
-            self.table_address.set(&self.tables);
-            return all;
-        }
-        let mut entries = Vec::new();
-        for number in (0..self.tables.count()).rev() {
-            self.take_from_table(number, db, |_, entry| entries.push(entry));
-        }
-        Detached::of(entries)
-    }
-
-    /// Removes the entries of `db`, or of all databases, from one table. The tables before it keep their numbers.
-    fn take_from_table(
-        &mut self,
-        number: usize,
-        db: Option<Db>,
-        mut with: impl FnMut(&mut Self, Entry),
-    ) {
-        let buckets = self.tables.table(number).map_or(0, |table| table.rows.buckets());
-        for bucket in 0..buckets {
-            let index = index_of(number, bucket);
-            let is_selected = |entry: &Entry| db.is_none_or(|db| entry.db() == db);
-            if self.tables.get(index).is_some_and(is_selected)
-                && let Some(entry) = self.take(index)
-            {
-                with(self, entry);
-            }
-        }
-        self.shrink_if_sparse(index_of(number, 0));
     }
 
     /// Shrinks the table of bucket `index` if it is almost empty after deletions. All bucket indices are invalid

@@ -15,6 +15,7 @@ use crate::log::Effect;
 use crate::log::backlog::{Backlog, BacklogBudget, LogOverflow};
 use crate::slot::metadata::ExportStage;
 use crate::slot::partial_export::{PartialCollection, PartialValue, PartialValues};
+use crate::slot::undo::WriteKind;
 use crate::slot::{ChangeKind, Entries};
 use crate::table::scan_position::SCAN_POSITIONS;
 use crate::value::AnyCollection;
@@ -39,7 +40,7 @@ pub enum ExportProgress {
 }
 
 /// The state of the export of one slot.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ExportState {
     /// Scan position of the next entry to send.
     cursor: u64,
@@ -108,7 +109,19 @@ impl Entries<'_> {
         if let Some(mut export) = self.metadata.take_export() {
             export.clear(&self.shared.backlogs);
         }
+        if let Some(undo) = self.metadata.undo_mut() {
+            undo.export = None;
+        }
         self.metadata.set_stage(ExportStage::None);
+    }
+
+    /// Resets the export to a clone of its state. No chunk may have been written since the clone was made.
+    pub(super) fn reset_export(&mut self, earlier: Box<ExportState>) {
+        if let Some(mut export) = self.metadata.take_export() {
+            export.clear(&self.shared.backlogs);
+        }
+        self.metadata.set_export(earlier);
+        self.shared.backlogs.add(self.log_bytes());
     }
 
     /// Returns whether an export is under way or complete.
@@ -152,6 +165,7 @@ impl Entries<'_> {
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> Result<ExportProgress, LogOverflow> {
+        debug_assert!(!self.metadata.has_undo(), "uncommitted writes must not be sent");
         let mut export = self.metadata.take_export().ok_or(LogOverflow)?;
         let progress = match export.has_overflowed {
             true => Err(LogOverflow),
@@ -271,8 +285,24 @@ impl Entries<'_> {
     #[inline]
     pub(crate) fn record(&mut self, effect: Effect<'_>) {
         self.metadata.sequence += 1;
-        if self.metadata.is_unobserved() {
-            return;
+        if !self.metadata.is_unobserved() {
+            self.tell_observers(effect);
+        }
+    }
+
+    #[inline(never)]
+    fn tell_observers(&mut self, effect: Effect<'_>) {
+        match effect {
+            Effect::Put { db, key, .. } => self.save_key(db, key, WriteKind::Replace),
+            Effect::WriteAt { db, key, offset, part } => {
+                self.save_key(db, key, WriteKind::Overwrite(offset..offset + part.len()));
+            }
+            Effect::Append { db, key, .. }
+            | Effect::Expire { db, key, .. }
+            | Effect::Persist { db, key } => self.save_key(db, key, WriteKind::Modify),
+            // These are saved where the value, the entry or the tables are taken out.
+            Effect::Edit { .. } | Effect::Delete { .. } | Effect::Flush { .. } => {}
+            Effect::Reserve { .. } | Effect::Access { .. } => {}
         }
         let is_removal = matches!(effect, Effect::Delete { .. });
         let kind = if is_removal { ChangeKind::Removed } else { ChangeKind::Changed };
@@ -368,6 +398,7 @@ impl Entries<'_> {
         expires_at: Option<UnixMillis>,
     ) {
         self.metadata.sequence += 1;
+        self.save_key(db, key, WriteKind::Replace);
         self.note_change(Some((db, key)), ChangeKind::Changed);
         let Some(mut export) = self.metadata.take_export() else { return };
         if !export.has_overflowed && self.is_sent(&export, Some((db, key))) {

@@ -85,7 +85,7 @@ pub struct SlotGuard<'a, S> {
     hash: &'a KeyHasher,
     next_expiry: &'a AtomicU64,
     shared: &'a SharedState,
-    /// Bytes of the entries when the slot was locked, and the generation of its tables.
+    /// Bytes of the entries that the keyspace's total includes, and the generation of the tables that it includes.
     before: (u64, u32),
     /// Declared after `rows`, so it is dropped after the slot is unlocked.
     garbage: Option<Box<Garbage>>,
@@ -132,7 +132,7 @@ impl<'a, S> SlotGuard<'a, S> {
 
     /// Returns the caller's data for this slot, mutably.
     pub fn companion_mut(&mut self) -> &mut S {
-        self.both().1
+        self.parts().1
     }
 
     /// Takes out large entries that were removed. Without this call they are freed when this slot is unlocked. A caller
@@ -152,13 +152,21 @@ impl<'a, S> SlotGuard<'a, S> {
         (self.hash, self.shared)
     }
 
-    /// Returns the entries of the slot.
-    pub fn entries(&mut self) -> Entries<'_> {
-        self.both().0
+    /// Returns whether the entries are [checked out](Self::check_out). Reads only the slot's first cache line.
+    #[inline]
+    pub fn is_checked_out(&self) -> bool {
+        // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
+        unsafe { &*self.slot_data.parts.get() }.metadata.is_checked_out()
     }
 
-    /// Returns the entries and the caller's data for this slot.
-    pub fn both(&mut self) -> (Entries<'_>, &mut S) {
+    /// Returns the entries of the slot, which must not be checked out.
+    pub fn entries(&mut self) -> Entries<'_> {
+        debug_assert!(!self.is_checked_out(), "the entries of {:?} are checked out", self.slot);
+        self.parts().0
+    }
+
+    /// Returns the entries and the caller's data for this slot, also while it is checked out.
+    pub(super) fn parts(&mut self) -> (Entries<'_>, &mut S) {
         // SAFETY: the slot's lock is held by `rows`, so this guard alone reaches the cell; `&mut self` lets no other
         // reference live as long as these.
         let LockedData { companion, metadata, directory, .. } =
@@ -175,14 +183,14 @@ impl<'a, S> SlotGuard<'a, S> {
         };
         (entries, companion)
     }
-}
 
-impl<S> Drop for SlotGuard<'_, S> {
     /// Adds the change of the slot's memory to the keyspace's total.
-    fn drop(&mut self) {
+    #[inline]
+    pub(super) fn publish_memory(&mut self) {
         // SAFETY: the slot's lock is held by `rows`, and the exclusive borrow of the guard ends all others.
         let parts = unsafe { &mut *self.slot_data.parts.get() };
         let (entry_bytes, generation) = self.before;
+        self.before = (parts.metadata.entry_bytes, parts.metadata.generation);
         let mut change = parts.metadata.entry_bytes as i64 - entry_bytes as i64;
         if parts.metadata.generation != generation {
             let tables = Tables { own: &mut self.rows, directory: &mut parts.directory };
@@ -197,5 +205,11 @@ impl<S> Drop for SlotGuard<'_, S> {
                 self.shared.unsharded_used.add(unsharded);
             }
         }
+    }
+}
+
+impl<S> Drop for SlotGuard<'_, S> {
+    fn drop(&mut self) {
+        self.publish_memory();
     }
 }

@@ -95,7 +95,7 @@ impl Entries<'_> {
             }
             Effect::Flush { db } => {
                 let all = self.take_all(db);
-                self.garbage.get_or_insert_default().detached.push(all);
+                self.discard_all(all);
             }
         }
         Some(())

@@ -5,6 +5,7 @@ use crate::base::db::ALL_DATABASES;
 use crate::entry::Entry;
 use crate::slot::expiry::ExpiryScan;
 use crate::slot::export::ExportState;
+use crate::slot::undo::UndoLog;
 use crate::slot::watch::{KeyChange, WatchedKeys};
 
 /// The counters of one slot, and its export if one is under way.
@@ -16,8 +17,10 @@ pub(crate) struct SlotMetadata {
     /// Changes whenever entries may have changed their buckets, which invalidates remembered bucket indices.
     pub(crate) generation: u32,
     stage: ExportStage,
-    /// Whether transactions watch keys of this slot.
+    /// Whether there are watchers, collected changes or an undo log.
     is_watched: bool,
+    has_undo: bool,
+    is_checked_out: bool,
     /// The sequence number of the latest write. Continues when the slot migrates to another node.
     pub(crate) sequence: u64,
     /// Bytes of the allocations of all entries.
@@ -55,9 +58,20 @@ struct ColdMetadata {
     changed: Option<Vec<KeyChange>>,
     /// The watchers of keys.
     watched: Option<WatchedKeys>,
+    undo: Option<Box<UndoLog>>,
+    checkout: Option<Checkout>,
     /// The counts of the other databases.
     others: [KeyCounts; ALL_DATABASES as usize - 1],
     unsharded: UnshardedBytes,
+}
+
+/// What a slot remembers while its entries are checked out.
+#[derive(Clone, Copy)]
+pub(crate) struct Checkout {
+    /// Unique in the keyspace.
+    pub(crate) id: u64,
+    /// Whether the export ends at the check-in.
+    pub(crate) stops_export: bool,
 }
 
 /// The memory of the unsharded database that lies in a slot.
@@ -173,7 +187,7 @@ impl SlotMetadata {
         }
     }
 
-    /// Returns whether changes need not be recorded: the slot is neither exported nor watched.
+    /// Returns whether changes need not be recorded: the slot has no export, watcher, collected changes or undo log.
     #[inline]
     pub(crate) fn is_unobserved(&self) -> bool {
         self.stage == ExportStage::None && !self.is_watched
@@ -203,9 +217,73 @@ impl SlotMetadata {
         self.note_watchers();
     }
 
+    /// Returns whether an undo log is open. Reads only the first cache line.
+    #[inline]
+    pub(crate) fn has_undo(&self) -> bool {
+        self.has_undo
+    }
+
+    pub(crate) fn undo(&self) -> Option<&UndoLog> {
+        self.cold.as_ref()?.undo.as_deref()
+    }
+
+    pub(crate) fn undo_mut(&mut self) -> Option<&mut UndoLog> {
+        self.cold.as_mut()?.undo.as_deref_mut()
+    }
+
+    pub(crate) fn set_undo(&mut self, undo: Box<UndoLog>) {
+        self.cold.get_or_insert_default().undo = Some(undo);
+        (self.has_undo, self.is_watched) = (true, true);
+    }
+
+    pub(crate) fn take_undo(&mut self) -> Option<Box<UndoLog>> {
+        let undo = self.cold.as_mut()?.undo.take()?;
+        self.has_undo = false;
+        self.note_watchers();
+        Some(undo)
+    }
+
+    /// Sets the counts of keys and bytes to those of `other`.
+    pub(crate) fn copy_counts(&mut self, other: &SlotMetadata) {
+        (self.entry_bytes, self.first) = (other.entry_bytes, other.first);
+        let (cold, other) = (self.cold.get_or_insert_default(), other.cold.as_deref());
+        cold.others = other.map(|other| other.others).unwrap_or_default();
+        cold.unsharded.entries = other.map_or(0, |other| other.unsharded.entries);
+    }
+
+    /// Returns the metadata that stays in the keyspace during a checkout. It accounts for the same memory.
+    pub(crate) fn placeholder(&self, checkout: Checkout) -> SlotMetadata {
+        let unsharded = self.cold.as_ref().map(|cold| cold.unsharded).unwrap_or_default();
+        let cold = ColdMetadata { unsharded, checkout: Some(checkout), ..ColdMetadata::default() };
+        SlotMetadata {
+            generation: self.generation,
+            is_checked_out: true,
+            entry_bytes: self.entry_bytes,
+            expired_total: self.expired_total,
+            cold: Some(Box::new(cold)),
+            ..SlotMetadata::default()
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_checked_out(&self) -> bool {
+        self.is_checked_out
+    }
+
+    pub(crate) fn checkout_mut(&mut self) -> Option<&mut Checkout> {
+        self.cold.as_mut()?.checkout.as_mut()
+    }
+
+    pub(crate) fn revoke_checkout(&mut self) {
+        self.is_checked_out = false;
+        if let Some(cold) = &mut self.cold {
+            cold.checkout = None;
+        }
+    }
+
     fn note_watchers(&mut self) {
         let has_watchers = |cold: &ColdMetadata| cold.watched.is_some() || cold.changed.is_some();
-        self.is_watched = self.cold.as_deref().is_some_and(has_watchers);
+        self.is_watched = self.has_undo || self.cold.as_deref().is_some_and(has_watchers);
         self.drop_cold_if_unused();
     }
 
@@ -237,7 +315,10 @@ impl SlotMetadata {
             if cold.unsharded != UnshardedBytes::default() {
                 return false;
             }
-            let is_idle = cold.scan.is_none() && cold.export.is_none();
+            let is_idle = cold.scan.is_none()
+                && cold.export.is_none()
+                && cold.undo.is_none()
+                && cold.checkout.is_none();
             is_idle && cold.watched.is_none() && cold.changed.is_none() && cold.others == none
         };
         if self.stage == ExportStage::None && self.cold.as_deref().is_some_and(is_unused) {

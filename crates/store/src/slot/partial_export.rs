@@ -20,6 +20,7 @@ use crate::value::AnyCollection;
 const ROOM_BYTES_MIN: usize = 4 * 1024;
 
 /// The progress of sending one large value.
+#[derive(Clone)]
 pub(crate) enum PartialValue {
     /// The first `sent` bytes of a string were sent.
     String { sent: usize },
@@ -28,6 +29,7 @@ pub(crate) enum PartialValue {
 }
 
 /// The progress of sending a collection.
+#[derive(Clone)]
 pub(crate) struct PartialCollection {
     clone: AnyCollection,
     expires_at: Option<UnixMillis>,
@@ -102,7 +104,7 @@ impl PartialCollection {
 }
 
 /// The partly sent values of a slot, by database and key.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct PartialValues(BTreeMap<Box<[u8]>, PartialValue>);
 
 impl PartialValues {

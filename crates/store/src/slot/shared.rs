@@ -22,6 +22,8 @@ pub(crate) struct SharedState {
     pub(crate) unsharded_used: MemoryCounter,
     /// Whether expired keys are removed without delay, however much scanning that takes.
     pub(crate) expires_promptly: AtomicBool,
+    /// Number of checkouts so far, which gives each its id.
+    pub(crate) checkouts: AtomicU64,
     /// Number of random numbers drawn so far.
     pub(crate) draws: AtomicU64,
 }

@@ -1,55 +1,13 @@
 //! Copies of a few entries of one slot, which can be read while the slot is unlocked.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
-use annulet_ring::Slot;
-
-use crate::base::key_hash::KeyHasher;
 use crate::base::{Db, UnixMillis};
 use crate::entry::{EntryRef, Value};
-use crate::slot::expiry::NO_EXPIRY;
-use crate::slot::metadata::SlotMetadata;
-use crate::slot::shared::SharedState;
-use crate::slot::{Entries, SlotGuard};
-use crate::table::bucket::EntryTable;
-use crate::table::detached::Garbage;
-use crate::table::directory::TableDirectory;
-use crate::table::prefetch::TableAddress;
-use crate::table::tables::Tables;
+use crate::slot::{OwnedEntries, SlotGuard};
 use crate::value::AnyCollection;
 
-/// Copies of entries, as they were when [`SlotGuard::snapshot`] took them. Large values are shared with the slot, whose next
-/// write copies the part that it changes.
-///
-/// Commands read it through the same [`Entries`] as a slot. What they change is lost.
-pub struct Snapshot<'k> {
-    slot: Slot,
-    hash: &'k KeyHasher,
-    shared: &'k SharedState,
-    rows: EntryTable,
-    directory: Option<Box<TableDirectory>>,
-    metadata: SlotMetadata,
-    table_address: TableAddress,
-    next_expiry: AtomicU64,
-    garbage: Option<Box<Garbage>>,
-}
-
-impl Snapshot<'_> {
-    /// Returns the copies, to be read like the entries of a slot.
-    pub fn entries(&mut self) -> Entries<'_> {
-        Entries {
-            slot: self.slot,
-            hash: self.hash,
-            tables: Tables { own: &mut self.rows, directory: &mut self.directory },
-            metadata: &mut self.metadata,
-            table_address: &self.table_address,
-            next_expiry: &self.next_expiry,
-            shared: self.shared,
-            garbage: &mut self.garbage,
-        }
-    }
-
+impl OwnedEntries<'_> {
     fn put(&mut self, now: UnixMillis, db: Db, key: &[u8], entry: EntryRef<'_>) {
         let (expires_at, mut copies) = (entry.expires_at(), self.entries());
         match (entry.shared_value(), entry.value()) {
@@ -66,24 +24,14 @@ impl Snapshot<'_> {
 
 impl<'k, S> SlotGuard<'k, S> {
     /// Returns copies of the entries of these keys, which counts as a use of each. Keys that do not exist are left out.
+    /// Large values are shared with the slot, whose next write copies the part that it changes. Writes to the copies are lost.
     pub fn snapshot<'n>(
         &mut self,
         now: UnixMillis,
         db: Db,
         keys: impl IntoIterator<Item = &'n [u8]>,
-    ) -> Snapshot<'k> {
-        let (hash, shared) = self.shared();
-        let mut snapshot = Snapshot {
-            slot: self.slot(),
-            hash,
-            shared,
-            rows: EntryTable::new(),
-            directory: None,
-            metadata: SlotMetadata::default(),
-            table_address: TableAddress::default(),
-            next_expiry: AtomicU64::new(NO_EXPIRY),
-            garbage: None,
-        };
+    ) -> OwnedEntries<'k> {
+        let mut snapshot = OwnedEntries::empty(self);
         let mut entries = self.entries();
         for key in keys {
             if let Some(entry) = entries.get(now, db, key) {
@@ -102,7 +50,7 @@ impl<S> SlotGuard<'_, S> {
         now: UnixMillis,
         db: Db,
         mut keys: impl Iterator<Item = &'n [u8]>,
-        (copies, copied): (&mut Snapshot<'_>, UnixMillis),
+        (copies, copied): (&mut OwnedEntries<'_>, UnixMillis),
     ) -> bool {
         let (mut entries, mut copies) = (self.entries(), copies.entries());
         keys.all(|key| match (entries.peek(now, db, key), copies.peek(copied, db, key)) {
@@ -131,6 +79,8 @@ fn is_same(value: Value<'_>, copy: Value<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use annulet_ring::Slot;
+
     use super::*;
     use crate::keyspace::Keyspace;
     use crate::value::{Set, SetEdit};

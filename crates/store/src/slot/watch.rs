@@ -134,6 +134,7 @@ impl Entries<'_> {
         self.metadata.set_watched(None);
         for (db, keys) in watched {
             for (key, mut watchers) in keys {
+                self.save_watchers(db, &key, &watchers);
                 watchers.retain(|watcher| keep(self, db, &key, *watcher));
                 self.add_watchers(db, &key, watchers);
             }
@@ -143,6 +144,11 @@ impl Entries<'_> {
     pub(crate) fn add_watchers(&mut self, db: Db, key: &[u8], watchers: Vec<WatchToken>) {
         if watchers.is_empty() {
             return;
+        }
+        if self.metadata.has_undo() {
+            let old = self.metadata.watched_mut().and_then(|watched| watched.get(&db)?.get(key));
+            let old = old.cloned().unwrap_or_default();
+            self.save_watchers(db, key, &old);
         }
         if self.metadata.watched_mut().is_none() {
             self.metadata.set_watched(Some(WatchedKeys::new()));
@@ -162,7 +168,15 @@ impl Entries<'_> {
         if watched.is_empty() {
             self.metadata.set_watched(None);
         }
+        self.save_watchers(db, key, &watchers);
         watchers
+    }
+
+    /// Saves the watchers of a key before their first change, if an undo log is open.
+    fn save_watchers(&mut self, db: Db, key: &[u8], watchers: &[WatchToken]) {
+        if let Some(undo) = self.metadata.undo_mut() {
+            undo.watchers.entry((db, key.into())).or_insert_with(|| watchers.to_vec());
+        }
     }
 
     /// Appends the slot's watchers for its next owner: `[database u8][key length u32][key][watcher]` for each.

@@ -8,13 +8,15 @@ use crate::table::bucket::{self, EntryTable};
 use crate::table::directory::TableDirectory;
 use crate::table::prefetch;
 
-/// Entries removed by a flush, an eviction or a move. Freeing many of them takes long: drop this while no slot is
+/// Entries removed by a flush, an eviction or a migration. Freeing many of them takes long: drop this while no slot is
 /// locked.
 #[must_use = "drop it when the slot is no longer locked"]
 #[derive(Default)]
 pub struct Detached {
     pub(crate) rows: EntryTable,
     pub(crate) directory: Option<Box<TableDirectory>>,
+    /// Memory of the entries in `rows` and `directory`.
+    pub(crate) bytes_in_tables: u64,
     pub(crate) entries: Vec<Entry>,
 }
 
@@ -42,7 +44,7 @@ impl Garbage {
 
 impl Detached {
     pub(crate) fn of(entries: Vec<Entry>) -> Detached {
-        Detached { rows: EntryTable::new(), directory: None, entries }
+        Detached { rows: EntryTable::new(), directory: None, bytes_in_tables: 0, entries }
     }
 
     /// Returns the number of entries.
@@ -51,9 +53,9 @@ impl Detached {
         self.rows.len() + in_directory + self.entries.len()
     }
 
-    /// Returns the memory of entries that were removed one by one, in bytes.
+    /// Returns the memory of the entries in bytes.
     pub fn bytes(&self) -> u64 {
-        self.entries.iter().map(Entry::allocated_bytes).sum()
+        self.bytes_in_tables + self.entries.iter().map(Entry::allocated_bytes).sum::<u64>()
     }
 
     /// Returns the databases and keys of evicted entries.

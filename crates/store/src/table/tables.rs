@@ -249,12 +249,13 @@ impl Tables<'_> {
         shrunk
     }
 
-    /// Removes all entries.
-    pub(crate) fn take_all(&mut self, generation: &mut u32) -> Detached {
+    /// Removes all entries, which take `bytes_in_tables` bytes.
+    pub(crate) fn take_all(&mut self, bytes_in_tables: u64, generation: &mut u32) -> Detached {
         *generation = generation.wrapping_add(1);
         Detached {
             rows: std::mem::take(self.own),
             directory: self.directory.take(),
+            bytes_in_tables,
             entries: Vec::new(),
         }
     }

@@ -77,6 +77,13 @@ macro_rules! types {
                 }
             }
 
+            /// Returns whether an unchanged clone shares all pages.
+            pub(crate) fn is_shared(&self) -> bool {
+                match self {
+                    $(AnyCollection::$type(collection) => collection.is_shared(),)+
+                }
+            }
+
             /// Appends an encoded edit with the members from `position` on: see [`Collection::export_from`].
             pub(crate) fn export_from(
                 &self,

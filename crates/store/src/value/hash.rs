@@ -184,6 +184,10 @@ impl Collection for Hash {
         self.0.heap_bytes()
     }
 
+    fn is_shared(&self) -> bool {
+        matches!(&self.0, Members::Paged(table) if table.is_shared())
+    }
+
     fn encode(edit: HashEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

@@ -92,6 +92,10 @@ impl Collection for List {
         self.pages.heap_bytes() as u64
     }
 
+    fn is_shared(&self) -> bool {
+        self.pages.is_shared()
+    }
+
     fn encode(edit: ListEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

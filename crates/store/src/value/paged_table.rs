@@ -149,6 +149,11 @@ impl<const VALUES: bool> PagedTable<VALUES> {
         self.row_bytes
     }
 
+    /// Returns whether an unchanged clone shares all pages.
+    pub(super) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.groups) > 1
+    }
+
     pub(super) fn heap_bytes(&self) -> usize {
         arc_bytes(size_of::<Vec<PageGroup>>())
             + class_bytes(self.groups.capacity() * size_of::<PageGroup>())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::capacity::arc_bytes;
+use super::copy_on_write::count_if_shared;
 use super::rows::{ExternalBytes, Rows, Splice};
 use crate::base::heap::class_bytes;
 
@@ -53,6 +54,7 @@ impl Page {
                 *self = Page::Mixed(Arc::new(mixed));
             }
             Page::Mixed(mixed) => {
+                count_if_shared(mixed, |mixed| mixed.rows.len());
                 let mixed = Arc::make_mut(mixed);
                 mixed.splice(splice);
                 if mixed.own.is_empty() {
@@ -116,7 +118,9 @@ impl MixedPage {
         self.rows.reserve_exact(splice.bytes.len().saturating_sub(splice.at.len()));
         self.rows.splice(splice.at, splice.bytes);
         self.own.reserve_exact(splice.own.len().saturating_sub(splice.own_at.len()));
-        self.own.splice(splice.own_at, splice.own);
+        for replaced in self.own.splice(splice.own_at, splice.own) {
+            count_if_shared(&replaced, <[u8]>::len);
+        }
     }
 }
 
@@ -126,6 +130,7 @@ fn splice_inline(rows: &mut Arc<[u8]>, splice: &Splice) {
     {
         return rows[splice.at.clone()].copy_from_slice(&splice.bytes);
     }
+    count_if_shared(rows, <[u8]>::len);
     let mut fresh = SmallVec::<[u8; 2048]>::new();
     fresh.extend_from_slice(&rows[..splice.at.start]);
     fresh.extend_from_slice(&splice.bytes);

@@ -125,6 +125,10 @@ impl Collection for Set {
         self.0.heap_bytes()
     }
 
+    fn is_shared(&self) -> bool {
+        matches!(&self.0, Members::Paged(table) if table.is_shared())
+    }
+
     fn encode(edit: SetEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

@@ -90,6 +90,10 @@ impl Collection for SortedSet {
         (self.pages.heap_bytes() + self.index.as_ref().map_or(0, ScoreIndex::heap_bytes)) as u64
     }
 
+    fn is_shared(&self) -> bool {
+        self.pages.is_shared()
+    }
+
     fn encode(edit: SortedSetEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

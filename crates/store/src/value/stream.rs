@@ -161,6 +161,10 @@ impl Collection for Stream {
         }
     }
 
+    fn is_shared(&self) -> bool {
+        matches!(&self.0, StreamEncoding::Large(body) if body.entries.is_shared())
+    }
+
     fn encode(edit: StreamEdit<'_>, out: &mut Vec<u8>) {
         edit.encode(out);
     }

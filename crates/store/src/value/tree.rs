@@ -23,6 +23,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::capacity::arc_bytes;
+use super::copy_on_write::count_if_shared;
 use inner_node::{InnerNode, PageSearch, PositionSearch, SeparatorSearch};
 
 /// A leaf of a [`Tree`] with some members.
@@ -110,6 +111,14 @@ impl<P: Page> Tree<P> {
     /// member. `is_reached` must be true for all separators before some point and false after it.
     pub(crate) fn page_by(&self, is_reached: impl Fn(&P::Separator) -> bool) -> (&P, usize) {
         self.root.find(&SeparatorSearch(is_reached))
+    }
+
+    /// Returns whether an unchanged clone shares all pages.
+    pub(crate) fn is_shared(&self) -> bool {
+        match &self.root {
+            Node::Page(page) => Arc::strong_count(page) > 1,
+            Node::Inner(inner) => Arc::strong_count(inner) > 1,
+        }
     }
 
     /// Returns the page if it is the only one.
@@ -203,6 +212,12 @@ impl<P: Page> Default for Node<P> {
     }
 }
 
+/// Returns a page to be changed. A page that a clone shares is copied first.
+fn page_mut<P: Page>(page: &mut Arc<P>) -> &mut P {
+    count_if_shared(page, P::heap_bytes);
+    Arc::make_mut(page)
+}
+
 impl<P: Page> Node<P> {
     fn len(&self) -> usize {
         match self {
@@ -239,7 +254,7 @@ impl<P: Page> Node<P> {
         change: impl FnOnce(&mut P, usize) -> (R, Option<P>),
     ) -> (R, Option<Sibling<P>>) {
         let page = match self {
-            Node::Page(page) => Arc::make_mut(page),
+            Node::Page(page) => page_mut(page),
             Node::Inner(inner) => return Arc::make_mut(inner).edit(search, start, change),
         };
         let (result, next) = change(page, start);
@@ -257,7 +272,7 @@ impl<P: Page> Node<P> {
     /// Removes some of the members, but not all.
     fn remove(&mut self, range: Range<usize>) {
         match self {
-            Node::Page(page) => Arc::make_mut(page).remove(range),
+            Node::Page(page) => page_mut(page).remove(range),
             Node::Inner(inner) => Arc::make_mut(inner).remove(range),
         }
     }
@@ -265,7 +280,7 @@ impl<P: Page> Node<P> {
     /// Appends the members of the right neighbour, whose separator is `separator`.
     fn append(&mut self, separator: P::Separator, next: &Node<P>) {
         match (self, next) {
-            (Node::Page(page), Node::Page(next)) => Arc::make_mut(page).append(next),
+            (Node::Page(page), Node::Page(next)) => page_mut(page).append(next),
             (Node::Inner(inner), Node::Inner(next)) => Arc::make_mut(inner).append(separator, next),
             // Unreachable, since all pages have the same depth.
             _ => {}

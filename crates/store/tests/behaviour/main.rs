@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic, in its helpers too")]
 
+mod checkout;
 mod chunk_limits;
 mod effects;
 mod entries;
@@ -16,6 +17,7 @@ mod migration_streams;
 mod sets;
 mod slots;
 mod threads;
+mod undo;
 
 use std::collections::BTreeMap;
 

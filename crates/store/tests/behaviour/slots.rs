@@ -57,9 +57,9 @@ fn the_companion_of_a_slot_is_reached_through_its_guard() {
     let mut guard = keyspace.lock(slot());
     assert_eq!(guard.slot(), slot());
     guard.companion_mut().push(7);
-    let (mut entries, companion) = guard.both();
-    entries.put(DAWN, db(0), &key(1), b"v", None);
-    companion.push(entries.slot().get());
+    guard.entries().put(DAWN, db(0), &key(1), b"v", None);
+    let number = guard.entries().slot().get();
+    guard.companion_mut().push(number);
     assert_eq!(*guard.companion(), [slot().get(), 7, slot().get()]);
     drop(guard);
     let next = Slot::new(slot().get() + 1).unwrap();

@@ -13,10 +13,21 @@ struct CrateLayers {
     layers: &'static [&'static [&'static str]],
 }
 
-const LAYERS: &[CrateLayers] = &[CrateLayers {
-    name: "commands",
-    layers: &[&["dispatch"], &["families"], &["api"], &["util"]],
-}];
+const LAYERS: &[CrateLayers] = &[
+    CrateLayers {
+        name: "store",
+        layers: &[
+            &["keyspace"],
+            &["slot"],
+            &["log"],
+            &["table"],
+            &["entry"],
+            &["value"],
+            &["base"],
+        ],
+    },
+    CrateLayers { name: "commands", layers: &[&["dispatch"], &["families"], &["api"], &["util"]] },
+];
 
 /// Checks every crate that has layers.
 pub(crate) fn check(files: &[File], findings: &mut Vec<Finding>) {

@@ -19,6 +19,11 @@ impl Entries {
         self.0.only_page()
     }
 
+    /// Returns whether an unchanged clone shares all pages.
+    pub(super) fn is_shared(&self) -> bool {
+        self.0.is_shared()
+    }
+
     pub(super) fn view(&self) -> EntriesView<'_> {
         EntriesView::Pages(&self.0)
     }

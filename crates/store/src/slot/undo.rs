@@ -1,0 +1,292 @@
+//! The undo log of a script or transaction.
+//!
+//! Before the first write to a key, the log saves its entry: a copy of a small one, or a clone that shares a large value. A large
+//! string that is changed in place is not cloned, since the change would then copy all of it; a [`StringPatch`] keeps what is
+//! overwritten. A flush of the whole slot moves the tables into the log, and nothing needs to be saved after it.
+//!
+//! An export sends nothing while the log is open, so a rollback resets it too, and the target never sees the undone writes.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry as TableEntry;
+
+use crate::base::access_stats::AccessStats;
+use crate::base::{Db, UnixMillis};
+use crate::entry::{Entry, EntryHeader, SLOW_TO_FREE_BYTES, Value};
+use crate::slot::export::ExportState;
+use crate::slot::metadata::SlotMetadata;
+use crate::slot::{Entries, WatchToken};
+use crate::table::Detached;
+use crate::value::take_copied_bytes;
+
+/// The unit in which overwritten parts of a large string are saved.
+const BLOCK_BYTES: usize = 256;
+/// Memory of one saved block with its share of the map.
+const SAVED_BLOCK_BYTES: u64 = BLOCK_BYTES as u64 + 48;
+
+/// What is needed to reset a slot to the moment of [`Entries::begin_undo`].
+#[derive(Default)]
+pub(crate) struct UndoLog {
+    keys: HashTable<SavedKey>,
+    /// The sum of the `bytes` of the keys, and the memory of the flushed tables.
+    bytes: u64,
+    flushed: Option<Box<FlushedTables>>,
+    /// The original watchers of each key whose watchers have changed.
+    pub(super) watchers: BTreeMap<(Db, Box<[u8]>), Vec<WatchToken>>,
+    pub(super) export: Option<Box<ExportState>>,
+    sequence: u64,
+    expired_total: u64,
+}
+
+/// The content of a slot just before its first complete flush.
+struct FlushedTables {
+    tables: Detached,
+    counts: SlotMetadata,
+}
+
+/// The state of a key before its first write.
+struct SavedKey {
+    /// Has an empty value unless `value` is [`SavedValue::Cloned`].
+    entry: Entry,
+    value: SavedValue,
+    /// Applied after the value has been restored.
+    patch: Option<Box<StringPatch>>,
+    /// Memory that only the log keeps allocated.
+    bytes: u64,
+}
+
+/// Where the value of a [`SavedKey`] is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SavedValue {
+    /// The key did not exist.
+    Missing,
+    /// In the saved entry.
+    Cloned,
+    /// Still in the slot: a large string.
+    InSlot,
+}
+
+/// What has been overwritten in the entry of a large string.
+struct StringPatch {
+    length: usize,
+    capacity: usize,
+    expires_at: Option<UnixMillis>,
+    access: AccessStats,
+    /// The original content of blocks, by their offsets.
+    blocks: BTreeMap<usize, Box<[u8]>>,
+}
+
+/// What a write is about to do to a key.
+#[derive(PartialEq, Eq)]
+pub(super) enum WriteKind {
+    /// Changes members or the deadline, or appends to a string.
+    Modify,
+    /// Overwrites these bytes of a string.
+    Overwrite(Range<usize>),
+    Replace,
+    Remove,
+}
+
+impl SavedKey {
+    fn new(db: Db, key: &[u8], current: Option<&Entry>) -> SavedKey {
+        let key_only = || {
+            let access = AccessStats::NEVER;
+            Entry::new(EntryHeader { db, key, expires_at: None, access }, &[])
+        };
+        let (entry, value, patch) = match current.map(|entry| (entry, entry.shared_value())) {
+            None => (key_only(), SavedValue::Missing, None),
+            Some((entry, None)) => (entry.clone(), SavedValue::Cloned, None),
+            Some((entry, Some(string))) => {
+                let patch = StringPatch {
+                    length: string.len(),
+                    capacity: string.capacity(),
+                    expires_at: entry.expires_at(),
+                    access: entry.access(),
+                    blocks: BTreeMap::new(),
+                };
+                (key_only(), SavedValue::InSlot, Some(Box::new(patch)))
+            }
+        };
+        let shared_bytes = match entry.value() {
+            Value::Large(members) => members.heap_bytes(),
+            Value::String(_) | Value::Packed(..) => 0,
+        };
+        SavedKey { bytes: entry.allocated_bytes() - shared_bytes, entry, value, patch }
+    }
+
+    /// Saves the blocks of `string` that overlap `range` and are not saved yet.
+    fn save_blocks(&mut self, string: &[u8], range: Range<usize>) {
+        let (Some(patch), SavedValue::InSlot) = (&mut self.patch, self.value) else { return };
+        let first = range.start / BLOCK_BYTES * BLOCK_BYTES;
+        for offset in (first..range.end.min(patch.length)).step_by(BLOCK_BYTES) {
+            patch.blocks.entry(offset).or_insert_with(|| {
+                self.bytes += SAVED_BLOCK_BYTES;
+                string[offset..patch.length.min(offset + BLOCK_BYTES)].into()
+            });
+        }
+    }
+}
+
+impl Entries<'_> {
+    /// Opens the undo log: the writes from now on can be undone. [`commit`](Self::commit) or [`rollback`](Self::rollback) must
+    /// follow before anything else uses the entries. Logs do not nest.
+    pub fn begin_undo(&mut self) {
+        debug_assert!(!self.metadata.has_undo(), "an undo log is open already");
+        self.metadata.set_undo(Box::new(UndoLog {
+            export: self.metadata.export().cloned().map(Box::new),
+            sequence: self.metadata.sequence,
+            expired_total: self.metadata.expired_total,
+            ..UndoLog::default()
+        }));
+    }
+
+    /// Returns the memory in bytes that the undo log takes beyond [`used_bytes`](Self::used_bytes), including the removed values
+    /// that it keeps. The pages that it no longer shares with a large collection are estimated. Takes constant time.
+    pub fn undo_bytes(&self) -> u64 {
+        let table_bytes = |undo: &UndoLog| undo.keys.capacity() * size_of::<SavedKey>();
+        self.metadata.undo().map_or(0, |undo| undo.bytes + table_bytes(undo) as u64)
+    }
+
+    /// Closes the undo log, if one is open, and keeps the writes. A large log becomes garbage.
+    pub fn commit(&mut self) {
+        let Some(undo) = self.metadata.take_undo() else { return };
+        if undo.bytes >= SLOW_TO_FREE_BYTES as u64 {
+            self.discard_all(Detached::of(undo.keys.into_iter().map(|key| key.entry).collect()));
+            if let Some(flushed) = undo.flushed {
+                self.discard_all(flushed.tables);
+            }
+        }
+    }
+
+    /// Closes the undo log, if one is open, and resets entries, watchers, counters and the export to the moment of
+    /// [`begin_undo`](Self::begin_undo). Drops all collected changes. Keys that have expired meanwhile expire again later. Reads of
+    /// a key before its first write still count as accesses.
+    pub fn rollback(&mut self, now: UnixMillis) {
+        let Some(undo) = self.metadata.take_undo() else { return };
+        if let Some(mut flushed) = undo.flushed {
+            let written = self.take_all(None);
+            self.discard_all(written);
+            *self.tables.own = std::mem::take(&mut flushed.tables.rows);
+            *self.tables.directory = flushed.tables.directory.take();
+            self.table_address.set(&self.tables);
+            self.metadata.copy_counts(&flushed.counts);
+            // One scan finds the deadlines again.
+            self.note_deadline(Some(now));
+        }
+        undo.keys.into_iter().for_each(|saved| self.restore(saved));
+        for ((db, key), watchers) in undo.watchers {
+            self.take_watchers(db, &key);
+            self.add_watchers(db, &key, watchers);
+        }
+        if let Some(export) = undo.export {
+            self.reset_export(export);
+        }
+        self.take_changes();
+        self.metadata.sequence = undo.sequence;
+        self.metadata.expired_total = undo.expired_total;
+    }
+
+    fn restore(&mut self, saved: SavedKey) {
+        let location = self.locate(saved.entry.db(), saved.entry.key());
+        let current = location.bucket.and_then(|index| self.take(index));
+        let (original, written) = match saved.value {
+            SavedValue::Missing => (None, current),
+            SavedValue::Cloned => (Some(saved.entry), current),
+            SavedValue::InSlot => (current, None),
+        };
+        self.discard(written);
+        if let Some(mut entry) = original {
+            if let Some(patch) = saved.patch {
+                entry.truncate(patch.length, patch.capacity);
+                patch.blocks.iter().for_each(|(offset, block)| entry.write_at(*offset, block));
+                entry.set_expiry(patch.expires_at);
+                entry.set_access(patch.access);
+            }
+            self.set(location, entry);
+        } else if let Some(index) = location.bucket {
+            self.shrink_if_sparse(index);
+        }
+    }
+
+    /// Saves what a write to `key` is about to destroy, if an undo log is open.
+    #[inline]
+    pub(super) fn save_key(&mut self, db: Db, key: &[u8], write: WriteKind) {
+        if self.metadata.has_undo() {
+            self.save(db, key, None, write);
+        }
+    }
+
+    /// Saves the entry of `key`, which is in the table unless it has just been `removed`.
+    #[cold]
+    pub(super) fn save(&mut self, db: Db, key: &[u8], removed: Option<&Entry>, write: WriteKind) {
+        let Some(undo) = self.metadata.undo_mut().filter(|undo| undo.flushed.is_none()) else {
+            return;
+        };
+        let hash = self.hash.of(self.slot, db, key);
+        let current = removed.or_else(|| self.tables.get(self.tables.find(hash, db, key)?));
+        // Asked before the log shares the value itself. A renamed value is counted under its new key.
+        let lives_on = current.is_some_and(Entry::is_shared);
+        let rehash =
+            |saved: &SavedKey| self.hash.of(self.slot, saved.entry.db(), saved.entry.key());
+        let saved = match undo.keys.entry(hash, |saved| saved.entry.is(db, key), rehash) {
+            TableEntry::Vacant(vacant) => vacant.insert(SavedKey::new(db, key, current)).into_mut(),
+            TableEntry::Occupied(saved) => {
+                undo.bytes -= saved.get().bytes;
+                if write == WriteKind::Remove && saved.get().value == SavedValue::Missing {
+                    saved.remove();
+                    return;
+                }
+                saved.into_mut()
+            }
+        };
+        match (write, current) {
+            // Starts the count that `count_copied_pages` reads.
+            (WriteKind::Modify, _) | (_, None) => _ = take_copied_bytes(),
+            (WriteKind::Overwrite(range), Some(entry)) => saved.save_blocks(entry.string(), range),
+            (WriteKind::Replace | WriteKind::Remove, Some(entry)) => {
+                if saved.value == SavedValue::InSlot {
+                    (saved.entry, saved.value) = (entry.clone(), SavedValue::Cloned);
+                }
+                if !lives_on {
+                    let blocks = saved.patch.as_ref().map_or(0, |patch| patch.blocks.len() as u64);
+                    saved.bytes = saved.entry.allocated_bytes() + blocks * SAVED_BLOCK_BYTES;
+                }
+            }
+        }
+        undo.bytes += saved.bytes;
+    }
+
+    /// Counts the pages that the latest edits of the collection in this bucket have left to its saved clone alone.
+    #[cold]
+    pub(super) fn count_copied_pages(&mut self, index: usize) {
+        let (Some(undo), Some(entry)) = (self.metadata.undo_mut(), self.tables.get(index)) else {
+            return;
+        };
+        let hash = self.hash.of(self.slot, entry.db(), entry.key());
+        let Some(saved) = undo.keys.find_mut(hash, |saved| saved.entry == *entry) else { return };
+        let all = saved.entry.allocated_bytes();
+        let removed = all.saturating_sub(entry.allocated_bytes());
+        let bytes = (saved.bytes + take_copied_bytes()).max(removed).min(all).max(saved.bytes);
+        undo.bytes += bytes - saved.bytes;
+        saved.bytes = bytes;
+    }
+
+    /// Moves all entries into the undo log, unless none is open or it has the tables of an earlier flush.
+    pub(super) fn flush_into_undo_log(&mut self) {
+        if self.metadata.undo().is_none_or(|undo| undo.flushed.is_some()) {
+            return;
+        }
+        let (bytes, mut counts) = (self.used_bytes(), SlotMetadata::default());
+        counts.copy_counts(self.metadata);
+        let tables = self.tables.take_all(
+            std::mem::take(&mut self.metadata.entry_bytes),
+            &mut self.metadata.generation,
+        );
+        if let Some(undo) = self.metadata.undo_mut() {
+            undo.bytes += bytes;
+            undo.flushed = Some(Box::new(FlushedTables { tables, counts }));
+        }
+    }
+}
