@@ -8,8 +8,8 @@ use crate::Sha1;
 const SCRIPT_BYTES_MIN: usize = 2048;
 
 /// Gives each compiled script a small index, from 1.
-pub(crate) struct Cache {
-    scripts: HashMap<Sha1, Compiled>,
+pub(crate) struct CompiledScriptCache {
+    scripts: HashMap<Sha1, CacheEntry>,
     /// Indices of evicted scripts, to be used again.
     free: Vec<usize>,
     bytes: usize,
@@ -18,13 +18,13 @@ pub(crate) struct Cache {
     clock: u64,
 }
 
-struct Compiled {
+struct CacheEntry {
     index: usize,
     bytes: usize,
     used_at: u64,
 }
 
-impl Cache {
+impl CompiledScriptCache {
     /// Creates a cache for scripts that take `bytes_max` together.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self { scripts: HashMap::new(), free: Vec::new(), bytes: 0, bytes_max, clock: 0 }
@@ -46,7 +46,7 @@ impl Cache {
         self.bytes += bytes;
         // A script that can never fit is evicted first, so that the others stay.
         let used_at = if bytes > self.bytes_max { 0 } else { self.clock };
-        self.scripts.insert(sha1, Compiled { index, bytes, used_at });
+        self.scripts.insert(sha1, CacheEntry { index, bytes, used_at });
         index
     }
 
@@ -56,7 +56,7 @@ impl Cache {
             return None;
         }
         let (&oldest, _) = self.scripts.iter().min_by_key(|(_, compiled)| compiled.used_at)?;
-        let Compiled { index, bytes, .. } = self.scripts.remove(&oldest)?;
+        let CacheEntry { index, bytes, .. } = self.scripts.remove(&oldest)?;
         self.bytes -= bytes;
         self.free.push(index);
         Some(index)
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn the_least_recently_used_script_makes_room_unless_the_new_one_cannot_fit() {
         let [a, b, c] = [b"a", b"b", b"c"].map(|text| Sha1::of(text));
-        let mut cache = Cache::new(10_000);
+        let mut cache = CompiledScriptCache::new(10_000);
         assert_eq!([cache.insert(a, 5000), cache.insert(b, 5000)], [1, 2]);
         assert_eq!([cache.get(a), cache.evict()], [Some(1), None]);
         assert_eq!(cache.insert(c, 5000), 3);

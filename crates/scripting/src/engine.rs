@@ -8,13 +8,13 @@ use bytes::BytesMut;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
 
 use crate::arguments::until_nul;
-use crate::cache::Cache;
+use crate::cache::CompiledScriptCache;
 use crate::error_reply::write_error;
 use crate::host::{HOST, Host, with_host};
 use crate::library::JsonSettings;
 use crate::memory::MemoryBudget;
-use crate::random::Random;
-use crate::to_reply::{Tags, Writer};
+use crate::random::Rand48;
+use crate::to_reply::{ReplyFieldNames, ReplyWriter};
 use crate::{Script, Sha1, raise, sandbox, script};
 
 /// Lua instructions between two checks whether the script must stop. One of them may call a function that takes a millisecond,
@@ -41,12 +41,12 @@ impl Default for EngineOptions {
 /// Runs scripts, one at a time. Stays on the thread that made it.
 pub struct Engine {
     lua: Lua,
-    state: Rc<State>,
+    state: Rc<EngineState>,
     /// Compiled scripts, by the indices of the cache. A handle for each would take a place on Lua's stack.
     scripts: Table,
     run: Function,
-    cache: Cache,
-    tags: Tags,
+    cache: CompiledScriptCache,
+    field_names: ReplyFieldNames,
     options: EngineOptions,
     /// Memory after the last full collection, in bytes.
     collected_bytes: usize,
@@ -54,29 +54,29 @@ pub struct Engine {
 
 /// The state that the functions of an engine share while a script runs.
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct EngineState {
     /// The command of `redis.call`; kept for its memory.
     pub(crate) request: RefCell<OwnedArgs>,
     /// The reply to the command of `redis.call`; kept for its memory.
     pub(crate) reply: RefCell<BytesMut>,
     /// The protocol version that the script has chosen with `redis.setresp`.
     pub(crate) version: Cell<Version>,
-    pub(crate) random: Random,
+    pub(crate) random: Rand48,
     /// The settings of `cjson`.
     pub(crate) json: Rc<Cell<JsonSettings>>,
     pub(crate) memory: MemoryBudget,
     /// The error that ended the script.
-    failure: RefCell<Option<Failure>>,
+    failure: RefCell<Option<ScriptError>>,
     /// Whether the host has stopped the script.
     pub(crate) is_stopped: Cell<bool>,
 }
 
 /// An error that a script did not catch.
-struct Failure {
+struct ScriptError {
     /// The error reply, its code first.
     line: Vec<u8>,
     /// Where the error was raised: `@user_script:1`.
-    place: Option<String>,
+    location: Option<String>,
 }
 
 impl Engine {
@@ -91,13 +91,14 @@ impl Engine {
     fn build(options: EngineOptions) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let state = Rc::new(State::default());
+        let state = Rc::new(EngineState::default());
         let (scripts, run) = sandbox::build(&lua, &state)?;
-        let tags = Tags::new(&lua)?;
+        let field_names = ReplyFieldNames::new(&lua)?;
         lua.gc_collect()?;
         let collected_bytes = lua.used_memory();
-        let cache = Cache::new(options.cache_bytes_max);
-        let engine = Self { lua, state, scripts, run, cache, tags, options, collected_bytes };
+        let cache = CompiledScriptCache::new(options.cache_bytes_max);
+        let engine =
+            Self { lua, state, scripts, run, cache, field_names, options, collected_bytes };
         engine.watch()?;
         Ok(engine)
     }
@@ -198,8 +199,8 @@ impl Engine {
 
     fn write(&self, value: &Value, reply: &mut Reply<'_>) {
         let start = reply.position();
-        let mut writer = Writer {
-            tags: &self.tags,
+        let mut writer = ReplyWriter {
+            field_names: &self.field_names,
             script_version: self.state.version.get(),
             position_max: start + self.options.reply_bytes_max,
             depth: 0,
@@ -219,11 +220,11 @@ impl Engine {
                 Ok(_) => "unknown error".to_owned(),
                 Err(error) => raise::message(&error),
             };
-            Failure { line: format!("ERR {text}").into_bytes(), place: None }
+            ScriptError { line: format!("ERR {text}").into_bytes(), location: None }
         });
         let mut line = failure.line;
         line.truncate(until_nul(&line).len());
-        if let Some(place) = failure.place {
+        if let Some(location) = failure.location {
             line.extend_from_slice(format!(" script: {sha1}, on {place}.").as_bytes());
         }
         write_error(reply, &line);
@@ -278,9 +279,9 @@ const KEPT_BYTES_MAX: usize = 256 << 10;
 /// Most garbage that stays after a script, in bytes.
 const GARBAGE_BYTES_MAX: usize = 2 << 20;
 
-impl State {
+impl EngineState {
     /// Notes an error that no script caught. Lua calls it where the error was raised.
-    pub(crate) fn describe(&self, lua: &Lua, problem: &Value) -> mlua::Result<()> {
+    pub(crate) fn record_error(&self, lua: &Lua, problem: &Value) -> mlua::Result<()> {
         if self.is_stopped.get() {
             return Ok(());
         }
@@ -302,7 +303,7 @@ impl State {
                 None => format!("ERR {}", other.to_string()?).into_bytes(),
             },
         };
-        self.failure.replace(Some(Failure { line, place: place(lua, 1) }));
+        self.failure.replace(Some(ScriptError { line, location: location(lua, 1) }));
         Ok(())
     }
 
@@ -313,7 +314,7 @@ impl State {
     pub(crate) fn ask_host(&self, lua: &Lua) -> mlua::Result<()> {
         let Some(reason) = with_host(|host| host.must_stop()) else { return Ok(()) };
         let line = format!("ERR {reason}").into_bytes();
-        self.failure.replace(Some(Failure { line, place: place(lua, 0) }));
+        self.failure.replace(Some(ScriptError { line, location: location(lua, 0) }));
         self.is_stopped.set(true);
         let stopped = || mlua::Error::runtime("stopped");
         let triggers = HookTriggers::new().every_nth_instruction(1);
@@ -323,14 +324,14 @@ impl State {
 }
 
 /// Returns the innermost line of a script on the stack, from `level` on: `@user_script:1`.
-fn place(lua: &Lua, level: usize) -> Option<String> {
+fn location(lua: &Lua, level: usize) -> Option<String> {
     // `error` and a function of ours may lie between, and a level for each tail call.
     (level..level + 6).find_map(|level| {
-        let place = lua.inspect_stack(level, |frame| {
+        let location = lua.inspect_stack(level, |frame| {
             let (source, line) = (frame.source(), frame.current_line());
             let source = source.source.filter(|source| *source != sandbox::SOURCE_NAME)?;
             Some(format!("{source}:{}", line?))
         });
-        place.flatten()
+        location.flatten()
     })
 }

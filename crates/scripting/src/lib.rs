@@ -10,7 +10,6 @@
 //! - nothing that waits for Lua's collector (a closure, an error) owns a handle of a Lua value: mlua has 8,000 handles in all
 
 mod arguments;
-mod built;
 mod cache;
 mod engine;
 mod error_reply;
@@ -23,6 +22,7 @@ mod readonly;
 mod redis;
 mod sandbox;
 mod script;
+mod string_builder;
 mod to_lua;
 mod to_reply;
 

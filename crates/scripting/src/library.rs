@@ -1,6 +1,6 @@
 //! The libraries that Redis adds to Lua.
 
-mod bits;
+mod bitop;
 mod json;
 mod msgpack;
 mod patterns;
@@ -11,16 +11,16 @@ use std::rc::Rc;
 use mlua::{IntoLuaMulti, Lua, Table};
 
 use crate::arguments::Arguments;
-use crate::built::Built;
-use crate::engine::State;
+use crate::engine::EngineState;
+use crate::string_builder::StringBuilder;
 
 pub(crate) use json::Settings as JsonSettings;
 pub(crate) use patterns::library as patterns;
 
 /// Makes the table of all libraries by name, without `redis`.
-pub(crate) fn all(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
+pub(crate) fn all(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
     let libraries = lua.create_table()?;
-    libraries.raw_set("bit", bits::library(lua)?)?;
+    libraries.raw_set("bit", bitop::library(lua)?)?;
     libraries.raw_set("cjson", json::library(lua, state, &state.json)?)?;
     libraries.raw_set("cmsgpack", msgpack::library(lua, state)?)?;
     libraries.raw_set("struct", structs::library(lua, state)?)?;
@@ -28,20 +28,21 @@ pub(crate) fn all(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
 }
 
 /// Makes a string of the arguments of a function.
-type Build = fn(&Arguments<'_>, &mut Built<'_>) -> mlua::Result<()>;
+type PackFunction = fn(&Arguments<'_>, &mut StringBuilder<'_>) -> mlua::Result<()>;
 
 /// Adds a function that makes a string of its arguments.
-fn add_builder(
+fn add_pack(
     lua: &Lua,
     library: &Table,
     name: &str,
-    (state, run): (&Rc<State>, Build),
+    state: &Rc<EngineState>,
+    run: PackFunction,
 ) -> mlua::Result<()> {
     let state = Rc::clone(state);
     let function = lua.create_function(move |lua, args| {
-        let mut built = Built::new(lua, &state);
-        run(&Arguments::new(lua, args), &mut built)?;
-        built.finish()
+        let mut builder = StringBuilder::new(lua, &state);
+        run(&Arguments::new(lua, args), &mut builder)?;
+        builder.finish()
     })?;
     library.raw_set(name, function)
 }

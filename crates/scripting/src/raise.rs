@@ -4,15 +4,15 @@ use std::fmt;
 
 use mlua::{Error, Lua, Value};
 
-use crate::engine::State;
+use crate::engine::EngineState;
 use crate::sandbox;
 
-/// The name in Lua's registry of the value that [`Raised::Value`] stands for.
+/// The name in Lua's registry of the value that [`RaisedError::Value`] stands for.
 const RAISED_VALUE: &str = "raised";
 
 /// An error on its way through Lua.
 #[derive(Clone, Debug)]
-enum Raised {
+enum RaisedError {
     /// A message that the script catches as a string.
     Text(Vec<u8>),
     /// Caught as a table whose `err` is the line of the error reply, its code first.
@@ -22,7 +22,7 @@ enum Raised {
     Value,
 }
 
-impl fmt::Display for Raised {
+impl fmt::Display for RaisedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) | Self::Reply(text) => f.write_str(&String::from_utf8_lossy(text)),
@@ -31,23 +31,23 @@ impl fmt::Display for Raised {
     }
 }
 
-impl std::error::Error for Raised {}
+impl std::error::Error for RaisedError {}
 
 /// Makes the error of a library function: `message` behind the place of the call, as in `user_script:1: message`.
 pub(crate) fn text(lua: &Lua, message: impl AsRef<[u8]>) -> Error {
-    let mut text = place(lua).into_bytes();
+    let mut text = location(lua).into_bytes();
     text.extend_from_slice(message.as_ref());
-    Error::external(Raised::Text(text))
+    Error::external(RaisedError::Text(text))
 }
 
 /// Makes an error whose text names no place.
 pub(crate) fn plain(message: &str) -> Error {
-    Error::external(Raised::Text(message.into()))
+    Error::external(RaisedError::Text(message.into()))
 }
 
 /// Makes the error of a command; `line` is that of the error reply, without `-`.
 pub(crate) fn reply(line: impl Into<Vec<u8>>) -> Error {
-    Error::external(Raised::Reply(line.into()))
+    Error::external(RaisedError::Reply(line.into()))
 }
 
 /// Raises again what a function of the script has raised.
@@ -55,7 +55,7 @@ pub(crate) fn value(lua: &Lua, value: Value) -> Error {
     match value {
         Value::Error(error) => *error,
         value => match lua.set_named_registry_value(RAISED_VALUE, value) {
-            Ok(()) => Error::external(Raised::Value),
+            Ok(()) => Error::external(RaisedError::Value),
             Err(error) => error,
         },
     }
@@ -72,22 +72,22 @@ pub(crate) fn take_value(lua: &Lua) -> mlua::Result<Value> {
 fn held_bytes(error: &Error) -> usize {
     match (error, error.downcast_ref()) {
         (Error::CallbackError { traceback, cause }, _) => traceback.len() + held_bytes(cause),
-        (_, Some(Raised::Text(text) | Raised::Reply(text))) => text.len(),
+        (_, Some(RaisedError::Text(text) | RaisedError::Reply(text))) => text.len(),
         _ => 0,
     }
 }
 
 /// Returns what a script catches for `error`.
-pub(crate) fn caught(lua: &Lua, state: &State, error: &Error) -> mlua::Result<Value> {
+pub(crate) fn caught(lua: &Lua, state: &EngineState, error: &Error) -> mlua::Result<Value> {
     state.memory.count_error(lua, held_bytes(error))?;
-    match error.downcast_ref::<Raised>() {
-        Some(Raised::Text(text)) => lua.create_string(text).map(Value::String),
-        Some(Raised::Reply(line)) => {
+    match error.downcast_ref::<RaisedError>() {
+        Some(RaisedError::Text(text)) => lua.create_string(text).map(Value::String),
+        Some(RaisedError::Reply(line)) => {
             let table = lua.create_table_with_capacity(0, 1)?;
             table.raw_set("err", lua.create_string(line)?)?;
             Ok(Value::Table(table))
         }
-        Some(Raised::Value) => take_value(lua),
+        Some(RaisedError::Value) => take_value(lua),
         None => lua.create_string(message(error)).map(Value::String),
     }
 }
@@ -105,8 +105,8 @@ pub(crate) fn message(error: &Error) -> String {
 }
 
 /// Returns `user_script:1: ` for the caller of the running function, past functions of the sandbox; empty if the caller is not Lua.
-fn place(lua: &Lua) -> String {
-    let place = |frame: &mlua::debug::Debug<'_>| {
+fn location(lua: &Lua) -> String {
+    let location = |frame: &mlua::debug::Debug<'_>| {
         let source = frame.source();
         if source.source.as_deref() == Some(sandbox::SOURCE_NAME) {
             return None;
@@ -114,5 +114,5 @@ fn place(lua: &Lua) -> String {
         let name = source.short_src.unwrap_or_default();
         Some(frame.current_line().map(|line| format!("{name}:{line}: ")).unwrap_or_default())
     };
-    (1..).map_while(|level| lua.inspect_stack(level, place)).flatten().next().unwrap_or_default()
+    (1..).map_while(|level| lua.inspect_stack(level, location)).flatten().next().unwrap_or_default()
 }

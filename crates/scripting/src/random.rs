@@ -6,7 +6,7 @@ use crate::host::with_host;
 
 /// The generator of POSIX `lrand48`, whose numbers have 31 bits. The same seed gives the same numbers on each machine.
 #[derive(Default)]
-pub(crate) struct Random {
+pub(crate) struct Rand48 {
     /// `None` until the running script draws a number or chooses a seed.
     state: Cell<Option<u64>>,
 }
@@ -15,7 +15,7 @@ const MULTIPLIER: u64 = 0x5_DEEC_E66D;
 const INCREMENT: u64 = 0xB;
 const STATE_BITS: u32 = 48;
 
-impl Random {
+impl Rand48 {
     /// Starts the sequence of `seed`, until the next script.
     pub(crate) fn seed(&self, seed: i32) {
         self.state.set(Some(u64::from(seed.cast_unsigned()) << 16 | 0x330E));

@@ -6,9 +6,9 @@ use annulet_resp::{Args, Reply, Version, format_double};
 use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::arguments::{Arguments, until_nul};
-use crate::engine::State;
+use crate::engine::EngineState;
 use crate::host::with_host;
-use crate::to_lua::{self, Answer};
+use crate::to_lua::{self, CommandReply};
 use crate::{LogLevel, Sha1, raise};
 
 /// The Redis version that scripts see and `INFO` reports.
@@ -16,16 +16,16 @@ const REDIS_VERSION: (&str, u32) = ("7.2.4", 0x0007_0204);
 /// `redis.REPL_ALL`: replicas and the append-only file.
 const REPLICATE_ALL: u32 = 3;
 /// Most words of a command. With more, Lua's stack might have no room for the reply after the command has run.
-const WORDS_MAX: usize = 7990;
+const ARGUMENTS_MAX: usize = 7990;
 /// A message of `redis.log` is cut off at this many bytes.
 const LOG_BYTES_MAX: usize = 1024;
 /// Most bytes that Lua needs for one byte of a reply: a status of three bytes becomes a table with a field.
 const REPLY_GROWTH_MAX: usize = 64;
 
 /// Makes the `redis` table.
-pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
-    let add = |name: &str, run: fn(&Lua, &State, MultiValue) -> mlua::Result<Value>| {
+    let add = |name: &str, run: fn(&Lua, &EngineState, MultiValue) -> mlua::Result<Value>| {
         let state = Rc::clone(state);
         redis.raw_set(name, lua.create_function(move |lua, args| run(lua, &state, args))?)
     };
@@ -34,10 +34,11 @@ pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
     add("error_reply", error_reply)?;
     add("status_reply", status_reply)?;
     add("sha1hex", sha1hex)?;
-    let add_procedure = |name: &str, run: fn(&Lua, &State, MultiValue) -> mlua::Result<()>| {
-        let state = Rc::clone(state);
-        redis.raw_set(name, lua.create_function(move |lua, args| run(lua, &state, args))?)
-    };
+    let add_procedure =
+        |name: &str, run: fn(&Lua, &EngineState, MultiValue) -> mlua::Result<()>| {
+            let state = Rc::clone(state);
+            redis.raw_set(name, lua.create_function(move |lua, args| run(lua, &state, args))?)
+        };
     add_procedure("log", log)?;
     add_procedure("setresp", set_version)?;
     add_procedure("set_repl", set_replication)?;
@@ -64,9 +65,9 @@ pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
 }
 
 /// `redis.call` raises the error of a command, `redis.pcall` returns it.
-fn call(lua: &Lua, state: &State, args: MultiValue, raises: bool) -> mlua::Result<Value> {
+fn call(lua: &Lua, state: &EngineState, args: MultiValue, raises: bool) -> mlua::Result<Value> {
     let answer = match read_request(state, args) {
-        Err(problem) => Answer::Error(format!("ERR {problem}").into_bytes()),
+        Err(problem) => CommandReply::Error(format!("ERR {problem}").into_bytes()),
         Ok(()) => {
             let request = state.request.borrow();
             let mut out = state.reply.borrow_mut();
@@ -76,22 +77,22 @@ fn call(lua: &Lua, state: &State, args: MultiValue, raises: bool) -> mlua::Resul
             with_host(|host| host.call(request.as_args(), &mut reply));
             state.memory.make_room(lua, out.len())?;
             let bytes = out.len().saturating_mul(REPLY_GROWTH_MAX);
-            state.memory.allocating(lua, bytes, || to_lua::answer(lua, &out))?
+            state.memory.allocating(lua, bytes, || to_lua::parse_reply(lua, &out))?
         }
     };
     match answer {
-        Answer::Value(value) => Ok(value),
-        Answer::Error(line) if raises => Err(raise::reply(line)),
-        Answer::Error(line) => error_table(lua, &line),
+        CommandReply::Value(value) => Ok(value),
+        CommandReply::Error(line) if raises => Err(raise::reply(line)),
+        CommandReply::Error(line) => error_table(lua, &line),
     }
 }
 
 /// Puts the arguments of a command into the state's request.
-fn read_request(state: &State, args: MultiValue) -> Result<(), &'static str> {
+fn read_request(state: &EngineState, args: MultiValue) -> Result<(), &'static str> {
     if args.is_empty() {
         return Err("Please specify at least one argument for this redis lib call");
     }
-    if args.len() > WORDS_MAX {
+    if args.len() > ARGUMENTS_MAX {
         return Err("The command has too many arguments; pass at most 7900 at a time");
     }
     let mut request = state.request.borrow_mut();
@@ -126,7 +127,7 @@ fn error_table(lua: &Lua, line: &[u8]) -> mlua::Result<Value> {
     Ok(Value::Table(table))
 }
 
-fn error_reply(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
+fn error_reply(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result<Value> {
     let (1, Some(Value::String(text))) = (args.len(), args.front()) else {
         return error_table(lua, b"ERR wrong number or type of arguments");
     };
@@ -143,7 +144,7 @@ fn error_reply(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
     error_table(lua, &[code, message].concat())
 }
 
-fn status_reply(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
+fn status_reply(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result<Value> {
     let (1, Some(text @ Value::String(_))) = (args.len(), args.front()) else {
         return error_table(lua, b"ERR wrong number or type of arguments");
     };
@@ -152,7 +153,7 @@ fn status_reply(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
     Ok(Value::Table(table))
 }
 
-fn sha1hex(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
+fn sha1hex(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result<Value> {
     if args.len() != 1 {
         return Err(raise::reply("ERR wrong number of arguments"));
     }
@@ -164,7 +165,7 @@ fn sha1hex(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<Value> {
     lua.create_string(sha1.to_string()).map(Value::String)
 }
 
-fn log(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<()> {
+fn log(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result<()> {
     if args.len() < 2 {
         return Err(raise::reply("ERR redis.log() requires two arguments or more."));
     }
@@ -189,7 +190,7 @@ fn log(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<()> {
     Ok(())
 }
 
-fn set_version(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<()> {
+fn set_version(lua: &Lua, state: &EngineState, args: MultiValue) -> mlua::Result<()> {
     if args.len() != 1 {
         return Err(raise::reply("ERR redis.setresp() requires one argument."));
     }
@@ -202,7 +203,7 @@ fn set_version(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<()> {
 }
 
 /// `redis.set_repl`: checks its argument and changes nothing: what a script writes always reaches the replicas.
-fn set_replication(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<()> {
+fn set_replication(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result<()> {
     if args.len() != 1 {
         return Err(raise::reply("ERR redis.set_repl() requires one argument."));
     }
@@ -215,7 +216,7 @@ fn set_replication(lua: &Lua, _: &State, args: MultiValue) -> mlua::Result<()> {
     Ok(())
 }
 
-fn may_run(_: &Lua, state: &State, args: MultiValue) -> mlua::Result<Value> {
+fn may_run(_: &Lua, state: &EngineState, args: MultiValue) -> mlua::Result<Value> {
     read_request(state, args).map_err(|problem| raise::reply(format!("ERR {problem}")))?;
     let request = state.request.borrow();
     let args: Args<'_> = request.as_args();

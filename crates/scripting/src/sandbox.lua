@@ -5,7 +5,7 @@ local type, error, select, tostring, concat = type, error, select, tostring, tab
 local getmetatable, setmetatable, tonumber, gsub = getmetatable, setmetatable, tonumber, string.gsub
 local unprotected_pcall, unprotected_xpcall = pcall, xpcall
 local resume, collect, unpack_all = coroutine.resume, collectgarbage, unpack
-local caught, compile, describe, is_stopped = native.caught, native.compile, native.describe, native.is_stopped
+local caught, compile, record_error, is_stopped = native.caught, native.compile, native.record_error, native.is_stopped
 local views, wrap_to_int = native.views, native.to_int
 
 local function refuse_write()
@@ -242,7 +242,7 @@ local scripts = {}
 
 local function run(index, keys, args)
     globals.KEYS, globals.ARGV = keys, args
-    local ok, value = unprotected_xpcall(scripts[index], describe)
+    local ok, value = unprotected_xpcall(scripts[index], record_error)
     globals.KEYS, globals.ARGV = false, false
     return ok, value
 end

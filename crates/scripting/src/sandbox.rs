@@ -5,7 +5,7 @@ use std::rc::Rc;
 use mlua::{Function, IntoLuaMulti, Lua, MultiValue, Table, Value};
 
 use crate::arguments::{Arguments, until_nul};
-use crate::engine::State;
+use crate::engine::EngineState;
 use crate::{library, raise, readonly, redis, script};
 
 /// The name under which errors mention a script.
@@ -20,7 +20,7 @@ const NAME_BYTES_MAX: usize = 1024;
 /// Builds the globals that scripts see and makes them those of the state.
 ///
 /// Returns a table for compiled scripts, and what runs them: `run(index, keys, args)`, with the results of `xpcall`.
-pub(crate) fn build(lua: &Lua, state: &Rc<State>) -> mlua::Result<(Table, Function)> {
+pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, Function)> {
     let native = lua.create_table()?;
     let shared = Rc::clone(state);
     native
@@ -31,7 +31,10 @@ pub(crate) fn build(lua: &Lua, state: &Rc<State>) -> mlua::Result<(Table, Functi
     native.set("views", views)?;
     native.set("compile", lua.create_function(load_string)?)?;
     let shared = Rc::clone(state);
-    native.set("describe", lua.create_function(move |lua, e: Value| shared.describe(lua, &e))?)?;
+    native.set(
+        "record_error",
+        lua.create_function(move |lua, e: Value| shared.record_error(lua, &e))?,
+    )?;
     let shared = Rc::clone(state);
     native.set("is_stopped", lua.create_function(move |_, ()| Ok(shared.is_stopped.get()))?)?;
     let shared = Rc::clone(state);
@@ -56,10 +59,10 @@ pub(crate) fn compile(lua: &Lua, text: &[u8], name: &[u8]) -> Result<Function, V
         return Err(format!("{name}: text is too long").into_bytes());
     }
     // Keeps the name alive: the parser of Lua 5.1 holds it without telling the collector (CVE-2025-49844).
-    let describe = |error| raise::message(&error).into_bytes();
-    let held = lua.create_string(name.as_bytes()).map_err(describe)?;
+    let record_error = |error| raise::message(&error).into_bytes();
+    let held = lua.create_string(name.as_bytes()).map_err(record_error)?;
     let chunk = lua.load(text).set_name(name).set_mode(mlua::chunk::ChunkMode::Text);
-    let function = chunk.into_function().map_err(describe);
+    let function = chunk.into_function().map_err(record_error);
     drop(held);
     function
 }
@@ -81,7 +84,7 @@ fn load_string(lua: &Lua, args: MultiValue) -> mlua::Result<MultiValue> {
     }
 }
 
-fn caught(lua: &Lua, state: &State, problem: Value) -> mlua::Result<Value> {
+fn caught(lua: &Lua, state: &EngineState, problem: Value) -> mlua::Result<Value> {
     match problem {
         // The hook that ends a script at once is set only in the coroutine that noticed the stop.
         _ if state.is_stopped.get() => Err(mlua::Error::runtime("stopped")),
@@ -90,7 +93,7 @@ fn caught(lua: &Lua, state: &State, problem: Value) -> mlua::Result<Value> {
     }
 }
 
-fn random(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<f64> {
+fn random(lua: &Lua, state: &EngineState, args: MultiValue) -> mlua::Result<f64> {
     let args = Arguments::new(lua, args);
     let fraction = state.random.fraction();
     let (from, to, last) = match args.len() {
@@ -107,7 +110,7 @@ fn random(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<f64> {
     Ok((fraction * f64::from(width)).floor() + f64::from(from))
 }
 
-fn seed(lua: &Lua, state: &State, args: MultiValue) -> mlua::Result<()> {
+fn seed(lua: &Lua, state: &EngineState, args: MultiValue) -> mlua::Result<()> {
     state.random.seed(Arguments::new(lua, args).int(0)?);
     Ok(())
 }

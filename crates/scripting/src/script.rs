@@ -82,7 +82,7 @@ impl Script {
             return Err(error(format!("Script is longer than {TEXT_BYTES_MAX} bytes")));
         }
         let (flags, body_start) = match text.starts_with(b"#!") {
-            true => read_first_line(text)?,
+            true => parse_shebang(text)?,
             false => (ScriptFlags::default(), 0),
         };
         Ok(Self {
@@ -132,7 +132,7 @@ impl Script {
     }
 }
 
-fn read_first_line(text: &[u8]) -> Result<(ScriptFlags, usize), Error> {
+fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), Error> {
     let end = text.iter().position(|&byte| byte == b'\n');
     let end = end.ok_or_else(|| error("Invalid script shebang"))?;
     let line = String::from_utf8_lossy(&text[..end]);

@@ -6,7 +6,7 @@ use mlua::{Lua, Table, Value};
 const DEPTH_MAX: usize = 128;
 
 /// The reply of a command, as Lua sees it.
-pub(crate) enum Answer {
+pub(crate) enum CommandReply {
     Value(Value),
     /// The line of an error reply, without `-`.
     Error(Vec<u8>),
@@ -16,20 +16,20 @@ pub(crate) enum Answer {
 ///
 /// # Errors
 /// When Lua has no memory left, or `reply` is not one reply.
-pub(crate) fn answer(lua: &Lua, reply: &[u8]) -> mlua::Result<Answer> {
+pub(crate) fn parse_reply(lua: &Lua, reply: &[u8]) -> mlua::Result<CommandReply> {
     if let Some(line) = reply.strip_prefix(b"-") {
-        return Ok(Answer::Error(line.trim_ascii_end().to_vec()));
+        return Ok(CommandReply::Error(line.trim_ascii_end().to_vec()));
     }
-    Reader { lua, rest: reply, depth: 0 }.value().map(Answer::Value)
+    ReplyParser { lua, rest: reply, depth: 0 }.value().map(CommandReply::Value)
 }
 
-struct Reader<'r> {
+struct ReplyParser<'r> {
     lua: &'r Lua,
     rest: &'r [u8],
     depth: usize,
 }
 
-impl<'r> Reader<'r> {
+impl<'r> ReplyParser<'r> {
     fn value(&mut self) -> mlua::Result<Value> {
         let line = self.line()?;
         let (&marker, line) = line.split_first().ok_or_else(malformed)?;

@@ -10,7 +10,7 @@ use crate::error_reply::{write_error, write_line};
 const DEPTH_MAX: usize = 1000;
 
 /// Names of the fields that make a table something else than an array, made once.
-pub(crate) struct Tags {
+pub(crate) struct ReplyFieldNames {
     err: LuaString,
     ok: LuaString,
     double: LuaString,
@@ -22,7 +22,7 @@ pub(crate) struct Tags {
     string: LuaString,
 }
 
-impl Tags {
+impl ReplyFieldNames {
     pub(crate) fn new(lua: &Lua) -> mlua::Result<Self> {
         Ok(Self {
             err: lua.create_string("err")?,
@@ -39,8 +39,8 @@ impl Tags {
 }
 
 /// Writes values of one script.
-pub(crate) struct Writer<'w, 'r> {
-    pub(crate) tags: &'w Tags,
+pub(crate) struct ReplyWriter<'w, 'r> {
+    pub(crate) field_names: &'w ReplyFieldNames,
     pub(crate) reply: &'w mut Reply<'r>,
     /// The version that the script has chosen with `redis.setresp`: below RESP3, truth values are numbers and null.
     pub(crate) script_version: Version,
@@ -49,7 +49,7 @@ pub(crate) struct Writer<'w, 'r> {
     pub(crate) depth: usize,
 }
 
-impl Writer<'_, '_> {
+impl ReplyWriter<'_, '_> {
     /// Writes one value with all that it holds.
     ///
     /// # Errors
@@ -81,25 +81,25 @@ impl Writer<'_, '_> {
     }
 
     fn table(&mut self, table: &Table) -> mlua::Result<()> {
-        let tags = self.tags;
+        let field_names = self.field_names;
         let field = |name: &LuaString| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
-        if let Value::String(line) = field(&tags.err) {
+        if let Value::String(line) = field(&field_names.err) {
             write_error(self.reply, &line.as_bytes());
-        } else if let Value::String(text) = field(&tags.ok) {
+        } else if let Value::String(text) = field(&field_names.ok) {
             write_line(self.reply, b'+', &text.as_bytes());
-        } else if let Some(number) = number(&field(&tags.double)) {
+        } else if let Some(number) = number(&field(&field_names.double)) {
             self.reply.double(number);
-        } else if let Value::String(digits) = field(&tags.big_number) {
+        } else if let Value::String(digits) = field(&field_names.big_number) {
             self.big_number(&digits.as_bytes());
-        } else if let Some((format, text)) = self.verbatim(&field(&tags.verbatim_string)) {
+        } else if let Some((format, text)) = self.verbatim(&field(&field_names.verbatim_string)) {
             self.write_verbatim(&format.as_bytes(), &text.as_bytes());
-        } else if let Value::Table(fields) = field(&tags.map) {
+        } else if let Value::Table(fields) = field(&field_names.map) {
             self.reply.map(count(&fields)?);
             fields.for_each(|name: Value, value: Value| {
                 self.value(&name)?;
                 self.value(&value)
             })?;
-        } else if let Value::Table(members) = field(&tags.set) {
+        } else if let Value::Table(members) = field(&field_names.set) {
             self.reply.set(count(&members)?);
             members.for_each(|member: Value, _: bool| self.value(&member))?;
         } else {
@@ -133,7 +133,7 @@ impl Writer<'_, '_> {
             Ok(Value::String(text)) => Some(text),
             _ => None,
         };
-        Some((part(&self.tags.format)?, part(&self.tags.string)?))
+        Some((part(&self.field_names.format)?, part(&self.field_names.string)?))
     }
 
     fn write_verbatim(&mut self, format: &[u8], text: &[u8]) {
@@ -142,8 +142,8 @@ impl Writer<'_, '_> {
         }
         // Three bytes, with spaces for those that are missing.
         let mut head = *b"   :";
-        for (place, byte) in head[..3].iter_mut().zip(until_nul(format)) {
-            *place = *byte;
+        for (target, byte) in head[..3].iter_mut().zip(until_nul(format)) {
+            *target = *byte;
         }
         self.reply.raw(format!("={}\r\n", head.len() + text.len()).as_bytes());
         self.reply.raw(&head);

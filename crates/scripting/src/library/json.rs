@@ -12,7 +12,7 @@ use std::rc::Rc;
 use mlua::{IntoLuaMulti, LightUserData, Lua, MultiValue, Table};
 
 use crate::arguments::Arguments;
-use crate::engine::State;
+use crate::engine::EngineState;
 
 pub(crate) use settings::Settings;
 
@@ -25,7 +25,7 @@ const NULL: LightUserData = LightUserData(ptr::null_mut());
 /// Makes a table of functions that share `settings`.
 pub(super) fn library(
     lua: &Lua,
-    state: &Rc<State>,
+    state: &Rc<EngineState>,
     settings: &Rc<Cell<Settings>>,
 ) -> mlua::Result<Table> {
     let library = lua.create_table()?;

@@ -2,8 +2,8 @@
 //!
 //! Lua's own functions cannot be interrupted, take exponential time for some patterns, and overflow the stack for others.
 
+mod gsub;
 mod matcher;
-mod replace;
 
 use std::rc::Rc;
 
@@ -11,17 +11,17 @@ use memchr::memmem;
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
 use crate::arguments::{Arguments, until_nul};
-use crate::engine::State;
+use crate::engine::EngineState;
 use crate::sandbox;
-use matcher::{Found, Matcher};
+use matcher::{Match, Matcher};
 
 /// Length of a string that takes so long to make that the host is asked before, in bytes.
 const LONG_BYTES_MIN: usize = 1 << 20;
 
 /// Makes a table of `find`, `match`, `gmatch`, `gfind`, `gsub` and `rep`.
-pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let add = |name: &str, run: fn(&Arguments<'_>, &State) -> mlua::Result<MultiValue>| {
+    let add = |name: &str, run: fn(&Arguments<'_>, &EngineState) -> mlua::Result<MultiValue>| {
         let state = Rc::clone(state);
         let function =
             lua.create_function(move |lua, args| run(&Arguments::new(lua, args), &state));
@@ -40,16 +40,16 @@ pub(crate) fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
         iterator.call::<Function>((args.string(0)?, args.string(1)?))
     })?;
     library.raw_set("gfind", library.raw_get::<Function>("gmatch")?)?;
-    let helpers = replace::Helpers { protected_call: lua.globals().get("pcall")?, index };
+    let helpers = gsub::GsubHelpers { protected_call: lua.globals().get("pcall")?, index };
     let state = Rc::clone(state);
-    super::add(lua, &library, "gsub", move |args| replace::replace(args, &state, &helpers))?;
+    super::add(lua, &library, "gsub", move |args| gsub::gsub(args, &state, &helpers))?;
     Ok(library)
 }
 
 /// `find(text, pattern, start, is_plain)` and `match(text, pattern, start)`
-fn search(args: &Arguments<'_>, state: &State, is_find: bool) -> mlua::Result<MultiValue> {
-    let (text, wanted) = (args.string(0)?, args.string(1)?);
-    let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
+fn search(args: &Arguments<'_>, state: &EngineState, is_find: bool) -> mlua::Result<MultiValue> {
+    let (text, pattern) = (args.string(0)?, args.string(1)?);
+    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let start = match args.get(2) {
         Value::Nil => 0,
         _ => match args.long(2)? {
@@ -61,17 +61,17 @@ fn search(args: &Arguments<'_>, state: &State, is_find: bool) -> mlua::Result<Mu
         },
     };
     let is_plain = !matches!(args.get(3), Value::Nil | Value::Boolean(false));
-    if is_find && (is_plain || !until_nul(&wanted).iter().any(|byte| b"^$*+?.([%-".contains(byte)))
+    if is_find && (is_plain || !until_nul(&pattern).iter().any(|byte| b"^$*+?.([%-".contains(byte)))
     {
-        let found = memmem::find(&text[start..], &wanted).map(|at| start + at);
-        return Ok(found.map_or_else(nil, |at| positions(at, at + wanted.len())));
+        let found = memmem::find(&text[start..], &pattern).map(|at| start + at);
+        return Ok(found.map_or_else(nil, |at| positions(at, at + pattern.len())));
     }
-    let wanted = until_nul(&wanted);
-    let (is_anchored, wanted) = match wanted.strip_prefix(b"^") {
+    let pattern = until_nul(&pattern);
+    let (is_anchored, pattern) = match pattern.strip_prefix(b"^") {
         Some(rest) => (true, rest),
-        None => (false, wanted),
+        None => (false, pattern),
     };
-    let mut matcher = Matcher::new(args.lua(), state, &text, wanted);
+    let mut matcher = Matcher::new(args.lua(), state, &text, pattern);
     let last = if is_anchored { start } else { text.len() };
     for at in start..=last {
         let Some(found) = matcher.find_at(at)? else { continue };
@@ -98,16 +98,16 @@ fn positions(start: usize, end: usize) -> MultiValue {
 /// Returns where `gmatch` goes on, as an offset in `text`, and the captures of the first match from `from` on, if there is one.
 fn next_match(
     lua: &Lua,
-    state: &State,
+    state: &EngineState,
     text: &LuaString,
-    wanted: &LuaString,
+    pattern: &LuaString,
     from: usize,
 ) -> mlua::Result<(usize, MultiValue)> {
-    let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
-    let mut matcher = Matcher::new(lua, state, &text, until_nul(&wanted));
+    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let mut matcher = Matcher::new(lua, state, &text, until_nul(&pattern));
     for at in from..=text.len() {
         if let Some(found) = matcher.find_at(at)? {
-            let Found { start, end, .. } = found;
+            let Match { start, end, .. } = found;
             // An empty match is found once.
             return Ok((end + usize::from(end == start), found.captures(lua, &text, true)?));
         }
@@ -116,7 +116,7 @@ fn next_match(
 }
 
 /// `rep(text, count)`
-fn repeat(args: &Arguments<'_>, state: &State) -> mlua::Result<MultiValue> {
+fn repeat(args: &Arguments<'_>, state: &EngineState) -> mlua::Result<MultiValue> {
     let text = args.string(0)?;
     let text = text.as_bytes();
     let count = args.int(1)?;

@@ -20,8 +20,8 @@ pub(super) fn decode(args: &Arguments<'_>, settings: Settings) -> mlua::Result<V
     let mut decoder = Decoder { lua: args.lua(), text: &text, at: 0, settings, depth: 0 };
     let decoded = decoder.document();
     decoded.map_err(|problem| match problem {
-        Problem::Text(text) => raise::text(args.lua(), text),
-        Problem::Lua(error) => error,
+        DecodeError::Text(text) => raise::text(args.lua(), text),
+        DecodeError::Lua(error) => error,
     })
 }
 
@@ -39,7 +39,7 @@ enum Token {
     Null,
     End,
     /// What is wrong with the text.
-    Wrong(&'static str),
+    Invalid(&'static str),
 }
 
 impl Token {
@@ -57,17 +57,17 @@ impl Token {
             Self::Boolean(_) => "T_BOOLEAN",
             Self::Null => "T_NULL",
             Self::End => "T_END",
-            Self::Wrong(reason) => reason,
+            Self::Invalid(reason) => reason,
         }
     }
 }
 
-enum Problem {
+enum DecodeError {
     Text(String),
     Lua(mlua::Error),
 }
 
-impl From<mlua::Error> for Problem {
+impl From<mlua::Error> for DecodeError {
     fn from(error: mlua::Error) -> Self {
         Self::Lua(error)
     }
@@ -82,7 +82,7 @@ struct Decoder<'d> {
 }
 
 impl Decoder<'_> {
-    fn document(&mut self) -> Result<Value, Problem> {
+    fn document(&mut self) -> Result<Value, DecodeError> {
         let (token, at) = self.token();
         let value = self.value(token, at)?;
         match self.token() {
@@ -91,7 +91,7 @@ impl Decoder<'_> {
         }
     }
 
-    fn value(&mut self, token: Token, at: usize) -> Result<Value, Problem> {
+    fn value(&mut self, token: Token, at: usize) -> Result<Value, DecodeError> {
         match token {
             Token::String(text) => Ok(Value::String(self.lua.create_string(text)?)),
             Token::Number(number) => Ok(Value::Number(number)),
@@ -101,7 +101,7 @@ impl Decoder<'_> {
                 self.depth += 1;
                 if self.depth > self.settings.decode_depth_max.min(DEPTH_MAX) {
                     let depth = self.depth;
-                    return Err(Problem::Text(format!(
+                    return Err(DecodeError::Text(format!(
                         "Found too many nested data structures ({depth}) at character {}",
                         at + 1
                     )));
@@ -115,7 +115,7 @@ impl Decoder<'_> {
         }
     }
 
-    fn array(&mut self) -> Result<Value, Problem> {
+    fn array(&mut self) -> Result<Value, DecodeError> {
         let array = self.lua.create_table()?;
         let (mut token, mut at) = self.token();
         if matches!(token, Token::ArrayEnd) {
@@ -132,7 +132,7 @@ impl Decoder<'_> {
         Ok(Value::Table(array))
     }
 
-    fn object(&mut self) -> Result<Value, Problem> {
+    fn object(&mut self) -> Result<Value, DecodeError> {
         let object = self.lua.create_table()?;
         let (mut token, mut at) = self.token();
         if matches!(token, Token::ObjectEnd) {
@@ -174,7 +174,7 @@ impl Decoder<'_> {
             b':' => (Token::Colon, 1),
             b',' => (Token::Comma, 1),
             b'"' => return self.string(),
-            b'+' if !self.settings.decode_invalid => (Token::Wrong("invalid token"), 0),
+            b'+' if !self.settings.decode_invalid => (Token::Invalid("invalid token"), 0),
             b'-' | b'+' | b'0'..=b'9' => self.number(),
             _ => self.word(),
         };
@@ -188,7 +188,7 @@ impl Decoder<'_> {
             Some((number, len)) if self.settings.decode_invalid || !is_invalid(text) => {
                 (Token::Number(number), len)
             }
-            _ => (Token::Wrong("invalid number"), 0),
+            _ => (Token::Invalid("invalid number"), 0),
         }
     }
 
@@ -203,10 +203,10 @@ impl Decoder<'_> {
         } else if self.settings.decode_invalid && matches!(text[0], b'n' | b'N' | b'i' | b'I') {
             match number::read(text) {
                 Some((number, len)) => (Token::Number(number), len),
-                None => (Token::Wrong("invalid token"), 0),
+                None => (Token::Invalid("invalid token"), 0),
             }
         } else {
-            (Token::Wrong("invalid token"), 0)
+            (Token::Invalid("invalid token"), 0)
         }
     }
 
@@ -227,9 +227,9 @@ impl Decoder<'_> {
                 }
                 Some(b'\\') => match escape(&self.text[at + 1..], &mut string) {
                     Ok(len) => at += 1 + len,
-                    Err(reason) => return (Token::Wrong(reason), at),
+                    Err(reason) => return (Token::Invalid(reason), at),
                 },
-                _ => return (Token::Wrong("unexpected end of string"), at),
+                _ => return (Token::Invalid("unexpected end of string"), at),
             }
         }
     }
@@ -282,6 +282,10 @@ fn is_invalid_unsigned(text: &[u8]) -> bool {
     matches!(text, [b'0', b'x' | b'X' | b'0'..=b'9', ..] | [b'n' | b'N' | b'i' | b'I', ..])
 }
 
-fn unexpected(expected: &str, found: &Token, at: usize) -> Problem {
-    Problem::Text(format!("Expected {expected} but found {} at character {}", found.name(), at + 1))
+fn unexpected(expected: &str, found: &Token, at: usize) -> DecodeError {
+    DecodeError::Text(format!(
+        "Expected {expected} but found {} at character {}",
+        found.name(),
+        at + 1
+    ))
 }

@@ -3,12 +3,12 @@
 use mlua::{LuaString, Table, Value};
 
 use super::number;
-use super::settings::{Invalid, Settings};
+use super::settings::{InvalidNumberPolicy, Settings};
 use super::{DEPTH_MAX, NULL};
 use crate::arguments::{Arguments, type_name};
-use crate::built::Built;
-use crate::engine::State;
+use crate::engine::EngineState;
 use crate::raise;
+use crate::string_builder::StringBuilder;
 
 /// Objects within objects up to this depth are walked by Lua, which has room for 200 calls; the others more slowly.
 const WALKED_BY_LUA_DEPTH: usize = 50;
@@ -22,36 +22,36 @@ const INDEX_MAX: i64 = i32::MAX as i64;
 pub(super) fn encode(
     args: &Arguments<'_>,
     settings: Settings,
-    state: &State,
+    state: &EngineState,
 ) -> mlua::Result<LuaString> {
     if args.len() != 1 {
         return Err(args.bad(0, "expected 1 argument"));
     }
-    let built = Built::new(args.lua(), state);
-    let mut encoder = Encoder { built, settings, depth: 0 };
+    let builder = StringBuilder::new(args.lua(), state);
+    let mut encoder = Encoder { builder, settings, depth: 0 };
     match encoder.value(args.get(0)) {
-        Ok(()) => encoder.built.finish(),
+        Ok(()) => encoder.builder.finish(),
         Err(mlua::Error::RuntimeError(text)) => Err(raise::text(args.lua(), text)),
         Err(error) => Err(error),
     }
 }
 
 struct Encoder<'e> {
-    built: Built<'e>,
+    builder: StringBuilder<'e>,
     settings: Settings,
     depth: usize,
 }
 
 impl Encoder<'_> {
     fn value(&mut self, value: &Value) -> mlua::Result<()> {
-        self.built.check()?;
+        self.builder.check()?;
         match value {
-            Value::Nil => self.built.bytes.extend_from_slice(b"null"),
+            Value::Nil => self.builder.bytes.extend_from_slice(b"null"),
             Value::LightUserData(null) if *null == NULL => {
-                self.built.bytes.extend_from_slice(b"null")
+                self.builder.bytes.extend_from_slice(b"null")
             }
-            Value::Boolean(true) => self.built.bytes.extend_from_slice(b"true"),
-            Value::Boolean(false) => self.built.bytes.extend_from_slice(b"false"),
+            Value::Boolean(true) => self.builder.bytes.extend_from_slice(b"true"),
+            Value::Boolean(false) => self.builder.bytes.extend_from_slice(b"false"),
             Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(number) => self.number(*number as f64)?,
             Value::Number(number) => self.number(*number)?,
@@ -104,7 +104,7 @@ impl Encoder<'_> {
     }
 
     fn array(&mut self, table: &Table, len: usize) -> mlua::Result<()> {
-        self.built.bytes.push(b'[');
+        self.builder.bytes.push(b'[');
         let mut written = 0;
         table.for_each_value(|element: Value| {
             self.element(written, &element)?;
@@ -115,20 +115,20 @@ impl Encoder<'_> {
         for index in written..len {
             self.element(index, &table.raw_get(index + 1)?)?;
         }
-        self.built.bytes.push(b']');
+        self.builder.bytes.push(b']');
         Ok(())
     }
 
     fn element(&mut self, index: usize, element: &Value) -> mlua::Result<()> {
         if index > 0 {
-            self.built.bytes.push(b',');
+            self.builder.bytes.push(b',');
         }
         self.value(element)
     }
 
     fn object(&mut self, table: &Table) -> mlua::Result<()> {
-        self.built.bytes.push(b'{');
-        let start = self.built.bytes.len();
+        self.builder.bytes.push(b'{');
+        let start = self.builder.bytes.len();
         if self.depth <= WALKED_BY_LUA_DEPTH {
             table.for_each(|key: Value, value: Value| self.field(start, &key, &value))?;
         } else {
@@ -137,53 +137,53 @@ impl Encoder<'_> {
                 self.field(start, &key, &value)?;
             }
         }
-        self.built.bytes.push(b'}');
+        self.builder.bytes.push(b'}');
         Ok(())
     }
 
     fn field(&mut self, start: usize, key: &Value, value: &Value) -> mlua::Result<()> {
-        if self.built.bytes.len() > start {
-            self.built.bytes.push(b',');
+        if self.builder.bytes.len() > start {
+            self.builder.bytes.push(b',');
         }
         match key {
             Value::String(key) => self.string(&key.as_bytes())?,
             Value::Integer(_) | Value::Number(_) => {
-                self.built.bytes.push(b'"');
+                self.builder.bytes.push(b'"');
                 self.value(key)?;
-                self.built.bytes.push(b'"');
+                self.builder.bytes.push(b'"');
             }
             other => return Err(refused(other, "table key must be a number or string")),
         }
-        self.built.bytes.push(b':');
+        self.builder.bytes.push(b':');
         self.value(value)
     }
 
     fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
-        self.built.bytes.push(b'"');
+        self.builder.bytes.push(b'"');
         for part in text.chunks(ESCAPED_BYTES_MAX) {
-            escape(&mut self.built.bytes, part);
-            self.built.check()?;
+            escape(&mut self.builder.bytes, part);
+            self.builder.check()?;
         }
-        self.built.bytes.push(b'"');
+        self.builder.bytes.push(b'"');
         Ok(())
     }
 
     fn number(&mut self, number: f64) -> mlua::Result<()> {
         if number.is_finite() {
-            number::write(&mut self.built.bytes, number, self.settings.precision);
+            number::write(&mut self.builder.bytes, number, self.settings.precision);
             return Ok(());
         }
         let text: &[u8] = match self.settings.encode_invalid {
-            Invalid::Error => {
+            InvalidNumberPolicy::Error => {
                 let text = "Cannot serialise number: must not be NaN or Inf";
                 return Err(mlua::Error::runtime(text));
             }
-            Invalid::Null => b"null",
-            Invalid::Name if number.is_nan() => b"nan",
-            Invalid::Name if number > 0.0 => b"inf",
-            Invalid::Name => b"-inf",
+            InvalidNumberPolicy::Null => b"null",
+            InvalidNumberPolicy::Name if number.is_nan() => b"nan",
+            InvalidNumberPolicy::Name if number > 0.0 => b"inf",
+            InvalidNumberPolicy::Name => b"-inf",
         };
-        self.built.bytes.extend_from_slice(text);
+        self.builder.bytes.extend_from_slice(text);
         Ok(())
     }
 }

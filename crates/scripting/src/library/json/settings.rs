@@ -23,14 +23,14 @@ pub(crate) struct Settings {
     /// Significant digits of numbers.
     pub(super) precision: usize,
     keeps_buffer: bool,
-    pub(super) encode_invalid: Invalid,
+    pub(super) encode_invalid: InvalidNumberPolicy,
     /// Whether NaN, infinities, hexadecimal numbers and leading zeros are read.
     pub(super) decode_invalid: bool,
 }
 
 /// How numbers that JSON does not have are encoded.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Invalid {
+pub(super) enum InvalidNumberPolicy {
     Error,
     Name,
     Null,
@@ -46,7 +46,7 @@ impl Default for Settings {
             decode_depth_max: 1000,
             precision: 14,
             keeps_buffer: true,
-            encode_invalid: Invalid::Error,
+            encode_invalid: InvalidNumberPolicy::Error,
             decode_invalid: true,
         }
     }
@@ -106,15 +106,15 @@ pub(super) fn encode_invalid(args: &Arguments<'_>, settings: &Cell<Settings>) ->
     let mut new = accept(args, settings, 1)?;
     let is_null = matches!(args.get(0), Value::String(text) if *text == "null");
     new.encode_invalid = match (is_null, args.get(0)) {
-        (true, _) => Invalid::Null,
+        (true, _) => InvalidNumberPolicy::Null,
         (_, Value::Nil) => new.encode_invalid,
-        _ if switch(args, 0, false)? => Invalid::Name,
-        _ => Invalid::Error,
+        _ if switch(args, 0, false)? => InvalidNumberPolicy::Name,
+        _ => InvalidNumberPolicy::Error,
     };
     settings.set(new);
     match new.encode_invalid {
-        Invalid::Null => "null".into_lua(args.lua()),
-        invalid => Ok(Value::Boolean(invalid == Invalid::Name)),
+        InvalidNumberPolicy::Null => "null".into_lua(args.lua()),
+        invalid => Ok(Value::Boolean(invalid == InvalidNumberPolicy::Name)),
     }
 }
 

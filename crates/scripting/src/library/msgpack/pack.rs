@@ -3,13 +3,13 @@
 use mlua::{Table, Value};
 
 use crate::arguments::Arguments;
-use crate::built::Built;
 use crate::raise;
+use crate::string_builder::StringBuilder;
 
 /// Tables within tables beyond this depth become nil.
 const DEPTH_MAX: usize = 16;
 
-pub(super) fn pack(args: &Arguments<'_>, packed: &mut Built<'_>) -> mlua::Result<()> {
+pub(super) fn pack(args: &Arguments<'_>, packed: &mut StringBuilder<'_>) -> mlua::Result<()> {
     if args.len() == 0 {
         let text = "bad argument #0 to 'pack' (MessagePack pack needs input.)";
         return Err(raise::text(args.lua(), text));
@@ -17,9 +17,9 @@ pub(super) fn pack(args: &Arguments<'_>, packed: &mut Built<'_>) -> mlua::Result
     (0..args.len()).try_for_each(|index| value(args.get(index), 0, packed))
 }
 
-fn value(value: &Value, depth: usize, built: &mut Built<'_>) -> mlua::Result<()> {
-    built.check()?;
-    let packed = &mut built.bytes;
+fn value(value: &Value, depth: usize, builder: &mut StringBuilder<'_>) -> mlua::Result<()> {
+    builder.check()?;
+    let packed = &mut builder.bytes;
     match value {
         Value::Boolean(value) => packed.push(if *value { 0xC3 } else { 0xC2 }),
         Value::Integer(number) => integer(*number, packed),
@@ -29,7 +29,7 @@ fn value(value: &Value, depth: usize, built: &mut Built<'_>) -> mlua::Result<()>
             header(text.len(), [(0xA0, 32), (0xD9, 1 << 8)], [0xDA, 0xDB], packed);
             packed.extend_from_slice(&text);
         }
-        Value::Table(content) if depth < DEPTH_MAX => table(content, depth + 1, built)?,
+        Value::Table(content) if depth < DEPTH_MAX => table(content, depth + 1, builder)?,
         _ => packed.push(0xC0),
     }
     Ok(())
@@ -69,7 +69,7 @@ fn float(number: f64, packed: &mut Vec<u8>) {
     }
 }
 
-fn table(table: &Table, depth: usize, built: &mut Built<'_>) -> mlua::Result<()> {
+fn table(table: &Table, depth: usize, builder: &mut StringBuilder<'_>) -> mlua::Result<()> {
     let mut len = 0;
     let mut largest_index = 0;
     let mut is_array = true;
@@ -82,13 +82,13 @@ fn table(table: &Table, depth: usize, built: &mut Built<'_>) -> mlua::Result<()>
         Ok(())
     })?;
     if is_array && largest_index as usize == len {
-        header(len, [(0x90, 16), (0, 0)], [0xDC, 0xDD], &mut built.bytes);
-        table.for_each_value(|element: Value| value(&element, depth, built))
+        header(len, [(0x90, 16), (0, 0)], [0xDC, 0xDD], &mut builder.bytes);
+        table.for_each_value(|element: Value| value(&element, depth, builder))
     } else {
-        header(len, [(0x80, 16), (0, 0)], [0xDE, 0xDF], &mut built.bytes);
+        header(len, [(0x80, 16), (0, 0)], [0xDE, 0xDF], &mut builder.bytes);
         table.for_each(|key: Value, field: Value| {
-            value(&key, depth, built)?;
-            value(&field, depth, built)
+            value(&key, depth, builder)?;
+            value(&field, depth, builder)
         })
     }
 }

@@ -43,7 +43,7 @@ fn values(args: &Arguments<'_>, offset: i64, limit: i64) -> mlua::Result<MultiVa
         let text = format!("Start offset {offset} greater than input length {len}.");
         return Err(raise::text(lua, text));
     };
-    let mut reader = Reader { lua, rest, depth: 0 };
+    let mut reader = Decoder { lua, rest, depth: 0 };
     let mut values = MultiValue::new();
     let reads_all = count == 0 && start == 0;
     while !reader.rest.is_empty() && (reads_all || values.len() < count) {
@@ -58,7 +58,7 @@ fn values(args: &Arguments<'_>, offset: i64, limit: i64) -> mlua::Result<MultiVa
     Ok(values)
 }
 
-enum Problem {
+enum DecodeError {
     Missing,
     BadFormat,
     TooDeep,
@@ -67,7 +67,7 @@ enum Problem {
     Lua(mlua::Error),
 }
 
-impl Problem {
+impl DecodeError {
     fn raise(self, lua: &Lua) -> mlua::Error {
         let text = match self {
             Self::Missing => "Missing bytes in input.",
@@ -80,20 +80,20 @@ impl Problem {
     }
 }
 
-impl From<mlua::Error> for Problem {
+impl From<mlua::Error> for DecodeError {
     fn from(error: mlua::Error) -> Self {
         Self::Lua(error)
     }
 }
 
-struct Reader<'r> {
+struct Decoder<'r> {
     lua: &'r Lua,
     rest: &'r [u8],
     depth: usize,
 }
 
-impl<'r> Reader<'r> {
-    fn value(&mut self) -> Result<Value, Problem> {
+impl<'r> Decoder<'r> {
+    fn value(&mut self) -> Result<Value, DecodeError> {
         let [marker] = self.array()?;
         let value = match marker {
             0x00..=0x7F => Value::Integer(i64::from(marker)),
@@ -121,12 +121,12 @@ impl<'r> Reader<'r> {
             0xDD => self.len::<4>().and_then(|len| self.list(len))?,
             0xDE => self.len::<2>().and_then(|len| self.map(len))?,
             0xDF => self.len::<4>().and_then(|len| self.map(len))?,
-            _ => return Err(Problem::BadFormat),
+            _ => return Err(DecodeError::BadFormat),
         };
         Ok(value)
     }
 
-    fn list(&mut self, len: usize) -> Result<Value, Problem> {
+    fn list(&mut self, len: usize) -> Result<Value, DecodeError> {
         self.enter()?;
         // Not sized in advance: the length of a list with nils depends on how its table has grown.
         let list = self.lua.create_table()?;
@@ -137,16 +137,16 @@ impl<'r> Reader<'r> {
         Ok(Value::Table(list))
     }
 
-    fn map(&mut self, len: usize) -> Result<Value, Problem> {
+    fn map(&mut self, len: usize) -> Result<Value, DecodeError> {
         self.enter()?;
         let map = self.lua.create_table()?;
         for _ in 0..len {
             let key = self.value()?;
             let value = self.value()?;
             match key {
-                Value::Nil => return Err(Problem::Key("table index is nil")),
+                Value::Nil => return Err(DecodeError::Key("table index is nil")),
                 Value::Number(number) if number.is_nan() => {
-                    return Err(Problem::Key("table index is NaN"));
+                    return Err(DecodeError::Key("table index is NaN"));
                 }
                 key => map.raw_set(key, value)?,
             }
@@ -155,25 +155,25 @@ impl<'r> Reader<'r> {
         Ok(Value::Table(map))
     }
 
-    fn enter(&mut self) -> Result<(), Problem> {
+    fn enter(&mut self) -> Result<(), DecodeError> {
         self.depth += 1;
-        if self.depth > DEPTH_MAX { Err(Problem::TooDeep) } else { Ok(()) }
+        if self.depth > DEPTH_MAX { Err(DecodeError::TooDeep) } else { Ok(()) }
     }
 
-    fn string(&mut self, len: usize) -> Result<Value, Problem> {
-        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(Problem::Missing)?;
+    fn string(&mut self, len: usize) -> Result<Value, DecodeError> {
+        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(DecodeError::Missing)?;
         self.rest = rest;
         Ok(Value::String(self.lua.create_string(bytes)?))
     }
 
     /// Reads a length of `N` bytes.
-    fn len<const N: usize>(&mut self) -> Result<usize, Problem> {
+    fn len<const N: usize>(&mut self) -> Result<usize, DecodeError> {
         let bytes: [u8; N] = self.array()?;
         Ok(bytes.iter().fold(0, |len, &byte| len << 8 | usize::from(byte)))
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Problem> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or(Problem::Missing)?;
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Missing)?;
         self.rest = rest;
         Ok(*bytes)
     }

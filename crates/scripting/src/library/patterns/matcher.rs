@@ -2,7 +2,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use crate::engine::State;
+use crate::engine::EngineState;
 use crate::raise;
 
 /// Most captures of a pattern.
@@ -10,7 +10,7 @@ const CAPTURES_MAX: usize = 32;
 /// Most repetitions and captures that may follow one another: each takes a call on the stack.
 const DEPTH_MAX: usize = 1000;
 /// Steps between two checks whether the script must stop.
-const STEPS_PER_QUESTION: usize = 10_000;
+const STEPS_PER_POLL: usize = 10_000;
 /// Bytes of a class or a capture that are compared in one step.
 const BYTES_PER_STEP: usize = 16;
 
@@ -18,11 +18,11 @@ const BYTES_PER_STEP: usize = 16;
 #[derive(Clone, Copy)]
 struct Capture {
     start: usize,
-    end: End,
+    end: CaptureEnd,
 }
 
 #[derive(Clone, Copy)]
-enum End {
+enum CaptureEnd {
     /// The bracket is still open.
     Open,
     At(usize),
@@ -32,7 +32,7 @@ enum End {
 
 pub(super) struct Matcher<'m> {
     lua: &'m Lua,
-    state: &'m State,
+    state: &'m EngineState,
     text: &'m [u8],
     pattern: &'m [u8],
     captures: Vec<Capture>,
@@ -41,13 +41,13 @@ pub(super) struct Matcher<'m> {
 }
 
 /// Where a pattern was found.
-pub(super) struct Found {
+pub(super) struct Match {
     pub(super) start: usize,
     pub(super) end: usize,
     captures: Vec<Capture>,
 }
 
-impl Found {
+impl Match {
     /// Returns all captures. Without any, returns the whole match if `or_whole` says so.
     pub(super) fn captures(
         &self,
@@ -61,22 +61,27 @@ impl Found {
 
     /// Returns the capture at `index`, from 0; the first is the whole match if there are none.
     pub(super) fn capture(&self, lua: &Lua, text: &[u8], index: usize) -> mlua::Result<Value> {
-        let whole = Capture { start: self.start, end: End::At(self.end) };
+        let whole = Capture { start: self.start, end: CaptureEnd::At(self.end) };
         let capture = match self.captures.get(index) {
             Some(capture) => *capture,
             None if index == 0 => whole,
             None => return Err(raise::text(lua, "invalid capture index")),
         };
         match capture.end {
-            End::At(end) => lua.create_string(&text[capture.start..end]).map(Value::String),
-            End::Position => Ok(Value::Number((capture.start + 1) as f64)),
-            End::Open => Err(raise::text(lua, "unfinished capture")),
+            CaptureEnd::At(end) => lua.create_string(&text[capture.start..end]).map(Value::String),
+            CaptureEnd::Position => Ok(Value::Number((capture.start + 1) as f64)),
+            CaptureEnd::Open => Err(raise::text(lua, "unfinished capture")),
         }
     }
 }
 
 impl<'m> Matcher<'m> {
-    pub(super) fn new(lua: &'m Lua, state: &'m State, text: &'m [u8], pattern: &'m [u8]) -> Self {
+    pub(super) fn new(
+        lua: &'m Lua,
+        state: &'m EngineState,
+        text: &'m [u8],
+        pattern: &'m [u8],
+    ) -> Self {
         Self { lua, state, text, pattern, captures: Vec::new(), depth: 0, steps: 0 }
     }
 
@@ -84,17 +89,17 @@ impl<'m> Matcher<'m> {
     ///
     /// # Errors
     /// When the pattern is wrong or too complex, or the host stops the script.
-    pub(super) fn find_at(&mut self, start: usize) -> mlua::Result<Option<Found>> {
+    pub(super) fn find_at(&mut self, start: usize) -> mlua::Result<Option<Match>> {
         self.captures.clear();
         let end = self.run(start, 0)?;
-        Ok(end.map(|end| Found { start, end, captures: self.captures.clone() }))
+        Ok(end.map(|end| Match { start, end, captures: self.captures.clone() }))
     }
 
     /// Matches the rest of the pattern from `item` on; returns where the match ends.
     fn run(&mut self, at: usize, item: usize) -> mlua::Result<Option<usize>> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err(self.wrong("pattern too complex"));
+            return Err(self.error("pattern too complex"));
         }
         let end = self.items(at, item);
         self.depth -= 1;
@@ -107,20 +112,20 @@ impl<'m> Matcher<'m> {
             let pattern = self.pattern;
             match pattern.get(item..).unwrap_or_default() {
                 [] => return Ok(Some(at)),
-                [b'(', b')', ..] => return self.open(at, item + 2, End::Position),
-                [b'(', ..] => return self.open(at, item + 1, End::Open),
+                [b'(', b')', ..] => return self.open(at, item + 2, CaptureEnd::Position),
+                [b'(', ..] => return self.open(at, item + 1, CaptureEnd::Open),
                 [b')', ..] => return self.close(at, item + 1),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
                 [b'%', b'b', rest @ ..] => {
                     let &[open, close, ..] = rest else {
-                        return Err(self.wrong("unbalanced pattern"));
+                        return Err(self.error("unbalanced pattern"));
                     };
                     let Some(end) = self.balanced(at, open, close)? else { return Ok(None) };
                     (at, item) = (end, item + 4);
                 }
                 [b'%', b'f', rest @ ..] => {
                     if rest.first() != Some(&b'[') {
-                        return Err(self.wrong("missing '[' after '%f' in pattern"));
+                        return Err(self.error("missing '[' after '%f' in pattern"));
                     }
                     let end = self.class_end(item + 2)?;
                     let set = &pattern[item + 2..end];
@@ -132,7 +137,7 @@ impl<'m> Matcher<'m> {
                     item = end;
                 }
                 [b'%', digit @ b'0'..=b'9', ..] => {
-                    let Some(end) = self.repeated_capture(at, *digit)? else { return Ok(None) };
+                    let Some(end) = self.back_reference(at, *digit)? else { return Ok(None) };
                     (at, item) = (end, item + 2);
                 }
                 _ => {
@@ -148,9 +153,9 @@ impl<'m> Matcher<'m> {
                             }
                             item = end + 1;
                         }
-                        Some(b'*') => return self.most(at, class, end + 1, 0),
-                        Some(b'+') => return self.most(at, class, end + 1, 1),
-                        Some(b'-') => return self.fewest(at, class, end + 1),
+                        Some(b'*') => return self.greedy(at, class, end + 1, 0),
+                        Some(b'+') => return self.greedy(at, class, end + 1, 1),
+                        Some(b'-') => return self.lazy(at, class, end + 1),
                         _ if self.is_single(at, class) => (at, item) = (at + 1, end),
                         _ => return Ok(None),
                     }
@@ -160,7 +165,7 @@ impl<'m> Matcher<'m> {
     }
 
     /// Matches as many characters of `class` as possible, and at least `min`, before the rest of the pattern.
-    fn most(
+    fn greedy(
         &mut self,
         at: usize,
         class: &[u8],
@@ -181,7 +186,7 @@ impl<'m> Matcher<'m> {
     }
 
     /// Matches as few characters of `class` as possible before the rest of the pattern.
-    fn fewest(&mut self, mut at: usize, class: &[u8], rest: usize) -> mlua::Result<Option<usize>> {
+    fn lazy(&mut self, mut at: usize, class: &[u8], rest: usize) -> mlua::Result<Option<usize>> {
         loop {
             if let Some(end) = self.run(at, rest)? {
                 return Ok(Some(end));
@@ -194,9 +199,9 @@ impl<'m> Matcher<'m> {
         }
     }
 
-    fn open(&mut self, at: usize, rest: usize, end: End) -> mlua::Result<Option<usize>> {
+    fn open(&mut self, at: usize, rest: usize, end: CaptureEnd) -> mlua::Result<Option<usize>> {
         if self.captures.len() >= CAPTURES_MAX {
-            return Err(self.wrong("too many captures"));
+            return Err(self.error("too many captures"));
         }
         let len = self.captures.len();
         self.captures.push(Capture { start: at, end });
@@ -208,12 +213,13 @@ impl<'m> Matcher<'m> {
     }
 
     fn close(&mut self, at: usize, rest: usize) -> mlua::Result<Option<usize>> {
-        let open = self.captures.iter().rposition(|capture| matches!(capture.end, End::Open));
-        let open = open.ok_or_else(|| self.wrong("invalid pattern capture"))?;
-        self.captures[open].end = End::At(at);
+        let open =
+            self.captures.iter().rposition(|capture| matches!(capture.end, CaptureEnd::Open));
+        let open = open.ok_or_else(|| self.error("invalid pattern capture"))?;
+        self.captures[open].end = CaptureEnd::At(at);
         let found = self.run(at, rest)?;
         if found.is_none() {
-            self.captures[open].end = End::Open;
+            self.captures[open].end = CaptureEnd::Open;
         }
         Ok(found)
     }
@@ -239,21 +245,21 @@ impl<'m> Matcher<'m> {
     }
 
     /// Matches the text of an earlier capture again.
-    fn repeated_capture(&mut self, at: usize, digit: u8) -> mlua::Result<Option<usize>> {
+    fn back_reference(&mut self, at: usize, digit: u8) -> mlua::Result<Option<usize>> {
         let capture = usize::from(digit - b'0').checked_sub(1);
         let capture = capture.and_then(|index| self.captures.get(index));
         let Some(&Capture { start, end }) = capture else {
-            return Err(self.wrong("invalid capture index"));
+            return Err(self.error("invalid capture index"));
         };
         match end {
-            End::At(end) => {
+            CaptureEnd::At(end) => {
                 self.step(end - start)?;
                 let text = &self.text[start..end];
                 Ok(self.text[at..].starts_with(text).then_some(at + text.len()))
             }
             // A position has no text that could be repeated.
-            End::Position => Ok(None),
-            End::Open => Err(self.wrong("invalid capture index")),
+            CaptureEnd::Position => Ok(None),
+            CaptureEnd::Open => Err(self.error("invalid capture index")),
         }
     }
 
@@ -261,7 +267,7 @@ impl<'m> Matcher<'m> {
     fn class_end(&self, item: usize) -> mlua::Result<usize> {
         match self.pattern[item] {
             b'%' if item + 1 == self.pattern.len() => {
-                Err(self.wrong("malformed pattern (ends with '%')"))
+                Err(self.error("malformed pattern (ends with '%')"))
             }
             b'%' => Ok(item + 2),
             b'[' => {
@@ -269,7 +275,7 @@ impl<'m> Matcher<'m> {
                 // A bracket at the beginning stands for itself.
                 loop {
                     let Some(&byte) = self.pattern.get(end) else {
-                        return Err(self.wrong("malformed pattern (missing ']')"));
+                        return Err(self.error("malformed pattern (missing ']')"));
                     };
                     end += 1 + usize::from(byte == b'%' && end + 1 < self.pattern.len());
                     if self.pattern.get(end) == Some(&b']') {
@@ -295,14 +301,14 @@ impl<'m> Matcher<'m> {
     /// Notes a step that has compared so many bytes of the pattern or of a capture.
     fn step(&mut self, bytes: usize) -> mlua::Result<()> {
         self.steps += 1 + bytes / BYTES_PER_STEP;
-        if self.steps >= STEPS_PER_QUESTION {
+        if self.steps >= STEPS_PER_POLL {
             self.steps = 0;
             self.state.ask_host(self.lua)?;
         }
         Ok(())
     }
 
-    fn wrong(&self, text: &str) -> mlua::Error {
+    fn error(&self, text: &str) -> mlua::Error {
         raise::text(self.lua, text)
     }
 }

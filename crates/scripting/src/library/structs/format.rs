@@ -12,8 +12,8 @@ const NUMBER_MAX: usize = i32::MAX as usize;
 
 /// One value of a format string.
 #[derive(Clone, Copy)]
-pub(super) struct Item {
-    pub(super) kind: Kind,
+pub(super) struct FormatItem {
+    pub(super) kind: ItemKind,
     /// Length in bytes; 0 for a string whose length the format does not say.
     pub(super) size: usize,
     /// Zero bytes before the item, for its alignment.
@@ -22,7 +22,7 @@ pub(super) struct Item {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ItemKind {
     Integer {
         is_signed: bool,
     },
@@ -36,7 +36,7 @@ pub(super) enum Kind {
 }
 
 /// Reads a format string item by item.
-pub(super) struct Format<'f> {
+pub(super) struct FormatParser<'f> {
     rest: &'f [u8],
     is_big_endian: bool,
     alignment: usize,
@@ -44,7 +44,7 @@ pub(super) struct Format<'f> {
     skips_unknown: bool,
 }
 
-impl<'f> Format<'f> {
+impl<'f> FormatParser<'f> {
     pub(super) fn new(text: &'f [u8]) -> Self {
         Self { rest: until_nul(text), is_big_endian: false, alignment: 1, skips_unknown: false }
     }
@@ -57,22 +57,26 @@ impl<'f> Format<'f> {
         &mut self,
         args: &Arguments<'_>,
         position: usize,
-    ) -> mlua::Result<Option<Item>> {
+    ) -> mlua::Result<Option<FormatItem>> {
         while let Some((&option, rest)) = self.rest.split_first() {
             self.rest = rest;
             let Some((kind, size)) = self.kind(args, option)? else {
                 self.control(args, option)?;
                 continue;
             };
-            let padding = if kind == Kind::Chars { 0 } else { self.padding(position, size) };
+            let padding = if kind == ItemKind::Chars { 0 } else { self.padding(position, size) };
             let is_big_endian = self.is_big_endian;
-            return Ok(Some(Item { kind, size, padding, is_big_endian }));
+            return Ok(Some(FormatItem { kind, size, padding, is_big_endian }));
         }
         Ok(None)
     }
 
-    fn kind(&mut self, args: &Arguments<'_>, option: u8) -> mlua::Result<Option<(Kind, usize)>> {
-        let integer = Kind::Integer { is_signed: option.is_ascii_lowercase() };
+    fn kind(
+        &mut self,
+        args: &Arguments<'_>,
+        option: u8,
+    ) -> mlua::Result<Option<(ItemKind, usize)>> {
+        let integer = ItemKind::Integer { is_signed: option.is_ascii_lowercase() };
         Ok(Some(match option {
             b'b' | b'B' => (integer, 1),
             b'h' | b'H' => (integer, 2),
@@ -85,11 +89,11 @@ impl<'f> Format<'f> {
                     return Err(raise::text(args.lua(), text));
                 }
             },
-            b'f' => (Kind::Float, 4),
-            b'd' => (Kind::Double, 8),
-            b'x' => (Kind::Padding, 1),
-            b'c' => (Kind::Chars, self.number(args, 1)?),
-            b's' => (Kind::Text, 0),
+            b'f' => (ItemKind::Float, 4),
+            b'd' => (ItemKind::Double, 8),
+            b'x' => (ItemKind::Padding, 1),
+            b'c' => (ItemKind::Chars, self.number(args, 1)?),
+            b's' => (ItemKind::Text, 0),
             _ => return Ok(None),
         }))
     }
@@ -142,12 +146,12 @@ impl<'f> Format<'f> {
 pub(super) fn size(args: &Arguments<'_>) -> mlua::Result<usize> {
     let text = args.string(0)?;
     let text = text.as_bytes();
-    let mut format = Format { skips_unknown: true, ..Format::new(&text) };
+    let mut format = FormatParser { skips_unknown: true, ..FormatParser::new(&text) };
     let mut position = 0;
     while let Some(item) = format.next(args, position)? {
         let option = match item.kind {
-            Kind::Text => "s",
-            Kind::Chars if item.size == 0 => "c0",
+            ItemKind::Text => "s",
+            ItemKind::Chars if item.size == 0 => "c0",
             _ => {
                 position += item.padding + item.size;
                 continue;

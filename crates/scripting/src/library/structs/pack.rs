@@ -2,20 +2,20 @@
 
 use mlua::Value;
 
-use super::format::{Format, Item, Kind};
+use super::format::{FormatItem, FormatParser, ItemKind};
 use crate::arguments::{Arguments, to_long};
-use crate::built::Built;
+use crate::string_builder::StringBuilder;
 
-pub(super) fn pack(args: &Arguments<'_>, built: &mut Built<'_>) -> mlua::Result<()> {
+pub(super) fn pack(args: &Arguments<'_>, builder: &mut StringBuilder<'_>) -> mlua::Result<()> {
     let text = args.string(0)?;
     let text = text.as_bytes();
-    let mut format = Format::new(&text);
+    let mut format = FormatParser::new(&text);
     let mut index = 1;
-    while let Some(item) = format.next(args, built.bytes.len())? {
-        built.check()?;
-        let packed = &mut built.bytes;
+    while let Some(item) = format.next(args, builder.bytes.len())? {
+        builder.check()?;
+        let packed = &mut builder.bytes;
         packed.resize(packed.len() + item.padding, 0);
-        if item.kind == Kind::Padding {
+        if item.kind == ItemKind::Padding {
             packed.push(0);
             continue;
         }
@@ -25,35 +25,40 @@ pub(super) fn pack(args: &Arguments<'_>, built: &mut Built<'_>) -> mlua::Result<
     Ok(())
 }
 
-fn value(args: &Arguments<'_>, index: usize, item: Item, packed: &mut Vec<u8>) -> mlua::Result<()> {
+fn value(
+    args: &Arguments<'_>,
+    index: usize,
+    item: FormatItem,
+    packed: &mut Vec<u8>,
+) -> mlua::Result<()> {
     match item.kind {
-        Kind::Integer { .. } => integer(number(args, index)?, item, packed),
-        Kind::Float => {
+        ItemKind::Integer { .. } => integer(number(args, index)?, item, packed),
+        ItemKind::Float => {
             let number = number(args, index)? as f32;
             let bytes =
                 if item.is_big_endian { number.to_be_bytes() } else { number.to_le_bytes() };
             packed.extend_from_slice(&bytes);
         }
-        Kind::Double => {
+        ItemKind::Double => {
             let number = number(args, index)?;
             let bytes =
                 if item.is_big_endian { number.to_be_bytes() } else { number.to_le_bytes() };
             packed.extend_from_slice(&bytes);
         }
-        Kind::Chars | Kind::Text if args.get(index).is_nil() => {
+        ItemKind::Chars | ItemKind::Text if args.get(index).is_nil() => {
             return Err(args.bad(index, "string expected, got nil"));
         }
-        Kind::Chars | Kind::Text => {
+        ItemKind::Chars | ItemKind::Text => {
             let text = args.string(index)?;
             let text = text.as_bytes();
             let size = if item.size == 0 { text.len() } else { item.size };
             let text = text.get(..size).ok_or_else(|| args.bad(index + 1, "string too short"))?;
             packed.extend_from_slice(text);
-            if item.kind == Kind::Text {
+            if item.kind == ItemKind::Text {
                 packed.push(0);
             }
         }
-        Kind::Padding => {}
+        ItemKind::Padding => {}
     }
     Ok(())
 }
@@ -67,7 +72,7 @@ fn number(args: &Arguments<'_>, index: usize) -> mlua::Result<f64> {
 }
 
 /// Writes the low bytes of the integer part; bytes beyond the eighth are zero.
-fn integer(number: f64, item: Item, packed: &mut Vec<u8>) {
+fn integer(number: f64, item: FormatItem, packed: &mut Vec<u8>) {
     // What C makes of a number that does not fit, on x86.
     const HIGHEST_BIT: u64 = 1 << 63;
     let bits = match number >= HIGHEST_BIT as f64 {

@@ -2,7 +2,7 @@
 
 use mlua::{MultiValue, Value};
 
-use super::format::{Format, Item, Kind};
+use super::format::{FormatItem, FormatParser, ItemKind};
 use crate::arguments::{Arguments, to_long};
 use crate::raise;
 
@@ -18,16 +18,16 @@ pub(super) fn unpack(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
             position => position.wrapping_sub(1) as usize,
         },
     };
-    let mut format = Format::new(&text);
+    let mut format = FormatParser::new(&text);
     let mut values = MultiValue::new();
     while let Some(mut item) = format.next(args, position)? {
         args.check_stack(values.len() + 1, "too many results")?;
         position = position.saturating_add(item.padding);
         let mut rest = data.get(position..).ok_or_else(|| too_short(args))?;
-        if item.kind == Kind::Chars && item.size == 0 {
+        if item.kind == ItemKind::Chars && item.size == 0 {
             item.size = previous_size(args, &mut values)?;
         }
-        if item.kind == Kind::Text {
+        if item.kind == ItemKind::Text {
             let end = rest.iter().position(|&byte| byte == 0);
             let end = end.ok_or_else(|| raise::text(args.lua(), "unfinished string in data"))?;
             rest = &rest[..end];
@@ -37,8 +37,8 @@ pub(super) fn unpack(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
         }
         position += item.size;
         match item.kind {
-            Kind::Padding => {}
-            Kind::Chars | Kind::Text => {
+            ItemKind::Padding => {}
+            ItemKind::Chars | ItemKind::Text => {
                 values.push_back(Value::String(args.lua().create_string(rest)?));
             }
             _ => values.push_back(Value::Number(number(rest, item))),
@@ -60,7 +60,7 @@ fn previous_size(args: &Arguments<'_>, values: &mut MultiValue) -> mlua::Result<
     }
 }
 
-fn number(bytes: &[u8], item: Item) -> f64 {
+fn number(bytes: &[u8], item: FormatItem) -> f64 {
     // In the order from the highest byte to the lowest.
     let mut ordered = [0; 32];
     let ordered = &mut ordered[..bytes.len()];
@@ -70,9 +70,9 @@ fn number(bytes: &[u8], item: Item) -> f64 {
     }
     let bits = ordered.iter().fold(0_u64, |bits, &byte| bits << 8 | u64::from(byte));
     match item.kind {
-        Kind::Float => f64::from(f32::from_bits(bits as u32)),
-        Kind::Double => f64::from_bits(bits),
-        Kind::Integer { is_signed: true } => {
+        ItemKind::Float => f64::from(f32::from_bits(bits as u32)),
+        ItemKind::Double => f64::from_bits(bits),
+        ItemKind::Integer { is_signed: true } => {
             let unused = 64_usize.saturating_sub(bytes.len() * 8) as u32;
             // Without any byte there is no sign either.
             let signed = bits.checked_shl(unused).unwrap_or(0).cast_signed();

@@ -2,14 +2,14 @@
 
 use mlua::{Function, IntoLuaMulti, LuaString, Value};
 
-use super::matcher::{Found, Matcher};
+use super::matcher::{Match, Matcher};
 use crate::arguments::{Arguments, type_name, until_nul};
-use crate::built::Built;
-use crate::engine::State;
+use crate::engine::EngineState;
 use crate::raise;
+use crate::string_builder::StringBuilder;
 
 /// The functions through which `gsub` runs code of the script, so that its errors are passed on unchanged.
-pub(super) struct Helpers {
+pub(super) struct GsubHelpers {
     /// Lua's own `pcall`.
     pub(super) protected_call: Function,
     /// `index(table, key)` returns `table[key]`, which may call a metamethod.
@@ -17,13 +17,13 @@ pub(super) struct Helpers {
 }
 
 /// Replaces matches of a pattern.
-pub(super) fn replace(
+pub(super) fn gsub(
     args: &Arguments<'_>,
-    state: &State,
-    helpers: &Helpers,
+    state: &EngineState,
+    helpers: &GsubHelpers,
 ) -> mlua::Result<(LuaString, usize)> {
-    let (text, wanted) = (args.string(0)?, args.string(1)?);
-    let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
+    let (text, pattern) = (args.string(0)?, args.string(1)?);
+    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let count_max = match args.get(3) {
         Value::Nil => usize::MAX,
         _ => usize::try_from(args.int(3)?).unwrap_or(0),
@@ -33,20 +33,20 @@ pub(super) fn replace(
         value @ (Value::String(_) | Value::Table(_) | Value::Function(_)) => value.clone(),
         _ => return Err(args.bad(2, "string/function/table expected")),
     };
-    let wanted = until_nul(&wanted);
-    let (is_anchored, wanted) = match wanted.strip_prefix(b"^") {
+    let pattern = until_nul(&pattern);
+    let (is_anchored, pattern) = match pattern.strip_prefix(b"^") {
         Some(rest) => (true, rest),
-        None => (false, wanted),
+        None => (false, pattern),
     };
-    let mut matcher = Matcher::new(args.lua(), state, &text, wanted);
-    let (mut replaced, mut at, mut count) = (Built::new(args.lua(), state), 0, 0);
+    let mut matcher = Matcher::new(args.lua(), state, &text, pattern);
+    let (mut replaced, mut at, mut count) = (StringBuilder::new(args.lua(), state), 0, 0);
     while count < count_max {
         let found = matcher.find_at(at)?;
         let end = found.as_ref().map_or(at, |found| found.end);
         if let Some(found) = found {
             count += 1;
-            let with = With { args, text: &text, found, helpers };
-            with.append(&replacement, &mut replaced)?;
+            let substitution = Substitution { args, text: &text, found, helpers };
+            substitution.append(&replacement, &mut replaced)?;
         }
         if end > at {
             at = end;
@@ -66,25 +66,25 @@ pub(super) fn replace(
 }
 
 /// The replacement of each match.
-struct With<'w> {
+struct Substitution<'w> {
     args: &'w Arguments<'w>,
     text: &'w [u8],
-    found: Found,
-    helpers: &'w Helpers,
+    found: Match,
+    helpers: &'w GsubHelpers,
 }
 
-impl With<'_> {
-    fn append(&self, replacement: &Value, built: &mut Built<'_>) -> mlua::Result<()> {
+impl Substitution<'_> {
+    fn append(&self, replacement: &Value, builder: &mut StringBuilder<'_>) -> mlua::Result<()> {
         let lua = self.args.lua();
         let value = match replacement {
-            Value::String(template) => return self.fill(&template.as_bytes(), built),
+            Value::String(template) => return self.fill(&template.as_bytes(), builder),
             Value::Table(table) => {
                 let key = self.found.capture(lua, self.text, 0)?;
                 self.call((&self.helpers.index, table, key))?
             }
             function => self.call((function, self.found.captures(lua, self.text, true)?))?,
         };
-        let replaced = &mut built.bytes;
+        let replaced = &mut builder.bytes;
         match value {
             Value::Nil | Value::Boolean(false) => {
                 replaced.extend_from_slice(&self.text[self.found.start..self.found.end]);
@@ -108,16 +108,16 @@ impl With<'_> {
     }
 
     /// Appends a template, in which `%1` stands for a capture and `%0` for the whole match.
-    fn fill(&self, template: &[u8], built: &mut Built<'_>) -> mlua::Result<()> {
+    fn fill(&self, template: &[u8], builder: &mut StringBuilder<'_>) -> mlua::Result<()> {
         let lua = self.args.lua();
         let mut bytes = template.iter();
         while let Some(&byte) = bytes.next() {
             if byte != b'%' {
-                built.bytes.push(byte);
+                builder.bytes.push(byte);
                 continue;
             }
-            built.check()?;
-            let replaced = &mut built.bytes;
+            builder.check()?;
+            let replaced = &mut builder.bytes;
             match bytes.next().copied().unwrap_or(0) {
                 b'0' => replaced.extend_from_slice(&self.text[self.found.start..self.found.end]),
                 digit @ b'1'..=b'9' => {

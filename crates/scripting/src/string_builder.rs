@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString};
 
-use crate::engine::State;
+use crate::engine::EngineState;
 
 /// Parts between two checks whether the script must stop.
 const PARTS_PER_QUESTION: u32 = 1_000;
@@ -10,17 +10,17 @@ const PARTS_PER_QUESTION: u32 = 1_000;
 const RESERVATION_BYTES_MIN: usize = 4096;
 
 /// A string that is being made, part by part. A table may name one long string, or one large table, thousands of times.
-pub(crate) struct Built<'b> {
+pub(crate) struct StringBuilder<'b> {
     pub(crate) bytes: Vec<u8>,
     lua: &'b Lua,
-    state: &'b State,
+    state: &'b EngineState,
     parts: u32,
     /// The part of `bytes` that counts against the memory limit.
     reserved_bytes: usize,
 }
 
-impl<'b> Built<'b> {
-    pub(crate) fn new(lua: &'b Lua, state: &'b State) -> Self {
+impl<'b> StringBuilder<'b> {
+    pub(crate) fn new(lua: &'b Lua, state: &'b EngineState) -> Self {
         Self { bytes: Vec::new(), lua, state, parts: 0, reserved_bytes: 0 }
     }
 
@@ -48,7 +48,7 @@ impl<'b> Built<'b> {
     }
 }
 
-impl Drop for Built<'_> {
+impl Drop for StringBuilder<'_> {
     fn drop(&mut self) {
         self.state.memory.release(self.reserved_bytes);
     }
