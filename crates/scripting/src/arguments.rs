@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use crate::raise;
+use crate::{interrupt, raise};
 
 /// Most arguments and results of one call together: the size of the stack that Lua gives a function.
 const STACK_VALUES_MAX: usize = 8000;
@@ -20,6 +20,10 @@ impl<'l> Arguments<'l> {
 
     pub(crate) fn lua(&self) -> &'l Lua {
         self.lua
+    }
+
+    pub(crate) fn all(&self) -> &MultiValue {
+        &self.values
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -48,7 +52,8 @@ impl<'l> Arguments<'l> {
         match self.get(index) {
             Value::Number(number) => Ok(*number),
             Value::Integer(number) => Ok(*number as f64),
-            text @ Value::String(_) => {
+            text @ Value::String(digits) => {
+                interrupt::charge(self.lua, digits.as_bytes().len())?;
                 let number = self.lua.coerce_number(text.clone())?;
                 number.ok_or_else(|| self.wrong_type(index, "number"))
             }

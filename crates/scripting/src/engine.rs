@@ -5,21 +5,17 @@ use std::rc::Rc;
 
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
-use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
+use mlua::{Function, IntoLua, Lua, LuaOptions, StdLib, Table, Value};
 
 use crate::arguments::until_nul;
 use crate::cache::CompiledScriptCache;
 use crate::error_reply::write_error;
-use crate::host::{HOST, Host, with_host};
+use crate::host::{HOST, Host};
 use crate::library::JsonSettings;
 use crate::memory::MemoryBudget;
 use crate::random::Rand48;
 use crate::to_reply::{ReplyFieldNames, ReplyWriter};
-use crate::{Script, Sha1, raise, sandbox, script};
-
-/// Lua instructions between two checks whether the script must stop. One of them may call a function that takes a millisecond,
-/// such as a search in a long string.
-const INSTRUCTIONS_PER_QUESTION: u32 = 1_000;
+use crate::{Script, Sha1, compiler, interrupt, memory, raise, sandbox, script};
 
 /// Limits and settings of an engine.
 #[derive(Clone, Copy, Debug)]
@@ -67,16 +63,21 @@ pub(crate) struct EngineState {
     pub(crate) memory: MemoryBudget,
     /// The error that ended the script.
     failure: RefCell<Option<ScriptError>>,
-    /// Whether the host has stopped the script.
-    pub(crate) is_stopped: Cell<bool>,
 }
 
 /// An error that a script did not catch.
-struct ScriptError {
+pub(crate) struct ScriptError {
     /// The error reply, its code first.
     line: Vec<u8>,
     /// Where the error was raised: `@user_script:1`.
     location: Option<String>,
+}
+
+impl ScriptError {
+    /// Makes the error for the line of the script that runs now.
+    pub(crate) fn here(lua: &Lua, line: Vec<u8>) -> Self {
+        Self { line, location: location(lua) }
+    }
 }
 
 impl Engine {
@@ -92,23 +93,31 @@ impl Engine {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         let state = Rc::new(EngineState::default());
+        lua.set_app_data(Rc::clone(&state));
         let (scripts, run) = sandbox::build(&lua, &state)?;
         let field_names = ReplyFieldNames::new(&lua)?;
         lua.gc_collect()?;
         let collected_bytes = lua.used_memory();
         let cache = CompiledScriptCache::new(options.cache_bytes_max);
-        let engine =
-            Self { lua, state, scripts, run, cache, field_names, options, collected_bytes };
-        engine.watch()?;
-        Ok(engine)
+        Ok(Self { lua, state, scripts, run, cache, field_names, options, collected_bytes })
     }
 
-    /// Compiles a script unless that was done before.
+    /// Compiles a script unless that was done before. `host` can stop that, and gets no commands.
+    ///
+    /// # Errors
+    /// When it is not Lua, with the line that is wrong, or the host has stopped the compiler.
+    pub fn compile(&mut self, script: &Script, host: &mut dyn Host) -> Result<(), Error> {
+        HOST.set(host, || self.check(script))
+    }
+
+    /// Like [`compile`](Self::compile), but cannot be stopped. Some texts take minutes.
     ///
     /// # Errors
     /// When it is not Lua, with the line that is wrong.
     pub fn check(&mut self, script: &Script) -> Result<(), Error> {
-        let outcome = self.compiled(script).map(drop);
+        let outcome = self.prepare(script).map(drop).map_err(|error| {
+            Error::Other(String::from_utf8_lossy(&self.take_error(&error).line).into_owned())
+        });
         self.clean_up();
         outcome
     }
@@ -143,28 +152,38 @@ impl Engine {
         host: &mut dyn Host,
         reply: &mut Reply<'_>,
     ) {
-        let index = match self.compiled(script) {
-            Ok(index) => index,
-            Err(error) => {
-                reply.error(&error);
-                return self.clean_up();
+        let start = reply.position();
+        let outcome = HOST.set(&mut *host, || {
+            let index = self.prepare(script)?;
+            let value = self.call(index, args, keys_len)?;
+            // Only limits and stops make it fail.
+            self.write(&value, reply).inspect_err(|_| interrupt::note_limit())
+        });
+        if let Err(error) = outcome {
+            reply.truncate(start);
+            let mut error = self.take_error(&error);
+            if interrupt::has_exceeded_limit() {
+                // A host that refuses slow steps has lowered the memory limit; the script may succeed under another.
+                match host.refuses_slow_steps().then(|| host.before_slow_step()).flatten() {
+                    Some(reason) => error.line = format!("ERR {reason}").into_bytes(),
+                    None => host.limit_exceeded(),
+                }
             }
-        };
+            write_failure(error, script.sha1(), reply);
+        }
+        self.clean_up();
+    }
+
+    /// Resets the state for a script, and compiles it if it is not cached. Returns its index.
+    fn prepare(&mut self, script: &Script) -> mlua::Result<usize> {
         let state = &self.state;
         state.version.set(Version::Resp2);
         state.random.reset();
         state.json.set(JsonSettings::default());
         state.failure.take();
-        let outcome = HOST.set(host, || self.call(index, args, keys_len));
-        match outcome {
-            Ok((true, value)) if !self.state.is_stopped.get() => self.write(&value, reply),
-            outcome => self.write_failure(script.sha1(), outcome.map(|(_, value)| value), reply),
-        }
-        self.clean_up();
-    }
-
-    /// Returns the index of the compiled script.
-    fn compiled(&mut self, script: &Script) -> Result<usize, Error> {
+        interrupt::reset(&self.lua)?;
+        // A constant may be as long as the text.
+        interrupt::expect_value(&self.lua, script.body().len())?;
         if let Some(index) = self.cache.get(script.sha1()) {
             return Ok(index);
         }
@@ -172,70 +191,67 @@ impl Engine {
         // While the collector is stopped, the heap grows by at least the size of the compiled script.
         self.lua.gc_stop();
         let before = self.lua.used_memory();
-        let function = sandbox::compile(&self.lua, script.body(), name);
-        // Constants that Lua holds already, perhaps as garbage, add nothing to the heap; the text is as long as they are.
-        let bytes = self.lua.used_memory().saturating_sub(before).max(script.body().len());
+        let function = compiler::compile(&self.lua, script.body(), name);
+        // The pieces of the text are garbage. Constants that Lua holds already add nothing to the heap; the text is as long as they are.
+        let bytes = self
+            .lua
+            .used_memory()
+            .saturating_sub(before + script.body().len())
+            .max(script.body().len());
         self.lua.gc_restart();
-        let function = function.map_err(|problem| {
-            let problem = String::from_utf8_lossy(&problem);
-            script::error(format!("Error compiling script (new function): {problem}"))
+        let function = function?.map_err(|message| {
+            let message = message.to_string_lossy();
+            mlua::Error::runtime(format!("Error compiling script (new function): {message}"))
         })?;
         let index = self.cache.insert(script.sha1(), bytes);
-        if self.scripts.raw_set(index, function).is_err() {
-            self.forget_scripts();
-            return Err(script::error("not enough memory"));
-        }
+        self.scripts.raw_set(index, function).inspect_err(|_| self.forget_scripts())?;
         Ok(index)
     }
 
-    /// Runs a compiled script. Returns whether it ended without an error, and its value.
-    fn call(&self, index: usize, args: Args<'_>, keys_len: usize) -> mlua::Result<(bool, Value)> {
-        let strings = |skipped, len| args.iter().skip(skipped).take(len).map(LuaString::wrap);
-        let keys = self.lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
-        let rest = self.lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
+    /// Runs a compiled script, and returns its value.
+    fn call(&self, index: usize, args: Args<'_>, keys_len: usize) -> mlua::Result<Value> {
+        let lua = &self.lua;
+        let strings = |skipped, len| args.iter().skip(skipped).take(len).map(ScriptArgument);
+        let keys = lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
+        let rest = lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
         let run = || self.run.call((index, keys, rest));
-        self.state.memory.limited(&self.lua, self.options.memory_bytes_max, run)
+        match self.state.memory.limited(lua, self.options.memory_bytes_max, run)? {
+            (true, value) => interrupt::fail_if_stopped().map(|()| value),
+            // Lua calls no error handler when it has no memory left.
+            (false, Value::String(text)) => Err(mlua::Error::runtime(text.to_string_lossy())),
+            (false, _) => Err(mlua::Error::runtime("unknown error")),
+        }
     }
 
-    fn write(&self, value: &Value, reply: &mut Reply<'_>) {
-        let start = reply.position();
+    fn write(&self, value: &Value, reply: &mut Reply<'_>) -> mlua::Result<()> {
         let mut writer = ReplyWriter {
+            lua: &self.lua,
             field_names: &self.field_names,
             script_version: self.state.version.get(),
-            position_max: start + self.options.reply_bytes_max,
+            position_max: reply.position() + self.options.reply_bytes_max,
             depth: 0,
             reply,
         };
-        if let Err(error) = writer.value(value) {
-            reply.truncate(start);
-            write_error(reply, format!("ERR {}", raise::message(&error)).as_bytes());
-        }
+        writer.value(value)
     }
 
-    fn write_failure(&self, sha1: Sha1, outcome: mlua::Result<Value>, reply: &mut Reply<'_>) {
-        let failure = self.state.failure.take().unwrap_or_else(|| {
-            // Lua calls no handler when it has no memory left.
-            let text = match outcome {
-                Ok(Value::String(text)) => text.to_string_lossy(),
-                Ok(_) => "unknown error".to_owned(),
-                Err(error) => raise::message(&error),
-            };
-            ScriptError { line: format!("ERR {text}").into_bytes(), location: None }
+    /// Returns why the script has failed: it was stopped, has raised an error, or else for `error`.
+    fn take_error(&self, error: &mlua::Error) -> ScriptError {
+        let raised = self.state.failure.take();
+        let error = interrupt::take_stop().or(raised).unwrap_or_else(|| ScriptError {
+            line: format!("ERR {}", raise::message(error)).into_bytes(),
+            location: None,
         });
-        let mut line = failure.line;
-        line.truncate(until_nul(&line).len());
-        if let Some(location) = failure.location {
-            line.extend_from_slice(format!(" script: {sha1}, on {place}.").as_bytes());
+        let text = error.line.strip_prefix(b"ERR ").unwrap_or_default();
+        // Our `gsub` and `coroutine.wrap` use more of Lua's 200 levels of C calls than the originals.
+        if text == memory::EXHAUSTED.as_bytes() || text.ends_with(b"C stack overflow") {
+            interrupt::note_limit();
         }
-        write_error(reply, &line);
+        error
     }
 
-    /// Resets the state for the next script.
+    /// Frees what the last script has left.
     fn clean_up(&mut self) {
-        if self.state.is_stopped.replace(false) {
-            // After a stop the hook runs at every instruction: this restores its interval.
-            let _ = self.watch();
-        }
         if self.state.reply.borrow().capacity() > KEPT_BYTES_MAX {
             self.state.reply.take();
         }
@@ -259,16 +275,24 @@ impl Engine {
         self.state.memory.collect(&self.lua);
         self.collected_bytes = self.lua.used_memory();
     }
+}
 
-    /// Lets the host check regularly whether the script must stop, in coroutines as well.
-    fn watch(&self) -> mlua::Result<()> {
-        let state = Rc::clone(&self.state);
-        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_QUESTION);
-        self.lua.set_global_hook(triggers, move |lua, _| {
-            state.ask_host(lua)?;
-            state.memory.pace_collector(lua);
-            Ok(VmState::Continue)
-        })
+fn write_failure(error: ScriptError, sha1: Sha1, reply: &mut Reply<'_>) {
+    let mut line = error.line;
+    line.truncate(until_nul(&line).len());
+    if let Some(location) = error.location {
+        line.extend_from_slice(format!(" script: {sha1}, on {location}.").as_bytes());
+    }
+    write_error(reply, &line);
+}
+
+/// An element of `KEYS` or `ARGV`. Converting it counts as a step: strings whose hashes collide take quadratic time.
+struct ScriptArgument<'a>(&'a [u8]);
+
+impl IntoLua for ScriptArgument<'_> {
+    fn into_lua(self, lua: &Lua) -> mlua::Result<Value> {
+        interrupt::charge(lua, self.0.len())?;
+        lua.create_string(self.0).map(Value::String)
     }
 }
 
@@ -282,7 +306,7 @@ const GARBAGE_BYTES_MAX: usize = 2 << 20;
 impl EngineState {
     /// Notes an error that no script caught. Lua calls it where the error was raised.
     pub(crate) fn record_error(&self, lua: &Lua, problem: &Value) -> mlua::Result<()> {
-        if self.is_stopped.get() {
+        if interrupt::is_stopped() {
             return Ok(());
         }
         let caught;
@@ -303,30 +327,15 @@ impl EngineState {
                 None => format!("ERR {}", other.to_string()?).into_bytes(),
             },
         };
-        self.failure.replace(Some(ScriptError { line, location: location(lua, 1) }));
+        self.failure.replace(Some(ScriptError::here(lua, line)));
         Ok(())
-    }
-
-    /// Asks the host whether the script must stop.
-    ///
-    /// # Errors
-    /// When it must. From then on each instruction of Lua is an error, so that a script cannot catch it and go on.
-    pub(crate) fn ask_host(&self, lua: &Lua) -> mlua::Result<()> {
-        let Some(reason) = with_host(|host| host.must_stop()) else { return Ok(()) };
-        let line = format!("ERR {reason}").into_bytes();
-        self.failure.replace(Some(ScriptError { line, location: location(lua, 0) }));
-        self.is_stopped.set(true);
-        let stopped = || mlua::Error::runtime("stopped");
-        let triggers = HookTriggers::new().every_nth_instruction(1);
-        lua.set_global_hook(triggers, move |_, _| Err(stopped()))?;
-        Err(stopped())
     }
 }
 
-/// Returns the innermost line of a script on the stack, from `level` on: `@user_script:1`.
-fn location(lua: &Lua, level: usize) -> Option<String> {
+/// Returns the innermost line of a script on the stack: `@user_script:1`.
+fn location(lua: &Lua) -> Option<String> {
     // `error` and a function of ours may lie between, and a level for each tail call.
-    (level..level + 6).find_map(|level| {
+    (0..8).find_map(|level| {
         let location = lua.inspect_stack(level, |frame| {
             let (source, line) = (frame.source(), frame.current_line());
             let source = source.source.filter(|source| *source != sandbox::SOURCE_NAME)?;

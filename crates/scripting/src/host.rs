@@ -24,18 +24,24 @@ pub trait Host {
     /// that the command exists, its arity, and whether scripts may use it.
     fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>);
 
-    /// Returns why the script must end now, or `None` to let it run. Asked after each 1,000 instructions of
-    /// Lua, which take some 10 us: it should do no more than read a flag and a clock.
+    /// Returns why the script must end now, or `None` to let it run. Called after each command that failed, and as often as
+    /// every dozen instructions of Lua: it should do no more than read a flag and a clock.
     ///
-    /// The client is told `ERR`, this text, and the place in the script. A script cannot catch it.
+    /// The client is told `ERR`, this text, and the location in the script. A script cannot catch it.
     fn must_stop(&mut self) -> Option<&'static str> {
         None
     }
 
     /// Like [`must_stop`](Self::must_stop), but called before a step that cannot be interrupted and may take more than some 10 ms,
-    /// such as compiling a long text. A host whose thread must stay responsive stops the script here.
+    /// such as copying a long string. A host whose thread must stay responsive stops the script here.
     fn before_slow_step(&mut self) -> Option<&'static str> {
         None
+    }
+
+    /// Returns whether [`before_slow_step`](Self::before_slow_step) will stop the script throughout this run. Lua then gets only a
+    /// few megabytes, and needing more is a slow step. Otherwise `s = s .. s` makes a long string before the host hears of it.
+    fn refuses_slow_steps(&self) -> bool {
+        false
     }
 
     /// Reports that the script has failed at a limit that Redis does not have, such as that of Lua's memory or of the reply. Its

@@ -11,9 +11,11 @@
 
 mod arguments;
 mod cache;
+mod compiler;
 mod engine;
 mod error_reply;
 mod host;
+mod interrupt;
 mod library;
 mod memory;
 mod raise;

@@ -1,10 +1,11 @@
-//! The libraries that Redis adds to Lua.
+//! The libraries that Redis adds to Lua, and replacements for functions of Lua that could not be stopped.
 
 mod bitop;
 mod json;
 mod msgpack;
 mod patterns;
 mod structs;
+pub(crate) mod variadic;
 
 use std::rc::Rc;
 
@@ -28,15 +29,15 @@ pub(crate) fn all(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
 }
 
 /// Makes a string of the arguments of a function.
-type PackFunction = fn(&Arguments<'_>, &mut StringBuilder<'_>) -> mlua::Result<()>;
+type BuilderFunction = fn(&Arguments<'_>, &mut StringBuilder<'_>) -> mlua::Result<()>;
 
 /// Adds a function that makes a string of its arguments.
-fn add_pack(
+fn add_builder(
     lua: &Lua,
     library: &Table,
     name: &str,
     state: &Rc<EngineState>,
-    run: PackFunction,
+    run: BuilderFunction,
 ) -> mlua::Result<()> {
     let state = Rc::clone(state);
     let function = lua.create_function(move |lua, args| {

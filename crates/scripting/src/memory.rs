@@ -4,8 +4,13 @@ use std::cell::Cell;
 
 use mlua::Lua;
 
-use crate::raise;
+use crate::host::with_host;
+use crate::interrupt;
 
+/// Lua's error when an allocation fails. A script cannot catch it: it would go on where it never does in Redis.
+pub(crate) const EXHAUSTED: &str = "not enough memory";
+/// Growth of Lua's heap under a host that refuses slow steps, in bytes.
+const FAST_GROWTH_BYTES_MAX: usize = 4 << 20;
 /// Lua's collector runs when caught errors hold this much memory outside its heap, in bytes.
 const ERRORS_BYTES_MAX: usize = 16 << 20;
 
@@ -27,8 +32,11 @@ impl MemoryBudget {
         bytes: usize,
         script: impl FnOnce() -> mlua::Result<R>,
     ) -> mlua::Result<R> {
-        self.bytes_max.set(lua.used_memory().saturating_add(bytes));
-        lua.set_memory_limit(self.bytes_max())?;
+        let used = lua.used_memory();
+        self.bytes_max.set(used.saturating_add(bytes));
+        let is_fast = with_host(|host| host.refuses_slow_steps());
+        let growth = if is_fast { bytes.min(FAST_GROWTH_BYTES_MAX) } else { bytes };
+        lua.set_memory_limit(used.saturating_add(growth))?;
         let outcome = script();
         lua.set_memory_limit(0)?;
         outcome
@@ -50,22 +58,23 @@ impl MemoryBudget {
         if !self.fits(lua, bytes) {
             return action();
         }
-        lua.set_memory_limit(0)?;
+        let limit = lua.set_memory_limit(0)?;
         let outcome = action();
-        lua.set_memory_limit(self.bytes_max())?;
+        lua.set_memory_limit(limit)?;
         outcome
     }
 
     /// Checks that `bytes` more fit, and collects garbage first if they do not: Lua 5.1 fails an allocation without trying that.
     ///
     /// # Errors
-    /// When they do not fit.
+    /// When they do not fit, or the script must stop.
     pub(crate) fn make_room(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+        interrupt::charge(lua, bytes)?;
         if self.fits(lua, bytes) {
             return Ok(());
         }
         lua.gc_collect()?;
-        if self.fits(lua, bytes) { Ok(()) } else { Err(raise::plain("not enough memory")) }
+        if self.fits(lua, bytes) { Ok(()) } else { Err(interrupt::stop_at_limit(lua, EXHAUSTED)) }
     }
 
     /// Starts Lua's collector if half of the limit is in use. By itself it would wait until the heap has doubled.

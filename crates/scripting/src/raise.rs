@@ -5,7 +5,7 @@ use std::fmt;
 use mlua::{Error, Lua, Value};
 
 use crate::engine::EngineState;
-use crate::sandbox;
+use crate::{interrupt, memory, sandbox};
 
 /// The name in Lua's registry of the value that [`RaisedError::Value`] stands for.
 const RAISED_VALUE: &str = "raised";
@@ -33,14 +33,14 @@ impl fmt::Display for RaisedError {
 
 impl std::error::Error for RaisedError {}
 
-/// Makes the error of a library function: `message` behind the place of the call, as in `user_script:1: message`.
+/// Makes the error of a library function: `message` after the location of the call, as in `user_script:1: message`.
 pub(crate) fn text(lua: &Lua, message: impl AsRef<[u8]>) -> Error {
     let mut text = location(lua).into_bytes();
     text.extend_from_slice(message.as_ref());
     Error::external(RaisedError::Text(text))
 }
 
-/// Makes an error whose text names no place.
+/// Makes an error whose text names no location.
 pub(crate) fn plain(message: &str) -> Error {
     Error::external(RaisedError::Text(message.into()))
 }
@@ -77,6 +77,16 @@ fn held_bytes(error: &Error) -> usize {
     }
 }
 
+/// Returns whether mlua has run out of handles or of Lua's stack, which it needs more of than Redis does.
+fn is_stack_exhausted(error: &Error) -> bool {
+    match error {
+        Error::CallbackError { cause, .. } | Error::BadArgument { cause, .. } => {
+            is_stack_exhausted(cause)
+        }
+        error => matches!(error, Error::StackError),
+    }
+}
+
 /// Returns what a script catches for `error`.
 pub(crate) fn caught(lua: &Lua, state: &EngineState, error: &Error) -> mlua::Result<Value> {
     state.memory.count_error(lua, held_bytes(error))?;
@@ -88,7 +98,12 @@ pub(crate) fn caught(lua: &Lua, state: &EngineState, error: &Error) -> mlua::Res
             Ok(Value::Table(table))
         }
         Some(RaisedError::Value) => take_value(lua),
-        None => lua.create_string(message(error)).map(Value::String),
+        None => {
+            if is_stack_exhausted(error) {
+                interrupt::note_limit();
+            }
+            lua.create_string(message(error)).map(Value::String)
+        }
     }
 }
 
@@ -96,7 +111,7 @@ pub(crate) fn caught(lua: &Lua, state: &EngineState, error: &Error) -> mlua::Res
 pub(crate) fn message(error: &Error) -> String {
     match error {
         Error::CallbackError { cause, .. } => message(cause),
-        Error::MemoryError(_) => "not enough memory".to_owned(),
+        Error::MemoryError(_) => memory::EXHAUSTED.to_owned(),
         Error::RuntimeError(text) | Error::SyntaxError { message: text, .. } => {
             text.split("\nstack traceback:").next().unwrap_or_default().to_owned()
         }

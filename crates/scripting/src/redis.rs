@@ -9,14 +9,16 @@ use crate::arguments::{Arguments, until_nul};
 use crate::engine::EngineState;
 use crate::host::with_host;
 use crate::to_lua::{self, CommandReply};
-use crate::{LogLevel, Sha1, raise};
+use crate::{LogLevel, Sha1, interrupt, memory, raise};
 
 /// The Redis version that scripts see and `INFO` reports.
 const REDIS_VERSION: (&str, u32) = ("7.2.4", 0x0007_0204);
 /// `redis.REPL_ALL`: replicas and the append-only file.
 const REPLICATE_ALL: u32 = 3;
-/// Most words of a command. With more, Lua's stack might have no room for the reply after the command has run.
+/// Most arguments of a command. With more, Lua's stack might have no room for the reply after the command has run.
 const ARGUMENTS_MAX: usize = 7990;
+/// A command is charged like copying this many bytes, so that the host is polled every few commands.
+const COMMAND_COST_BYTES: usize = 4096;
 /// A message of `redis.log` is cut off at this many bytes.
 const LOG_BYTES_MAX: usize = 1024;
 /// Most bytes that Lua needs for one byte of a reply: a status of three bytes becomes a table with a field.
@@ -66,7 +68,8 @@ pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table>
 
 /// `redis.call` raises the error of a command, `redis.pcall` returns it.
 fn call(lua: &Lua, state: &EngineState, args: MultiValue, raises: bool) -> mlua::Result<Value> {
-    let answer = match read_request(state, args) {
+    interrupt::fail_if_stopped()?;
+    let answer = match read_request(lua, state, args)? {
         Err(problem) => CommandReply::Error(format!("ERR {problem}").into_bytes()),
         Ok(()) => {
             let request = state.request.borrow();
@@ -75,6 +78,14 @@ fn call(lua: &Lua, state: &EngineState, args: MultiValue, raises: bool) -> mlua:
             let mut reply = Reply::new(&mut out, state.version.get());
             reply.limit(state.memory.bytes_max());
             with_host(|host| host.call(request.as_args(), &mut reply));
+            let has_overflowed = reply.has_overflowed() || reply.is_too_long();
+            if out.starts_with(b"-") {
+                interrupt::poll(lua)?;
+                if has_overflowed {
+                    return Err(interrupt::stop_at_limit(lua, memory::EXHAUSTED));
+                }
+            }
+            interrupt::charge(lua, COMMAND_COST_BYTES)?;
             state.memory.make_room(lua, out.len())?;
             let bytes = out.len().saturating_mul(REPLY_GROWTH_MAX);
             state.memory.allocating(lua, bytes, || to_lua::parse_reply(lua, &out))?
@@ -87,13 +98,21 @@ fn call(lua: &Lua, state: &EngineState, args: MultiValue, raises: bool) -> mlua:
     }
 }
 
-/// Puts the arguments of a command into the state's request.
-fn read_request(state: &EngineState, args: MultiValue) -> Result<(), &'static str> {
+/// Puts the arguments of a command into the state's request. Returns the text of the error reply if they are invalid.
+///
+/// # Errors
+/// When they exceed a limit, or the script must stop.
+fn read_request(
+    lua: &Lua,
+    state: &EngineState,
+    args: MultiValue,
+) -> mlua::Result<Result<(), &'static str>> {
     if args.is_empty() {
-        return Err("Please specify at least one argument for this redis lib call");
+        return Ok(Err("Please specify at least one argument for this redis lib call"));
     }
     if args.len() > ARGUMENTS_MAX {
-        return Err("The command has too many arguments; pass at most 7900 at a time");
+        let reason = "The command has too many arguments; pass at most 7900 at a time";
+        return Err(interrupt::stop_at_limit(lua, reason));
     }
     let mut request = state.request.borrow_mut();
     request.clear();
@@ -102,10 +121,10 @@ fn read_request(state: &EngineState, args: MultiValue) -> Result<(), &'static st
         let mut push = |arg: &[u8]| {
             bytes += arg.len();
             if bytes > state.memory.bytes_max() {
-                return Err("The command is too long");
+                return Err(interrupt::stop_at_limit(lua, "The command is too long"));
             }
             request.push(arg);
-            Ok(())
+            interrupt::charge(lua, arg.len())
         };
         match arg {
             Value::String(text) => push(&text.as_bytes())?,
@@ -114,10 +133,10 @@ fn read_request(state: &EngineState, args: MultiValue) -> Result<(), &'static st
             Value::Number(0.0) => push(b"0")?,
             Value::Number(number) if number.is_nan() && number.is_sign_negative() => push(b"-nan")?,
             Value::Number(number) => push(format_double(*number).as_bytes())?,
-            _ => return Err("Lua redis lib command arguments must be strings or integers"),
+            _ => return Ok(Err("Lua redis lib command arguments must be strings or integers")),
         }
     }
-    Ok(())
+    Ok(Ok(()))
 }
 
 /// Returns the table that stands for an error reply.
@@ -216,8 +235,8 @@ fn set_replication(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result
     Ok(())
 }
 
-fn may_run(_: &Lua, state: &EngineState, args: MultiValue) -> mlua::Result<Value> {
-    read_request(state, args).map_err(|problem| raise::reply(format!("ERR {problem}")))?;
+fn may_run(lua: &Lua, state: &EngineState, args: MultiValue) -> mlua::Result<Value> {
+    read_request(lua, state, args)?.map_err(|problem| raise::reply(format!("ERR {problem}")))?;
     let request = state.request.borrow();
     let args: Args<'_> = request.as_args();
     match with_host(|host| host.may_run(args)) {

@@ -1,12 +1,14 @@
--- Builds what scripts see, once per engine: globals that no script can change. Receives our functions of other languages.
+-- Builds what scripts see, once per engine: globals that no script can change. Receives our Rust functions.
 local native = ...
 
 local type, error, select, tostring, concat = type, error, select, tostring, table.concat
 local getmetatable, setmetatable, tonumber, gsub = getmetatable, setmetatable, tonumber, string.gsub
-local unprotected_pcall, unprotected_xpcall = pcall, xpcall
+local raw_pcall, raw_xpcall = pcall, xpcall
 local resume, collect, unpack_all = coroutine.resume, collectgarbage, unpack
 local caught, compile, record_error, is_stopped = native.caught, native.compile, native.record_error, native.is_stopped
 local views, wrap_to_int = native.views, native.to_int
+local poll, is_lua, note_limit = native.poll, native.is_lua, native.note_limit
+local rawget, rawset, create, wrap = rawget, rawset, coroutine.create, coroutine.wrap
 
 local function refuse_write()
     error("Attempt to modify a readonly table", 2)
@@ -19,9 +21,9 @@ local function readonly(contents)
     return view
 end
 
--- Raises the error that `action`, a function of Lua called `name`, has for these arguments, at the place of the script's call.
+-- Raises the error that `action`, a function of Lua called `name`, has for these arguments, at the location of the script's call.
 local function refuse_arguments(name, action, ...)
-    local _, problem = unprotected_pcall(action, ...)
+    local _, problem = raw_pcall(action, ...)
     error(gsub(problem, "'%?'", "'" .. name .. "'"), 3)
 end
 
@@ -43,20 +45,14 @@ local function copy(source)
     return target
 end
 
--- Errors of functions in Rust travel as userdata, which scripts never see.
-local function lift(problem)
-    if type(problem) == "userdata" then
-        return caught(problem)
-    end
-    return problem
-end
+-- Each function that catches an error for a script must pass it to `caught`, which raises those that scripts cannot catch.
 
 -- As in Redis 7, pcall gives the text of an error that is a table with `err`.
-local function settle(ok, ...)
+local function pcall_results(ok, ...)
     if ok then
         return true, ...
     end
-    local problem = lift((...))
+    local problem = caught((...))
     if type(problem) == "table" then
         local line = problem.err
         if type(line) == "string" or type(line) == "number" then
@@ -66,11 +62,11 @@ local function settle(ok, ...)
     return false, problem
 end
 
-local function settle_resumed(ok, ...)
+local function protected_results(ok, ...)
     if ok then
         return true, ...
     end
-    return false, lift((...))
+    return false, caught((...))
 end
 
 local globals = native.raw_access
@@ -82,21 +78,21 @@ for _, name in ipairs({
 end
 
 function globals.pcall(...)
-    return settle(unprotected_pcall(...))
+    return pcall_results(raw_pcall(...))
 end
 
 function globals.xpcall(...)
     if select("#", ...) < 2 then
-        refuse_arguments("xpcall", unprotected_xpcall, ...)
+        refuse_arguments("xpcall", raw_xpcall, ...)
     end
     local action, handler = ...
-    return unprotected_xpcall(action, function(problem)
+    return protected_results(raw_xpcall(action, function(problem)
         -- A script that is stopped gets here within the hook, where nothing could stop its handler.
         if is_stopped() then
             return problem
         end
-        return handler(lift(problem))
-    end)
+        return handler(caught(problem))
+    end))
 end
 
 -- Lua 5.1 counts the results in 32 bits, which overflow (CVE-2025-46817).
@@ -146,6 +142,7 @@ end
 local ignored_options = { stop = 0, restart = 0, setpause = 200, setstepmul = 200 }
 function globals.collectgarbage(option)
     if option == nil or option == "collect" or option == "count" or option == "step" then
+        poll()
         return collect(option or "collect")
     end
     if not ignored_options[option] then
@@ -154,12 +151,41 @@ function globals.collectgarbage(option)
     return ignored_options[option]
 end
 
+-- Each coroutine counts its instructions by itself, so many short ones would never reach the hook.
+local function resume_results(...)
+    poll()
+    return protected_results(...)
+end
+
 local coroutines = copy(coroutine)
 function coroutines.resume(...)
     if type((...)) ~= "thread" then
         refuse_arguments("resume", resume, ...)
     end
-    return settle_resumed(resume(...))
+    poll()
+    return resume_results(resume(...))
+end
+
+-- Yields what `thread` has yielded and resumes it, until it ends.
+local function relay(thread, ok, ...)
+    if not ok then
+        error((...), 0)
+    end
+    if coroutines.status(thread) == "dead" then
+        return ...
+    end
+    return relay(thread, coroutines.resume(thread, coroutines.yield(...)))
+end
+
+-- Lua's own wrap adds the caller's location to an error, which would disguise a lack of memory. So the body runs under our resume.
+function coroutines.wrap(body)
+    if type(body) ~= "function" or not is_lua(body) then
+        refuse_arguments("wrap", create, body)
+    end
+    local thread = create(body)
+    return wrap(function(...)
+        return relay(thread, coroutines.resume(thread, ...))
+    end)
 end
 
 local maths = copy(math)
@@ -177,9 +203,24 @@ globals.math = readonly(maths)
 globals.string = readonly(strings.__index)
 strings.__metatable = readonly({ __index = globals.string })
 
--- Lua 5.1 moves elements down to any position, one by one: 2^31 of them if it is asked to.
+-- Most elements that insert and remove shift in C, where nothing can stop them. A table with 31 elements can have a length of 2^30.
+local SHIFTED_IN_C_MAX = 100
+
+-- Sets each element from `first` to `last` to the one that follows it in the direction of `step`.
+local function shift(list, first, last, step)
+    if getmetatable(list) == nil then
+        for index = first, last, step do
+            list[index] = list[index + step]
+        end
+    else
+        for index = first, last, step do
+            rawset(list, index, rawget(list, index + step))
+        end
+    end
+end
+
 local tables = copy(table)
-local insert = table.insert
+local insert, remove = table.insert, table.remove
 function tables.insert(...)
     local count, list, position, value = select("#", ...), ...
     if type(list) ~= "table" then
@@ -196,12 +237,50 @@ function tables.insert(...)
         refuse_arguments("insert", insert, ...)
     end
     if position < -1000 then
+        note_limit()
         error("bad argument #2 to 'insert' (position out of bounds)", 2)
     end
-    return insert(list, position, value)
+    if #list - position <= SHIFTED_IN_C_MAX then
+        return insert(list, position, value)
+    end
+    shift(list, #list + 1, position + 1, -1)
+    rawset(list, position, value)
 end
 
--- Comparing long lists without a function may take hours, and nothing can interrupt it.
+function tables.remove(...)
+    local list, position = ...
+    position = type(list) == "table" and (position == nil and #list or to_int(position))
+    if not position then
+        refuse_arguments("remove", remove, ...)
+    end
+    local length = #list
+    if position < 1 or length - position <= SHIFTED_IN_C_MAX then
+        return remove(list, position)
+    end
+    local removed = rawget(list, position)
+    shift(list, position, length - 1, 1)
+    rawset(list, length, nil)
+    return removed
+end
+
+-- A loop in C reaches the hook only if its callback is written in Lua.
+local function interruptible(callback)
+    return is_lua(callback) and callback or function(a, b)
+        return callback(a, b)
+    end
+end
+
+for _, name in ipairs({ "foreach", "foreachi" }) do
+    local iterate = table[name]
+    tables[name] = function(...)
+        local list, visit = ...
+        if type(list) ~= "table" or type(visit) ~= "function" then
+            refuse_arguments(name, iterate, ...)
+        end
+        return iterate(list, interruptible(visit))
+    end
+end
+
 local sort = table.sort
 local function is_less(a, b)
     return a < b
@@ -211,12 +290,12 @@ function tables.sort(...)
     if type(list) ~= "table" or (is_before ~= nil and type(is_before) ~= "function") then
         refuse_arguments("sort", sort, ...)
     end
-    if is_before ~= nil or #list <= 100 then
-        return sort(list, is_before)
+    if is_before ~= nil then
+        return sort(list, interruptible(is_before))
     end
-    local ok, problem = unprotected_pcall(sort, list, is_less)
+    local ok, problem = raw_pcall(sort, list, is_less)
     if not ok then
-        -- The script sees the error without our place in it.
+        -- The script sees the error without our location in it.
         error(type(problem) == "string" and problem:gsub("^sandbox:%d+: ", "") or problem, 0)
     end
 end
@@ -242,7 +321,7 @@ local scripts = {}
 
 local function run(index, keys, args)
     globals.KEYS, globals.ARGV = keys, args
-    local ok, value = unprotected_xpcall(scripts[index], record_error)
+    local ok, value = raw_xpcall(scripts[index], record_error)
     globals.KEYS, globals.ARGV = false, false
     return ok, value
 end

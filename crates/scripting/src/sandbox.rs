@@ -2,25 +2,23 @@
 
 use std::rc::Rc;
 
-use mlua::{Function, IntoLuaMulti, Lua, MultiValue, Table, Value};
+use mlua::{Function, Lua, MultiValue, Table, Value};
 
-use crate::arguments::{Arguments, until_nul};
+use crate::arguments::Arguments;
 use crate::engine::EngineState;
-use crate::{library, raise, readonly, redis, script};
+use crate::{compiler, interrupt, library, memory, raise, readonly, redis};
 
 /// The name under which errors mention a script.
 pub(crate) const CHUNK_NAME: &str = "@user_script";
 /// The name of the Lua that is part of the sandbox.
 pub(crate) const SOURCE_NAME: &str = "=sandbox";
-/// First byte of compiled Lua, which can break out of any sandbox.
-const BYTECODE_MARKER: u8 = 27;
-/// The name of a chunk is cut off at this many bytes.
-const NAME_BYTES_MAX: usize = 1024;
 
 /// Builds the globals that scripts see and makes them those of the state.
 ///
 /// Returns a table for compiled scripts, and what runs them: `run(index, keys, args)`, with the results of `xpcall`.
 pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, Function)> {
+    lua.set_named_registry_value(compiler::LOAD, lua.globals().get::<Function>("load")?)?;
+    library::variadic::install(lua, state)?;
     let native = lua.create_table()?;
     let shared = Rc::clone(state);
     native
@@ -29,14 +27,19 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
     let views = lua.create_table()?;
     native.set("raw_access", readonly::library(lua, &views)?)?;
     native.set("views", views)?;
-    native.set("compile", lua.create_function(load_string)?)?;
+    library::add(lua, &native, "compile", compiler::load_string)?;
     let shared = Rc::clone(state);
     native.set(
         "record_error",
         lua.create_function(move |lua, e: Value| shared.record_error(lua, &e))?,
     )?;
-    let shared = Rc::clone(state);
-    native.set("is_stopped", lua.create_function(move |_, ()| Ok(shared.is_stopped.get()))?)?;
+    library::add(lua, &native, "is_stopped", |_| Ok(interrupt::is_stopped()))?;
+    library::add(lua, &native, "poll", |args| interrupt::poll(args.lua()))?;
+    library::add(lua, &native, "note_limit", |_| {
+        interrupt::note_limit();
+        Ok(())
+    })?;
+    native.set("is_lua", lua.create_function(|_, f: Function| Ok(f.info().what != "C"))?)?;
     let shared = Rc::clone(state);
     native.set("random", lua.create_function(move |lua, args| random(lua, &shared, args))?)?;
     let shared = Rc::clone(state);
@@ -52,44 +55,21 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
     Ok((scripts, run))
 }
 
-/// Compiles `text`, never bytecode. `name` is what errors mention, as Lua writes it: `@file`, `=name` or the text.
-pub(crate) fn compile(lua: &Lua, text: &[u8], name: &[u8]) -> Result<Function, Vec<u8>> {
-    let name = String::from_utf8_lossy(until_nul(&name[..name.len().min(NAME_BYTES_MAX)]));
-    if text.len() > script::TEXT_BYTES_MAX {
-        return Err(format!("{name}: text is too long").into_bytes());
-    }
-    // Keeps the name alive: the parser of Lua 5.1 holds it without telling the collector (CVE-2025-49844).
-    let record_error = |error| raise::message(&error).into_bytes();
-    let held = lua.create_string(name.as_bytes()).map_err(record_error)?;
-    let chunk = lua.load(text).set_name(name).set_mode(mlua::chunk::ChunkMode::Text);
-    let function = chunk.into_function().map_err(record_error);
-    drop(held);
-    function
-}
-
-/// `loadstring(text, name)`
-fn load_string(lua: &Lua, args: MultiValue) -> mlua::Result<MultiValue> {
-    let args = Arguments::new(lua, args);
-    let text = args.string(0)?;
-    let name = if args.get(1).is_nil() { text.clone() } else { args.string(1)? };
-    let (text, name) = (text.as_bytes(), name.as_bytes());
-    let compiled = match text.first() {
-        // After a space Lua reads bytecode as text, and reports a syntax error.
-        Some(&BYTECODE_MARKER) => compile(lua, &[b' ', BYTECODE_MARKER], &name),
-        _ => compile(lua, &text, &name),
+/// Returns what a script gets for an error that it has caught. Errors of functions in Rust travel as userdata, which it never sees.
+///
+/// # Errors
+/// When the script was stopped or has no memory left: it cannot catch that.
+fn caught(lua: &Lua, state: &EngineState, error: Value) -> mlua::Result<Value> {
+    interrupt::poll(lua)?;
+    let error = match error {
+        Value::Error(error) => raise::caught(lua, state, &error)?,
+        error => error,
     };
-    match compiled {
-        Ok(function) => function.into_lua_multi(lua),
-        Err(problem) => (Value::Nil, lua.create_string(problem)?).into_lua_multi(lua),
-    }
-}
-
-fn caught(lua: &Lua, state: &EngineState, problem: Value) -> mlua::Result<Value> {
-    match problem {
-        // The hook that ends a script at once is set only in the coroutine that noticed the stop.
-        _ if state.is_stopped.get() => Err(mlua::Error::runtime("stopped")),
-        Value::Error(error) => raise::caught(lua, state, &error),
-        problem => Ok(problem),
+    match error {
+        Value::String(text) if text == memory::EXHAUSTED => {
+            Err(interrupt::stop_at_limit(lua, memory::EXHAUSTED))
+        }
+        error => Ok(error),
     }
 }
 

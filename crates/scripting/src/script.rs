@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use annulet_resp::Error;
 use sha1::Digest;
 
-/// Longest text of a script, in bytes. Long texts take long to compile, and that cannot be interrupted.
+/// Longest text of a script, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 4 << 20;
 
 /// The SHA1 of a script's text, by which `EVALSHA` names it.

@@ -3,9 +3,8 @@
 use mlua::{Lua, LuaString};
 
 use crate::engine::EngineState;
+use crate::interrupt;
 
-/// Parts between two checks whether the script must stop.
-const PARTS_PER_QUESTION: u32 = 1_000;
 /// A string is counted against the memory limit again when it has grown by this many bytes.
 const RESERVATION_BYTES_MIN: usize = 4096;
 
@@ -14,14 +13,13 @@ pub(crate) struct StringBuilder<'b> {
     pub(crate) bytes: Vec<u8>,
     lua: &'b Lua,
     state: &'b EngineState,
-    parts: u32,
     /// The part of `bytes` that counts against the memory limit.
     reserved_bytes: usize,
 }
 
 impl<'b> StringBuilder<'b> {
     pub(crate) fn new(lua: &'b Lua, state: &'b EngineState) -> Self {
-        Self { bytes: Vec::new(), lua, state, parts: 0, reserved_bytes: 0 }
+        Self { bytes: Vec::new(), lua, state, reserved_bytes: 0 }
     }
 
     /// Checks whether one more part may follow.
@@ -34,16 +32,13 @@ impl<'b> StringBuilder<'b> {
             self.state.memory.reserve(self.lua, grown)?;
             self.reserved_bytes += grown;
         }
-        self.parts += 1;
-        if self.parts.is_multiple_of(PARTS_PER_QUESTION) {
-            self.state.ask_host(self.lua)?;
-        }
-        Ok(())
+        interrupt::charge(self.lua, 0)
     }
 
     /// Makes the string in Lua.
     pub(crate) fn finish(mut self) -> mlua::Result<LuaString> {
         self.check()?;
+        interrupt::expect_value(self.lua, self.bytes.len())?;
         self.lua.create_string(&self.bytes)
     }
 }

@@ -2,6 +2,8 @@
 
 use mlua::{Lua, Table, Value};
 
+use crate::interrupt;
+
 /// Deepest nesting of a reply. Replies of commands have a few levels.
 const DEPTH_MAX: usize = 128;
 
@@ -15,7 +17,7 @@ pub(crate) enum CommandReply {
 /// Reads a whole reply.
 ///
 /// # Errors
-/// When Lua has no memory left, or `reply` is not one reply.
+/// When Lua has no memory left, the script must stop, or `reply` is not one reply.
 pub(crate) fn parse_reply(lua: &Lua, reply: &[u8]) -> mlua::Result<CommandReply> {
     if let Some(line) = reply.strip_prefix(b"-") {
         return Ok(CommandReply::Error(line.trim_ascii_end().to_vec()));
@@ -31,6 +33,7 @@ struct ReplyParser<'r> {
 
 impl<'r> ReplyParser<'r> {
     fn value(&mut self) -> mlua::Result<Value> {
+        interrupt::charge(self.lua, 0)?;
         let line = self.line()?;
         let (&marker, line) = line.split_first().ok_or_else(malformed)?;
         match marker {

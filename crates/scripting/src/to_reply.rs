@@ -5,6 +5,7 @@ use mlua::{Lua, LuaString, Table, Value};
 
 use crate::arguments::{to_long, until_nul};
 use crate::error_reply::{write_error, write_line};
+use crate::interrupt;
 
 /// Deepest nesting of a reply. Deeper tables, and those that hold themselves, end in an error there.
 const DEPTH_MAX: usize = 1000;
@@ -40,6 +41,7 @@ impl ReplyFieldNames {
 
 /// Writes values of one script.
 pub(crate) struct ReplyWriter<'w, 'r> {
+    pub(crate) lua: &'w Lua,
     pub(crate) field_names: &'w ReplyFieldNames,
     pub(crate) reply: &'w mut Reply<'r>,
     /// The version that the script has chosen with `redis.setresp`: below RESP3, truth values are numbers and null.
@@ -53,11 +55,12 @@ impl ReplyWriter<'_, '_> {
     /// Writes one value with all that it holds.
     ///
     /// # Errors
-    /// When the reply gets too long, or maps are nested too deeply; the caller drops what was written.
+    /// When the reply gets too long, maps are nested too deeply, or the script must stop; the caller drops what was written.
     pub(crate) fn value(&mut self, value: &Value) -> mlua::Result<()> {
         if self.reply.position() > self.position_max {
             return Err(mlua::Error::runtime("the reply of the script is too long"));
         }
+        interrupt::charge(self.lua, 0)?;
         match value {
             Value::String(text) => self.reply.bulk(&text.as_bytes()),
             Value::Integer(number) => self.reply.integer(*number),
@@ -94,20 +97,20 @@ impl ReplyWriter<'_, '_> {
         } else if let Some((format, text)) = self.verbatim(&field(&field_names.verbatim_string)) {
             self.write_verbatim(&format.as_bytes(), &text.as_bytes());
         } else if let Value::Table(fields) = field(&field_names.map) {
-            self.reply.map(count(&fields)?);
+            self.reply.map(count(self.lua, &fields)?);
             fields.for_each(|name: Value, value: Value| {
                 self.value(&name)?;
                 self.value(&value)
             })?;
         } else if let Value::Table(members) = field(&field_names.set) {
-            self.reply.set(count(&members)?);
+            self.reply.set(count(self.lua, &members)?);
             members.for_each(|member: Value, _: bool| self.value(&member))?;
         } else {
             // The elements from 1 up to the first nil.
             let mut len = 0;
             table.for_each_value(|_: bool| {
                 len += 1;
-                Ok(())
+                interrupt::charge(self.lua, 0)
             })?;
             self.reply.array(len);
             table.for_each_value(|element: Value| self.value(&element))?;
@@ -153,11 +156,11 @@ impl ReplyWriter<'_, '_> {
 }
 
 /// Returns the number of fields of a table.
-fn count(table: &Table) -> mlua::Result<usize> {
+fn count(lua: &Lua, table: &Table) -> mlua::Result<usize> {
     let mut len = 0;
     table.for_each(|_: bool, _: bool| {
         len += 1;
-        Ok(())
+        interrupt::charge(lua, 0)
     })?;
     Ok(len)
 }

@@ -47,7 +47,8 @@ fn a_script_that_resists_is_stopped_and_the_next_one_runs() {
         "local a, t = string.rep('a', 1e7), {} for i = 1, 1e5 do t[i] = a end table.sort(t)",
         "local t = {} for i = 1, 30 do t = {t, t} end return cjson.encode(t)",
     ] {
-        let reply = evaluate_on(&mut engine, &mut StopAfter(3), script.as_bytes(), Version::Resp2);
+        let reply =
+            evaluate_on(&mut engine, &mut StopAfter(300), script.as_bytes(), Version::Resp2);
         let expected = "-ERR Script killed by user with SCRIPT KILL... script: ";
         assert!(reply.starts_with(expected), "{script}: {reply}");
         let next = evaluate_on(&mut engine, &mut StopAfter(0), b"return 1", Version::Resp2);
@@ -57,7 +58,7 @@ fn a_script_that_resists_is_stopped_and_the_next_one_runs() {
 
 #[test]
 fn a_script_that_takes_too_much_memory_fails_and_the_next_one_runs() {
-    let mut engine = engine(8 << 20);
+    let mut engine = engine(2 << 20);
     for script in [
         "local t = {} while true do t[#t + 1] = {} end",
         "return #string.rep('x', 1e9)",
@@ -73,8 +74,8 @@ fn a_script_that_takes_too_much_memory_fails_and_the_next_one_runs() {
         "return string.rep('x', 1e6):gsub('.*', string.rep('%0', 1e6))",
     ] {
         let reply =
-            evaluate_on(&mut engine, &mut StopAfter(100), script.as_bytes(), Version::Resp2);
-        assert!(reply.starts_with("-ERR "), "{script}: {reply}");
+            evaluate_on(&mut engine, &mut StopAfter(u32::MAX), script.as_bytes(), Version::Resp2);
+        assert!(reply.starts_with("-ERR not enough memory"), "{script}: {reply}");
         let next = evaluate_on(&mut engine, &mut StopAfter(0), b"return ARGV[1]", Version::Resp2);
         assert_eq!(next, "$2\\r\\na1\\r\\n");
     }
@@ -192,7 +193,7 @@ fn ranges_and_counts_that_overflow_are_refused() {
 fn a_long_script_is_refused_before_it_is_compiled() {
     assert!(Script::new(&vec![b' '; (4 << 20) + 1]).is_err());
     let reply = evaluate(b"return loadstring('return [' .. string.rep('=', 5e6) .. '[') or false");
-    assert_eq!(reply, "$-1\\r\\n");
+    assert!(reply.starts_with("-ERR The text to load is longer"), "{reply}");
 }
 
 #[test]

@@ -15,9 +15,6 @@ use crate::engine::EngineState;
 use crate::sandbox;
 use matcher::{Match, Matcher};
 
-/// Length of a string that takes so long to make that the host is asked before, in bytes.
-const LONG_BYTES_MIN: usize = 1 << 20;
-
 /// Makes a table of `find`, `match`, `gmatch`, `gfind`, `gsub` and `rep`.
 pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
@@ -27,12 +24,11 @@ pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table>
             lua.create_function(move |lua, args| run(&Arguments::new(lua, args), &state));
         library.raw_set(name, function?)
     };
-    add("find", |args, state| search(args, state, true))?;
-    add("match", |args, state| search(args, state, false))?;
+    add("find", |args, _| search(args, true))?;
+    add("match", |args, _| search(args, false))?;
     add("rep", repeat)?;
-    let shared = Rc::clone(state);
     let next_match = lua.create_function(move |lua, (text, pattern, start)| {
-        next_match(lua, &shared, &text, &pattern, start)
+        next_match(lua, &text, &pattern, start)
     })?;
     let helpers = lua.load(include_str!("patterns/helpers.lua")).set_name(sandbox::SOURCE_NAME);
     let (iterator, index): (Function, Function) = helpers.call(next_match)?;
@@ -47,7 +43,7 @@ pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table>
 }
 
 /// `find(text, pattern, start, is_plain)` and `match(text, pattern, start)`
-fn search(args: &Arguments<'_>, state: &EngineState, is_find: bool) -> mlua::Result<MultiValue> {
+fn search(args: &Arguments<'_>, is_find: bool) -> mlua::Result<MultiValue> {
     let (text, pattern) = (args.string(0)?, args.string(1)?);
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let start = match args.get(2) {
@@ -71,7 +67,7 @@ fn search(args: &Arguments<'_>, state: &EngineState, is_find: bool) -> mlua::Res
         Some(rest) => (true, rest),
         None => (false, pattern),
     };
-    let mut matcher = Matcher::new(args.lua(), state, &text, pattern);
+    let mut matcher = Matcher::new(args.lua(), &text, pattern);
     let last = if is_anchored { start } else { text.len() };
     for at in start..=last {
         let Some(found) = matcher.find_at(at)? else { continue };
@@ -98,13 +94,12 @@ fn positions(start: usize, end: usize) -> MultiValue {
 /// Returns where `gmatch` goes on, as an offset in `text`, and the captures of the first match from `from` on, if there is one.
 fn next_match(
     lua: &Lua,
-    state: &EngineState,
     text: &LuaString,
     pattern: &LuaString,
     from: usize,
 ) -> mlua::Result<(usize, MultiValue)> {
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    let mut matcher = Matcher::new(lua, state, &text, until_nul(&pattern));
+    let mut matcher = Matcher::new(lua, &text, until_nul(&pattern));
     for at in from..=text.len() {
         if let Some(found) = matcher.find_at(at)? {
             let Match { start, end, .. } = found;
@@ -122,9 +117,6 @@ fn repeat(args: &Arguments<'_>, state: &EngineState) -> mlua::Result<MultiValue>
     let count = args.int(1)?;
     let count = if text.is_empty() { 0 } else { usize::try_from(count).unwrap_or(0) };
     state.memory.make_room(args.lua(), text.len().saturating_mul(count))?;
-    if text.len() * count >= LONG_BYTES_MIN {
-        state.ask_host(args.lua())?;
-    }
     let repeated = args.lua().create_string(text.repeat(count))?;
     Ok(MultiValue::from_iter([Value::String(repeated)]))
 }

@@ -6,7 +6,7 @@ use super::number;
 use super::settings::Settings;
 use super::{DEPTH_MAX, NULL};
 use crate::arguments::Arguments;
-use crate::raise;
+use crate::{interrupt, raise};
 
 pub(super) fn decode(args: &Arguments<'_>, settings: Settings) -> mlua::Result<Value> {
     if args.len() != 1 {
@@ -92,6 +92,7 @@ impl Decoder<'_> {
     }
 
     fn value(&mut self, token: Token, at: usize) -> Result<Value, DecodeError> {
+        interrupt::charge(self.lua, 0)?;
         match token {
             Token::String(text) => Ok(Value::String(self.lua.create_string(text)?)),
             Token::Number(number) => Ok(Value::Number(number)),
@@ -101,6 +102,9 @@ impl Decoder<'_> {
                 self.depth += 1;
                 if self.depth > self.settings.decode_depth_max.min(DEPTH_MAX) {
                     let depth = self.depth;
+                    if depth <= self.settings.decode_depth_max {
+                        interrupt::note_limit();
+                    }
                     return Err(DecodeError::Text(format!(
                         "Found too many nested data structures ({depth}) at character {}",
                         at + 1

@@ -7,8 +7,8 @@ use super::settings::{InvalidNumberPolicy, Settings};
 use super::{DEPTH_MAX, NULL};
 use crate::arguments::{Arguments, type_name};
 use crate::engine::EngineState;
-use crate::raise;
 use crate::string_builder::StringBuilder;
+use crate::{interrupt, raise};
 
 /// Objects within objects up to this depth are walked by Lua, which has room for 200 calls; the others more slowly.
 const WALKED_BY_LUA_DEPTH: usize = 50;
@@ -65,6 +65,9 @@ impl Encoder<'_> {
         self.depth += 1;
         if self.depth > self.settings.encode_depth_max.min(DEPTH_MAX) {
             let depth = self.depth;
+            if depth <= self.settings.encode_depth_max {
+                interrupt::note_limit();
+            }
             let text = format!("Cannot serialise, excessive nesting ({depth})");
             return Err(mlua::Error::runtime(text));
         }
@@ -77,7 +80,7 @@ impl Encoder<'_> {
     }
 
     /// Returns the last index, if there are only indices and the gaps between them are small.
-    fn array_len(&self, table: &Table) -> mlua::Result<Option<usize>> {
+    fn array_len(&mut self, table: &Table) -> mlua::Result<Option<usize>> {
         let (mut len, mut last, mut is_array) = (0_usize, 0_usize, true);
         // Most tables show at their first element that they are objects.
         if table.raw_len() == 0 && !table.is_empty() && is_object(table) {
@@ -89,7 +92,7 @@ impl Encoder<'_> {
                 Value::Integer(index @ 1..=INDEX_MAX) => last = last.max(index as usize),
                 _ => is_array = false,
             }
-            Ok(())
+            self.builder.check()
         })?;
         if !is_array || last == 0 {
             return Ok(None);
@@ -105,25 +108,14 @@ impl Encoder<'_> {
 
     fn array(&mut self, table: &Table, len: usize) -> mlua::Result<()> {
         self.builder.bytes.push(b'[');
-        let mut written = 0;
-        table.for_each_value(|element: Value| {
-            self.element(written, &element)?;
-            written += 1;
-            Ok(())
-        })?;
-        // Behind the first gap.
-        for index in written..len {
-            self.element(index, &table.raw_get(index + 1)?)?;
+        for index in 1..=len {
+            if index > 1 {
+                self.builder.bytes.push(b',');
+            }
+            self.value(&table.raw_get(index)?)?;
         }
         self.builder.bytes.push(b']');
         Ok(())
-    }
-
-    fn element(&mut self, index: usize, element: &Value) -> mlua::Result<()> {
-        if index > 0 {
-            self.builder.bytes.push(b',');
-        }
-        self.value(element)
     }
 
     fn object(&mut self, table: &Table) -> mlua::Result<()> {

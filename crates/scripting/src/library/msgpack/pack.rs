@@ -1,6 +1,9 @@
 //! `cmsgpack.pack(...)`: one string of all values.
 
-use mlua::{Table, Value};
+use std::io;
+
+use mlua::{ExternalResult, Table, Value};
+use rmp::encode;
 
 use crate::arguments::Arguments;
 use crate::raise;
@@ -19,58 +22,35 @@ pub(super) fn pack(args: &Arguments<'_>, packed: &mut StringBuilder<'_>) -> mlua
 
 fn value(value: &Value, depth: usize, builder: &mut StringBuilder<'_>) -> mlua::Result<()> {
     builder.check()?;
-    let packed = &mut builder.bytes;
     match value {
-        Value::Boolean(value) => packed.push(if *value { 0xC3 } else { 0xC2 }),
-        Value::Integer(number) => integer(*number, packed),
-        Value::Number(number) => float(*number, packed),
-        Value::String(text) => {
+        Value::Table(content) if depth < DEPTH_MAX => table(content, depth + 1, builder),
+        _ => scalar(value, &mut builder.bytes).into_lua_err(),
+    }
+}
+
+/// Writes a value in the shortest form that holds it exactly, or nil if MessagePack has none.
+fn scalar(value: &Value, packed: &mut Vec<u8>) -> io::Result<()> {
+    match *value {
+        Value::Boolean(value) => encode::write_bool(packed, value)?,
+        Value::Integer(number) => _ = encode::write_sint(packed, number)?,
+        // The pattern matches -0 too.
+        Value::Number(0.0) => encode::write_pfix(packed, 0)?,
+        Value::Number(number) if f64::from(number as f32) == number => {
+            encode::write_f32(packed, number as f32)?
+        }
+        Value::Number(number) => encode::write_f64(packed, number)?,
+        Value::String(ref text) => {
             let text = text.as_bytes();
-            header(text.len(), [(0xA0, 32), (0xD9, 1 << 8)], [0xDA, 0xDB], packed);
+            encode::write_str_len(packed, text.len() as u32)?;
             packed.extend_from_slice(&text);
         }
-        Value::Table(content) if depth < DEPTH_MAX => table(content, depth + 1, builder)?,
-        _ => packed.push(0xC0),
+        _ => encode::write_nil(packed)?,
     }
     Ok(())
 }
 
-/// Writes a number in the shortest form that holds it.
-fn integer(number: i64, packed: &mut Vec<u8>) {
-    if let Ok(number) = u64::try_from(number) {
-        match number {
-            0..=0x7F => packed.push(number as u8),
-            0x80..=0xFF => packed.extend([0xCC, number as u8]),
-            0x100..=0xFFFF => prefixed(0xCD, &(number as u16).to_be_bytes(), packed),
-            0x1_0000..=0xFFFF_FFFF => prefixed(0xCE, &(number as u32).to_be_bytes(), packed),
-            _ => prefixed(0xCF, &number.to_be_bytes(), packed),
-        }
-    } else if number >= -32 {
-        packed.push(number as u8);
-    } else if let Ok(number) = i8::try_from(number) {
-        prefixed(0xD0, &number.to_be_bytes(), packed);
-    } else if let Ok(number) = i16::try_from(number) {
-        prefixed(0xD1, &number.to_be_bytes(), packed);
-    } else if let Ok(number) = i32::try_from(number) {
-        prefixed(0xD2, &number.to_be_bytes(), packed);
-    } else {
-        prefixed(0xD3, &number.to_be_bytes(), packed);
-    }
-}
-
-/// Writes a number in four bytes if they hold it exactly, in eight otherwise.
-fn float(number: f64, packed: &mut Vec<u8>) {
-    if number == 0.0 {
-        packed.push(0);
-    } else if f64::from(number as f32) == number {
-        prefixed(0xCA, &(number as f32).to_be_bytes(), packed);
-    } else {
-        prefixed(0xCB, &number.to_be_bytes(), packed);
-    }
-}
-
 fn table(table: &Table, depth: usize, builder: &mut StringBuilder<'_>) -> mlua::Result<()> {
-    let mut len = 0;
+    let mut len = 0_u32;
     let mut largest_index = 0;
     let mut is_array = true;
     table.for_each(|key: Value, _: bool| {
@@ -79,36 +59,16 @@ fn table(table: &Table, depth: usize, builder: &mut StringBuilder<'_>) -> mlua::
             Value::Integer(index) if index > 0 => largest_index = largest_index.max(index),
             _ => is_array = false,
         }
-        Ok(())
+        builder.check()
     })?;
-    if is_array && largest_index as usize == len {
-        header(len, [(0x90, 16), (0, 0)], [0xDC, 0xDD], &mut builder.bytes);
+    if is_array && largest_index == i64::from(len) {
+        encode::write_array_len(&mut builder.bytes, len).into_lua_err()?;
         table.for_each_value(|element: Value| value(&element, depth, builder))
     } else {
-        header(len, [(0x80, 16), (0, 0)], [0xDE, 0xDF], &mut builder.bytes);
+        encode::write_map_len(&mut builder.bytes, len).into_lua_err()?;
         table.for_each(|key: Value, field: Value| {
             value(&key, depth, builder)?;
             value(&field, depth, builder)
         })
     }
-}
-
-/// Writes a length: within one byte or in one behind it where it is below the limits of `short`, else in two or four.
-fn header(len: usize, short: [(u8, usize); 2], long: [u8; 2], packed: &mut Vec<u8>) {
-    let [(within, within_limit), (byte, byte_limit)] = short;
-    if len < within_limit {
-        packed.push(within | len as u8);
-    } else if len < byte_limit {
-        packed.extend([byte, len as u8]);
-    } else if let Ok(len) = u16::try_from(len) {
-        prefixed(long[0], &len.to_be_bytes(), packed);
-    } else {
-        // Lua has no longer strings and tables.
-        prefixed(long[1], &(len as u32).to_be_bytes(), packed);
-    }
-}
-
-fn prefixed(marker: u8, bytes: &[u8], packed: &mut Vec<u8>) {
-    packed.push(marker);
-    packed.extend_from_slice(bytes);
 }

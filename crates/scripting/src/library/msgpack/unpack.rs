@@ -3,7 +3,7 @@
 use mlua::{Lua, MultiValue, Value};
 
 use crate::arguments::Arguments;
-use crate::raise;
+use crate::{interrupt, raise};
 
 /// Deepest nesting.
 const DEPTH_MAX: usize = 1000;
@@ -72,7 +72,10 @@ impl DecodeError {
         let text = match self {
             Self::Missing => "Missing bytes in input.",
             Self::BadFormat => "Bad data format in input.",
-            Self::TooDeep => "stack overflow (in function mp_decode_to_lua_array)",
+            Self::TooDeep => {
+                interrupt::note_limit();
+                "stack overflow (in function mp_decode_to_lua_array)"
+            }
             Self::Key(text) => return raise::plain(text),
             Self::Lua(error) => return error,
         };
@@ -94,6 +97,7 @@ struct Decoder<'r> {
 
 impl<'r> Decoder<'r> {
     fn value(&mut self) -> Result<Value, DecodeError> {
+        interrupt::charge(self.lua, 0)?;
         let [marker] = self.array()?;
         let value = match marker {
             0x00..=0x7F => Value::Integer(i64::from(marker)),

@@ -38,7 +38,7 @@ pub(super) fn gsub(
         Some(rest) => (true, rest),
         None => (false, pattern),
     };
-    let mut matcher = Matcher::new(args.lua(), state, &text, pattern);
+    let mut matcher = Matcher::new(args.lua(), &text, pattern);
     let (mut replaced, mut at, mut count) = (StringBuilder::new(args.lua(), state), 0, 0);
     while count < count_max {
         let found = matcher.find_at(at)?;

@@ -2,8 +2,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use crate::engine::EngineState;
-use crate::raise;
+use crate::{interrupt, raise};
 
 /// Most captures of a pattern.
 const CAPTURES_MAX: usize = 32;
@@ -32,7 +31,6 @@ enum CaptureEnd {
 
 pub(super) struct Matcher<'m> {
     lua: &'m Lua,
-    state: &'m EngineState,
     text: &'m [u8],
     pattern: &'m [u8],
     captures: Vec<Capture>,
@@ -76,13 +74,8 @@ impl Match {
 }
 
 impl<'m> Matcher<'m> {
-    pub(super) fn new(
-        lua: &'m Lua,
-        state: &'m EngineState,
-        text: &'m [u8],
-        pattern: &'m [u8],
-    ) -> Self {
-        Self { lua, state, text, pattern, captures: Vec::new(), depth: 0, steps: 0 }
+    pub(super) fn new(lua: &'m Lua, text: &'m [u8], pattern: &'m [u8]) -> Self {
+        Self { lua, text, pattern, captures: Vec::new(), depth: 0, steps: 0 }
     }
 
     /// Matches the whole pattern from `start` on.
@@ -99,6 +92,7 @@ impl<'m> Matcher<'m> {
     fn run(&mut self, at: usize, item: usize) -> mlua::Result<Option<usize>> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
+            interrupt::note_limit();
             return Err(self.error("pattern too complex"));
         }
         let end = self.items(at, item);
@@ -129,6 +123,7 @@ impl<'m> Matcher<'m> {
                     }
                     let end = self.class_end(item + 2)?;
                     let set = &pattern[item + 2..end];
+                    self.step(set.len())?;
                     let before = if at == 0 { 0 } else { self.text[at - 1] };
                     let here = self.text.get(at).copied().unwrap_or(0);
                     if in_set(before, set) || !in_set(here, set) {
@@ -303,7 +298,7 @@ impl<'m> Matcher<'m> {
         self.steps += 1 + bytes / BYTES_PER_STEP;
         if self.steps >= STEPS_PER_POLL {
             self.steps = 0;
-            self.state.ask_host(self.lua)?;
+            interrupt::poll(self.lua)?;
         }
         Ok(())
     }

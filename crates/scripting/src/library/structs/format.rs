@@ -1,7 +1,7 @@
 //! The format strings of `struct`: one letter for each value, with byte order and alignment between.
 
 use crate::arguments::{Arguments, until_nul};
-use crate::raise;
+use crate::{interrupt, raise};
 
 /// Longest integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
@@ -52,13 +52,14 @@ impl<'f> FormatParser<'f> {
     /// Returns the next value, which begins at `position` or behind it, or `None` at the end.
     ///
     /// # Errors
-    /// When the format string is wrong.
+    /// When the format string is wrong, or the script must stop.
     pub(super) fn next(
         &mut self,
         args: &Arguments<'_>,
         position: usize,
     ) -> mlua::Result<Option<FormatItem>> {
         while let Some((&option, rest)) = self.rest.split_first() {
+            interrupt::charge(args.lua(), 0)?;
             self.rest = rest;
             let Some((kind, size)) = self.kind(args, option)? else {
                 self.control(args, option)?;
