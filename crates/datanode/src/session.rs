@@ -47,7 +47,7 @@ use crate::state::lifecycle::ClientPortState;
 use crate::state::node::Node;
 use crate::state::stats::LocalCounters;
 use crate::state::workers::Worker;
-use crate::util::socket::{Read, Socket, Traffic, Turn};
+use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
 
 /// Commands of one connection that may wait for a slot or another node; above it no further request runs.
 const WAITING_COMMANDS_MAX: usize = 1024;
@@ -226,9 +226,9 @@ impl Connection {
                 },
             };
             match waited {
-                Ok(Turn::Moved) => {}
+                Ok(IoOutcome::Progress) => {}
                 // Requests before the end are still answered.
-                Ok(Turn::Closed) => self.shared.hang_up(),
+                Ok(IoOutcome::Closed) => self.shared.hang_up(),
                 Err(_) => return,
             }
         }
@@ -282,7 +282,7 @@ impl Connection {
     }
 
     /// Waits until bytes were received or sent, a waiting command has finished, or the connection is to end.
-    async fn wait(&mut self, read: bool) -> io::Result<Turn> {
+    async fn wait(&mut self, read: bool) -> io::Result<IoOutcome> {
         while self.socket.is_sharing() {
             let moved = std::future::poll_fn(|cx| self.poll_wait(cx, read));
             if let Ok(moved) = tokio::time::timeout(MEASURE_INTERVAL, moved).await {
@@ -293,24 +293,24 @@ impl Connection {
         std::future::poll_fn(|cx| self.poll_wait(cx, read)).await
     }
 
-    fn poll_wait(&mut self, cx: &mut Context<'_>, read: bool) -> Poll<io::Result<Turn>> {
+    fn poll_wait(&mut self, cx: &mut Context<'_>, read: bool) -> Poll<io::Result<IoOutcome>> {
         if self.record.is_closing() && !self.session.closing {
             // Requests under way are answered; no further one is accepted.
             self.session.closing = true;
-            return Poll::Ready(Ok(Turn::Moved));
+            return Poll::Ready(Ok(IoOutcome::Progress));
         }
         let timeout_s = self.shared.node.idle_timeout_s.load(std::sync::atomic::Ordering::Relaxed);
         if std::mem::replace(&mut self.idle_timeout_s, timeout_s) != timeout_s {
             // The wait begins again, with the new limit.
-            return Poll::Ready(Ok(Turn::Moved));
+            return Poll::Ready(Ok(IoOutcome::Progress));
         }
         if self.has_messages() || self.shared.wake.poll_raised(cx).is_ready() {
-            return Poll::Ready(Ok(Turn::Moved));
+            return Poll::Ready(Ok(IoOutcome::Progress));
         }
         let read = match self.parser.large() {
-            _ if !read => Read::Nothing,
-            Some(large) => Read::Large(large),
-            None => Read::Input { missing_bytes: self.missing_bytes },
+            _ if !read => ReadTarget::Nothing,
+            Some(large) => ReadTarget::Large(large),
+            None => ReadTarget::Input { missing_bytes: self.missing_bytes },
         };
         let mut buffers = self.buffers.borrow_mut();
         self.socket.borrow_from(&mut buffers.pool);
@@ -361,7 +361,7 @@ impl Connection {
         let unsent_bytes = self.socket.unsent_bytes();
         let replies = self.shared.replies.borrow();
         self.has_written &= unsent_bytes > 0 || !replies.is_empty() || self.queue.is_some();
-        let reply_bytes = self.socket.held_output_bytes() + replies.memory_bytes();
+        let reply_bytes = self.socket.output_memory_bytes() + replies.memory_bytes();
         let usage = BufferUsage {
             bytes: held,
             reply_bytes,
@@ -419,7 +419,7 @@ impl Connection {
 
     /// Adds up the counters, and updates the fields that CLIENT LIST shows if they have changed.
     fn count(&mut self) {
-        let Traffic { reads, input_bytes, writes, output_bytes } =
+        let IoCounters { reads, input_bytes, writes, output_bytes } =
             std::mem::take(&mut self.socket.traffic);
         let tally = &mut self.tally;
         (tally.reads, tally.input_bytes) = (reads, input_bytes);

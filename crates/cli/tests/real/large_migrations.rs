@@ -49,7 +49,7 @@ pub(crate) fn describe(mut took: Vec<Duration>) -> String {
 }
 
 fn given_up(port: u16) -> u64 {
-    info(port, "annulet_moves_given_up")
+    info(port, "annulet_migrations_aborted")
 }
 
 /// Returns random bytes, the same in each run.

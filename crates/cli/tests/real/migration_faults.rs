@@ -138,7 +138,7 @@ fn drain_with_fault(at: FaultPoint, fault: Fault) {
     cluster.settle();
     cluster.assert_fair();
     for port in cluster.ports() {
-        assert_eq!(info(port, "annulet_copies_missing"), 0, "{port}");
+        assert_eq!(info(port, "annulet_migration_slots_lost"), 0, "{port}");
     }
     load.wait_for_more(1000);
     let report = load.finish();

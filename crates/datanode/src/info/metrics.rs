@@ -1,111 +1,115 @@
-//! The table of metrics of a DataNode: each figure is one row, which `INFO`, `GET /metrics` and `CONFIG RESETSTAT` follow.
+//! The table of metrics of a DataNode: each metric is one row, which `INFO`, `GET /metrics` and `CONFIG RESETSTAT`
+//! follow.
 //!
-//! To add a figure, count it in a field of [`Stats`](crate::state::stats::Stats) and add a row to the section of `INFO` that it
-//! belongs to. Figures with labels, such as those of each database, are written by `labelled`.
+//! To add a metric, count it in a field of [`Stats`](crate::state::stats::Stats) and add a row to the section of `INFO`
+//! that it belongs to. Metrics with labels, such as those of each database, are written by `labels`.
 
 mod cluster;
 mod commands;
-mod figures;
-mod human;
-mod labelled;
+mod endpoints;
+mod human_bytes;
+mod labels;
 mod memory;
-mod pages;
 mod server;
+mod snapshot;
 mod stats;
 
 use annulet_resp::metrics::{Exposition, InfoWriter, Metric};
 
 pub(crate) use self::commands::latency_histograms;
-pub(crate) use self::figures::Figures;
-pub(crate) use self::pages::pages;
+pub(crate) use self::endpoints::pages;
+pub(crate) use self::snapshot::MetricsSnapshot;
 
 /// The heading of the section of INFO that lists the databases.
 pub(crate) const KEYSPACE: &str = "Keyspace";
 
 /// One row of the table.
-type Figure = Metric<Figures>;
+type MetricRow = Metric<MetricsSnapshot>;
 
 /// One section of INFO.
-struct Section {
+struct InfoSection {
     /// The heading, which is also the argument of INFO that selects the section, in any case.
     heading: &'static str,
     /// Whether INFO without arguments shows the section.
-    is_usual: bool,
-    rows: &'static [Figure],
+    is_default: bool,
+    rows: &'static [MetricRow],
     /// Writes the lines whose names depend on the data, such as those of each database.
-    write_more: fn(&Figures, &mut InfoWriter),
+    write_more: fn(&MetricsSnapshot, &mut InfoWriter),
 }
 
-impl Section {
-    const fn usual(heading: &'static str, rows: &'static [Figure]) -> Self {
-        Self { heading, is_usual: true, rows, write_more: |_, _| {} }
+impl InfoSection {
+    const fn by_default(heading: &'static str, rows: &'static [MetricRow]) -> Self {
+        Self { heading, is_default: true, rows, write_more: |_, _| {} }
     }
 
-    const fn labelled(heading: &'static str, write_more: fn(&Figures, &mut InfoWriter)) -> Self {
-        Self { heading, is_usual: true, rows: &[], write_more }
+    const fn labelled(
+        heading: &'static str,
+        write_more: fn(&MetricsSnapshot, &mut InfoWriter),
+    ) -> Self {
+        Self { heading, is_default: true, rows: &[], write_more }
     }
 
     const fn on_request(mut self) -> Self {
-        self.is_usual = false;
+        self.is_default = false;
         self
     }
 }
 
 /// All sections, in the order in which INFO shows them.
-const SECTIONS: [Section; 14] = [
-    Section::usual("Server", server::SERVER),
-    Section::usual("Clients", server::CLIENTS),
-    Section::usual("Memory", memory::MEMORY),
-    Section::usual("Persistence", server::PERSISTENCE),
-    Section::usual("Stats", stats::STATS),
-    Section::usual("Replication", server::REPLICATION),
-    Section::usual("CPU", server::CPU),
-    Section::usual("Modules", &[]),
-    Section::labelled("Commandstats", commands::write_calls).on_request(),
-    Section::labelled("Errorstats", commands::write_errors),
-    Section::labelled("Latencystats", commands::write_latencies).on_request(),
-    Section::usual("Cluster", cluster::CLUSTER),
-    Section::usual("Annulet", cluster::ANNULET),
-    Section::labelled(KEYSPACE, labelled::write_databases),
+const SECTIONS: [InfoSection; 14] = [
+    InfoSection::by_default("Server", server::SERVER),
+    InfoSection::by_default("Clients", server::CLIENTS),
+    InfoSection::by_default("Memory", memory::MEMORY),
+    InfoSection::by_default("Persistence", server::PERSISTENCE),
+    InfoSection::by_default("Stats", stats::STATS),
+    InfoSection::by_default("Replication", server::REPLICATION),
+    InfoSection::by_default("CPU", server::CPU),
+    InfoSection::by_default("Modules", &[]),
+    InfoSection::labelled("Commandstats", commands::write_calls).on_request(),
+    InfoSection::labelled("Errorstats", commands::write_errors),
+    InfoSection::labelled("Latencystats", commands::write_latencies).on_request(),
+    InfoSection::by_default("Cluster", cluster::CLUSTER),
+    InfoSection::by_default("Annulet", cluster::ANNULET),
+    InfoSection::labelled(KEYSPACE, labels::write_databases),
 ];
 
-fn rows() -> impl Iterator<Item = &'static Figure> {
+fn rows() -> impl Iterator<Item = &'static MetricRow> {
     SECTIONS.iter().flat_map(|section| section.rows)
 }
 
 /// Returns the text of INFO with the sections for which `is_wanted` returns true. Its arguments are the heading, and
 /// whether INFO without arguments shows the section.
-pub(crate) fn info(figures: &Figures, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
-    let forgotten = figures.node.stats.forgotten();
+pub(crate) fn info(snapshot: &MetricsSnapshot, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
+    let forgotten = snapshot.node.stats.forgotten();
     let mut lines = InfoWriter::default();
-    for section in SECTIONS.iter().filter(|it| is_wanted(it.heading, it.is_usual)) {
+    for section in SECTIONS.iter().filter(|it| is_wanted(it.heading, it.is_default)) {
         lines.heading(section.heading);
         for row in section.rows {
             let forgotten = forgotten.get(row.name()).copied().unwrap_or_default();
-            row.write_line(figures, forgotten, &mut lines);
+            row.write_line(snapshot, forgotten, &mut lines);
         }
-        (section.write_more)(figures, &mut lines);
+        (section.write_more)(snapshot, &mut lines);
     }
     lines.as_str().to_owned()
 }
 
 /// Returns the text of `GET /metrics`.
-fn exposition(figures: &Figures) -> String {
-    let forgotten = figures.node.stats.forgotten();
+fn exposition(snapshot: &MetricsSnapshot) -> String {
+    let forgotten = snapshot.node.stats.forgotten();
     let mut exposition = Exposition::default();
     for row in rows() {
         let forgotten = forgotten.get(row.name()).copied().unwrap_or_default();
-        row.write_sample(figures, forgotten, &mut exposition);
+        row.write_sample(snapshot, forgotten, &mut exposition);
     }
-    labelled::write_samples(figures, &mut exposition);
-    commands::write_samples(figures, &mut exposition);
+    labels::write_samples(snapshot, &mut exposition);
+    commands::write_samples(snapshot, &mut exposition);
     exposition.into_text()
 }
 
 /// Resets every counter of the table to zero, as CONFIG RESETSTAT does.
-pub(crate) fn reset(figures: &Figures) {
-    let counted = rows().filter_map(|row| Some((row.name(), row.counted(figures)?)));
-    figures.node.stats.forget(counted.collect());
+pub(crate) fn reset(snapshot: &MetricsSnapshot) {
+    let counted = rows().filter_map(|row| Some((row.name(), row.counted(snapshot)?)));
+    snapshot.node.stats.forget(counted.collect());
 }
 
 #[cfg(test)]

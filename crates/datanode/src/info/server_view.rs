@@ -13,7 +13,7 @@ use annulet_ring::{NodeRef, Slot, SlotSet};
 use annulet_store::{DATABASES, Db, UnixMillis};
 
 use super::metrics;
-use super::metrics::Figures;
+use super::metrics::MetricsSnapshot;
 use crate::state::node::Node;
 use crate::state::settings;
 use crate::state::settings::ConfigChange;
@@ -37,8 +37,8 @@ impl<'a> ServerView<'a> {
         Self { node, mode, local, change: Cell::new(None) }
     }
 
-    fn figures(&self) -> Figures {
-        Figures::new(self.node, self.mode, port(self.local))
+    fn snapshot(&self) -> MetricsSnapshot {
+        MetricsSnapshot::new(self.node, self.mode, port(self.local))
     }
 }
 
@@ -48,7 +48,7 @@ impl Server for ServerView<'_> {
     }
 
     fn info(&self, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
-        metrics::info(&self.figures(), is_wanted)
+        metrics::info(&self.snapshot(), is_wanted)
     }
 
     fn scripts(&self) -> &ScriptCache {
@@ -114,7 +114,7 @@ impl Server for ServerView<'_> {
     }
 
     fn reset_stats(&self) {
-        metrics::reset(&self.figures());
+        metrics::reset(&self.snapshot());
     }
 
     fn slow_commands(&self, count_max: usize) -> Vec<SlowLogEntry> {
@@ -138,8 +138,8 @@ impl Server for ServerView<'_> {
     }
 
     fn slot_len(&self, db: Db, slot: Slot) -> usize {
-        let figures = self.node.slot_figures(slot);
-        if figures.serves { figures.database(db).keys as usize } else { 0 }
+        let snapshot = self.node.slot_figures(slot);
+        if snapshot.serves { snapshot.database(db).keys as usize } else { 0 }
     }
 
     fn slot_keys(&self, db: Db, slot: Slot, keys_max: usize) -> Vec<Vec<u8>> {

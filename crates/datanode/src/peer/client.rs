@@ -20,7 +20,7 @@ use super::{reachability, wire};
 use crate::state::node::Node;
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
-use crate::util::socket::{Socket, Turn};
+use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
 
 /// How long connecting to another node may take, with its greeting.
@@ -236,7 +236,7 @@ impl Link {
                 turn = socket.turn(true, missing) => {
                     let turn = turn.map_err(|error| error.to_string())?;
                     missing = self.take_answers(&mut socket.input, &mut parser, Some(&mut pieces))?;
-                    if turn == Turn::Closed {
+                    if turn == IoOutcome::Closed {
                         return Err("it closed the connection".to_owned());
                     }
                     time_slice::turn().await;
@@ -473,7 +473,7 @@ pub(super) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, String>
             socket.input.advance(length);
             return Ok(frame);
         }
-        if socket.turn(true, 0).await.map_err(|error| error.to_string())? == Turn::Closed {
+        if socket.turn(true, 0).await.map_err(|error| error.to_string())? == IoOutcome::Closed {
             return Err("it closed the connection instead of greeting".to_owned());
         }
     }

@@ -28,7 +28,7 @@ use crate::state::pubsub::MessageBatch;
 use crate::state::stats;
 use crate::state::unsharded_counts::UnshardedCounts;
 use crate::util::parse::number;
-use crate::util::socket::{Socket, Turn};
+use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
 
 /// Frames of one link that may wait for a slot; further requests that would have to wait are sent back.
@@ -73,7 +73,7 @@ async fn answer_link(
         tokio::select! {
             biased;
             turn = socket.turn(!full, missing.unwrap_or(0)) => {
-                if turn.map_err(|error| error.to_string())? == Turn::Closed {
+                if turn.map_err(|error| error.to_string())? == IoOutcome::Closed {
                     return Ok(());
                 }
             }
@@ -146,7 +146,7 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
     match args.name() {
         b"FWD" => {
             let forward = Forward::decode(args)?;
-            stats::add(&node.stats.served_for_others, u64::from(forward.count));
+            stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
             let frame = FrameHeader::new(&forward);
             let may_wait = node.has_room_to_wait() && deferred.frames.get() < WAITING_FRAMES_MAX;
             let (rest, held) = deferred.ready.borrow_mut().add(forward.id, |out| {

@@ -20,7 +20,7 @@ use crate::peer::server::serve_link;
 use crate::peer::wire::{Greeting, Purpose};
 use crate::state::node::Node;
 use crate::tasks::migration;
-use crate::util::socket::{Socket, Turn};
+use crate::util::socket::{IoOutcome, Socket};
 
 /// The largest number of connections that have not completed the handshake.
 const UNAUTHENTICATED_MAX: usize = 128;
@@ -171,7 +171,9 @@ async fn greeting(
                 }
             }
             Progress::Incomplete { .. } => {
-                if socket.turn(true, 0).await.map_err(|error| error.to_string())? == Turn::Closed {
+                if socket.turn(true, 0).await.map_err(|error| error.to_string())?
+                    == IoOutcome::Closed
+                {
                     return Ok(None);
                 }
             }

@@ -126,7 +126,7 @@ impl DataNode {
         let keeper = Arc::clone(&node);
         task::thread("annulet-keeper", move || housekeeping::run(keeper))?;
         let evicting = Arc::clone(&node);
-        task::thread("annulet-evictor", move || memory::keep_free(evicting))?;
+        task::thread("annulet-evictor", move || memory::run_background_eviction(evicting))?;
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));
         tokio::spawn(open(Arc::clone(&node), clients, drain, standing, opened));
         let (ended, ended_seen) = watch::channel(false);
@@ -170,7 +170,7 @@ impl DataNode {
         self.node.is_stopping.store(true, Ordering::Relaxed);
         let mut state = self.node.drain.subscribe();
         let ended = async {
-            drain::ask(&self.node, false).await;
+            drain::request(&self.node, false).await;
             tokio::select! {
                 biased;
                 _ = state.wait_for(|state| matches!(state, DrainState::Drained { .. })) => Ok(()),
@@ -204,7 +204,7 @@ impl DataNode {
                         tracing::warn!("the drain waits, since other nodes stay up: {error}");
                     }
                     was_alone = false;
-                    drain::ask(&self.node, false).await;
+                    drain::request(&self.node, false).await;
                 }
                 None => was_alone = false,
             }
@@ -224,7 +224,7 @@ impl DataNode {
     pub async fn finished(&self) -> String {
         // An error means that the runtime has ended.
         let _ = self.ended.clone().wait_for(|ended| *ended).await;
-        drain::farewell(&self.node)
+        drain::final_message(&self.node)
     }
 
     /// Closes the connections of clients after the replies that are under way, within a second.

@@ -93,7 +93,7 @@ async fn run(
         0 => u64::MAX,
         _ => clock::boot_millis().saturating_add(timeout_ms),
     };
-    let blocking = shared.node.clients.begin_to_block(&shared.client);
+    let blocking = shared.node.clients.begin_blocking(&shared.client);
     if shared.has_hung_up() {
         // As in Redis, the command gets an element that is there already, and waits for none.
         shared.cancel_wait();
@@ -106,7 +106,7 @@ async fn run(
     loop {
         changes.mark_unchanged();
         let now = clock::boot_millis();
-        // Checked after `begin_to_block`, so that a later close cancels the wait.
+        // Checked after `begin_blocking`, so that a later close cancels the wait.
         if shared.client.is_closing() {
             // No reply: a null would say that the timeout is over, which cannot be for a command without one.
             return Ok(());

@@ -12,7 +12,7 @@ use super::barrier;
 use super::owners::by_owner;
 use super::shared::{ConnectionState, Request};
 use crate::info::metrics;
-use crate::info::metrics::{Figures, KEYSPACE};
+use crate::info::metrics::{KEYSPACE, MetricsSnapshot};
 use crate::info::server_view::host_and_port;
 use crate::peer::wire::GatherRequest;
 use crate::peer::{PeerResponse, exchange};
@@ -39,7 +39,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>, local: &
     shared.node.stats.calls.count(annulet_commands::number(request.spec), 1);
     barrier::spawn(shared, request, async move |shared, command, out| {
         let counts = count(shared).await;
-        let mut figures = Figures::new(&shared.node, Mode::Unsharded, port);
+        let mut figures = MetricsSnapshot::new(&shared.node, Mode::Unsharded, port);
         figures.cluster_counts = Some(counts);
         let args = command.args.as_args();
         let text =

@@ -127,8 +127,8 @@ impl Audit {
     }
 
     /// The number of slots that the node came to own without the copy it should have had.
-    pub fn copies_missing(&self) -> u64 {
-        self.0.upgrade().map_or(0, |node| stats::get(&node.stats.copies_missing))
+    pub fn migration_slots_lost(&self) -> u64 {
+        self.0.upgrade().map_or(0, |node| stats::get(&node.stats.migration_slots_lost))
     }
 
     /// Names and amounts of what an idle node must not hold any more; only those above 0.

@@ -25,14 +25,14 @@ const BUFFERS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// A client that has not read its replies for this long is closed before others.
 const STUCK_MS: u64 = 500;
 /// How often all clients are examined while their buffers take too much.
-const LOOK_INTERVAL_MS: u64 = 50;
+const CHECK_INTERVAL_MS: u64 = 50;
 /// Buffers that grow by this much at a time hold a large request.
 const LARGE_GROWTH_BYTES: usize = 64 * 1024;
 static EVICTED: LogRateLimiter = LogRateLimiter::new();
 /// The buffers of all clients may take 1/4 of the node's memory limit.
 const MEMORY_SHARE: u64 = 4;
 /// The buffers of all clients that have not authenticated may take 1/8 of what all clients may.
-const STRANGERS_SHARE: usize = 8;
+const UNAUTHENTICATED_SHARE: usize = 8;
 
 /// The limit in bytes for the buffers of all clients: `bytes`, or for 0 a share of what the process may take.
 pub(crate) fn buffers_max(bytes: u64) -> usize {
@@ -46,19 +46,19 @@ pub(crate) fn buffers_max(bytes: u64) -> usize {
 #[derive(Debug)]
 pub(crate) struct Client {
     session: Mutex<Session>,
-    /// The connection ends when the requests under way are answered.
+    /// The connection ends when the requests in progress are answered.
     closing: AtomicBool,
     waker: Mutex<Option<Waker>>,
-    buffers: Mutex<Buffers>,
+    buffers: Mutex<ClientBuffers>,
     unblock: Mutex<BlockState>,
 }
 
 /// The memory of one connection's buffers.
 #[derive(Debug, Default)]
-struct Buffers {
+struct ClientBuffers {
     /// Bytes of the buffers when the connection last measured them, without `protected_bytes`.
     bytes: usize,
-    /// Bytes of [`protected`] replies.
+    /// Bytes of [protected](protected_replies) replies.
     protected_bytes: usize,
     /// Some of the unread replies answer writes.
     answers_writes: bool,
@@ -67,7 +67,7 @@ struct Buffers {
     /// When the client last read replies or its buffers changed, in boot milliseconds.
     changed_ms: u64,
     /// The client has not authenticated.
-    is_stranger: bool,
+    is_unauthenticated: bool,
     /// The connection was closed to free its buffers.
     is_evicted: bool,
 }
@@ -94,7 +94,7 @@ impl Client {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// Ends the connection when the requests under way are answered. A blocking command is cancelled without a reply.
+    /// Ends the connection when the requests in progress are answered. A blocking command is cancelled without a reply.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Release);
         self.unblock(None);
@@ -117,19 +117,19 @@ pub(crate) struct Clients {
     max: AtomicUsize,
     /// The largest number of clients for which the process may have open files.
     ceiling: usize,
-    open: Mutex<Open>,
+    open: Mutex<OpenClients>,
     /// Number of clients in a blocking command.
     blocked: AtomicUsize,
     /// Buffers of clients that have authenticated or need no password.
-    known: BufferAccount,
+    authenticated: BufferAccount,
     /// Buffers of the other clients.
-    strangers: BufferAccount,
-    /// Bytes of the [`protected`] replies of all clients.
+    unauthenticated: BufferAccount,
+    /// Bytes of the [protected](protected_replies) replies of all clients.
     protected_bytes: AtomicU64,
     /// Number of connections closed to free their buffers.
     evicted: AtomicU64,
     /// When all clients may be examined again because of the limit, in boot milliseconds.
-    next_look_ms: AtomicU64,
+    next_check_ms: AtomicU64,
     /// Raised when the buffers of a client grow by much at a time.
     large_request: Notify,
 }
@@ -164,7 +164,7 @@ impl BufferAccount {
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenClients {
     clients: BTreeMap<u64, Arc<Client>>,
     /// The node stops: new connections end at once.
     closing: bool,
@@ -185,38 +185,40 @@ impl Clients {
             ceiling,
             open: Mutex::default(),
             blocked: AtomicUsize::new(0),
-            known: BufferAccount::new(buffers_max),
-            strangers: BufferAccount::new(buffers_max / STRANGERS_SHARE),
+            authenticated: BufferAccount::new(buffers_max),
+            unauthenticated: BufferAccount::new(buffers_max / UNAUTHENTICATED_SHARE),
             protected_bytes: AtomicU64::new(0),
             evicted: AtomicU64::new(0),
-            next_look_ms: AtomicU64::new(0),
+            next_check_ms: AtomicU64::new(0),
             large_request: Notify::new(),
         }
     }
 
     /// Bytes of the buffers of all clients.
     pub(crate) fn buffer_bytes(&self) -> u64 {
-        stats::get(&self.known.bytes)
-            + stats::get(&self.strangers.bytes)
+        stats::get(&self.authenticated.bytes)
+            + stats::get(&self.unauthenticated.bytes)
             + stats::get(&self.protected_bytes)
     }
 
     /// The limit in bytes for the buffers of all clients.
     pub(crate) fn buffer_bytes_max(&self) -> usize {
-        self.known.bytes_max()
+        self.authenticated.bytes_max()
     }
 
     /// Changes the limit for buffers. Clients above it are closed when buffers are measured next.
     pub(crate) fn set_buffer_bytes_max(&self, buffers_max: usize) {
-        self.known.bytes_max.store(buffers_max, Ordering::Relaxed);
-        self.strangers.bytes_max.store(buffers_max / STRANGERS_SHARE, Ordering::Relaxed);
+        self.authenticated.bytes_max.store(buffers_max, Ordering::Relaxed);
+        self.unauthenticated
+            .bytes_max
+            .store(buffers_max / UNAUTHENTICATED_SHARE, Ordering::Relaxed);
     }
 
     /// Whether buffers take more than half of their limit, so that clients should get fewer replies ahead of their
     /// reading.
     pub(crate) fn is_memory_short(&self) -> bool {
-        stats::get(&self.known.bytes) + stats::get(&self.protected_bytes)
-            > self.known.bytes_max() as u64 / 2
+        stats::get(&self.authenticated.bytes) + stats::get(&self.protected_bytes)
+            > self.authenticated.bytes_max() as u64 / 2
     }
 
     /// Limits buffers to a part of the node's memory limit. 0: there is no limit.
@@ -225,8 +227,8 @@ impl Clients {
             0 => usize::MAX,
             max => (max / MEMORY_SHARE) as usize,
         };
-        self.known.ceiling.store(ceiling, Ordering::Relaxed);
-        self.strangers.ceiling.store(ceiling / STRANGERS_SHARE, Ordering::Relaxed);
+        self.authenticated.ceiling.store(ceiling, Ordering::Relaxed);
+        self.unauthenticated.ceiling.store(ceiling / UNAUTHENTICATED_SHARE, Ordering::Relaxed);
     }
 
     /// The number of connections that were closed to free their buffers.
@@ -234,20 +236,20 @@ impl Clients {
         stats::get(&self.evicted)
     }
 
-    /// Notes how many bytes a client's buffers take now, and whether it has unread replies. If all clients' buffers take too much
-    /// together, connections are closed: see [`keep_to_limit`](Self::keep_to_limit).
-    pub(crate) fn measured(&self, client: &Client, usage: BufferUsage, is_stranger: bool) {
+    /// Notes how many bytes a client's buffers take now, and whether it has unread replies. If all clients' buffers
+    /// take too much together, connections are closed: see [`keep_to_limit`](Self::keep_to_limit).
+    pub(crate) fn measured(&self, client: &Client, usage: BufferUsage, is_unauthenticated: bool) {
         let has_grown;
         let account = {
             let mut buffers = client.buffers.lock();
             if buffers.is_evicted {
                 return;
             }
-            if buffers.is_stranger && !is_stranger {
-                stats::follow(&self.strangers.bytes, buffers.bytes, 0);
-                *buffers = Buffers::default();
+            if buffers.is_unauthenticated && !is_unauthenticated {
+                stats::follow(&self.unauthenticated.bytes, buffers.bytes, 0);
+                *buffers = ClientBuffers::default();
             }
-            let account = self.account(buffers.is_stranger);
+            let account = self.account(buffers.is_unauthenticated);
             let protected_bytes = self.bytes_to_protect(&buffers, usage);
             has_grown = protected_bytes >= buffers.protected_bytes + LARGE_GROWTH_BYTES;
             stats::follow(&self.protected_bytes, buffers.protected_bytes, protected_bytes);
@@ -268,9 +270,9 @@ impl Clients {
         // Examining all clients takes long: not for each measurement, unless a client has to be closed at once.
         let now_ms = clock::boot_millis();
         if account.is_over()
-            && (account.is_urgent() || now_ms >= self.next_look_ms.load(Ordering::Relaxed))
+            && (account.is_urgent() || now_ms >= self.next_check_ms.load(Ordering::Relaxed))
         {
-            self.next_look_ms.store(now_ms + LOOK_INTERVAL_MS, Ordering::Relaxed);
+            self.next_check_ms.store(now_ms + CHECK_INTERVAL_MS, Ordering::Relaxed);
             self.keep_to_limit();
         }
     }
@@ -281,22 +283,22 @@ impl Clients {
         self.large_request.notified().await;
     }
 
-    fn account(&self, is_stranger: bool) -> &BufferAccount {
-        if is_stranger { &self.strangers } else { &self.known }
+    fn account(&self, is_unauthenticated: bool) -> &BufferAccount {
+        if is_unauthenticated { &self.unauthenticated } else { &self.authenticated }
     }
 
     /// Closes clients while the buffers of all take too much: those that have not read for a while, the largest first.
     /// Others are closed only when the limit is exceeded by a quarter.
     pub(crate) fn keep_to_limit(&self) {
         self.limit_protected();
-        for strangers in [false, true] {
-            while self.account(strangers).is_over() && self.evict_largest(strangers) {}
+        for unauthenticated in [false, true] {
+            while self.account(unauthenticated).is_over() && self.evict_largest(unauthenticated) {}
         }
     }
 
     /// Closes the connection with the largest buffers among those that may be closed now. False: there is none.
-    fn evict_largest(&self, strangers: bool) -> bool {
-        let account = self.account(strangers);
+    fn evict_largest(&self, unauthenticated: bool) -> bool {
+        let account = self.account(unauthenticated);
         let is_urgent = account.is_urgent();
         let open = self.open.lock();
         let now_ms = clock::boot_millis();
@@ -305,7 +307,7 @@ impl Clients {
             let is_stuck = buffers.has_unread
                 && buffers.protected_bytes == 0
                 && now_ms >= buffers.changed_ms + STUCK_MS;
-            let counts = buffers.is_stranger == strangers && !buffers.is_evicted;
+            let counts = buffers.is_unauthenticated == unauthenticated && !buffers.is_evicted;
             let may_go = counts && buffers.bytes > 0 && (is_stuck || is_urgent);
             may_go.then_some((is_stuck, buffers.bytes, client))
         });
@@ -346,8 +348,8 @@ impl Clients {
     }
 
     /// Removes the buffers of a connection from the totals; returns their bytes.
-    fn release(&self, buffers: &mut Buffers) -> usize {
-        stats::follow(&self.account(buffers.is_stranger).bytes, buffers.bytes, 0);
+    fn release(&self, buffers: &mut ClientBuffers) -> usize {
+        stats::follow(&self.account(buffers.is_unauthenticated).bytes, buffers.bytes, 0);
         stats::follow(&self.protected_bytes, buffers.protected_bytes, 0);
         std::mem::take(&mut buffers.bytes) + std::mem::take(&mut buffers.protected_bytes)
     }
@@ -388,8 +390,9 @@ impl Clients {
     pub(crate) fn admit(&self, session: &Session) -> Option<Arc<Client>> {
         let mut open = self.open.lock();
         if open.clients.len() >= self.max() {
-            let is_stranger = |client: &&Arc<Client>| client.buffers.lock().is_stranger;
-            let oldest = open.clients.iter().find(|(_, client)| is_stranger(client));
+            let is_unauthenticated =
+                |client: &&Arc<Client>| client.buffers.lock().is_unauthenticated;
+            let oldest = open.clients.iter().find(|(_, client)| is_unauthenticated(client));
             let id = *oldest?.0;
             let oldest = open.clients.remove(&id)?;
             self.evict(&oldest);
@@ -398,9 +401,9 @@ impl Clients {
             session: Mutex::new(session.clone()),
             closing: AtomicBool::new(open.closing),
             waker: Mutex::new(None),
-            buffers: Mutex::new(Buffers {
-                is_stranger: !session.authenticated,
-                ..Buffers::default()
+            buffers: Mutex::new(ClientBuffers {
+                is_unauthenticated: !session.authenticated,
+                ..ClientBuffers::default()
             }),
             unblock: Mutex::default(),
         });

@@ -23,9 +23,9 @@ use annulet_store::{Db, DbKind, EvictionGoal, Evictor, UnixMillis};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::headroom::Headroom;
-use self::resident::Resident;
-use self::usage::{RESERVE_SHARE, Usage};
+use self::headroom::EvictionHeadroom;
+use self::resident::ResidentMemory;
+use self::usage::{MemoryUsage, RESERVE_SHARE};
 use super::clients::Clients;
 use super::node::Node;
 use super::stats;
@@ -45,7 +45,7 @@ const OVERDRAFT_SHARE: u64 = 8;
 /// A request counts as at most 1/8 of the limit: see [`limit_for`].
 const REQUEST_SHARE: u64 = 8;
 /// How long the background thread evicts before its other tasks run, in milliseconds.
-const TURN_MS: u64 = 5;
+const TIME_SLICE_MS: u64 = 5;
 /// A write that has evicted for this long runs even if no memory is free, in milliseconds.
 const EVICTING_WRITE_MS: u64 = 250;
 /// The reply to a read may take this many bytes, however low the limit is.
@@ -59,7 +59,7 @@ pub(crate) struct MemoryLimit {
     /// The limit in bytes; 0: none.
     max: AtomicU64,
     /// The eviction of each keyspace, by its [`DbKind`].
-    evictions: [Eviction; 2],
+    evictions: [KeyspaceEviction; 2],
     samples: AtomicU32,
     /// Wakes the idle background thread when a write has found no free memory.
     shortage: Notify,
@@ -68,26 +68,26 @@ pub(crate) struct MemoryLimit {
     /// Bytes of the evicted keys.
     evicted_bytes: AtomicU64,
     /// Resident memory of the process compared with the bytes in use.
-    pub(crate) resident: Resident,
+    pub(crate) resident: ResidentMemory,
 }
 
 /// The eviction policy of one keyspace, and the progress of its eviction.
 #[derive(Debug)]
-struct Eviction {
+struct KeyspaceEviction {
     policy: AtomicU8,
     evictor: Mutex<Evictor>,
     /// No key to evict is looked for until this boot time in milliseconds, since there was none just before.
-    in_vain_until_ms: AtomicU64,
+    backoff_until_ms: AtomicU64,
     /// Whether the latest round has skipped a busy or migrating slot.
     has_skipped: AtomicBool,
 }
 
-impl Eviction {
+impl KeyspaceEviction {
     fn new(kind: DbKind, policy: &str) -> Self {
         Self {
             policy: AtomicU8::new(EvictionPolicy::parse(policy).unwrap_or_default() as u8),
             evictor: Mutex::new(Evictor::new(kind, random::u64())),
-            in_vain_until_ms: AtomicU64::new(0),
+            backoff_until_ms: AtomicU64::new(0),
             has_skipped: AtomicBool::new(false),
         }
     }
@@ -99,14 +99,14 @@ impl MemoryLimit {
         Self {
             max: AtomicU64::new(config.maxmemory_bytes().unwrap_or(0)),
             evictions: [
-                Eviction::new(DbKind::Sharded, &config.maxmemory_policy),
-                Eviction::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
+                KeyspaceEviction::new(DbKind::Sharded, &config.maxmemory_policy),
+                KeyspaceEviction::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
             ],
             shortage: Notify::new(),
             samples: AtomicU32::new(config.maxmemory_samples),
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
-            resident: Resident::default(),
+            resident: ResidentMemory::default(),
         }
     }
 
@@ -154,7 +154,7 @@ pub(crate) fn set_policy(node: &Node, kind: DbKind, name: &str) {
     let policy = EvictionPolicy::parse(name).unwrap_or_default();
     let eviction = &node.memory.evictions[kind as usize];
     eviction.policy.store(policy as u8, Relaxed);
-    eviction.in_vain_until_ms.store(0, Relaxed);
+    eviction.backoff_until_ms.store(0, Relaxed);
     node.keyspace().track_frequency(kind, policy.is_lfu());
 }
 
@@ -194,7 +194,7 @@ pub(crate) fn used_bytes(node: &Node) -> u64 {
 /// Returns the bytes that must not exceed the limit: those of the keys, and those that removed keys have left unused in
 /// pages which the system cannot get back yet.
 #[inline]
-fn taken_bytes(node: &Node) -> u64 {
+fn counted_bytes(node: &Node) -> u64 {
     node.keyspace().used_bytes() + node.memory.resident.wasted()
 }
 
@@ -215,8 +215,8 @@ fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
 pub(crate) fn has_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
     let max = node.memory.max();
     max == 0
-        || taken_bytes(node) <= max - max / RESERVE_SHARE - max / REQUEST_SHARE
-        || Usage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
+        || counted_bytes(node) <= max - max / RESERVE_SHARE - max / REQUEST_SHARE
+        || MemoryUsage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
 }
 
 /// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
@@ -233,7 +233,7 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
     let started_ms = clock::boot_millis();
     while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
         // One measurement for all decisions: writes of other threads in between must not cause a refusal.
-        let usage = Usage::of(node);
+        let usage = MemoryUsage::of(node);
         if usage.excess_bytes(kind, max) == 0 {
             break;
         }
@@ -245,8 +245,8 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
             });
             let max = max.saturating_add(if evicts_later { max / OVERDRAFT_SHARE } else { 0 });
             // Memory that is resident but unused does not count: no client could free it.
-            let fits = |usage| Usage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
-            if fits(usage) || fits(Usage::of(node)) {
+            let fits = |usage| MemoryUsage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
+            if fits(usage) || fits(MemoryUsage::of(node)) {
                 return true;
             }
             if !evicts_later || std::mem::replace(&mut has_retried, true) {
@@ -254,7 +254,7 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
                 return evicts_later && db.slot().is_some_and(|slot| node.occupied.has(&[slot]));
             }
             // The slots that were skipped may be free by now.
-            node.memory.evictions.iter().for_each(|it| it.in_vain_until_ms.store(0, Relaxed));
+            node.memory.evictions.iter().for_each(|it| it.backoff_until_ms.store(0, Relaxed));
         }
     }
     true
@@ -262,7 +262,7 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
 
 /// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
 /// evicted, or none can be.
-fn evict(node: &Node, usage: Usage, target: u64) -> bool {
+fn evict(node: &Node, usage: MemoryUsage, target: u64) -> bool {
     let evict = |kind, target| evict_from(node, kind, usage.excess_bytes(kind, target));
     if usage.unsharded <= usage.sharded {
         return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
@@ -281,7 +281,7 @@ fn evict(node: &Node, usage: Usage, target: u64) -> bool {
 fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     let Some(rule) = node.memory.policy(kind).rule() else { return false };
     let eviction = &node.memory.evictions[kind as usize];
-    if bytes == 0 || clock::boot_millis() < eviction.in_vain_until_ms.load(Relaxed) {
+    if bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
         return false;
     }
     let mut evictor = eviction.evictor.lock();
@@ -292,7 +292,7 @@ fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     let round = evictor.round(node.keyspace(), rule, now, lock, wanted);
     // To find nothing takes long: all slots are examined.
     let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
-    eviction.in_vain_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
+    eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
     eviction.has_skipped.store(round.has_skipped, Relaxed);
     drop(evictor);
     stats::add(&node.memory.evicted, round.garbage.len() as u64);
@@ -303,12 +303,12 @@ fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
 }
 
 /// Keeps memory free for writes, until the node stops.
-pub(crate) async fn keep_free(node: Arc<Node>) {
+pub(crate) async fn run_background_eviction(node: Arc<Node>) {
     if !node.joined().await {
         return;
     }
     let mut stop = node.stop.subscribe();
-    let mut headroom = Headroom::default();
+    let mut headroom = EvictionHeadroom::default();
     node.memory.resident.note_empty(process::resident_bytes());
     let (mut key_bytes, mut active_at) = (0, clock::boot_millis());
     let mut woken_at = active_at;
@@ -330,18 +330,18 @@ pub(crate) async fn keep_free(node: Arc<Node>) {
         }
         if is_idle {
             // Growth during a long pause says nothing about that between two short ones.
-            headroom = Headroom::default();
+            headroom = EvictionHeadroom::default();
         }
-        follow_resident_memory(&node, max);
+        check_resident_memory(&node, max);
         let before = std::mem::replace(&mut key_bytes, node.keyspace().used_bytes());
         if key_bytes != before {
             active_at = woken_at;
         }
         let target = max - headroom.bytes(key_bytes + stats::get(&node.memory.evicted_bytes), max);
         let started_ms = clock::boot_millis();
-        while evict(&node, Usage::of(&node), target) {
+        while evict(&node, MemoryUsage::of(&node), target) {
             active_at = woken_at;
-            if clock::boot_millis() >= started_ms + TURN_MS {
+            if clock::boot_millis() >= started_ms + TIME_SLICE_MS {
                 tokio::task::yield_now().await;
                 break;
             }
@@ -351,7 +351,7 @@ pub(crate) async fn keep_free(node: Arc<Node>) {
 
 /// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
 /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
-fn follow_resident_memory(node: &Node, max: u64) {
+fn check_resident_memory(node: &Node, max: u64) {
     let (mut now, used) = (process::resident_bytes(), used_bytes(node));
     let own = if node.config.shares_process { used } else { now };
     let resident = &node.memory.resident;
@@ -369,11 +369,11 @@ fn follow_resident_memory(node: &Node, max: u64) {
     );
 }
 
-/// Returns whether entries should be packed because evictions have left room in many pages. To be called about once a
+/// Returns whether entries should be defragmented because evictions have left room in many pages. To be called about once a
 /// second.
-pub(crate) fn is_packing_due(node: &Node) -> bool {
+pub(crate) fn is_defrag_due(node: &Node) -> bool {
     let max = node.memory.max();
     let now = process::resident_bytes();
     let knows = max > 0 && !node.config.shares_process;
-    knows && node.memory.resident.is_packing_due(now, used_bytes(node), max, clock::boot_millis())
+    knows && node.memory.resident.is_defrag_due(now, used_bytes(node), max, clock::boot_millis())
 }

@@ -96,7 +96,7 @@ pub(crate) struct Node {
     /// Other nodes that this one cannot reach.
     pub(crate) unreachable: UnreachablePeers,
     /// Drain connections that wait for their last line.
-    pub(crate) farewells_due: AtomicUsize,
+    pub(crate) drain_sessions: AtomicUsize,
     pub(crate) migration: MigrationState,
     /// The last measurement of unevictable keys, for heartbeats.
     pub(crate) unevictable: Mutex<UnevictableMemory>,
@@ -168,7 +168,7 @@ impl Node {
             standing: watch::Sender::new(ControlLinkState::New),
             peers_inbound: AtomicUsize::new(0),
             unreachable: UnreachablePeers::default(),
-            farewells_due: AtomicUsize::new(0),
+            drain_sessions: AtomicUsize::new(0),
             identity: ArcSwap::from_pointee(identity),
             cluster: OnceLock::new(),
             hash_seed: OnceLock::new(),
@@ -296,7 +296,7 @@ impl Node {
                         SlotEffect::StopLog => guard.entries().stop_export(),
                         SlotEffect::DropData => dropped.push(guard.entries().detach()),
                         SlotEffect::ImportLost => {
-                            stats::add(&self.stats.copies_missing, 1);
+                            stats::add(&self.stats.migration_slots_lost, 1);
                             tracing::error!(%slot, attempt = ?change.attempt, "this node owns a slot by an attempt whose copy it does not hold: the slot starts empty, its keys are lost");
                         }
                         SlotEffect::StartLog | SlotEffect::Wake | SlotEffect::Refuse => {}

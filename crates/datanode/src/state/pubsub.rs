@@ -49,7 +49,7 @@ pub(crate) struct Channels {
     backpressure_until_ms: AtomicU64,
     /// Changes when a batch has arrived, was acknowledged or is overdue, and when the members change.
     progress: watch::Sender<()>,
-    /// Messages that were given up, counted once for each node that had subscribers for them.
+    /// Messages that were dropped, counted once for each node that had subscribers for them.
     pub(crate) lost_messages: AtomicU64,
     /// Subscribers of this node that were closed because they may have missed a message of another node.
     pub(crate) closed_subscribers: AtomicU64,

@@ -46,7 +46,7 @@ pub(crate) struct Stats {
     hits: AtomicU64,
     misses: AtomicU64,
     pub(crate) forwarded: AtomicU64,
-    pub(crate) served_for_others: AtomicU64,
+    pub(crate) peer_commands_received: AtomicU64,
     /// Number of commands that wait for a slot or for another node.
     pub(crate) waiting: AtomicU64,
     /// Bytes of those commands.
@@ -59,9 +59,9 @@ pub(crate) struct Stats {
     pub(crate) slots_received: AtomicU64,
     pub(crate) keys_sent: AtomicU64,
     pub(crate) keys_received: AtomicU64,
-    pub(crate) moves_given_up: AtomicU64,
+    pub(crate) migrations_aborted: AtomicU64,
     /// Slots that this node came to own without the copy it should have had; always 0 unless a rule is broken.
-    pub(crate) copies_missing: AtomicU64,
+    pub(crate) migration_slots_lost: AtomicU64,
     pub(crate) bytes_sent: AtomicU64,
     pub(crate) bytes_received: AtomicU64,
     /// How long slots were closed while they were handed over, in microseconds.
@@ -184,7 +184,7 @@ impl LocalCounters {
 impl Stats {
     /// The number of commands from clients and from other nodes.
     pub(crate) fn commands(&self) -> u64 {
-        self.tally().commands + get(&self.served_for_others)
+        self.tally().commands + get(&self.peer_commands_received)
     }
 
     /// Computes the rates of commands and slots from the counts `before`, which are `elapsed_ms` old.

@@ -38,15 +38,15 @@ const REGISTER_TIMEOUT: Duration = Duration::from_millis(5_000);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The shortest time over which the rate of commands is measured.
-const PACE_WINDOW_MS: u64 = 20;
+const RATE_WINDOW_MS: u64 = 20;
 
 /// Why the link ended.
 #[derive(Debug)]
-enum Ended {
+enum DisconnectReason {
     /// Try again after a pause.
     Broken(String),
     /// Register again at once, under a new incarnation.
-    StartOver,
+    Rejoin,
     /// The NameNode refused this node, and would refuse it again.
     Refused(String),
     /// The node has left the cluster.
@@ -57,16 +57,23 @@ enum Ended {
 pub(crate) async fn run(
     node: Arc<Node>,
     mut queue: mpsc::Receiver<ToNameNode>,
-    slot_work: JobThread,
+    job_thread: JobThread,
 ) {
     let standing = &node.standing;
     let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
-    let mut pace = RateMeter::new(PACE_WINDOW_MS, 0, clock::boot_millis());
+    let mut command_rate = RateMeter::new(RATE_WINDOW_MS, 0, clock::boot_millis());
     let mut stop = node.stop.subscribe();
     let mut told = String::new();
     loop {
-        let (queue, backoff, pace) = (&mut queue, &mut backoff, &mut pace);
-        let link = Link { node: &node, slot_work: &slot_work, queue, standing, backoff, pace };
+        let (queue, backoff, command_rate) = (&mut queue, &mut backoff, &mut command_rate);
+        let link = ControlLink {
+            node: &node,
+            job_thread: &job_thread,
+            queue,
+            standing,
+            backoff,
+            command_rate,
+        };
         let ended = tokio::select! {
             ended = link.run() => ended,
             _ = stop.wait_for(|stop| *stop) => return,
@@ -74,20 +81,20 @@ pub(crate) async fn run(
         node.config_changes.link_lost();
         let joined = *standing.borrow() != ControlLinkState::New;
         let reason = match ended {
-            Ended::Left => return,
-            Ended::StartOver => {
+            DisconnectReason::Left => return,
+            DisconnectReason::Rejoin => {
                 tracing::warn!(
-                    "this node was declared dead: it starts over, empty, under a new incarnation"
+                    "this node was declared dead: it rejoins, empty, under a new incarnation"
                 );
                 let reborn = Arc::clone(&node);
-                free(slot_work.run(move || reborn.start_over()).await.unwrap_or_default());
+                free(job_thread.run(move || reborn.start_over()).await.unwrap_or_default());
                 continue;
             }
-            Ended::Refused(reason) if !joined => {
+            DisconnectReason::Refused(reason) if !joined => {
                 standing.send_replace(ControlLinkState::Refused(reason));
                 return;
             }
-            Ended::Refused(reason) | Ended::Broken(reason) => reason,
+            DisconnectReason::Refused(reason) | DisconnectReason::Broken(reason) => reason,
         };
         if joined {
             standing.send_replace(ControlLinkState::Away);
@@ -105,41 +112,41 @@ pub(crate) async fn run(
     }
 }
 
-struct Link<'a> {
+struct ControlLink<'a> {
     node: &'a Arc<Node>,
-    slot_work: &'a JobThread,
+    job_thread: &'a JobThread,
     queue: &'a mut mpsc::Receiver<ToNameNode>,
     standing: &'a watch::Sender<ControlLinkState>,
     backoff: &'a mut Backoff,
-    pace: &'a mut RateMeter,
+    command_rate: &'a mut RateMeter,
 }
 
 /// The result of a configuration that is being applied.
-type Applying = oneshot::Receiver<Result<Vec<Detached>, ViewUpdateError>>;
+type PendingConfig = oneshot::Receiver<Result<Vec<Detached>, ViewUpdateError>>;
 type Reader = FrameReader<OwnedReadHalf>;
 type Writer = FrameWriter<OwnedWriteHalf>;
 
-impl Link<'_> {
-    async fn run(mut self) -> Ended {
+impl ControlLink<'_> {
+    async fn run(mut self) -> DisconnectReason {
         match self.open().await {
             Ok((reader, writer, heartbeat)) => {
                 tracing::info!(namenode = %self.node.config.namenode, node = %self.node.me(), "registered with the NameNode");
                 self.backoff.reset();
                 self.standing.send_replace(ControlLinkState::Linked);
-                self.keep(reader, writer, heartbeat).await
+                self.serve(reader, writer, heartbeat).await
             }
             Err(ended) => ended,
         }
     }
 
     /// Connects, registers, and applies the whole configuration.
-    async fn open(&mut self) -> Result<(Reader, Writer, Duration), Ended> {
-        let broken = |error: &dyn std::fmt::Display| Ended::Broken(error.to_string());
+    async fn open(&mut self) -> Result<(Reader, Writer, Duration), DisconnectReason> {
+        let broken = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let stream: TcpStream = tcp::connect(&self.node.config.namenode, CONNECT_TIMEOUT)
             .await
             .map_err(|error| broken(&error))?;
-        if let Some(reason) = self.announces_in_vain(&stream) {
-            return Err(Ended::Refused(reason));
+        if let Some(reason) = self.unreachable_address_reason(&stream) {
+            return Err(DisconnectReason::Refused(reason));
         }
         let (read, write) = stream.into_split();
         let (mut reader, mut writer) =
@@ -150,7 +157,9 @@ impl Link<'_> {
                 tokio::time::timeout(REGISTER_TIMEOUT, prove(caller, &mut reader, &mut writer));
             let proved = proved.await.map_err(|_| broken(&"it does not answer the challenge"))?;
             proved.map_err(|ended| match ended {
-                Ended::Refused(reason) => Ended::Refused(self.node.config.advise(reason)),
+                DisconnectReason::Refused(reason) => {
+                    DisconnectReason::Refused(self.node.config.advise(reason))
+                }
                 ended => ended,
             })?;
         }
@@ -161,7 +170,7 @@ impl Link<'_> {
         match welcome.map_err(|_| broken(&"it does not answer the registration"))?? {
             ToNode::Welcome { cluster_id, hash_seed, heartbeat_ms, config, .. } => {
                 if self.node.cluster_id().is_some_and(|ours| *ours != cluster_id) {
-                    return Err(Ended::Refused(format!(
+                    return Err(DisconnectReason::Refused(format!(
                         "it is the NameNode of another cluster, {cluster_id}"
                     )));
                 }
@@ -173,8 +182,8 @@ impl Link<'_> {
                 }
                 Ok((reader, writer, Duration::from_millis(heartbeat_ms.max(1))))
             }
-            ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => Err(Ended::StartOver),
-            ToNode::Refused { reason, .. } => Err(Ended::Refused(reason)),
+            ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => Err(DisconnectReason::Rejoin),
+            ToNode::Refused { reason, .. } => Err(DisconnectReason::Refused(reason)),
             other => {
                 Err(broken(&format!("it answered the registration with {}", other.encode().0)))
             }
@@ -183,7 +192,7 @@ impl Link<'_> {
 
     /// Returns why other machines could not reach this node: it announces a loopback address, and the NameNode is on
     /// another machine.
-    fn announces_in_vain(&self, stream: &TcpStream) -> Option<String> {
+    fn unreachable_address_reason(&self, stream: &TcpStream) -> Option<String> {
         let (ours, theirs) = (stream.local_addr().ok()?.ip(), stream.peer_addr().ok()?.ip());
         let announce = &self.node.resolved.announce;
         let local = [&announce.client, &announce.cluster, &announce.peer]
@@ -220,12 +229,17 @@ impl Link<'_> {
     }
 
     /// Sends heartbeats and queued messages, and carries out what the NameNode sends.
-    async fn keep(&mut self, mut reader: Reader, mut writer: Writer, heartbeat: Duration) -> Ended {
+    async fn serve(
+        &mut self,
+        mut reader: Reader,
+        mut writer: Writer,
+        heartbeat: Duration,
+    ) -> DisconnectReason {
         let mut ticks = tokio::time::interval(heartbeat);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut sequence = 0;
         let mut heard_at = clock::boot_millis();
-        let ended = |error: &dyn std::fmt::Display| Ended::Broken(error.to_string());
+        let ended = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let wish = self.node.drain.borrow().wish();
         if let Some(wish) = wish
             && let Err(error) = send(&mut writer, &wish).await
@@ -234,7 +248,7 @@ impl Link<'_> {
         }
         // Commits that were in doubt when an earlier link broke are sent first.
         let node = Arc::clone(self.node);
-        let doubts = self.slot_work.run(move || node.doubts()).await.unwrap_or_default();
+        let doubts = self.job_thread.run(move || node.doubts()).await.unwrap_or_default();
         for (attempt, slots) in doubts {
             let slots = slots
                 .into_iter()
@@ -245,7 +259,7 @@ impl Link<'_> {
             }
         }
         // Configurations are applied one at a time and in order. Heartbeats go on meanwhile.
-        let mut applying: Option<Applying> = None;
+        let mut applying: Option<PendingConfig> = None;
         loop {
             let mut beat = false;
             tokio::select! {
@@ -253,7 +267,7 @@ impl Link<'_> {
                     heard_at = clock::boot_millis();
                     match message {
                         Ok(ToNode::Config(config)) => applying = Some(self.configure(config)),
-                        Ok(message) => if let Err(ended) = self.obey(message) { return ended },
+                        Ok(message) => if let Err(ended) = self.handle_message(message) { return ended },
                         Err(ended) => return ended,
                     }
                 }
@@ -286,15 +300,15 @@ impl Link<'_> {
             }
             let silent_ms = clock::boot_millis().saturating_sub(heard_at);
             if applying.is_none() && silent_ms > self.node.config.namenode_timeout_ms {
-                return ended(&"it is silent");
+                return ended(&"read timed out");
             }
         }
     }
 
     fn heartbeat(&mut self, sequence: u64) -> ToNameNode {
         let node = self.node;
-        let pace = self.pace.follow(node.stats.commands(), clock::boot_millis());
-        node.stats.pace.store(pace, Relaxed);
+        let command_rate = self.command_rate.follow(node.stats.commands(), clock::boot_millis());
+        node.stats.pace.store(command_rate, Relaxed);
         let databases = node.stats.databases.lock().clone();
         let load = Load {
             keys: stats::get(&node.stats.keys),
@@ -304,7 +318,7 @@ impl Link<'_> {
             evicted_keys: stats::get(&node.memory.evicted),
             connections: node.clients.count() as u64,
             serves_clients: shutdown::serves_clients(node),
-            commands_per_second: pace,
+            commands_per_second: command_rate,
             slots_leaving: stats::get(&node.migration.slots_leaving) as u32,
             slots_arriving: stats::get(&node.migration.slots_arriving) as u32,
             sent_keys_per_second: stats::get(&node.stats.sent_keys_per_second),
@@ -322,9 +336,9 @@ impl Link<'_> {
     }
 
     /// Applies a configuration on the thread for work that locks slots.
-    fn configure(&self, config: Config) -> Applying {
+    fn configure(&self, config: Config) -> PendingConfig {
         let node = Arc::clone(self.node);
-        self.slot_work.run(move || node.configure(&config))
+        self.job_thread.run(move || node.configure(&config))
     }
 
     /// Frees the entries of slots that this node has lost, and closes connections to nodes that have left.
@@ -338,7 +352,7 @@ impl Link<'_> {
     }
 
     /// Carries out a message other than a configuration.
-    fn obey(&self, message: ToNode) -> Result<(), Ended> {
+    fn handle_message(&self, message: ToNode) -> Result<(), DisconnectReason> {
         match message {
             ToNode::Migrate { attempt, target, slots, overcommit_bytes } => {
                 migration::source::start(self.node, attempt, target, slots, overcommit_bytes);
@@ -353,13 +367,15 @@ impl Link<'_> {
                 let stay = self.node.drain.borrow().stays();
                 self.node.drain.send_replace(DrainState::Drained { stay });
                 if !stay {
-                    return Err(Ended::Left);
+                    return Err(DisconnectReason::Left);
                 }
             }
             ToNode::Changed { number, refused } => self.node.config_changes.answer(number, refused),
             ToNode::Config(_) | ToNode::Grant { .. } | ToNode::Welcome { .. } => {}
-            ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => return Err(Ended::StartOver),
-            ToNode::Refused { reason, .. } => return Err(Ended::Refused(reason)),
+            ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => {
+                return Err(DisconnectReason::Rejoin);
+            }
+            ToNode::Refused { reason, .. } => return Err(DisconnectReason::Refused(reason)),
         }
         Ok(())
     }
@@ -378,7 +394,7 @@ where
     let sent = writer.send([verb.as_bytes(), body.as_bytes()]);
     tokio::time::timeout(WRITE_TIMEOUT, sent)
         .await
-        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "it accepts no data")))
+        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "write timed out")))
 }
 
 /// Proves the cluster secret to the NameNode, and checks that the NameNode knows it.
@@ -386,35 +402,37 @@ async fn prove(
     mut caller: ClientHandshake,
     reader: &mut Reader,
     writer: &mut Writer,
-) -> Result<(), Ended> {
-    let broken = |error: std::io::Error| Ended::Broken(error.to_string());
+) -> Result<(), DisconnectReason> {
+    let broken = |error: std::io::Error| DisconnectReason::Broken(error.to_string());
     writer.send(caller.challenge().map(str::as_bytes)).await.map_err(broken)?;
     let answer = next(reader).await?;
-    let proof = caller.prove(&answer.iter().collect::<Vec<_>>()).map_err(Ended::Refused)?;
+    let proof =
+        caller.prove(&answer.iter().collect::<Vec<_>>()).map_err(DisconnectReason::Refused)?;
     writer.send(proof.each_ref().map(String::as_bytes)).await.map_err(broken)?;
     let answer = next(reader).await?;
-    caller.check(&answer.iter().collect::<Vec<_>>()).map_err(Ended::Refused)
+    caller.check(&answer.iter().collect::<Vec<_>>()).map_err(DisconnectReason::Refused)
 }
 
-async fn next(reader: &mut Reader) -> Result<Args<'_>, Ended> {
+async fn next(reader: &mut Reader) -> Result<Args<'_>, DisconnectReason> {
     match reader.next().await {
         Ok(Some(frame)) => Ok(frame),
-        Ok(None) => Err(Ended::Broken("it closed the link".to_owned())),
-        Err(FrameError::Io(error)) => Err(Ended::Broken(error.to_string())),
-        Err(FrameError::Protocol(error)) => Err(strange(&error)),
+        Ok(None) => Err(DisconnectReason::Broken("it closed the link".to_owned())),
+        Err(FrameError::Io(error)) => Err(DisconnectReason::Broken(error.to_string())),
+        Err(FrameError::Protocol(error)) => Err(protocol_mismatch(&error)),
     }
 }
 
 /// The error for an answer that no NameNode of this release sends.
-fn strange(error: &dyn std::fmt::Display) -> Ended {
-    Ended::Broken(format!(
+fn protocol_mismatch(error: &dyn std::fmt::Display) -> DisconnectReason {
+    DisconnectReason::Broken(format!(
         "the answer is not from a NameNode of this release; name one with --namenode HOST:PORT ({error})"
     ))
 }
 
-async fn receive(reader: &mut Reader) -> Result<ToNode, Ended> {
+async fn receive(reader: &mut Reader) -> Result<ToNode, DisconnectReason> {
     let frame = next(reader).await?;
-    ToNode::decode(frame.name(), frame.get(1).unwrap_or_default()).map_err(|error| strange(&error))
+    ToNode::decode(frame.name(), frame.get(1).unwrap_or_default())
+        .map_err(|error| protocol_mismatch(&error))
 }
 
 #[cfg(test)]

@@ -28,8 +28,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often progress is shown.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Asks the NameNode for a drain unless one is under way.
-pub(crate) async fn ask(node: &Node, stay: bool) {
+/// Asks the NameNode for a drain unless one is in progress.
+pub(crate) async fn request(node: &Node, stay: bool) {
     let asked = node.drain.send_if_modified(|state| match state {
         DrainState::Staying | DrainState::Refused(_) | DrainState::Drained { stay: true } => {
             *state = DrainState::Asked { stay };
@@ -75,33 +75,33 @@ pub(crate) async fn listen(node: Arc<Node>, listener: TcpListener) {
 
 async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
     let me = node.me();
-    say(
+    write_line(
         &mut stream,
         &format!("annulet DataNode {}: k = drain and leave, s = status, q = close", me.id),
     )
     .await?;
-    let mut lines = InfoWriter::default();
+    let mut lines = LineReader::default();
     loop {
         let line = match tokio::time::timeout(IDLE_TIMEOUT, lines.next(&mut stream)).await {
             Ok(line) => line?,
-            Err(_) => return say(&mut stream, "closed: nothing was typed for 60 s").await,
+            Err(_) => return write_line(&mut stream, "closed: nothing was typed for 60 s").await,
         };
         match line {
-            Line::Closed => return Ok(()),
-            Line::TooLong => {
-                return say(
+            InputLine::Closed => return Ok(()),
+            InputLine::TooLong => {
+                return write_line(
                     &mut stream,
                     "closed: the line is too long; the commands are k, s and q",
                 )
                 .await;
             }
-            Line::Typed(line) => match line.trim() {
+            InputLine::Typed(line) => match line.trim() {
                 "k" => {
                     if drain(node, &mut stream).await? {
                         return Ok(());
                     }
                 }
-                "s" => say(&mut stream, &status(node)).await?,
+                "s" => write_line(&mut stream, &status(node)).await?,
                 "q" => return Ok(()),
                 "" => {}
                 line if !is_typed(line) => {
@@ -109,10 +109,11 @@ async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
                         Some(ForeignProtocol::Http) => "this is not an HTTP port",
                         Some(_) | None => "the commands are k, s and q",
                     };
-                    return say(&mut stream, &format!("closed: {what}")).await;
+                    return write_line(&mut stream, &format!("closed: {what}")).await;
                 }
                 _ => {
-                    say(&mut stream, "unknown; k = drain and leave, s = status, q = close").await?
+                    write_line(&mut stream, "unknown; k = drain and leave, s = status, q = close")
+                        .await?
                 }
             },
         }
@@ -121,50 +122,51 @@ async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
 
 /// Drains the node and shows progress. True: it is done, and the connection is to be closed.
 async fn drain(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
-    tracing::info!("drain asked for by the drain port");
-    node.farewells_due.fetch_add(1, Ordering::Relaxed);
-    let outcome = follow(node, stream).await;
-    node.farewells_due.fetch_sub(1, Ordering::Relaxed);
+    tracing::info!("drain requested on the drain port");
+    node.drain_sessions.fetch_add(1, Ordering::Relaxed);
+    let outcome = report_progress(node, stream).await;
+    node.drain_sessions.fetch_sub(1, Ordering::Relaxed);
     outcome
 }
 
 /// Asks for the drain and shows its progress, to the last line.
-async fn follow(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
+async fn report_progress(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
     let mut state = node.drain.subscribe();
     if *node.standing.borrow() != ControlLinkState::Linked {
         let namenode = &node.config.namenode;
         let reason = "and only it can place this node's slots; try again when it is back";
-        say(stream, &format!("refused: the NameNode at {namenode} is down, {reason}")).await?;
+        write_line(stream, &format!("refused: the NameNode at {namenode} is down, {reason}"))
+            .await?;
         return Ok(false);
     }
-    ask(node, false).await;
-    let mut told = String::new();
+    request(node, false).await;
+    let mut last_progress = String::new();
     loop {
         let now = state.borrow_and_update().clone();
         match &now {
             DrainState::Refused(reason) => {
-                say(stream, &format!("refused: {reason}")).await?;
+                write_line(stream, &format!("refused: {reason}")).await?;
                 return Ok(false);
             }
             DrainState::Drained { .. } => {
-                say(stream, &farewell(node)).await?;
+                write_line(stream, &final_message(node)).await?;
                 stream.shutdown().await?;
                 return Ok(true);
             }
             DrainState::Staying | DrainState::Asked { .. } | DrainState::Leaving { .. } => {}
         }
         let progress = describe(node, &now);
-        if progress != told {
-            say(stream, &progress).await?;
-            told = progress;
+        if progress != last_progress {
+            write_line(stream, &progress).await?;
+            last_progress = progress;
         }
         // Ends early when the state changes. When the node has left, the process and the connection end.
         let _ = tokio::time::timeout(PROGRESS_INTERVAL, state.changed()).await;
     }
 }
 
-/// The last line of a drain.
-pub(crate) fn farewell(node: &Node) -> String {
+/// Returns the line that reports the end of a drain.
+pub(crate) fn final_message(node: &Node) -> String {
     let (id, pid) = (node.me().id, process::id());
     let stays = *node.drain.borrow() == DrainState::Drained { stay: true };
     match node.config.shares_process {
@@ -173,12 +175,12 @@ pub(crate) fn farewell(node: &Node) -> String {
         }
         false => format!("drained; exiting ({id}, process {pid})"),
         true => format!(
-            "drained: {id} holds nothing any more and has left; process {pid} keeps running, other nodes live in it"
+            "drained: {id} holds nothing any more and has left; process {pid} keeps running, other nodes run in it"
         ),
     }
 }
 
-/// One line on how far the node is.
+/// Returns a status line with the progress of a drain.
 pub(crate) fn status(node: &Node) -> String {
     let state = node.drain.borrow().clone();
     describe(node, &state)
@@ -193,7 +195,7 @@ fn describe(node: &Node, state: &DrainState) -> String {
         DrainState::Staying => format!("serving: {slots} slots, {keys} keys"),
         DrainState::Asked { .. } => "waiting for the NameNode's permission".to_owned(),
         DrainState::Leaving { evicts_bytes, .. } => {
-            let left = format!("draining: {slots} slots ({moving} under way) and {keys} keys left");
+            let left = format!("draining: {slots} slots ({moving} migrating) and {keys} keys left");
             match evicts_bytes.div_ceil(1_000_000) {
                 0 => left,
                 mb => format!(
@@ -204,11 +206,11 @@ fn describe(node: &Node, state: &DrainState) -> String {
         DrainState::Refused(reason) => {
             format!("serving: {slots} slots, {keys} keys; the last drain was refused: {reason}")
         }
-        DrainState::Drained { .. } => farewell(node),
+        DrainState::Drained { .. } => final_message(node),
     }
 }
 
-async fn say(stream: &mut TcpStream, line: &str) -> std::io::Result<()> {
+async fn write_line(stream: &mut TcpStream, line: &str) -> std::io::Result<()> {
     stream.write_all(format!("{line}\r\n").as_bytes()).await
 }
 
@@ -219,7 +221,7 @@ fn is_typed(line: &str) -> bool {
         && line.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'?')
 }
 
-enum Line {
+enum InputLine {
     Typed(String),
     TooLong,
     Closed,
@@ -227,25 +229,25 @@ enum Line {
 
 /// Telnet input, line by line.
 #[derive(Default)]
-struct InfoWriter {
+struct LineReader {
     buffer: Vec<u8>,
 }
 
-impl InfoWriter {
-    async fn next(&mut self, stream: &mut TcpStream) -> std::io::Result<Line> {
+impl LineReader {
+    async fn next(&mut self, stream: &mut TcpStream) -> std::io::Result<InputLine> {
         loop {
             if let Some(end) = self.buffer.iter().position(|&byte| byte == b'\n') {
                 let line: Vec<u8> = self.buffer.drain(..=end).collect();
-                return Ok(Line::Typed(
+                return Ok(InputLine::Typed(
                     String::from_utf8_lossy(&without_telnet_commands(&line)).into_owned(),
                 ));
             }
             if self.buffer.len() > LINE_BYTES_MAX {
-                return Ok(Line::TooLong);
+                return Ok(InputLine::TooLong);
             }
             let mut chunk = [0; 512];
             match stream.read(&mut chunk).await? {
-                0 => return Ok(Line::Closed),
+                0 => return Ok(InputLine::Closed),
                 length => self.buffer.extend_from_slice(&chunk[..length]),
             }
         }

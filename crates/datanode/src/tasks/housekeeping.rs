@@ -89,7 +89,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Returns counters that stay the same while the node is idle.
 fn activity(node: &Node) -> [u64; 4] {
-    let forwarded = stats::get(&node.stats.served_for_others);
+    let forwarded = stats::get(&node.stats.peer_commands_received);
     [node.stats.commands(), forwarded, *node.changes().borrow(), node.keyspace().used_bytes()]
 }
 
@@ -176,13 +176,12 @@ fn pack_if_worth_it(node: &Arc<Node>) {
     let (dropped, left) =
         (stats::get(&node.migration.entries_dropped), stats::get(&node.stats.keys));
     let is_sparse = dropped > 0 && dropped * PACK_RATIO >= left;
-    if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !memory::is_packing_due(node)
-    {
+    if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !memory::is_defrag_due(node) {
         return;
     }
     node.migration.entries_dropped.store(0, Relaxed);
     // Prevents a second run while this one is under way.
-    node.memory.resident.packed(clock::boot_millis(), PACKING_MS_MAX, true);
+    node.memory.resident.record_defrag(clock::boot_millis(), PACKING_MS_MAX, true);
     let node = Arc::clone(node);
     // On a thread that serves no clients: it takes long.
     task::blocking(move || {
@@ -192,7 +191,7 @@ fn pack_if_worth_it(node: &Arc<Node>) {
         let (after, now_ms) = (process::resident_bytes(), clock::boot_millis());
         let freed = before.saturating_sub(after);
         let has_helped = freed >= before / PACKING_HELPS_SHARE;
-        node.memory.resident.packed(now_ms, now_ms - started_ms, has_helped);
+        node.memory.resident.record_defrag(now_ms, now_ms - started_ms, has_helped);
         if has_helped {
             let freed_mb = freed / 1_000_000;
             tracing::info!(

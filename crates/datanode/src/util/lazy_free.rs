@@ -14,7 +14,8 @@ const WAITING_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Bytes of the process that wait to be freed.
 static WAITING_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Frees what a command has removed: in the background if it is large. Must be called inside a runtime, with no slot locked.
+/// Frees what a command has removed: in the background if it is large. Must be called inside a runtime, with no slot
+/// locked.
 #[cold]
 pub(crate) fn free_large(garbage: Vec<Detached>) {
     let bytes = garbage.iter().map(Detached::bytes).sum();

@@ -1,4 +1,4 @@
-//! Limits the speed at which copies leave a node.
+//! Limits the rate at which a node sends migration streams.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 /// After a pause a node may send the bytes of this time at once, in microseconds.
 const BURST_MICROS: u64 = 100_000;
 
-/// The rate limit that all copies of a node share.
+/// The rate limit that all outgoing migrations of a node share.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter {
     /// 0: there is no limit.

@@ -17,7 +17,7 @@ impl RateMeter {
     }
 
     /// Takes the present value of the counter. Returns the higher rate of the last two windows: so a short pause, as
-    /// when slots change hands, does not count.
+    /// when slots migrate, does not count.
     pub(crate) fn follow(&mut self, count: u64, now_ms: u64) -> u64 {
         let elapsed_ms = now_ms.saturating_sub(self.measured_ms);
         if elapsed_ms >= self.window_ms {

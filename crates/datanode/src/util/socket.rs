@@ -30,7 +30,7 @@ const LENT_BUFFER_BYTES_MAX: usize = 256 * 1024;
 /// Unfinished data up to this size is copied when a buffer is returned; a connection with more keeps the buffer.
 const COPIED_REST_BYTES_MAX: usize = 8 * 1024;
 /// How long a connection that this side closes may take to accept its last replies.
-const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(1);
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a lingering close waits for the kernel to send the last replies.
 const LINGER_SEND_TIMEOUT: Duration = Duration::from_secs(8);
 /// A lingering close ends when the peer has sent nothing for this long.
@@ -49,12 +49,12 @@ pub(crate) struct Socket {
     attached: Attachments,
     /// Bytes to be sent before the output: what the kernel has not taken yet.
     backlog: Backlog,
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: IoCounters,
 }
 
 /// What a socket has received and sent since its owner last took these counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Traffic {
+pub(crate) struct IoCounters {
     pub(crate) reads: u64,
     pub(crate) input_bytes: u64,
     pub(crate) writes: u64,
@@ -76,7 +76,7 @@ pub(crate) struct ParkedSocket {
 }
 
 /// What to read from a socket.
-pub(crate) enum Read<'a> {
+pub(crate) enum ReadTarget<'a> {
     Nothing,
     /// Any bytes, into the input.
     Input {
@@ -89,9 +89,9 @@ pub(crate) enum Read<'a> {
 
 /// The outcome of waiting for a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum IoOutcome {
     /// Bytes may have been read or written.
-    Moved,
+    Progress,
     /// The peer has closed its sending side.
     Closed,
 }
@@ -105,7 +105,7 @@ impl Socket {
             output: BytesMut::new(),
             attached: Attachments::default(),
             backlog: Backlog::default(),
-            traffic: Traffic::default(),
+            traffic: IoCounters::default(),
         }
     }
 
@@ -129,11 +129,11 @@ impl Socket {
 
     /// Bytes of memory that the buffers take. A value that several connections are sending counts in equal parts.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.input.capacity() + self.held_output_bytes()
+        self.input.capacity() + self.output_memory_bytes()
     }
 
     /// Returns the part of [`memory_bytes`](Self::memory_bytes) that replies take.
-    pub(crate) fn held_output_bytes(&self) -> usize {
+    pub(crate) fn output_memory_bytes(&self) -> usize {
         self.output.capacity() + self.backlog.memory_bytes()
     }
 
@@ -172,18 +172,19 @@ impl Socket {
             give_back(&mut self.input, &mut lender.input);
             self.input = rest;
         }
-        self.put_by();
+        self.move_to_backlog();
         give_back(&mut self.output, &mut lender.output);
     }
 
     /// Moves unsent output to the backlog.
-    fn put_by(&mut self) {
-        self.put_by_attached();
+    fn move_to_backlog(&mut self) {
+        self.move_attachments_to_backlog();
         self.backlog.take(&mut self.output);
     }
 
-    /// Moves the output to the backlog if shared values are attached to it, since it has to be sent in several pieces.
-    fn put_by_attached(&mut self) {
+    /// Moves the output to the backlog if shared values are attached to it, since it has to be sent in several
+    /// segments.
+    fn move_attachments_to_backlog(&mut self) {
         if !self.attached.is_empty() {
             self.backlog.take_attached(&mut self.output, &mut self.attached);
         }
@@ -204,7 +205,7 @@ impl Socket {
     /// When the connection is broken.
     pub(crate) fn write_ready(&mut self) -> io::Result<usize> {
         let mut total = 0;
-        self.put_by_attached();
+        self.move_attachments_to_backlog();
         loop {
             let written = match self.backlog.is_empty() {
                 true if self.output.is_empty() => break,
@@ -235,13 +236,13 @@ impl Socket {
     }
 
     /// Waits until the socket can be read (if `read`) or written (if there is output), and does so once.
-    /// `missing_bytes` is what the request under way still lacks. Cancel safe.
+    /// `missing_bytes` is what the request in progress still lacks. Cancel safe.
     ///
     /// # Errors
     /// When the connection is broken.
-    pub(crate) async fn turn(&mut self, read: bool, missing_bytes: usize) -> io::Result<Turn> {
+    pub(crate) async fn turn(&mut self, read: bool, missing_bytes: usize) -> io::Result<IoOutcome> {
         std::future::poll_fn(|cx| {
-            let into = if read { Read::Input { missing_bytes } } else { Read::Nothing };
+            let into = if read { ReadTarget::Input { missing_bytes } } else { ReadTarget::Nothing };
             self.poll_turn(cx, into)
         })
         .await
@@ -251,17 +252,17 @@ impl Socket {
     pub(crate) fn poll_turn(
         &mut self,
         cx: &mut Context<'_>,
-        read: Read<'_>,
-    ) -> Poll<io::Result<Turn>> {
+        read: ReadTarget<'_>,
+    ) -> Poll<io::Result<IoOutcome>> {
         let written = self.poll_write(cx)?;
         if let Poll::Ready(turn) = self.poll_read(cx, read)? {
             return Poll::Ready(Ok(turn));
         }
-        written.map(|()| Ok(Turn::Moved))
+        written.map(|()| Ok(IoOutcome::Progress))
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.put_by_attached();
+        self.move_attachments_to_backlog();
         let stream = Pin::new(&mut self.stream);
         let written = match self.backlog.is_empty() {
             true if self.output.is_empty() => return Poll::Pending,
@@ -273,10 +274,14 @@ impl Socket {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_read(&mut self, cx: &mut Context<'_>, read: Read<'_>) -> Poll<io::Result<Turn>> {
+    fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: ReadTarget<'_>,
+    ) -> Poll<io::Result<IoOutcome>> {
         let count = match read {
-            Read::Nothing => return Poll::Pending,
-            Read::Input { missing_bytes } => {
+            ReadTarget::Nothing => return Poll::Pending,
+            ReadTarget::Input { missing_bytes } => {
                 let least = if self.reads_more { READ_MORE_BYTES } else { READ_BYTES };
                 let most = missing_bytes.clamp(least, READ_AHEAD_BYTES_MAX);
                 self.input.reserve(most);
@@ -285,23 +290,23 @@ impl Socket {
                 self.reads_more = count >= READ_BYTES;
                 count
             }
-            Read::Large(large) => {
+            ReadTarget::Large(large) => {
                 let mut rest = large.spare();
                 ready!(pin!(self.stream.read_buf(&mut rest)).poll(cx))?
             }
         };
         self.traffic.reads += 1;
         self.traffic.input_bytes += count as u64;
-        Poll::Ready(Ok(if count == 0 { Turn::Closed } else { Turn::Moved }))
+        Poll::Ready(Ok(if count == 0 { IoOutcome::Closed } else { IoOutcome::Progress }))
     }
 
-    /// Sends the rest of the output and closes the sending side, within [`LAST_WORDS_TIMEOUT`].
+    /// Sends the rest of the output and closes the sending side, within [`FINAL_FLUSH_TIMEOUT`].
     pub(crate) async fn finish(&mut self) {
         let last_words = async {
             while self.unsent_bytes() > 0 && self.turn(false, 0).await.is_ok() {}
             let _ = self.stream.shutdown().await;
         };
-        let _ = tokio::time::timeout(LAST_WORDS_TIMEOUT, last_words).await;
+        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, last_words).await;
     }
 
     /// Closes a connection whose output is written and whose peer may still send, and discards what arrives meanwhile.
@@ -314,12 +319,14 @@ impl Socket {
             () = self.discard(LINGER_SEND_TIMEOUT) => {}
         }
         let _ = self.stream.shutdown().await;
-        let _ = tokio::time::timeout(LAST_WORDS_TIMEOUT, self.discard(LINGER_QUIET)).await;
+        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, self.discard(LINGER_QUIET)).await;
     }
 
     /// Reads and drops input until the peer closes its sending side or sends nothing for `quiet`.
     async fn discard(&mut self, quiet: Duration) {
-        while let Ok(Ok(Turn::Moved)) = tokio::time::timeout(quiet, self.turn(true, 0)).await {
+        while let Ok(Ok(IoOutcome::Progress)) =
+            tokio::time::timeout(quiet, self.turn(true, 0)).await
+        {
             self.input.clear();
             tokio::task::yield_now().await;
         }

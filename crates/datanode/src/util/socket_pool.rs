@@ -1,4 +1,4 @@
-//! Idle connections to targets, kept for the next batch.
+//! Idle connections to migration targets, kept for the next batch.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ impl SocketPool {
         parked.wake().ok()
     }
 
-    /// Keeps a connection on which no batch is under way.
+    /// Keeps a connection on which no batch is in progress.
     pub(crate) fn put(&self, target: NodeRef, socket: Socket) {
         // Fails only for a broken connection.
         let Ok(socket) = socket.park() else { return };

@@ -3,7 +3,7 @@
 use annulet_net::clock;
 
 /// How long a task works before other tasks of its thread run, in microseconds.
-const STRETCH_MICROS: u64 = 250;
+const SLICE_MICROS: u64 = 250;
 /// Steps after which other tasks run in any case: in the simulator work takes no time.
 const STEPS_MAX: u32 = 128;
 
@@ -14,7 +14,7 @@ pub(crate) struct TimeSlice {
 }
 
 impl TimeSlice {
-    /// Starts the first stretch.
+    /// Starts the first time slice.
     pub(crate) fn new() -> Self {
         Self { began_micros: clock::unix_micros(), steps: 0 }
     }
@@ -23,7 +23,7 @@ impl TimeSlice {
     pub(crate) async fn step(&mut self) -> bool {
         self.steps += 1;
         let worked_micros = clock::unix_micros().abs_diff(self.began_micros);
-        let is_over = worked_micros >= STRETCH_MICROS || self.steps >= STEPS_MAX;
+        let is_over = worked_micros >= SLICE_MICROS || self.steps >= STEPS_MAX;
         if is_over {
             tokio::task::yield_now().await;
             *self = Self::new();

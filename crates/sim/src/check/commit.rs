@@ -57,7 +57,7 @@ impl CommitChecker {
         }
         for (&host, process) in world.processes.borrow().iter() {
             let Some(audit) = &process.audit else { continue };
-            let (missing, process) = (audit.copies_missing(), (host, process.boot));
+            let (missing, process) = (audit.migration_slots_lost(), (host, process.boot));
             if missing > self.missing.insert(process, missing).unwrap_or(0) {
                 violations.add(format!(
                     "I4: at {now:?} process {process:?} owns slots whose copies it does not hold"

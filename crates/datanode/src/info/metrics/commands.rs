@@ -3,12 +3,12 @@
 use annulet_commands::LatencyHistogram;
 use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
-use super::Figures;
+use super::MetricsSnapshot;
 use crate::state::node::Node;
 use crate::state::stats::CommandFigures;
 
-/// Reads one figure of a command.
-type Figure = fn(&CommandFigures<'_>) -> f64;
+/// Reads one metric of a command.
+type CommandMetric = fn(&CommandFigures<'_>) -> f64;
 
 /// The percentiles that INFO shows.
 const PERCENTILES: [(&str, f64); 3] = [("p50", 50.0), ("p99", 99.0), ("p99.9", 99.9)];
@@ -18,8 +18,8 @@ const FIRST_POWER: u32 = 10;
 const NANOS_PER_MICRO: f64 = 1000.0;
 
 /// Appends the lines of Commandstats.
-pub(super) fn write_calls(figures: &Figures, lines: &mut InfoWriter) {
-    for it in figures.node.stats.calls.figures() {
+pub(super) fn write_calls(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    for it in snapshot.node.stats.calls.figures() {
         let mean = it.micros as f64 / it.calls.max(1) as f64;
         lines.line(
             &format!("cmdstat_{}", it.name),
@@ -32,15 +32,15 @@ pub(super) fn write_calls(figures: &Figures, lines: &mut InfoWriter) {
 }
 
 /// Appends the lines of Errorstats.
-pub(super) fn write_errors(figures: &Figures, lines: &mut InfoWriter) {
-    for (code, count) in figures.node.stats.errors.counts() {
+pub(super) fn write_errors(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    for (code, count) in snapshot.node.stats.errors.counts() {
         lines.line(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
 /// Appends the lines of Latencystats.
-pub(super) fn write_latencies(figures: &Figures, lines: &mut InfoWriter) {
-    for it in figures.node.stats.calls.figures() {
+pub(super) fn write_latencies(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    for it in snapshot.node.stats.calls.figures() {
         let Some(latencies) = it.latencies else { continue };
         let percentiles = PERCENTILES.map(|(name, percent)| {
             format!("{name}={:.3}", latencies.percentile(percent) as f64 / NANOS_PER_MICRO)
@@ -67,10 +67,10 @@ pub(crate) fn latency_histograms(node: &Node) -> Vec<LatencyHistogram> {
 }
 
 /// Appends the samples of commands and errors for Prometheus.
-pub(super) fn write_samples(figures: &Figures, exposition: &mut Exposition) {
-    let stats = &figures.node.stats;
+pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
+    let stats = &snapshot.node.stats;
     let commands = stats.calls.figures();
-    let counters: [(&str, &str, Figure); 4] = [
+    let counters: [(&str, &str, CommandMetric); 4] = [
         ("redis_commands_total", "Calls of a command", |it| it.calls as f64),
         ("redis_commands_duration_seconds_total", "Time that a command took", |it| {
             it.micros as f64 / 1e6

@@ -7,102 +7,102 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_commands::REDIS_VERSION;
 use annulet_net::process;
 
-use super::Figure;
+use super::MetricRow;
 use crate::state::stats;
 
 const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
-pub(super) const SERVER: &[Figure] = &[
-    Figure::unlisted(|_| 1.0).exported("redis_up", "Whether the node answers"),
-    Figure::fixed("redis_version", REDIS_VERSION),
-    Figure::fixed("server_name", "annulet"),
-    Figure::fixed("annulet_version", env!("CARGO_PKG_VERSION")),
-    Figure::text("redis_mode", |it| it.mode.name().to_owned()),
-    Figure::text("os", |_| process::operating_system()),
-    Figure::gauge("arch_bits", |_| usize::BITS.into()),
-    Figure::fixed("multiplexing_api", "epoll"),
-    Figure::gauge("process_id", |_| process::id().into())
-        .exported("redis_process_id", "Number of the process"),
-    Figure::fixed("process_supervised", "no"),
-    Figure::text("run_id", |it| it.node.run_id.clone()),
-    Figure::gauge("tcp_port", |it| it.port.into()),
-    Figure::gauge("server_time_usec", |it| it.now_micros),
-    Figure::gauge("uptime_in_seconds", |it| it.uptime_seconds())
+pub(super) const SERVER: &[MetricRow] = &[
+    MetricRow::unlisted(|_| 1.0).exported("redis_up", "Whether the node answers"),
+    MetricRow::fixed("redis_version", REDIS_VERSION),
+    MetricRow::fixed("server_name", "annulet"),
+    MetricRow::fixed("annulet_version", env!("CARGO_PKG_VERSION")),
+    MetricRow::text("redis_mode", |it| it.mode.name().to_owned()),
+    MetricRow::text("os", |_| process::operating_system()),
+    MetricRow::gauge("arch_bits", |_| usize::BITS.into()),
+    MetricRow::fixed("multiplexing_api", "epoll"),
+    MetricRow::gauge("process_id", |_| process::id().into())
+        .exported("redis_process_id", "Process id"),
+    MetricRow::fixed("process_supervised", "no"),
+    MetricRow::text("run_id", |it| it.node.run_id.clone()),
+    MetricRow::gauge("tcp_port", |it| it.port.into()),
+    MetricRow::gauge("server_time_usec", |it| it.now_micros),
+    MetricRow::gauge("uptime_in_seconds", |it| it.uptime_seconds())
         .exported("redis_uptime_in_seconds", "Time since the start"),
-    Figure::unlisted(|it| (it.node.started_at_millis / 1000) as f64)
-        .exported("redis_start_time_seconds", "Time of the start since 1970"),
-    Figure::gauge("uptime_in_days", |it| it.uptime_seconds() / SECONDS_PER_DAY),
-    Figure::fixed("hz", "10"),
-    Figure::fixed("configured_hz", "10"),
-    Figure::text("executable", |_| {
+    MetricRow::unlisted(|it| (it.node.started_at_millis / 1000) as f64)
+        .exported("redis_start_time_seconds", "Start time as a Unix timestamp"),
+    MetricRow::gauge("uptime_in_days", |it| it.uptime_seconds() / SECONDS_PER_DAY),
+    MetricRow::fixed("hz", "10"),
+    MetricRow::fixed("configured_hz", "10"),
+    MetricRow::text("executable", |_| {
         std::env::current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())
     }),
-    Figure::fixed("config_file", ""),
-    Figure::unlisted(|it| it.node.workers.count() as f64)
+    MetricRow::fixed("config_file", ""),
+    MetricRow::unlisted(|it| it.node.workers.count() as f64)
         .exported("redis_config_io_threads", "Threads that serve clients"),
-    Figure::gauge("io_threads_active", |it| u64::from(it.node.workers.count() > 1))
+    MetricRow::gauge("io_threads_active", |it| u64::from(it.node.workers.count() > 1))
         .exported("redis_io_threads_active", "Whether several threads serve clients"),
 ];
 
-pub(super) const CLIENTS: &[Figure] = &[
-    Figure::gauge("connected_clients", |it| it.node.clients.count() as u64)
+pub(super) const CLIENTS: &[MetricRow] = &[
+    MetricRow::gauge("connected_clients", |it| it.node.clients.count() as u64)
         .exported("redis_connected_clients", "Open connections on the client ports"),
-    Figure::gauge("cluster_connections", |it| it.node.peers_inbound.load(Relaxed) as u64)
+    MetricRow::gauge("cluster_connections", |it| it.node.peers_inbound.load(Relaxed) as u64)
         .exported("redis_cluster_connections", "Open links from other nodes"),
-    Figure::gauge("maxclients", |it| it.node.clients.max() as u64)
-        .exported("redis_max_clients", "Client connections that are accepted at most"),
-    Figure::unlisted(|it| it.node.clients.max() as f64)
+    MetricRow::gauge("maxclients", |it| it.node.clients.max() as u64)
+        .exported("redis_max_clients", "Maximum number of client connections"),
+    MetricRow::unlisted(|it| it.node.clients.max() as f64)
         .exported("redis_config_maxclients", "The setting maxclients"),
-    Figure::fixed("client_recent_max_input_buffer", "0"),
-    Figure::fixed("client_recent_max_output_buffer", "0"),
-    Figure::gauge("blocked_clients", |it| it.node.clients.count_blocked() as u64)
+    MetricRow::fixed("client_recent_max_input_buffer", "0"),
+    MetricRow::fixed("client_recent_max_output_buffer", "0"),
+    MetricRow::gauge("blocked_clients", |it| it.node.clients.count_blocked() as u64)
         .exported("redis_blocked_clients", "Clients in a blocking command, such as BLPOP"),
-    Figure::fixed("tracking_clients", "0"),
-    Figure::fixed("pubsub_clients", "0"),
-    Figure::gauge("watching_clients", |it| stats::get(&it.node.stats.watching_clients)),
-    Figure::fixed("clients_in_timeout_table", "0"),
-    Figure::gauge("total_watched_keys", |it| stats::get(&it.node.stats.watched_keys)),
-    Figure::fixed("total_blocking_keys", "0"),
-    Figure::fixed("total_blocking_keys_on_nokey", "0"),
+    MetricRow::fixed("tracking_clients", "0"),
+    MetricRow::fixed("pubsub_clients", "0"),
+    MetricRow::gauge("watching_clients", |it| stats::get(&it.node.stats.watching_clients)),
+    MetricRow::fixed("clients_in_timeout_table", "0"),
+    MetricRow::gauge("total_watched_keys", |it| stats::get(&it.node.stats.watched_keys)),
+    MetricRow::fixed("total_blocking_keys", "0"),
+    MetricRow::fixed("total_blocking_keys_on_nokey", "0"),
 ];
 
-pub(super) const PERSISTENCE: &[Figure] = &[
-    Figure::gauge("loading", |_| 0)
+pub(super) const PERSISTENCE: &[MetricRow] = &[
+    MetricRow::gauge("loading", |_| 0)
         .exported("redis_loading_dump_file", "Whether the node reads a dump; never"),
-    Figure::fixed("async_loading", "0"),
-    Figure::fixed("rdb_changes_since_last_save", "0"),
-    Figure::fixed("rdb_bgsave_in_progress", "0"),
-    Figure::fixed("rdb_last_save_time", "0"),
-    Figure::fixed("rdb_last_bgsave_status", "ok"),
-    Figure::fixed("rdb_last_bgsave_time_sec", "-1"),
-    Figure::fixed("rdb_current_bgsave_time_sec", "-1"),
-    Figure::fixed("aof_enabled", "0"),
-    Figure::fixed("aof_rewrite_in_progress", "0"),
-    Figure::fixed("aof_rewrite_scheduled", "0"),
-    Figure::fixed("aof_last_bgrewrite_status", "ok"),
-    Figure::fixed("aof_last_write_status", "ok"),
+    MetricRow::fixed("async_loading", "0"),
+    MetricRow::fixed("rdb_changes_since_last_save", "0"),
+    MetricRow::fixed("rdb_bgsave_in_progress", "0"),
+    MetricRow::fixed("rdb_last_save_time", "0"),
+    MetricRow::fixed("rdb_last_bgsave_status", "ok"),
+    MetricRow::fixed("rdb_last_bgsave_time_sec", "-1"),
+    MetricRow::fixed("rdb_current_bgsave_time_sec", "-1"),
+    MetricRow::fixed("aof_enabled", "0"),
+    MetricRow::fixed("aof_rewrite_in_progress", "0"),
+    MetricRow::fixed("aof_rewrite_scheduled", "0"),
+    MetricRow::fixed("aof_last_bgrewrite_status", "ok"),
+    MetricRow::fixed("aof_last_write_status", "ok"),
 ];
 
-pub(super) const REPLICATION: &[Figure] = &[
-    Figure::fixed("role", "master"),
-    Figure::gauge("connected_slaves", |_| 0)
+pub(super) const REPLICATION: &[MetricRow] = &[
+    MetricRow::fixed("role", "master"),
+    MetricRow::gauge("connected_slaves", |_| 0)
         .exported("redis_connected_slaves", "Replicas; there are none"),
-    Figure::fixed("master_failover_state", "no-failover"),
-    Figure::text("master_replid", |it| it.node.run_id.clone()),
-    Figure::fixed("master_replid2", "0000000000000000000000000000000000000000"),
-    Figure::fixed("master_repl_offset", "0"),
-    Figure::fixed("second_repl_offset", "-1"),
-    Figure::fixed("repl_backlog_active", "0"),
-    Figure::fixed("repl_backlog_size", "0"),
-    Figure::fixed("repl_backlog_first_byte_offset", "0"),
-    Figure::fixed("repl_backlog_histlen", "0"),
+    MetricRow::fixed("master_failover_state", "no-failover"),
+    MetricRow::text("master_replid", |it| it.node.run_id.clone()),
+    MetricRow::fixed("master_replid2", "0000000000000000000000000000000000000000"),
+    MetricRow::fixed("master_repl_offset", "0"),
+    MetricRow::fixed("second_repl_offset", "-1"),
+    MetricRow::fixed("repl_backlog_active", "0"),
+    MetricRow::fixed("repl_backlog_size", "0"),
+    MetricRow::fixed("repl_backlog_first_byte_offset", "0"),
+    MetricRow::fixed("repl_backlog_histlen", "0"),
 ];
 
-pub(super) const CPU: &[Figure] = &[
-    Figure::seconds("used_cpu_sys", |_| process::cpu_seconds().1)
+pub(super) const CPU: &[MetricRow] = &[
+    MetricRow::seconds("used_cpu_sys", |_| process::cpu_seconds().1)
         .exported("redis_cpu_sys_seconds_total", "CPU time in the kernel"),
-    Figure::seconds("used_cpu_user", |_| process::cpu_seconds().0)
+    MetricRow::seconds("used_cpu_user", |_| process::cpu_seconds().0)
         .exported("redis_cpu_user_seconds_total", "CPU time in the program"),
-    Figure::fixed("used_cpu_sys_children", "0.000000"),
-    Figure::fixed("used_cpu_user_children", "0.000000"),
+    MetricRow::fixed("used_cpu_sys_children", "0.000000"),
+    MetricRow::fixed("used_cpu_user_children", "0.000000"),
 ];

@@ -2,76 +2,78 @@
 
 use annulet_commands::ChannelKind;
 
-use super::Figure;
+use super::MetricRow;
 use crate::state::stats::get;
 
 const KIBIBYTE: f64 = 1024.0;
 
-pub(super) const STATS: &[Figure] = &[
-    Figure::counter("total_connections_received", |it| get(&it.node.stats.connections_received))
+pub(super) const STATS: &[MetricRow] = &[
+    MetricRow::counter("total_connections_received", |it| get(&it.node.stats.connections_received))
         .exported("redis_connections_received_total", "Connections that clients have opened"),
-    Figure::counter("total_commands_processed", |it| it.tally.commands)
+    MetricRow::counter("total_commands_processed", |it| it.tally.commands)
         .exported("redis_commands_processed_total", "Commands that clients have sent"),
-    Figure::gauge("instantaneous_ops_per_sec", |it| get(&it.node.stats.commands_per_second)),
-    Figure::counter("total_net_input_bytes", |it| it.tally.input_bytes)
+    MetricRow::gauge("instantaneous_ops_per_sec", |it| get(&it.node.stats.commands_per_second)),
+    MetricRow::counter("total_net_input_bytes", |it| it.tally.input_bytes)
         .exported("redis_net_input_bytes_total", "Bytes read from clients"),
-    Figure::counter("total_net_output_bytes", |it| it.tally.output_bytes)
+    MetricRow::counter("total_net_output_bytes", |it| it.tally.output_bytes)
         .exported("redis_net_output_bytes_total", "Bytes written to clients"),
-    Figure::fixed("total_net_repl_input_bytes", "0"),
-    Figure::fixed("total_net_repl_output_bytes", "0"),
-    Figure::ratio("instantaneous_input_kbps", |it| {
+    MetricRow::fixed("total_net_repl_input_bytes", "0"),
+    MetricRow::fixed("total_net_repl_output_bytes", "0"),
+    MetricRow::ratio("instantaneous_input_kbps", |it| {
         get(&it.node.stats.input_bytes_per_second) as f64 / KIBIBYTE
     }),
-    Figure::ratio("instantaneous_output_kbps", |it| {
+    MetricRow::ratio("instantaneous_output_kbps", |it| {
         get(&it.node.stats.output_bytes_per_second) as f64 / KIBIBYTE
     }),
-    Figure::fixed("instantaneous_input_repl_kbps", "0.00"),
-    Figure::fixed("instantaneous_output_repl_kbps", "0.00"),
-    Figure::counter("rejected_connections", |it| get(&it.node.stats.rejected_connections))
-        .exported("redis_rejected_connections_total", "Connections refused for being too many"),
-    Figure::fixed("sync_full", "0"),
-    Figure::fixed("sync_partial_ok", "0"),
-    Figure::fixed("sync_partial_err", "0"),
-    Figure::counter("expired_keys", |it| it.slots().expired)
+    MetricRow::fixed("instantaneous_input_repl_kbps", "0.00"),
+    MetricRow::fixed("instantaneous_output_repl_kbps", "0.00"),
+    MetricRow::counter("rejected_connections", |it| get(&it.node.stats.rejected_connections))
+        .exported("redis_rejected_connections_total", "Connections rejected because of maxclients"),
+    MetricRow::fixed("sync_full", "0"),
+    MetricRow::fixed("sync_partial_ok", "0"),
+    MetricRow::fixed("sync_partial_err", "0"),
+    MetricRow::counter("expired_keys", |it| it.slots().expired)
         .exported("redis_expired_keys_total", "Keys that have expired"),
-    Figure::fixed("expired_stale_perc", "0.00"),
-    Figure::fixed("expired_time_cap_reached_count", "0"),
-    Figure::counter("evicted_keys", |it| get(&it.node.memory.evicted))
+    MetricRow::fixed("expired_stale_perc", "0.00"),
+    MetricRow::fixed("expired_time_cap_reached_count", "0"),
+    MetricRow::counter("evicted_keys", |it| get(&it.node.memory.evicted))
         .exported("redis_evicted_keys_total", "Keys evicted to keep the memory limit"),
-    Figure::counter("evicted_clients", |it| it.node.clients.evicted())
+    MetricRow::counter("evicted_clients", |it| it.node.clients.evicted())
         .exported("redis_evicted_clients_total", "Clients closed to free their buffers"),
-    Figure::fixed("total_eviction_exceeded_time", "0"),
-    Figure::fixed("current_eviction_exceeded_time", "0"),
-    Figure::counter("keyspace_hits", |it| it.tally.hits)
+    MetricRow::fixed("total_eviction_exceeded_time", "0"),
+    MetricRow::fixed("current_eviction_exceeded_time", "0"),
+    MetricRow::counter("keyspace_hits", |it| it.tally.hits)
         .exported("redis_keyspace_hits_total", "Lookups of reading commands that found their key"),
-    Figure::counter("keyspace_misses", |it| it.tally.misses)
+    MetricRow::counter("keyspace_misses", |it| it.tally.misses)
         .exported("redis_keyspace_misses_total", "Lookups of reading commands that found nothing"),
-    Figure::gauge("pubsub_channels", |it| it.node.channels.count(ChannelKind::Named) as u64)
+    MetricRow::gauge("pubsub_channels", |it| it.node.channels.count(ChannelKind::Named) as u64)
         .exported("redis_pubsub_channels", "Channels with subscribers on this node"),
-    Figure::gauge("pubsub_patterns", |it| it.node.channels.count(ChannelKind::Pattern) as u64)
+    MetricRow::gauge("pubsub_patterns", |it| it.node.channels.count(ChannelKind::Pattern) as u64)
         .exported("redis_pubsub_patterns", "Patterns with subscribers on this node"),
-    Figure::gauge("pubsubshard_channels", |it| it.node.channels.count(ChannelKind::Sharded) as u64)
-        .exported("redis_pubsubshard_channels", "Shard channels with subscribers on this node"),
-    Figure::fixed("latest_fork_usec", "0"),
-    Figure::fixed("total_forks", "0"),
-    Figure::fixed("migrate_cached_sockets", "0"),
-    Figure::fixed("slave_expires_tracked_keys", "0"),
-    Figure::fixed("active_defrag_hits", "0"),
-    Figure::fixed("active_defrag_misses", "0"),
-    Figure::fixed("active_defrag_key_hits", "0"),
-    Figure::fixed("active_defrag_key_misses", "0"),
-    Figure::fixed("total_active_defrag_time", "0"),
-    Figure::fixed("current_active_defrag_time", "0"),
-    Figure::fixed("tracking_total_keys", "0"),
-    Figure::fixed("tracking_total_items", "0"),
-    Figure::fixed("tracking_total_prefixes", "0"),
-    Figure::fixed("unexpected_error_replies", "0"),
-    Figure::counter("total_error_replies", |it| it.node.stats.errors.total()),
-    Figure::fixed("dump_payload_sanitizations", "0"),
-    Figure::counter("total_reads_processed", |it| it.tally.reads),
-    Figure::counter("total_writes_processed", |it| it.tally.writes),
-    Figure::fixed("acl_access_denied_auth", "0"),
-    Figure::fixed("acl_access_denied_cmd", "0"),
-    Figure::fixed("acl_access_denied_key", "0"),
-    Figure::fixed("acl_access_denied_channel", "0"),
+    MetricRow::gauge("pubsubshard_channels", |it| {
+        it.node.channels.count(ChannelKind::Sharded) as u64
+    })
+    .exported("redis_pubsubshard_channels", "Shard channels with subscribers on this node"),
+    MetricRow::fixed("latest_fork_usec", "0"),
+    MetricRow::fixed("total_forks", "0"),
+    MetricRow::fixed("migrate_cached_sockets", "0"),
+    MetricRow::fixed("slave_expires_tracked_keys", "0"),
+    MetricRow::fixed("active_defrag_hits", "0"),
+    MetricRow::fixed("active_defrag_misses", "0"),
+    MetricRow::fixed("active_defrag_key_hits", "0"),
+    MetricRow::fixed("active_defrag_key_misses", "0"),
+    MetricRow::fixed("total_active_defrag_time", "0"),
+    MetricRow::fixed("current_active_defrag_time", "0"),
+    MetricRow::fixed("tracking_total_keys", "0"),
+    MetricRow::fixed("tracking_total_items", "0"),
+    MetricRow::fixed("tracking_total_prefixes", "0"),
+    MetricRow::fixed("unexpected_error_replies", "0"),
+    MetricRow::counter("total_error_replies", |it| it.node.stats.errors.total()),
+    MetricRow::fixed("dump_payload_sanitizations", "0"),
+    MetricRow::counter("total_reads_processed", |it| it.tally.reads),
+    MetricRow::counter("total_writes_processed", |it| it.tally.writes),
+    MetricRow::fixed("acl_access_denied_auth", "0"),
+    MetricRow::fixed("acl_access_denied_cmd", "0"),
+    MetricRow::fixed("acl_access_denied_key", "0"),
+    MetricRow::fixed("acl_access_denied_channel", "0"),
 ];

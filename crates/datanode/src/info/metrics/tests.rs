@@ -20,7 +20,7 @@ fn node() -> Arc<Node> {
 }
 
 fn everything(node: &Arc<Node>, mode: Mode) -> String {
-    info(&Figures::new(node, mode, 7001), &|_, _| true)
+    info(&MetricsSnapshot::new(node, mode, 7001), &|_, _| true)
 }
 
 fn lines(node: &Arc<Node>) -> BTreeMap<String, String> {
@@ -38,8 +38,8 @@ fn info_has_the_sections_of_redis_in_its_order() {
         "Server Clients Memory Persistence Stats Replication CPU Modules Commandstats Errorstats \
          Latencystats Cluster Annulet Keyspace"
     );
-    let figures = Figures::new(&node(), Mode::Standalone, 7001);
-    let text = info(&figures, &|heading, is_usual| is_usual && heading != "Server");
+    let snapshot = MetricsSnapshot::new(&node(), Mode::Standalone, 7001);
+    let text = info(&snapshot, &|heading, is_default| is_default && heading != "Server");
     assert!(text.starts_with("# Clients\r\n") && !text.contains("# Commandstats"));
 }
 
@@ -55,9 +55,11 @@ fn every_line_of_info_has_a_name_of_its_own() {
 }
 
 #[test]
-fn a_node_that_has_not_joined_shows_figures_too() {
+fn a_node_that_has_not_joined_shows_metrics_too() {
     let node = node();
-    assert!(exposition(&Figures::new(&node, Mode::Standalone, 7001)).contains("\nredis_up 1\n"));
+    assert!(
+        exposition(&MetricsSnapshot::new(&node, Mode::Standalone, 7001)).contains("\nredis_up 1\n")
+    );
     assert_eq!(lines(&node)["used_memory"], "0");
     node.join("c".repeat(32), 7);
     assert_eq!(lines(&node)["expired_keys"], "0");
@@ -78,13 +80,26 @@ fn a_reset_lets_counters_begin_anew_in_info_and_for_prometheus_and_nothing_else(
     };
     count();
     assert_eq!(shown(), ["5", "3", "1"]);
-    reset(&Figures::new(&node, Mode::Standalone, 7001));
+    reset(&MetricsSnapshot::new(&node, Mode::Standalone, 7001));
     assert_eq!(shown(), ["0", "0", "1"]);
     count();
     assert_eq!(shown(), ["5", "3", "2"]);
-    let text = exposition(&Figures::new(&node, Mode::Standalone, 7001));
+    let text = exposition(&MetricsSnapshot::new(&node, Mode::Standalone, 7001));
     assert!(text.contains("\nredis_commands_processed_total 5\n"), "{text}");
     assert_eq!(node.stats.tally().commands, 10, "what the node itself goes by only rises");
+}
+
+#[test]
+fn former_field_names_are_aliases() {
+    let node = node();
+    add(&node.stats.migrations_aborted, 2);
+    let shown = || {
+        ["annulet_migrations_aborted", "annulet_moves_given_up"]
+            .map(|name| lines(&node)[name].clone())
+    };
+    assert_eq!(shown(), ["2", "2"]);
+    reset(&MetricsSnapshot::new(&node, Mode::Standalone, 7001));
+    assert_eq!(shown(), ["0", "0"]);
 }
 
 #[test]
@@ -92,7 +107,7 @@ fn quantiles_are_labelled_as_by_redis_exporter() {
     let node = node();
     set_worker(0);
     node.stats.calls.ran(0, 5_000, false);
-    let text = exposition(&Figures::new(&node, Mode::Standalone, 7001));
+    let text = exposition(&MetricsSnapshot::new(&node, Mode::Standalone, 7001));
     for quantile in ["50", "99", "99.9"] {
         assert!(text.contains(&format!("quantile=\"{quantile}\"}}")), "{quantile}: {text}");
     }
@@ -100,7 +115,7 @@ fn quantiles_are_labelled_as_by_redis_exporter() {
 
 #[test]
 fn names_for_prometheus_follow_its_rules() {
-    let text = exposition(&Figures::new(&node(), Mode::Standalone, 7001));
+    let text = exposition(&MetricsSnapshot::new(&node(), Mode::Standalone, 7001));
     let mut names = std::collections::BTreeSet::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let (name, kind) = line.split_once(' ').expect("a name and a type");

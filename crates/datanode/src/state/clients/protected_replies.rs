@@ -1,13 +1,13 @@
 //! Protected replies: those for which a client is not closed at the limit for all buffers (decision 0046).
 //!
-//! The reply to a write may be the only copy of what it has popped. And a single large read should succeed. Such replies
-//! have a higher limit of their own.
+//! The reply to a write may be the only copy of what it has popped. And a single large read should succeed. Such
+//! replies have a higher limit of their own.
 
 use std::sync::Arc;
 
 use annulet_net::clock;
 
-use super::{Buffers, Client, Clients, STUCK_MS};
+use super::{Client, ClientBuffers, Clients, STUCK_MS};
 use crate::state::stats;
 
 /// Protected replies, without the largest, may take this many times the limit for all buffers.
@@ -30,12 +30,12 @@ pub(crate) struct BufferUsage {
 
 impl Clients {
     /// Returns how many bytes of a connection are protected after a new measurement.
-    pub(super) fn bytes_to_protect(&self, before: &Buffers, usage: BufferUsage) -> usize {
+    pub(super) fn bytes_to_protect(&self, before: &ClientBuffers, usage: BufferUsage) -> usize {
         let limit = self.buffer_bytes_max();
         let has_room =
             before.protected_bytes > 0 || stats::get(&self.protected_bytes) <= limit as u64 / 2;
         let is_protected = usage.answers_writes || usage.reply_bytes > limit / 2 && has_room;
-        if is_protected && !before.is_stranger { usage.reply_bytes } else { 0 }
+        if is_protected && !before.is_unauthenticated { usage.reply_bytes } else { 0 }
     }
 
     /// Closes clients whose large read has stalled, and others while protected replies exceed their limit.

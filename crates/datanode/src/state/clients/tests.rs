@@ -26,13 +26,13 @@ fn the_client_with_the_largest_buffers_is_closed_when_all_together_take_too_much
 #[test]
 fn strangers_have_a_small_account_of_their_own() {
     let clients = Clients::new(10, 10, 1 << 20);
-    let (known, stranger, other) =
+    let (authenticated, stranger, other) =
         (client(&clients, true), client(&clients, false), client(&clients, false));
     let max = clients.buffer_bytes_max();
-    clients.measured(&known, requests(max - 10), false);
+    clients.measured(&authenticated, requests(max - 10), false);
     clients.measured(&other, requests(max / 10), true);
     clients.measured(&stranger, requests(max / 5), true);
-    assert!(stranger.is_evicted() && !known.is_evicted() && !other.is_evicted());
+    assert!(stranger.is_evicted() && !authenticated.is_evicted() && !other.is_evicted());
     clients.measured(&other, requests(10), false);
     assert_eq!(clients.buffer_bytes(), max as u64, "it has shown the password");
     clients.forget(other.session().id);
@@ -43,7 +43,7 @@ fn strangers_have_a_small_account_of_their_own() {
 fn blocked_clients_are_counted_while_the_registry_is_locked() {
     let clients = Clients::new(2, 2, 1 << 20);
     let both = [(); 2].map(|()| client(&clients, true));
-    let [first, second] = both.each_ref().map(|client| clients.begin_to_block(client));
+    let [first, second] = both.each_ref().map(|client| clients.begin_blocking(client));
     let registry = clients.open.lock();
     assert_eq!(clients.count_blocked(), 2);
     drop((first, second));
@@ -54,9 +54,9 @@ fn blocked_clients_are_counted_while_the_registry_is_locked() {
 #[test]
 fn a_client_without_password_gives_its_place_to_a_newcomer() {
     let clients = Clients::new(2, 2, 1 << 20);
-    let (known, stranger) = (client(&clients, true), client(&clients, false));
+    let (authenticated, stranger) = (client(&clients, true), client(&clients, false));
     client(&clients, true);
-    assert!(stranger.is_evicted() && !known.is_evicted());
+    assert!(stranger.is_evicted() && !authenticated.is_evicted());
     let session = Session::new(9, "127.0.0.1:1".into(), String::new(), 0);
     assert!(clients.admit(&session).is_none(), "all have shown the password");
 }

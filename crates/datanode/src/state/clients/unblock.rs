@@ -10,7 +10,7 @@ use crate::util::notify::{CancelGuard, Cancellation};
 /// Whether a client is in a blocking command.
 #[derive(Debug, Default)]
 pub(super) enum BlockState {
-    /// No blocking command is under way.
+    /// No blocking command is in progress.
     #[default]
     Idle,
     /// The command waits until the guard is dropped.
@@ -32,7 +32,8 @@ impl Client {
         matches!(*self.unblock.lock(), BlockState::Waiting { .. })
     }
 
-    /// Cancels the blocking command of the client; with `None` it gets no reply. Returns false if the client does not wait.
+    /// Cancels the blocking command of the client; with `None` it gets no reply. Returns false if the client does not
+    /// wait.
     pub(crate) fn unblock(&self, by: Option<UnblockMode>) -> bool {
         let mut state = self.unblock.lock();
         let is_waiting = matches!(*state, BlockState::Waiting { .. });
@@ -62,7 +63,7 @@ impl Drop for BlockingCommand<'_> {
 
 impl Clients {
     /// Registers the blocking command of a client.
-    pub(crate) fn begin_to_block<'a>(&'a self, client: &'a Client) -> BlockingCommand<'a> {
+    pub(crate) fn begin_blocking<'a>(&'a self, client: &'a Client) -> BlockingCommand<'a> {
         let (_guard, cancellation) = Cancellation::new();
         *client.unblock.lock() = BlockState::Waiting { _guard };
         self.blocked.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The room of a node for slots of other nodes. Only unevictable keys count: the others make room when slots arrive.
+//! The capacity of a node for slots of other nodes. Only unevictable keys count: the others make room when slots arrive.
 
 use annulet_cluster::message::{SlotSize, UnevictableMemory};
 use annulet_commands::Mode;

@@ -5,18 +5,18 @@ const SHARE_MIN: u64 = 100;
 /// At most 1/16 of the limit is kept free, however much is written.
 const SHARE_MAX: u64 = 16;
 /// The remembered growth shrinks by 1/32 with each measurement.
-const FADING: u64 = 32;
+const DECAY_DIVISOR: u64 = 32;
 
 /// Learns how fast the memory in use grows.
 #[derive(Debug, Default)]
-pub(super) struct Headroom {
+pub(super) struct EvictionHeadroom {
     /// Bytes in use at the last measurement, plus all bytes evicted until then.
     written: u64,
     /// The largest recent growth between two measurements, in bytes.
     growth: u64,
 }
 
-impl Headroom {
+impl EvictionHeadroom {
     /// Returns how many bytes of the limit `max` should be free: twice the largest recent growth between two
     /// measurements. `written` is the sum of the bytes in use and those evicted since the start.
     pub(super) fn bytes(&mut self, written: u64, max: u64) -> u64 {
@@ -25,7 +25,7 @@ impl Headroom {
             before => written.saturating_sub(before),
         };
         self.written = written;
-        self.growth = growth.max(self.growth - self.growth.div_ceil(FADING));
+        self.growth = growth.max(self.growth - self.growth.div_ceil(DECAY_DIVISOR));
         (2 * self.growth).clamp(max / SHARE_MIN, max / SHARE_MAX)
     }
 }
@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn the_headroom_follows_the_writes_within_bounds() {
         const MAX: u64 = 100_000_000;
-        let mut headroom = Headroom::default();
+        let mut headroom = EvictionHeadroom::default();
         assert_eq!(headroom.bytes(90_000_000, MAX), MAX / SHARE_MIN, "nothing was written yet");
         assert_eq!(headroom.bytes(91_500_000, MAX), 3_000_000);
         assert!((2_000_000..3_000_000).contains(&headroom.bytes(91_500_000, MAX)), "it fades");

@@ -1,5 +1,5 @@
 //! Decides by the resident memory of the process when freed pages go back to the system at once, when entries are
-//! packed, and when more keys are evicted because pages are half empty.
+//! defragmented, and when more keys are evicted because pages are half empty.
 //!
 //! The allocator keeps free pages for a second, which is good for values of one size that come and go. It is too long
 //! when large values replace many small ones: these leave free pages everywhere, but no range that is large enough.
@@ -9,14 +9,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Free pages go back when the resident memory exceeds the memory in use by 1/20 of the limit.
 const FREE_SHARE: u64 = 20;
-/// Entries are packed when the resident memory exceeds the memory in use by 1/12 of the limit for a while.
-const SCATTERED_SHARE: u64 = 12;
-/// Entries are packed after their memory was scattered for this many seconds in a row.
-const SCATTERED_SECONDS: u64 = 3;
-/// A rest after packing takes at least this many times as long as the packing.
-const REST: u64 = 20;
-/// Entries are packed at once when the resident memory exceeds the memory in use by 1/10 of the limit. Then a rest takes
-/// only as long as the last packing, if that has helped.
+/// Entries are defragmented when the resident memory exceeds the memory in use by 1/12 of the limit for a while.
+const FRAGMENTED_SHARE: u64 = 12;
+/// Entries are defragmented after their memory was fragmented for this many seconds in a row.
+const FRAGMENTED_SECONDS: u64 = 3;
+/// The cooldown after defragmentation takes at least this many times as long as the defragmentation.
+const COOLDOWN_FACTOR: u64 = 20;
+/// Entries are defragmented at once when the resident memory exceeds the memory in use by 1/10 of the limit. Then the
+/// cooldown takes only as long as the last defragmentation, if that has helped.
 const URGENT_SHARE: u64 = 10;
 /// Fragmentation of this many bytes evicts nothing: the allocator has that much at times, however small the node is.
 const TOLERATED_BYTES_MIN: u64 = 8_000_000;
@@ -25,21 +25,21 @@ const WASTE_SHARE_MAX: u64 = 2;
 
 /// Measurements of the resident memory, in bytes.
 #[derive(Debug, Default)]
-pub(crate) struct Resident {
+pub(crate) struct ResidentMemory {
     /// Resident memory while the node was empty.
     empty: AtomicU64,
     /// Resident memory after free pages went back the last time.
     left: AtomicU64,
     /// Since when the resident memory has been too large, in boot milliseconds; in the future after entries were
-    /// packed. 0: it is not too large.
-    scattered_since: AtomicU64,
-    /// From when on entries may be packed again in any case, in boot milliseconds.
-    rested_at: AtomicU64,
+    /// defragmented. 0: it is not too large.
+    fragmented_since: AtomicU64,
+    /// From when on entries may be defragmented again in any case, in boot milliseconds.
+    cooldown_until: AtomicU64,
     /// Bytes that count towards the limit because they are resident, although nothing uses them.
     wasted: AtomicU64,
 }
 
-impl Resident {
+impl ResidentMemory {
     /// Notes the resident memory of the empty node.
     pub(super) fn note_empty(&self, now: u64) {
         self.empty.store(now, Relaxed);
@@ -50,7 +50,8 @@ impl Resident {
     }
 
     /// Measures wasted memory: resident bytes that nothing uses, beyond a small part of the limit `max`. No more counts
-    /// than `fragmentation` returns: the rest is free pages, or memory of replies and scripts, which eviction cannot free.
+    /// than `fragmentation` returns: the rest is free pages, or memory of replies and scripts, which eviction cannot
+    /// free.
     pub(crate) fn measure_waste(
         &self,
         now: u64,
@@ -85,27 +86,29 @@ impl Resident {
         self.left.store(now, Relaxed);
     }
 
-    /// Whether entries should be packed at `now_ms`. To be called about once a second.
-    pub(super) fn is_packing_due(&self, now: u64, used: u64, max: u64, now_ms: u64) -> bool {
-        if self.excess(now, used) <= max / SCATTERED_SHARE {
-            self.scattered_since.store(0, Relaxed);
+    /// Whether entries should be defragmented at `now_ms`. To be called about once a second.
+    pub(super) fn is_defrag_due(&self, now: u64, used: u64, max: u64, now_ms: u64) -> bool {
+        if self.excess(now, used) <= max / FRAGMENTED_SHARE {
+            self.fragmented_since.store(0, Relaxed);
             return false;
         }
-        if self.excess(now, used) > max / URGENT_SHARE && now_ms >= self.rested_at.load(Relaxed) {
+        if self.excess(now, used) > max / URGENT_SHARE
+            && now_ms >= self.cooldown_until.load(Relaxed)
+        {
             return true;
         }
-        match self.scattered_since.load(Relaxed) {
-            0 => self.scattered_since.store(now_ms, Relaxed),
-            since => return now_ms >= since + SCATTERED_SECONDS * 1000,
+        match self.fragmented_since.load(Relaxed) {
+            0 => self.fragmented_since.store(now_ms, Relaxed),
+            since => return now_ms >= since + FRAGMENTED_SECONDS * 1000,
         }
         false
     }
 
-    /// Notes that entries were packed until `now_ms`, which took `took_ms`, and whether that has freed memory.
-    pub(crate) fn packed(&self, now_ms: u64, took_ms: u64, has_helped: bool) {
-        let rest_ms = REST * took_ms;
-        self.scattered_since.store(now_ms + rest_ms, Relaxed);
-        self.rested_at.store(now_ms + if has_helped { took_ms } else { rest_ms }, Relaxed);
+    /// Notes that entries were defragmented until `now_ms`, which took `took_ms`, and whether that has freed memory.
+    pub(crate) fn record_defrag(&self, now_ms: u64, took_ms: u64, has_helped: bool) {
+        let rest_ms = COOLDOWN_FACTOR * took_ms;
+        self.fragmented_since.store(now_ms + rest_ms, Relaxed);
+        self.cooldown_until.store(now_ms + if has_helped { took_ms } else { rest_ms }, Relaxed);
     }
 }
 
@@ -115,8 +118,8 @@ mod tests {
 
     const MB: u64 = 1_000_000;
 
-    fn resident() -> Resident {
-        let resident = Resident::default();
+    fn resident() -> ResidentMemory {
+        let resident = ResidentMemory::default();
         resident.note_empty(20 * MB);
         resident
     }
@@ -138,16 +141,16 @@ mod tests {
     fn entries_are_packed_when_too_much_stays_resident_but_not_all_the_time() {
         let resident = resident();
         let is_due = |now: u64, second: u64| {
-            resident.is_packing_due(now * MB, 64 * MB, 64 * MB, second * 1000)
+            resident.is_defrag_due(now * MB, 64 * MB, 64 * MB, second * 1000)
         };
         assert_eq!([1, 2, 3, 4].map(|second| is_due(90, second)), [false, false, false, true]);
-        resident.packed(5_000, 500, true);
+        resident.record_defrag(5_000, 500, true);
         assert!(!is_due(90, 12), "it rests");
         assert!(is_due(90, 18));
         assert!(!is_due(85, 19) && !is_due(90, 20), "it begins anew");
-        resident.packed(20_000, 2_000, true);
+        resident.record_defrag(20_000, 2_000, true);
         assert!(!is_due(100, 21) && is_due(100, 22), "much memory is wasted");
-        resident.packed(30_000, 2_000, false);
+        resident.record_defrag(30_000, 2_000, false);
         assert!(!is_due(100, 69) && is_due(100, 70), "packing does not help");
     }
 

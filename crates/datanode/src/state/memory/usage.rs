@@ -10,7 +10,7 @@ pub(super) const RESERVE_SHARE: u64 = 32;
 
 /// The memory that counts towards the limit at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Usage {
+pub(super) struct MemoryUsage {
     /// Bytes of the sharded keyspace.
     pub(super) sharded: u64,
     /// Bytes of the unsharded keyspace.
@@ -21,7 +21,7 @@ pub(super) struct Usage {
     pub(super) evicts_unsharded: bool,
 }
 
-impl Usage {
+impl MemoryUsage {
     /// Measures a node. Takes no lock.
     pub(super) fn of(node: &Node) -> Self {
         Self {

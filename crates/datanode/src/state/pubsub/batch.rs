@@ -1,4 +1,4 @@
-//! The MESSAGES frame of the node link, and its acknowledgement.
+//! The MESSAGES frame of the peer link, and its acknowledgement.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -50,7 +50,7 @@ pub(crate) struct Peer {
     pub(crate) session: u64,
     /// Wakes the task that sends to the peer.
     pub(crate) wake: Arc<Notify>,
-    /// How long the batch under way has been without an acknowledgement.
+    /// How long the batch in progress has been without an acknowledgement.
     pub(crate) silent_ms: u64,
 
     messages: VecDeque<QueuedMessage>,
@@ -60,7 +60,7 @@ pub(crate) struct Peer {
     /// The number and the time of the last message for known subscribers.
     last_wanted: u64,
     last_wanted_ms: u64,
-    /// Messages for known subscribers in the batch under way.
+    /// Messages for known subscribers in the batch in progress.
     wanted_in_flight: u64,
     /// The number up to which messages are acknowledged.
     acknowledged: u64,

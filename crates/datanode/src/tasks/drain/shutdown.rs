@@ -1,7 +1,7 @@
 //! The end of a drain: the node closes its clients, leaves the cluster, and stops.
 //!
-//! The NameNode keeps a node without slots as a member until its clients are closed. So the node knows the topology, and
-//! has its links, for as long as it owes a reply.
+//! The NameNode keeps a node without slots as a member until its clients are closed. So the node knows the topology,
+//! and has its links, for as long as it owes a reply.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use annulet_net::clock;
 use tokio::sync::watch;
+use tracing::Instrument as _;
 
 use crate::state::lifecycle::{ClientPortState, DrainState};
 use crate::state::node::Node;
@@ -43,11 +44,26 @@ pub(crate) async fn run(node: Arc<Node>, ended: watch::Sender<bool>) {
     ended.send_replace(true);
 }
 
-/// Waits for a drain, closes the clients, and waits until the other nodes need this one no more.
+/// Follows drains, each in a tracing span of its own, until one ends with the node leaving the cluster.
 async fn leave(node: &Node) {
-    until_empty(node).await;
-    // Clients that follow the topology go elsewhere by themselves. One whose connection is closed just after it has sent
-    // a command cannot know that the command did not run.
+    let mut state = node.drain.subscribe();
+    while state.wait_for(is_leaving).await.is_ok() {
+        let span = tracing::info_span!("drain", node = %node.me().id);
+        if until_empty(node).instrument(span.clone()).await {
+            return disconnect(node).instrument(span).await;
+        }
+    }
+}
+
+fn is_leaving(state: &DrainState) -> bool {
+    matches!(state, DrainState::Leaving { .. } | DrainState::Drained { .. }) && !state.stays()
+}
+
+/// Closes the clients of a node without slots, and waits until its peers no longer need it.
+async fn disconnect(node: &Node) {
+    tracing::info!(clients = node.clients.count(), "all slots migrated; closing clients");
+    // Clients that follow the topology go elsewhere by themselves. One whose connection is closed just after it has
+    // sent a command cannot know that the command did not run.
     let since = || clock::unix_micros().saturating_sub(ACTIVE_WITHIN_MICROS);
     until_none(GRACE_TIMEOUT, || node.clients.count_active_since(since())).await;
     close_clients(node, Duration::from_secs(node.config.drain_timeout_s).max(CLOSE_TIMEOUT_MIN))
@@ -56,34 +72,37 @@ async fn leave(node: &Node) {
     let is_drained = |state: &DrainState| matches!(state, DrainState::Drained { .. });
     while state.wait_for(is_drained).await.is_ok_and(|state| state.stays()) {
         // The request to stay has come too late: the client ports are closed.
-        super::ask(node, false).await;
+        super::request(node, false).await;
     }
     node.migration.sockets.retain(|_| false);
     let others =
-        || node.peers_inbound.load(Ordering::Relaxed) + node.farewells_due.load(Ordering::Relaxed);
+        || node.peers_inbound.load(Ordering::Relaxed) + node.drain_sessions.load(Ordering::Relaxed);
     until_none(GRACE_TIMEOUT, others).await;
     if node.config.shares_process {
-        tracing::info!("{}", super::farewell(node));
+        tracing::info!("{}", super::final_message(node));
     }
 }
 
-/// Waits until the node is leaving the cluster and owns no slot.
-async fn until_empty(node: &Node) {
-    let mut state = node.drain.subscribe();
-    let is_leaving = |state: &DrainState| {
-        matches!(state, DrainState::Leaving { .. } | DrainState::Drained { .. }) && !state.stays()
-    };
+/// Waits until a leaving node owns no slot. Returns false if the node is to stay after all.
+async fn until_empty(node: &Node) -> bool {
+    tracing::info!(slots = node.slots_owned(), "migrating slots to other nodes");
     let mut counted_version = None;
-    while state.wait_for(is_leaving).await.is_ok_and(|state| !state.is_over()) {
+    loop {
+        let state = node.drain.borrow().clone();
+        if !is_leaving(&state) {
+            tracing::info!("the node stays in the cluster");
+            return false;
+        }
         let version = node.view().version();
-        if counted_version.replace(version) != Some(version) && node.slots_owned() == 0 {
-            return;
+        let is_new_topology = counted_version.replace(version) != Some(version);
+        if state.is_over() || (is_new_topology && node.slots_owned() == 0) {
+            return true;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Closes the client ports, and each connection after the replies to its commands under way. Blocking commands are
+/// Closes the client ports, and each connection after the replies to its commands in progress. Blocking commands are
 /// cancelled without a reply. Then delivers the queued messages. Each of the two takes `timeout` at most.
 pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
     node.client_ports.send_replace(ClientPortState::Closing);

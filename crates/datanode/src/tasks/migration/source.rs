@@ -22,7 +22,7 @@ use crate::peer::{open, scripts};
 use crate::state::lifecycle::ControlLinkState;
 use crate::state::node::Node;
 use crate::state::stats;
-use crate::util::socket::{Socket, Turn};
+use crate::util::socket::{IoOutcome, Socket};
 
 /// The source waits for the socket when this many bytes are unsent.
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
@@ -185,7 +185,7 @@ impl Source<'_> {
         stream.outgoing.cancel();
         stream.backpressure.release();
         self.admission.withdraw();
-        stats::add(&node.stats.moves_given_up, 1);
+        stats::add(&node.stats.migrations_aborted, 1);
         tracing::info!(attempt = %self.attempt, %reason, "gave up handing {} slots over to {}; this node keeps them", self.slots, stream.target);
         let _ = node.control.send(ToNameNode::Abort { attempt: self.attempt, reason, cause }).await;
         if let Some(socket) = &mut stream.socket {
@@ -199,7 +199,7 @@ impl Source<'_> {
     fn end(&mut self, committed: bool) {
         let (node, stream) = (self.stream.node, &mut self.stream);
         if !committed {
-            stats::add(&node.stats.moves_given_up, 1);
+            stats::add(&node.stats.migrations_aborted, 1);
             tracing::info!(attempt = %self.attempt, "the NameNode refused to commit the hand-over of {} slots to {}; this node keeps them", self.slots, stream.target);
             return;
         }
@@ -318,12 +318,12 @@ impl Stream<'_> {
             let turn = tokio::select! {
                 biased;
                 turn = socket.turn(true, 0) => turn.map_err(|error| error.to_string())?,
-                () = tokio::time::sleep(Duration::from_millis(wait_ms)), if wait_ms > 0 => Turn::Moved,
+                () = tokio::time::sleep(Duration::from_millis(wait_ms)), if wait_ms > 0 => IoOutcome::Progress,
                 // Lets other tasks run, without waiting for the target.
-                () = tokio::task::yield_now(), if has_more => Turn::Moved,
-                () = tokio::time::sleep(BACKPRESSURE_INTERVAL), if !has_more => Turn::Moved,
+                () = tokio::task::yield_now(), if has_more => IoOutcome::Progress,
+                () = tokio::time::sleep(BACKPRESSURE_INTERVAL), if !has_more => IoOutcome::Progress,
             };
-            if turn == Turn::Closed {
+            if turn == IoOutcome::Closed {
                 return Err("the target closed the connection".to_owned());
             }
             if socket.unsent_bytes() < unsent {
@@ -362,7 +362,7 @@ impl Stream<'_> {
                 sent.lock().insert(self.target.clone(), sequence);
                 return Ok(event(answer, &self.outgoing));
             }
-            if socket.turn(true, 0).await.map_err(|error| error.to_string())? == Turn::Closed {
+            if socket.turn(true, 0).await.map_err(|error| error.to_string())? == IoOutcome::Closed {
                 return Err("the target closed the connection".to_owned());
             }
         }

@@ -27,7 +27,7 @@ use crate::state::memory::capacity::Capacity;
 use crate::state::node::Node;
 use crate::state::{memory, stats};
 use crate::util::parse::number;
-use crate::util::socket::{Socket, Turn};
+use crate::util::socket::{IoOutcome, Socket};
 
 /// Bytes that are read before other connections of the thread get their turn.
 const TURN_BYTES_MAX: usize = 64 * 1024;
@@ -110,7 +110,7 @@ impl Learner<'_> {
             socket.write_ready().map_err(|error| error.to_string())?;
             tokio::select! {
                 turn = socket.turn(true, missing) => {
-                    if turn.map_err(|error| error.to_string())? == Turn::Closed {
+                    if turn.map_err(|error| error.to_string())? == IoOutcome::Closed {
                         return Ok(());
                     }
                 }

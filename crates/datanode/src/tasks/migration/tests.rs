@@ -22,7 +22,7 @@ use crate::peer::wire::{LIMITS, Purpose};
 use crate::state::lifecycle::ControlLinkState;
 use crate::state::node::Node;
 use crate::state::workers::Workers;
-use crate::util::socket::{Socket, Turn};
+use crate::util::socket::{IoOutcome, Socket};
 
 mod end_to_end;
 mod source;
@@ -197,7 +197,7 @@ impl Hand {
                     self.0.input.advance(length);
                     return Some(frame);
                 }
-                if self.0.turn(true, 0).await.ok()? == Turn::Closed {
+                if self.0.turn(true, 0).await.ok()? == IoOutcome::Closed {
                     return None;
                 }
             }

@@ -11,18 +11,18 @@ use smallvec::SmallVec;
 
 use super::{COPIED_REST_BYTES_MAX, rest_of};
 
-/// The largest number of pieces in one write.
+/// The largest number of segments in one write.
 const SLICES_MAX: usize = 32;
 
-/// Pieces of output, oldest first.
+/// Segments of output, oldest first.
 ///
-/// Invariants: no piece is empty; `bytes` is their total length; `shared` of them are shared values.
+/// Invariants: no segment is empty; `bytes` is their total length; `shared` of them are shared values.
 #[derive(Default)]
 pub(super) struct Backlog {
-    pieces: VecDeque<Segment>,
+    segments: VecDeque<Segment>,
     bytes: usize,
     shared: usize,
-    /// Bytes of the first piece that were sent, if it is not shared. They are freed with its rest.
+    /// Bytes of the first segment that were sent, if it is not shared. They are freed with its rest.
     sent_bytes: usize,
 }
 
@@ -54,19 +54,19 @@ impl Segment {
 
 impl Backlog {
     pub(super) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.segments.is_empty()
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns the bytes of memory that the pieces take. A value with several holders counts in equal parts.
+    /// Returns the bytes of memory that the segments take. A value with several holders counts in equal parts.
     pub(super) fn memory_bytes(&self) -> usize {
         if self.shared == 0 {
             return self.bytes + self.sent_bytes;
         }
-        let held = self.pieces.iter().map(|piece| match piece {
+        let held = self.segments.iter().map(|segment| match segment {
             Segment::Bytes(bytes) => bytes.len(),
             Segment::Shared { value, .. } => value.len() / Arc::strong_count(value),
         });
@@ -81,14 +81,14 @@ impl Backlog {
     /// Moves the content of `output` to the backlog.
     pub(super) fn take(&mut self, output: &mut BytesMut) {
         self.bytes += output.len();
-        match self.pieces.back_mut() {
+        match self.segments.back_mut() {
             _ if output.is_empty() => {}
-            // Small pieces are merged: each would need an allocation and a slice of its own.
+            // Small segments are merged: each would need an allocation and a slice of its own.
             Some(Segment::Bytes(last)) if last.len() + output.len() <= COPIED_REST_BYTES_MAX => {
                 last.extend_from_slice(output);
                 output.clear();
             }
-            Some(_) | None => self.pieces.push_back(Segment::Bytes(rest_of(output))),
+            Some(_) | None => self.segments.push_back(Segment::Bytes(rest_of(output))),
         }
     }
 
@@ -99,11 +99,11 @@ impl Backlog {
             let between = &output[from..position];
             if !between.is_empty() {
                 self.bytes += between.len();
-                self.pieces.push_back(Segment::Bytes(BytesMut::from(between)));
+                self.segments.push_back(Segment::Bytes(BytesMut::from(between)));
             }
             from = position;
             self.bytes += range.len();
-            self.pieces.push_back(Segment::Shared { value, rest: range });
+            self.segments.push_back(Segment::Shared { value, rest: range });
             self.shared += 1;
         }
         // `advance` would move the beginning of the buffer.
@@ -117,13 +117,13 @@ impl Backlog {
         &'a self,
         output: &'a BytesMut,
     ) -> SmallVec<[IoSlice<'a>; SLICES_MAX]> {
-        let pieces = self.pieces.iter().map(Segment::rest);
-        pieces.chain([&output[..]]).take(SLICES_MAX).map(IoSlice::new).collect()
+        let segments = self.segments.iter().map(Segment::rest);
+        segments.chain([&output[..]]).take(SLICES_MAX).map(IoSlice::new).collect()
     }
 
     /// Removes the first `count` bytes, which were sent. Returns how many of them were part of `output`.
     pub(super) fn sent(&mut self, mut count: usize) -> usize {
-        while let Some(front) = self.pieces.front_mut() {
+        while let Some(front) = self.segments.front_mut() {
             let taken = count.min(front.rest().len());
             self.bytes -= taken;
             count -= taken;
@@ -135,7 +135,7 @@ impl Backlog {
                 break;
             }
             self.sent_bytes = 0;
-            if let Some(Segment::Shared { .. }) = self.pieces.pop_front() {
+            if let Some(Segment::Shared { .. }) = self.segments.pop_front() {
                 self.shared -= 1;
             }
         }

@@ -1,28 +1,28 @@
-//! Figures with labels: of the node as a whole, and of each database.
+//! Metrics with labels: of the node as a whole, and of each database.
 
 use annulet_commands::{Mode, REDIS_VERSION};
 use annulet_net::process;
 use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
-use super::Figures;
+use super::MetricsSnapshot;
 use crate::state::slot_stats::Database;
 
 /// Appends one line for each database of the client's keyspace that holds keys.
-pub(super) fn write_databases(figures: &Figures, lines: &mut InfoWriter) {
-    for (name, Database { keys, expires }) in databases(figures, figures.mode) {
+pub(super) fn write_databases(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    for (name, Database { keys, expires }) in databases(snapshot, snapshot.mode) {
         lines.line(&name, format_args!("keys={keys},expires={expires},avg_ttl=0"));
     }
 }
 
 /// Returns the databases of a port that have keys, with their names in INFO. This node's own come first.
-fn databases(figures: &Figures, mode: Mode) -> impl Iterator<Item = (String, Database)> {
+fn databases(snapshot: &MetricsSnapshot, mode: Mode) -> impl Iterator<Item = (String, Database)> {
     let databases = match mode {
-        Mode::Standalone | Mode::Cluster => figures.slots().sharded,
-        Mode::Unsharded => figures.unsharded().0.map(Option::unwrap_or_default),
+        Mode::Standalone | Mode::Cluster => snapshot.slots().sharded,
+        Mode::Unsharded => snapshot.unsharded().0.map(Option::unwrap_or_default),
     };
     let mut numbered: Vec<_> = databases.into_iter().enumerate().collect();
     if mode == Mode::Unsharded {
-        numbered.sort_by_key(|(number, _)| figures.slots().unsharded.0[*number].is_none());
+        numbered.sort_by_key(|(number, _)| snapshot.slots().unsharded.0[*number].is_none());
     }
     numbered
         .into_iter()
@@ -30,13 +30,13 @@ fn databases(figures: &Figures, mode: Mode) -> impl Iterator<Item = (String, Dat
         .map(|(number, database)| (format!("db{number}"), database))
 }
 
-/// Appends all figures with labels.
-pub(super) fn write_samples(figures: &Figures, exposition: &mut Exposition) {
-    write_instance(figures, exposition);
+/// Appends all metrics with labels.
+pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
+    write_instance(snapshot, exposition);
     let mut write_keys = |name, help, count: fn(Database) -> u64| {
         exposition.family(name, Kind::Gauge, help);
         for (mode, keyspace) in [(Mode::Standalone, "sharded"), (Mode::Unsharded, "unsharded")] {
-            for (db, database) in databases(figures, mode) {
+            for (db, database) in databases(snapshot, mode) {
                 let labels = [("db", db.as_str()), ("keyspace", keyspace)];
                 exposition.sample(name, &labels, count(database) as f64);
             }
@@ -46,17 +46,17 @@ pub(super) fn write_samples(figures: &Figures, exposition: &mut Exposition) {
     write_keys("redis_db_keys_expiring", "Keys with an expiry time", |it| it.expires);
     let name = "annulet_unsharded_db_bytes";
     exposition.family(name, Kind::Gauge, "Memory of an unsharded database on this node");
-    let databases = figures.node.stats.databases.lock().clone();
+    let databases = snapshot.node.stats.databases.lock().clone();
     for database in databases {
         exposition.sample(name, &[("db", &format!("db{}", database.db))], database.bytes as f64);
     }
 }
 
 /// Appends facts that are not numbers, as the labels of a sample that is always 1.
-fn write_instance(figures: &Figures, exposition: &mut Exposition) {
-    let node = &figures.node;
+fn write_instance(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
+    let node = &snapshot.node;
     let (id, port, process_id) =
-        (node.me().id.to_string(), figures.port.to_string(), process::id().to_string());
+        (node.me().id.to_string(), snapshot.port.to_string(), process::id().to_string());
     let labels = [
         ("role", "master"),
         ("redis_version", REDIS_VERSION),
@@ -69,6 +69,6 @@ fn write_instance(figures: &Figures, exposition: &mut Exposition) {
         ("annulet_version", env!("CARGO_PKG_VERSION")),
         ("node_id", &id),
     ];
-    exposition.family("redis_instance_info", Kind::Gauge, "Facts on the node");
+    exposition.family("redis_instance_info", Kind::Gauge, "Information about the node");
     exposition.sample("redis_instance_info", &labels, 1.0);
 }

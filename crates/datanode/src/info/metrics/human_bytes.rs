@@ -1,4 +1,4 @@
-//! Formats byte counts for people.
+//! Formats byte counts in human-readable units.
 
 /// Formats `bytes` with two decimals and the unit that keeps the number below 1024: `1.96M`.
 pub(super) fn human(bytes: u64) -> String {

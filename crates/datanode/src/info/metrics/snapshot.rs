@@ -15,10 +15,10 @@ use crate::state::slot_stats::Database;
 use crate::state::stats::LocalCounters;
 use crate::state::unsharded_counts::UnshardedCounts;
 
-/// The figures of a node at one time.
-pub(crate) struct Figures {
+/// The metrics of a node at one time.
+pub(crate) struct MetricsSnapshot {
     pub(crate) node: Arc<Node>,
-    /// The kind of port through which the figures are read.
+    /// The kind of port through which the metrics are read.
     pub(super) mode: Mode,
     /// The number of that port.
     pub(super) port: u16,
@@ -27,14 +27,14 @@ pub(crate) struct Figures {
     pub(super) tally: LocalCounters,
     allocator: OnceCell<AllocatorStats>,
     resident_bytes: OnceCell<u64>,
-    slots: OnceCell<Slots>,
+    slots: OnceCell<SlotTotals>,
     /// The unsharded databases of the whole cluster, if their owners were asked.
     pub(crate) cluster_counts: Option<UnshardedCounts>,
 }
 
 /// Sums over the slots of a node.
 #[derive(Debug, Default)]
-pub(super) struct Slots {
+pub(super) struct SlotTotals {
     /// Number of keys that have expired since the start, removed by commands or in the background.
     pub(super) expired: u64,
     /// The node's part of each sharded database.
@@ -43,8 +43,8 @@ pub(super) struct Slots {
     pub(super) unsharded: UnshardedCounts,
 }
 
-impl Figures {
-    /// Reads the figures of a node. `mode` and `port` are those of the port where INFO was asked for.
+impl MetricsSnapshot {
+    /// Reads the metrics of a node. `mode` and `port` are those of the port where INFO was asked for.
     pub(crate) fn new(node: &Arc<Node>, mode: Mode, port: u16) -> Self {
         Self {
             node: Arc::clone(node),
@@ -101,26 +101,26 @@ impl Figures {
     }
 
     /// Returns the sums over all slots. Locks each slot, one after another.
-    pub(super) fn slots(&self) -> &Slots {
+    pub(super) fn slots(&self) -> &SlotTotals {
         self.slots.get_or_init(|| match self.has_joined() {
-            true => Slots::of(&self.node),
-            false => Slots::default(),
+            true => SlotTotals::of(&self.node),
+            false => SlotTotals::default(),
         })
     }
 }
 
-impl Slots {
+impl SlotTotals {
     fn of(node: &Node) -> Self {
         let mut sums = Self::default();
         sums.unsharded.count_local(node);
         for slot in Slot::all() {
-            let figures = node.slot_figures(slot);
-            sums.expired += figures.expired;
-            if !figures.serves || figures.keys == 0 {
+            let snapshot = node.slot_figures(slot);
+            sums.expired += snapshot.expired;
+            if !snapshot.serves || snapshot.keys == 0 {
                 continue;
             }
             for (db, database) in Db::default().siblings().zip(&mut sums.sharded) {
-                let Database { keys, expires } = figures.database(db);
+                let Database { keys, expires } = snapshot.database(db);
                 database.keys += keys;
                 database.expires += expires;
             }

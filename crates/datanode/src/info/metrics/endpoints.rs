@@ -1,4 +1,4 @@
-//! The pages of the metrics port: `/metrics`, `/healthz` and `/readyz`.
+//! The HTTP endpoints of the metrics port: `/metrics`, `/healthz` and `/readyz`.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use annulet_net::clock;
 use annulet_net::http::Response;
 use tokio::sync::watch;
 
-use super::{Figures, exposition};
+use super::{MetricsSnapshot, exposition};
 use crate::state::lifecycle::DrainState;
 use crate::state::node::Node;
 
@@ -16,10 +16,13 @@ use crate::state::node::Node;
 const INTERVAL_MS: u64 = 100;
 
 /// Whether the client ports are open, once that is known.
-type Opened = watch::Receiver<Option<Result<(), String>>>;
+type PortsOpenFlag = watch::Receiver<Option<Result<(), String>>>;
 
 /// Returns the function that answers the requests of the metrics port by path.
-pub(crate) fn pages(node: &Arc<Node>, opened: Opened) -> impl Fn(&str) -> Option<Response> + use<> {
+pub(crate) fn pages(
+    node: &Arc<Node>,
+    opened: PortsOpenFlag,
+) -> impl Fn(&str) -> Option<Response> + use<> {
     let (node, latest) = (Arc::clone(node), RefCell::new((0, Response::ok(""))));
     move |path| match path {
         "/metrics" => {
@@ -30,7 +33,7 @@ pub(crate) fn pages(node: &Arc<Node>, opened: Opened) -> impl Fn(&str) -> Option
             Some(latest.1.clone())
         }
         "/healthz" => Some(Response::ok("ok\n")),
-        "/readyz" => Some(match obstacle(&node, &opened) {
+        "/readyz" => Some(match not_ready_reason(&node, &opened) {
             None => Response::ok("ok\n"),
             Some(reason) => Response::unavailable(format!("{reason}\n")),
         }),
@@ -41,11 +44,11 @@ pub(crate) fn pages(node: &Arc<Node>, opened: Opened) -> impl Fn(&str) -> Option
 fn metrics(node: &Arc<Node>) -> String {
     let address = &node.resolved.listen.client;
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-    exposition(&Figures::new(node, Mode::Standalone, port.unwrap_or_default()))
+    exposition(&MetricsSnapshot::new(node, Mode::Standalone, port.unwrap_or_default()))
 }
 
 /// Returns why clients should use another node; `None`: they should not.
-fn obstacle(node: &Node, opened: &Opened) -> Option<String> {
+fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
     match &*opened.borrow() {
         None => return Some("waiting for the NameNode, or for slots without an owner".to_owned()),
         Some(Err(reason)) => return Some(reason.clone()),
