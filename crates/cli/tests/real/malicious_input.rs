@@ -27,7 +27,7 @@ fn assert_well(cluster: &mut Cluster, port: u16, before_mib: u64) {
 
 #[test]
 fn lengths_that_are_declared_and_never_sent_take_no_memory() {
-    let mut cluster = Cluster::start_alone(1);
+    let mut cluster = Cluster::start(1);
     let port = cluster.ports()[0];
     let before = cluster.node(port).resident_kib() >> 10;
     let declared: [&[u8]; 5] = [
@@ -84,7 +84,7 @@ fn a_storm_of_protocol_errors_keeps_nobody_else_waiting() {
 
 #[test]
 fn strangers_on_the_port_for_nodes_are_sent_away_whatever_they_say() {
-    let mut cluster = Cluster::start_alone(1);
+    let mut cluster = Cluster::start(1);
     let port = cluster.ports()[0];
     let before = cluster.node(port).resident_kib() >> 10;
     let forward = request(&["FWD", "1", "0", "2", "1000", "1", "1", "*1\r\n$4\r\nPING\r\n"]);
@@ -116,7 +116,7 @@ fn strangers_on_the_port_for_nodes_are_sent_away_whatever_they_say() {
 
 #[test]
 fn frames_that_lie_end_the_link_between_nodes_and_nothing_else() {
-    let mut cluster = Cluster::start_alone(1);
+    let mut cluster = Cluster::start(1);
     let port = cluster.ports()[0];
     let before = cluster.node(port).resident_kib() >> 10;
     let topology = cluster.ask("TOPOLOGY");

@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime};
 use super::wait;
 
 /// Number of clusters that may run at a time, over all test processes of this checkout.
-const CLUSTERS_AT_A_TIME: u16 = 2;
+const CLUSTERS_AT_A_TIME: u16 = 3;
 /// How long a cluster waits for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(600);
 /// First port that is tried; the system assigns free ports from 32768 on.
 const FIRST_PORT: u16 = 11_000;
 /// Number of ports for one turn.
-const PORTS_PER_TURN: u16 = 10_000;
+const PORTS_PER_TURN: u16 = 7_000;
 /// Number of ports from the NameNode's to the last one of a DataNode.
 const BLOCK_PORTS: u16 = 420;
 /// Number of DataNodes for which a block has room.
