@@ -1,6 +1,6 @@
 // BullMQ: jobs with priorities and delays, flows, a scheduler, events; each job runs once.
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
-import { changing, check, fail, host, unsharded } from "./during.mjs";
+import { changing, check, fail, host, unsharded } from "./harness.mjs";
 
 const connection = { host, port: unsharded };
 const ran = new Map();

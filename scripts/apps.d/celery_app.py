@@ -4,7 +4,7 @@ import sys
 
 import redis
 from celery import Celery, chain, chord
-from during import HOST, UNSHARDED, changing, check
+from harness import HOST, UNSHARDED, changing, check
 
 URL = f"redis://{HOST}:{UNSHARDED}/0"
 PARTS = 8

@@ -1,12 +1,12 @@
 """Django on port 7001: its cache, and sessions in the cache."""
 import django
 from django.conf import settings
-from during import HOST, PLAIN, changing, check, together
+from harness import HOST, SHARDED, changing, check, together
 
 settings.configure(
     ALLOWED_HOSTS=["*"],
     ROOT_URLCONF="__main__",
-    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": f"redis://{HOST}:{PLAIN}"}},
+    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": f"redis://{HOST}:{SHARDED}"}},
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
     MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
 )

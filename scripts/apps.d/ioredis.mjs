@@ -1,6 +1,6 @@
 // ioredis, plain and Cluster: pipelines, MULTI, scripts, blocking pops, messages, streams.
 import Redis from "ioredis";
-import { changing, check, cluster, fail, host, plain, unsharded } from "./during.mjs";
+import { changing, check, cluster, fail, host, sharded, unsharded } from "./harness.mjs";
 
 const connections = [];
 function connect(client) {
@@ -62,7 +62,7 @@ async function listen(publisher, subscriber) {
 }
 
 const one = () => connect(new Redis(unsharded, host));
-const [simple, smart] = [connect(new Redis(plain, host)), connect(new Redis.Cluster([{ host, port: cluster }]))];
+const [simple, smart] = [connect(new Redis(sharded, host)), connect(new Redis.Cluster([{ host, port: cluster }]))];
 const users = [0, 1, 2, 3].map((number) => cache(number % 2 ? simple : smart, number));
 const done = await Promise.all([transfer(one()), queue(one(), one()), listen(one(), one()), ...users]);
 const [moved, pushed, sent, ...rounds] = done;

@@ -1,6 +1,6 @@
 // node-redis, plain and cluster: strings, hashes, MULTI, WATCH, blocking pops, messages.
 import { createClient, createCluster, WatchError } from "redis";
-import { changing, check, cluster, fail, host, plain, unsharded } from "./during.mjs";
+import { changing, check, cluster, fail, host, sharded, unsharded } from "./harness.mjs";
 
 const clients = [];
 async function connect(client) {
@@ -65,7 +65,7 @@ async function listen(publisher, subscriber) {
   return sent;
 }
 
-const simple = await to(plain);
+const simple = await to(sharded);
 const smart = await connect(createCluster({ rootNodes: [{ url: `redis://${host}:${cluster}` }] }));
 const [accounts, producer, consumer, publisher, subscriber] = await Promise.all([1, 2, 3, 4, 5].map(() => to(unsharded)));
 const users = [0, 1, 2, 3].map((number) => cache(number % 2 ? simple : smart, number));

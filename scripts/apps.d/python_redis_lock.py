@@ -4,7 +4,7 @@ import time
 
 import redis
 import redis_lock
-from during import HOST, UNSHARDED, changing, check, together
+from harness import HOST, UNSHARDED, changing, check, together
 
 THREADS = 4
 

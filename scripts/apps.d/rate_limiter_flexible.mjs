@@ -1,7 +1,7 @@
 // rate-limiter-flexible with ioredis: of many requests at once exactly as many pass as the limit says.
 import Redis from "ioredis";
 import { RateLimiterRedis, RateLimiterRes } from "rate-limiter-flexible";
-import { changing, check, fail, host, unsharded } from "./during.mjs";
+import { changing, check, fail, host, unsharded } from "./harness.mjs";
 
 const storeClient = new Redis(unsharded, host);
 storeClient.on("error", (error) => fail(`an error reached ioredis: ${error.stack}`));

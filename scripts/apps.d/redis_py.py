@@ -2,14 +2,14 @@
 import threading
 
 import redis
-from during import HOST, PLAIN, UNSHARDED, changing, check, together
+from harness import HOST, SHARDED, UNSHARDED, changing, check, together
 
 ACCOUNTS = 10
 
 
 def cache(number):
     """What a web application does with a cache, on keys of its own; returns how many rounds it made."""
-    client, done = redis.Redis(host=HOST, port=PLAIN, decode_responses=True), 0
+    client, done = redis.Redis(host=HOST, port=SHARDED, decode_responses=True), 0
     while changing():
         done += 1
         names = [f"page:{number}:{item}" for item in range(20)]
@@ -55,7 +55,7 @@ def locked():
 
 def listen(subscribed):
     """Returns the numbers that came over a channel before -1."""
-    pubsub, heard = redis.Redis(host=HOST, port=PLAIN).pubsub(), []
+    pubsub, heard = redis.Redis(host=HOST, port=SHARDED).pubsub(), []
     pubsub.subscribe("news")
     for message in pubsub.listen():
         if message["type"] == "subscribe":

@@ -1,6 +1,6 @@
 """redis-py RedisCluster, on cluster ports: it follows the slots by itself."""
 import redis
-from during import CLUSTER, HOST, changing, check, together
+from harness import CLUSTER, HOST, changing, check, together
 
 THREADS = 4
 

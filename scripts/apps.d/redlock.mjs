@@ -1,7 +1,7 @@
 // Redlock with ioredis: a counter that only the lock protects, and a lock that is extended.
 import Redis from "ioredis";
 import Redlock from "redlock";
-import { changing, check, fail, host, unsharded } from "./during.mjs";
+import { changing, check, fail, host, unsharded } from "./harness.mjs";
 
 const client = new Redis(unsharded, host);
 client.on("error", (error) => fail(`an error reached ioredis: ${error.stack}`));

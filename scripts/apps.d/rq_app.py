@@ -5,7 +5,7 @@ import time
 from datetime import timedelta
 
 import redis
-from during import HOST, UNSHARDED, changing, check
+from harness import HOST, UNSHARDED, changing, check
 from rq import Queue, get_current_job
 
 URL = f"redis://{HOST}:{UNSHARDED}/0"

@@ -1,7 +1,7 @@
 """valkey-glide, its plain client: strings, hashes, batches, scripts, messages."""
 import asyncio
 
-from during import HOST, PLAIN, UNSHARDED, changing, check
+from harness import HOST, SHARDED, UNSHARDED, changing, check
 from glide import Batch, GlideClient, GlideClientConfiguration, NodeAddress, Script
 
 
@@ -40,7 +40,7 @@ async def transfer(client):
 
 
 async def main():
-    plain, shared = await connect(PLAIN), await connect(UNSHARDED)
+    plain, shared = await connect(SHARDED), await connect(UNSHARDED)
     *rounds, moved = await asyncio.gather(*[cache(plain, number) for number in range(8)], transfer(shared))
     await plain.close()
     await shared.close()

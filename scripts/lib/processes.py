@@ -40,7 +40,7 @@ class Process(subprocess.Popen):
 
     def wait_for(self, what, condition, timeout_s=START_TIMEOUT_S):
         """Waits until `condition()` is true. Raises `Failed` if the process exits first, or on a timeout."""
-        if not wait_until(lambda: condition() or self.has_exited(), timeout_s) or not condition():
+        if not wait_until(lambda: condition() or self.has_exited(), timeout_s) or (self.has_exited() and not condition()):
             raise Failed(f"{' '.join(self.args)} did not {what} (exit code {self.returncode}):\n{self.tail()}")
 
     def wait_for_port(self, port):

@@ -43,7 +43,7 @@ def build(package, example=None):
 def installed(program, package):
     """The path of an installed program. Raises `Unavailable`, naming its Debian package, without one."""
     if path := shutil.which(program):
-        return path
+        return os.path.abspath(path)
     raise Unavailable(f"{program} is missing; on Debian 12: apt-get install {package}")
 
 

@@ -1,4 +1,4 @@
-"""Servers on free ports of the loopback interface: a cluster of annulet, `annulet dev`, Valkey and Redis."""
+"""Servers on free ports of the loopback interface: a cluster of annulet, Valkey and Redis."""
 from .processes import START_TIMEOUT_S, free_port, run
 
 # The other ports of a DataNode, as offsets from its sharded port.
@@ -12,18 +12,18 @@ def free_node_ports(count=1):
 
 
 class Cluster:
-    """A NameNode and DataNodes with one worker each, as separate processes.
+    """A NameNode and DataNodes with `threads` workers each, as separate processes.
 
     `nodes` has the DataNodes that were not drained, by sharded port, oldest first; `processes` has all that were started.
     DataNodes get the variables of `env`, and run under the command `wrapper`.
     """
 
-    def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=()):
-        self._processes, self._annulet, self._cores, self._env, self._wrapper = processes, annulet, cores, env or {}, wrapper
+    def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=(), threads=1):
+        self._processes, self._annulet, self._cores, self._env = processes, annulet, cores, env or {}
         port = free_port()
         self.address = f"127.0.0.1:{port}"
-        self.namenode = processes.start([annulet, "namenode", "--listen", self.address], port, cores=cores, env={
-            "ANNULET_NAMENODE__FORMATION_NODES": nodes or 1, "ANNULET_NAMENODE__FORMATION_MS": 60_000})
+        self._datanode = [*wrapper, annulet, "datanode", "--namenode", self.address, "--threads", threads]
+        self.namenode = processes.start([annulet, "namenode", "--listen", self.address], port, cores=cores)
         self.processes, self.nodes = [self.namenode], {}
         for port in free_node_ports(nodes):
             self.start_node(port)
@@ -38,7 +38,7 @@ class Cluster:
     def start_node(self, port=None, env=None):
         """Starts a DataNode and returns its sharded port, which may not be open yet."""
         port = port or free_node_ports()[0]
-        argv = [*self._wrapper, self._annulet, "datanode", "--listen", f"127.0.0.1:{port}", "--namenode", self.address, "--threads", 1]
+        argv = [*self._datanode, "--listen", f"127.0.0.1:{port}"]
         self.nodes[port] = self._processes.start(argv, cores=self._cores, env={**self._env, **(env or {})})
         self.processes.append(self.nodes[port])
         return port
@@ -58,7 +58,8 @@ class Cluster:
         """Waits until all nodes are members and no slot migrates."""
         for port, process in self.nodes.items():
             process.wait_for_port(port)
-        self.admin("status", "--wait", "--members", len(self.nodes), "--timeout", START_TIMEOUT_S)
+            process.wait_for("register", lambda: f"127.0.0.1:{port}" in self.admin("nodes"))
+        self.admin("status", "--wait", "--timeout", START_TIMEOUT_S)
 
     def admin(self, *words):
         """The output of a subcommand that talks to the NameNode. Raises `Failed` if it fails."""

@@ -2,7 +2,7 @@
 import fs from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, Worker } from "bullmq";
-import { changing, host, unsharded } from "./during.mjs";
+import { changing, host, unsharded } from "./harness.mjs";
 
 const connection = { host, port: unsharded };
 const LINE_BYTES = 9;

@@ -7,7 +7,7 @@ import pathlib
 import time
 
 import redis
-from during import HOST, UNSHARDED, changing
+from harness import HOST, UNSHARDED, changing
 
 URL = f"redis://{HOST}:{UNSHARDED}/0"
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])

@@ -4,7 +4,7 @@ import sys
 
 import ledger
 import redis
-from during import HOST, UNSHARDED
+from harness import HOST, UNSHARDED
 from rq import Queue, Worker
 
 # redis-py reconnects and retries unless the client is made from a URL. Without that, only an idle worker survives a closed

@@ -1,6 +1,6 @@
 // BullMQ: how many small jobs a second are queued and run.
 import { Queue, Worker } from "bullmq";
-import { host, unsharded } from "./during.mjs";
+import { host, unsharded } from "./harness.mjs";
 
 const connection = { host, port: unsharded };
 const queue = new Queue("jobs", { connection });

@@ -4,7 +4,7 @@ import sys
 import time
 
 from celery import Celery, group
-from during import HOST, UNSHARDED
+from harness import HOST, UNSHARDED
 
 URL = f"redis://{HOST}:{UNSHARDED}/0"
 WARM_UP, TASKS = 200, 2000

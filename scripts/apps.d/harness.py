@@ -1,0 +1,26 @@
+"""What scripts/apps tells an application: where to connect, and whether the cluster is still being changed."""
+import os
+import pathlib
+from concurrent.futures import ThreadPoolExecutor
+
+HOST = "127.0.0.1"
+SHARDED, CLUSTER, UNSHARDED = (int(os.environ[name]) for name in ("SHARDED_PORT", "CLUSTER_PORT", "UNSHARDED_PORT"))
+_FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
+
+
+def changing():
+    """Whether to go on working. The first call says that the application is at work: then a node joins, and another drains."""
+    (_FOLDER / "working").touch()
+    return not (_FOLDER / "changed").exists()
+
+
+def together(*calls):
+    """Runs each call, a function and its arguments, in a thread; returns their results. An exception of one is raised here."""
+    with ThreadPoolExecutor(len(calls)) as pool:
+        return [future.result() for future in [pool.submit(*call) for call in calls]]
+
+
+def check(holds, what):
+    """Ends the application as failed unless `holds`."""
+    if not holds:
+        raise SystemExit(f"wrong: {what}")

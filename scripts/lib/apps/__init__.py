@@ -1,0 +1,1 @@
+"""How scripts/apps installs and runs the applications of scripts/apps.d."""

@@ -1,0 +1,46 @@
+"""The applications in scripts/apps.d, and how one is run."""
+import os
+
+from . import packages
+from .packages import SOURCES
+
+
+class Application:
+    """A program in Python or JavaScript that exits with 0 when nothing was wrong."""
+
+    def __init__(self, path):
+        self.path = path
+        # A file `celery.py` would stand in the way of the package.
+        self.name = path.stem.removesuffix("_app").replace("_", "-")
+        self.summary = path.read_text().splitlines()[0].strip('"/* ')
+
+    def run(self, processes, cluster, timeout_s):
+        """Changes the cluster as soon as the application is at work. Returns its last line, or raises `Failed`."""
+        folder = processes.folder()
+        process = start(processes, self.path, folder, cluster.connect())
+        process.wait_for("begin to work", (folder / "working").exists, timeout_s)
+        cluster.change()
+        (folder / "changed").touch()
+        return result(process, timeout_s)
+
+
+def start(processes, path, folder, env, *arguments):
+    """Starts a program of scripts/apps.d. Files in `folder` are the signals between it and the runner; `env` has its ports."""
+    if path.suffix == ".py":
+        argv = [packages.ARQ_PYTHON if path.stem.startswith("arq") else packages.PYTHON, path]
+    else:
+        argv = ["node", packages.NODE / path.name]
+    python_path = f"{SOURCES}{os.pathsep}{SOURCES / 'speed'}"
+    return processes.start([*argv, *arguments], cwd=folder, env={"PYTHONPATH": python_path, "APP_FOLDER": folder, **env})
+
+
+def result(process, timeout_s):
+    """The last line of a program. Raises `Failed` unless it exits with 0 in time."""
+    process.wait_for("exit with 0", lambda: process.poll() == 0, timeout_s)
+    return process.tail().rpartition("\n")[2]
+
+
+def found():
+    """Every application by its name."""
+    files = sorted(file for suffix in ("*.py", "*.mjs") for file in SOURCES.glob(suffix) if file.stem != "harness")
+    return {application.name: application for application in map(Application, files)}

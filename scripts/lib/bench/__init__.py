@@ -1,0 +1,1 @@
+"""The measurements of scripts/bench: one module in `parts` for each table."""

@@ -1,0 +1,25 @@
+"""The two servers that are compared."""
+from .. import programs
+from ..resp import Connection
+from ..servers import UNSHARDED_OFFSET, Cluster, start_redis
+
+
+class ServerPair:
+    """annulet and the reference server (the oracle), both empty."""
+
+    def __init__(self, processes, options):
+        self.unsharded = options.unsharded
+        is_known = options.oracle in programs.VERSIONS
+        oracle = programs.reference_server(options.oracle) if is_known else programs.installed(options.oracle, "redis-server")
+        self.oracle_port = start_redis(processes, oracle, "--hz", 500).port
+        info = Connection(self.oracle_port).info("server")
+        self.oracle_name = next(f"{name}-{info[f'{name}_version']}" for name in ("valkey", "redis") if f"{name}_version" in info)
+        if options.control:
+            self.name, self.annulet_ports = self.oracle_name, [start_redis(processes, oracle, "--hz", 500).port]
+        else:
+            cluster = Cluster(processes, programs.annulet(options.annulet), options.nodes, threads=2)
+            self.name = f"annulet (nodes: {options.nodes})"
+            self.annulet_ports = [port + UNSHARDED_OFFSET * self.unsharded for port in cluster.nodes]
+
+    def __str__(self):
+        return f"{self.name} and {self.oracle_name}"

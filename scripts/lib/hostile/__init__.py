@@ -1,0 +1,1 @@
+"""The attacks and the checked load of scripts/hostile."""
