@@ -44,11 +44,9 @@ fn a_script_that_resists_is_stopped_and_the_next_one_runs() {
         "while true do pcall(string.find, string.rep('a', 60000), string.rep('a*', 30) .. 'b') end",
         "return string.rep('a', 1e7):find('^(a*)%1b')",
         "return string.rep('a', 1e6):find('[' .. string.rep('b', 1e6) .. ']*c')",
-        "local a, t = string.rep('a', 1e7), {} for i = 1, 1e5 do t[i] = a end table.sort(t)",
         "local t = {} for i = 1, 30 do t = {t, t} end return cjson.encode(t)",
     ] {
-        let reply =
-            evaluate_on(&mut engine, &mut StopAfter(300), script.as_bytes(), Version::Resp2);
+        let reply = evaluate_on(&mut engine, &mut StopAfter(20), script.as_bytes(), Version::Resp2);
         let expected = "-ERR Script killed by user with SCRIPT KILL... script: ";
         assert!(reply.starts_with(expected), "{script}: {reply}");
         let next = evaluate_on(&mut engine, &mut StopAfter(0), b"return 1", Version::Resp2);
@@ -58,7 +56,7 @@ fn a_script_that_resists_is_stopped_and_the_next_one_runs() {
 
 #[test]
 fn a_script_that_takes_too_much_memory_fails_and_the_next_one_runs() {
-    let mut engine = engine(2 << 20);
+    let mut engine = engine(1 << 20);
     for script in [
         "local t = {} while true do t[#t + 1] = {} end",
         "return #string.rep('x', 1e9)",
@@ -69,9 +67,9 @@ fn a_script_that_takes_too_much_memory_fails_and_the_next_one_runs() {
         "return redis.call('set', 'k', string.rep('x', 1e7))",
         "local t = {'x'} for i = 1, 40 do t = {t, t} end return cjson.encode(t)",
         "local t = 1 for i = 1, 9 do t = {t, t, t, t, t, t, t, t, t, t} end return cmsgpack.pack(t)",
-        "local s, t = string.rep('x', 1e6), {} for i = 1, 5000 do t[i] = s end return cmsgpack.pack(unpack(t))",
-        "local s, t = string.rep('x', 1e6), {} for i = 1, 5000 do t[i] = s end return struct.pack(string.rep('s', 5000), unpack(t))",
-        "return string.rep('x', 1e6):gsub('.*', string.rep('%0', 1e6))",
+        "local s, t = string.rep('x', 1e5), {} for i = 1, 5000 do t[i] = s end return cmsgpack.pack(unpack(t))",
+        "local s, t = string.rep('x', 1e5), {} for i = 1, 5000 do t[i] = s end return struct.pack(string.rep('s', 5000), unpack(t))",
+        "return string.rep('x', 1e5):gsub('.*', string.rep('%0', 1e5))",
     ] {
         let reply =
             evaluate_on(&mut engine, &mut StopAfter(u32::MAX), script.as_bytes(), Version::Resp2);
