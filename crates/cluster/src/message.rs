@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::settings::Settings;
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
-pub const PROTOCOL_VERSION: u32 = 8;
+pub const PROTOCOL_VERSION: u32 = 9;
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;

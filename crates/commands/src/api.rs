@@ -6,8 +6,8 @@
 //! - [`context::SlotContext`]: one slot at a time, for commands on a whole database, which add to a [`partial_result`];
 //! - [`session::SessionContext`]: its connection and the [`server::Server`], for commands without keys.
 //!
-//! A context lives for one call on one thread, a worker or an offload thread. Only the [`script_cache`] and the
-//! [`running_scripts`] are shared between threads. Every change of a key goes through a context, which feeds slot migration, WATCH
+//! A context lives for one call on one thread, a worker or an offload thread. Only the [`script_cache`] is
+//! shared between threads. Every change of a key goes through a context, which feeds slot migration, WATCH
 //! and keyspace [`events`], so a command cannot forget them.
 
 pub(crate) mod blocking;
@@ -23,7 +23,6 @@ pub(crate) mod member_scan;
 pub(crate) mod partial_result;
 pub(crate) mod pop_args;
 pub(crate) mod prelude;
-pub(crate) mod running_scripts;
 pub(crate) mod sample;
 pub(crate) mod script_cache;
 pub(crate) mod server;

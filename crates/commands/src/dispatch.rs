@@ -34,17 +34,14 @@ impl Dispatcher for CommandTable {
         table::resolve(args)
     }
 
-    fn number(&self, spec: &Spec) -> usize {
-        table::number(spec)
-    }
-
     fn call(
         &self,
         cx: &mut Context<'_>,
         spec: &Spec,
         args: Args<'_>,
+        is_recorded: bool,
         reply: &mut Reply<'_>,
-    ) -> bool {
-        call::call(cx, spec, args, reply)
+    ) -> Result<(), Error> {
+        call::call(cx, spec, args, is_recorded, reply)
     }
 }

@@ -18,11 +18,10 @@ mod families;
 mod util;
 
 pub use annulet_catalogue::{Flags, KeyPositions, Keys, MergePolicy};
-pub use annulet_scripting::Sha1;
+pub use annulet_scripting::{LogLevel, Sha1};
 pub use api::blocking::WakeCondition;
 pub use api::context::{
-    Context, ExecutionLimits, NestedCallStats, OwnedValue, PubSubMessage, ReceiverCounter,
-    SlotContext,
+    Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor,
 };
 pub use api::database::{check_nested_flushall, cross_database_error};
 pub use api::dispatcher::Dispatcher;
@@ -30,7 +29,6 @@ pub use api::events::{EventClass, EventClasses, EventCollector, KeyEvent};
 pub use api::expiry::Expiry;
 pub use api::group::Group;
 pub use api::partial_result::{PartialResult, ResultCheckpoint};
-pub use api::running_scripts::{KillOutcome, RunningScripts};
 pub use api::script_cache::{CachedScript, ScriptCache};
 pub use api::server::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode,
@@ -42,11 +40,13 @@ pub use api::spec::{
     SlotsCheck, Spec, Transaction,
 };
 pub use dispatch::CommandTable;
-pub use dispatch::call::check_in_transaction;
+pub use dispatch::call::{check_in_transaction, run};
 pub use dispatch::table::{TABLE, find, number, resolve, unsupported_reason};
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
-pub use families::scripting::{ScriptSource, is_script_flush, lua_bytes, no_script};
+pub use families::scripting::{
+    KillOutcome, ScriptSource, is_kill_forced, is_script_flush, lua_bytes, no_script,
+};
 pub use families::server::info::is_info_section_wanted;
 pub use families::transactions::{
     EXEC_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS, exec_abort, find_internal,

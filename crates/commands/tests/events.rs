@@ -25,15 +25,13 @@ fn events(keyspace: &Keyspace<()>, now: u64, command: &str) -> Option<String> {
     let mut guard = keyspace.lock(db.slot().expect("its slot"));
     let scripts = ScriptCache::default();
     let mut context = Context::single(UnixMillis(now), db, guard.entries());
-    context.enable_nested_calls(&CommandTable, &scripts);
     let classes = EventClasses::parse("KEAnm").expect("classes");
     context.collect_events(Box::new(EventCollector::of(classes)));
-    CommandTable.call(
-        &mut context,
-        spec,
-        args,
-        &mut Reply::new(&mut BytesMut::new(), Version::Resp2),
-    );
+    let mut out = BytesMut::new();
+    let reply = &mut Reply::new(&mut out, Version::Resp2);
+    context
+        .atomically(&CommandTable, &scripts, |cx| CommandTable.call(cx, spec, args, true, reply))
+        .expect("no rollback");
     let events = context.take_events(spec, args).expect("events are collected");
     let event =
         |event: &KeyEvent| format!("{} {}", event.name, String::from_utf8_lossy(&event.key));

@@ -1,10 +1,31 @@
-//! The layer `exec`.
+//! Runs commands on the slots of this node. Clients, peers, blocked clients and offload threads all take one path:
+//!
+//! ```text
+//! admission::admit  ->  invoke::invoke  ->  LockedSlots::finish  ->  accounting::record
+//! owner? busy?          the command,        unlock, serve           on the client's node,
+//! memory? lock          events, messages    blocked clients         once per request
+//! ```
+//!
+//! [`run::execute`] takes the first three steps on the calling worker. A command that would keep the worker for more than a few
+//! milliseconds ends with `NeedsOffload` and has changed nothing; a script or transaction is rolled back for that.
+//! [`offload::run`] then takes the same steps on a background thread, with the slots unlocked: a read works on a snapshot of its
+//! values, anything else checks the entries of its slots out, which makes the slots *busy*.
+//!
+//! Invariants
+//! - A slot is locked for milliseconds at most, and never across an `await`. Several are locked in ascending order.
+//! - A command that returns [`NotRun`](call::NotRun) has had no effect and has written no reply. Its caller may run it again,
+//!   on any node.
+//! - Messages and keyspace events are published before the next command can run on the slot, so they stay in order.
+//! - This layer talks to no other node.
 
+pub(crate) mod accounting;
+mod admission;
 pub(crate) mod blocking;
 pub(crate) mod call;
-pub(crate) mod call_stats;
 pub(crate) mod gather;
-pub(crate) mod locked_slots;
+mod invoke;
+mod locked_slots;
 pub(crate) mod offload;
 pub(crate) mod run;
 pub(crate) mod scan;
+mod supervisor;

@@ -4,6 +4,7 @@ mod barrier;
 mod batch;
 mod blocking;
 mod chunked;
+mod dispatch;
 mod forward;
 mod frame;
 mod info;
@@ -97,7 +98,13 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
     let mut connection = Connection {
         local: session.local.as_ref().into(),
         buffers: worker.local(),
-        shared: Rc::new(ConnectionState::new(Arc::clone(&node), worker, Arc::clone(&record), mode)),
+        shared: Rc::new(ConnectionState::new(
+            Arc::clone(&node),
+            worker,
+            Arc::clone(&record),
+            id,
+            mode,
+        )),
         parser: RequestParser::new(limits(&session)),
         session,
         record,

@@ -2,6 +2,7 @@
 
 #[cfg(annulet_sim)]
 pub mod audit;
+pub(crate) mod blocked_clients;
 pub(crate) mod busy_slots;
 pub(crate) mod clients;
 pub(crate) mod key_events;
@@ -10,7 +11,7 @@ pub(crate) mod lock_time;
 pub(crate) mod memory;
 pub(crate) mod migration;
 pub(crate) mod node;
-pub(crate) mod offload_pool;
+pub(crate) mod paused_writes;
 pub(crate) mod pubsub;
 pub(crate) mod recently_migrated;
 pub(crate) mod settings;

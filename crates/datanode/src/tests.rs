@@ -7,6 +7,7 @@ mod large_requests;
 mod memory;
 mod offload;
 mod reachability;
+mod scripts;
 mod transactions;
 
 use std::sync::Arc;
@@ -27,9 +28,9 @@ use tokio::sync::mpsc;
 
 use crate::config::Config;
 use crate::server::start::accept;
-use crate::state::busy_slots::BusyGuard;
 use crate::state::lifecycle::ControlLinkState;
 use crate::state::node::{Node, WAITING_BYTES_MAX};
+use crate::state::paused_writes::WritePause;
 use crate::state::stats;
 use crate::state::workers::Workers;
 use crate::{peer, session};
@@ -168,8 +169,43 @@ impl Wire {
         String::from_utf8(line).expect("text")
     }
 
+    async fn bytes(&mut self, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        self.0.read_exact(&mut bytes).await.expect("a connection");
+        bytes
+    }
+
+    /// Reads the answer to a frame, without the reports behind its replies, which contain times.
+    async fn answer_without_reports(&mut self) -> Vec<u8> {
+        let mut lines = Vec::new();
+        for _ in 0..6 {
+            lines.push(self.line().await.trim().trim_start_matches('$').parse::<usize>());
+        }
+        let [.., Ok(id), Ok(length)] = lines[..] else { panic!("no RES frame") };
+        let (mut table, mut replies) = (Vec::new(), Vec::new());
+        for cell in
+            self.bytes(length + 2).await.as_chunks().0.iter().map(|it| i32::from_le_bytes(*it))
+        {
+            let bytes = self.bytes(cell.max(0) as usize % (1 << 30)).await;
+            let reply = if cell < 1 << 30 {
+                &bytes
+            } else {
+                stats::CallReport::split(&bytes).expect("a report").0
+            };
+            table.push(cell.min(reply.len() as i32));
+            replies.extend_from_slice(reply);
+        }
+        answer(id as u64, &table, &replies)
+    }
+
     /// Reads exactly these bytes.
-    async fn receives(&mut self, bytes: &[u8]) {
+    async fn receives(&mut self, mut bytes: &[u8]) {
+        while bytes.starts_with(b"*3\r\n$3\r\nRES") {
+            let read = self.answer_without_reports().await;
+            bytes = bytes
+                .strip_prefix(&read[..])
+                .unwrap_or_else(|| panic!("{} instead of {}", text(&read), text(bytes)));
+        }
         let mut read = vec![0; bytes.len()];
         let whole = tokio::time::timeout(TIMEOUT, self.0.read_exact(&mut read)).await;
         assert!(matches!(whole, Ok(Ok(_))), "{} instead of {}", text(&read), text(bytes));
@@ -271,8 +307,7 @@ async fn commands_wait_beyond_their_deadline_for_backpressure_and_for_a_namenode
     for is_backpressure in [false, true] {
         let member = Member::with(Config { forward_timeout_ms: 100, ..Config::default() });
         let node = &member.node;
-        let pause =
-            is_backpressure.then(|| BusyGuard::new(node, &node.held, &[Slot::of_key(b"a")]));
+        let pause = is_backpressure.then(|| WritePause::new(node, Slot::of_key(b"a")));
         match is_backpressure {
             true => member.thaw(),
             false => drop(node.standing.send_replace(ControlLinkState::Linked)),

@@ -97,6 +97,12 @@ impl<'a> Reply<'a> {
         self.out.len()
     }
 
+    /// Returns what was written since `position`, without attached values.
+    #[inline]
+    pub fn since(&self, position: usize) -> &[u8] {
+        &self.out[position..]
+    }
+
     /// Removes everything that was written since `position`.
     pub fn truncate(&mut self, position: usize) {
         self.out.truncate(position);

@@ -56,9 +56,9 @@ pub struct ScriptFlags {
 }
 
 /// A run that computes for longer is a long one, in microseconds.
-const SHORT_MICROS_MAX: u64 = 2_000;
+const SHORT_MICROS_MAX: u64 = 4_000;
 /// Number of runs after a long one that are expected to be long, too.
-const EXPECTED_AFTER_LONG: u32 = 100;
+const EXPECTED_AFTER_LONG: u32 = 16;
 
 /// A script whose first line is valid; its Lua is not checked. Threads share it, and each compiles it.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ impl Script {
             body_start,
             sha1: Sha1::of(text),
             flags,
-            on_trial: AtomicU32::new(1),
+            on_trial: AtomicU32::new(0),
         })
     }
 
@@ -109,7 +109,7 @@ impl Script {
         self.flags
     }
 
-    /// Returns whether the next run may take long: the script is new, or has taken long lately.
+    /// Returns whether the next run may take long: the script has taken long lately.
     pub fn may_take_long(&self) -> bool {
         self.on_trial.load(Relaxed) > 0
     }

@@ -117,9 +117,7 @@ fn a_client_of_a_node_that_was_declared_dead_takes_no_element() {
     let key = &key_of_each(&cluster)[&owner];
     let _gone = block(silent, key, b"");
     let (mut client, timeout) = (Client::connect(owner), Duration::from_secs(30));
-    wait::until("it waits at the owner", timeout, || {
-        client.call(&["INFO", "commandstats"]).text().contains("cmdstat_blpop")
-    });
+    wait::until("it waits at the owner", timeout, || info(owner, "total_blocking_keys") == 1);
     cluster.node(silent).signal(Signal::STOP);
     let mut observer = Client::connect(owner + CLUSTER);
     wait::until("the owner knows that the node is dead", timeout, || {

@@ -5,11 +5,13 @@
 
 mod support;
 
+mod accounting;
 mod admin;
 mod announce;
 mod authentication;
 mod bank_transfers;
 mod blocking;
+mod busy_scripts;
 mod client_library;
 mod cluster_clients;
 mod command_order;

@@ -10,7 +10,7 @@ use crate::support::{Client, Value};
 use crate::unsharded::UNSHARDED;
 
 const TABLE: &str = include_str!("malicious_commands.txt");
-/// How long another client may wait. A script may compute for more than a second, and the machine may be busy.
+/// How long another client may wait. The machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The most memory of a node. A reply may take 512 MiB, and its buffer doubles as it grows.
 const MEMORY_MIB_MAX: usize = 1536;
@@ -44,6 +44,14 @@ fn words(line: &str) -> Vec<String> {
 
 /// Sends a request, or many equal ones, and returns the last reply.
 fn ask(client: &mut Client, line: &str) -> String {
+    if let Some(line) = line.strip_prefix("killed ") {
+        let mut killer = Client::connect_to(client.socket().peer_addr().expect("an address"));
+        client.send(&request(&words(line))).expect("sent");
+        crate::support::wait::until(line, PATIENCE, || {
+            killer.call(&["SCRIPT", "KILL", "FORCE"]) == Value::ok()
+        });
+        return shown(client.read().expect("a reply"));
+    }
     let (count, line) = match line.split_once(" times ") {
         Some((count, line)) => (count.parse().expect("a number"), line),
         None => (1, line),

@@ -20,10 +20,9 @@ use crate::api::expiry::Expiry;
 use crate::util::random::Random;
 
 pub(crate) use cost::Cost;
-use cost::CostLimit;
 use nested::NestedState;
 
-pub use nested::{ExecutionLimits, NestedCallStats, PubSubMessage, ReceiverCounter};
+pub use nested::{NestedProgress, PubSubMessage, Supervisor};
 pub use slot::SlotContext;
 
 /// The slots that a command may use, at one moment, in one database.
@@ -36,7 +35,8 @@ pub struct Context<'a> {
     locked: SmallVec<[Entries<'a>; 1]>,
     hits: u32,
     misses: u32,
-    cost_limit: CostLimit,
+    /// Whether a high [`Cost`] fails.
+    is_cost_limited: bool,
     /// The node's memory limit in bytes; 0: none.
     maxmemory: u64,
     /// State that only scripts and transactions need.
@@ -67,7 +67,7 @@ impl<'a> Context<'a> {
             locked,
             hits: 0,
             misses: 0,
-            cost_limit: CostLimit::Off,
+            is_cost_limited: false,
             maxmemory: 0,
             nested: None,
             events: None,
@@ -83,7 +83,7 @@ impl<'a> Context<'a> {
             locked: SmallVec::from_buf([locked]),
             hits: 0,
             misses: 0,
-            cost_limit: CostLimit::Off,
+            is_cost_limited: false,
             maxmemory: 0,
             nested: None,
             events: None,
@@ -109,6 +109,11 @@ impl<'a> Context<'a> {
     /// Returns the node's memory limit in bytes; 0: none.
     pub(crate) fn maxmemory(&self) -> u64 {
         self.maxmemory
+    }
+
+    /// Returns the memory of the entries of all locked slots, in bytes.
+    pub(crate) fn entry_bytes(&self) -> u64 {
+        self.locked.iter().map(Entries::entry_bytes).sum()
     }
 
     /// Runs a part of a command in another database.

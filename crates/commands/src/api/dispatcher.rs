@@ -21,17 +21,19 @@ pub trait Dispatcher {
     /// Returns the command of a request, or the error for an unknown name or a wrong number of arguments.
     fn resolve(&self, args: Args<'_>) -> Result<&'static Spec, Error>;
 
-    /// Returns the index of a command in [`specs`](Self::specs).
-    fn number(&self, spec: &Spec) -> usize;
-
-    /// Runs a command on the locked slots and writes its reply, which may be an error. Returns whether it succeeded.
+    /// Runs a command of a script or a transaction and writes its reply, which may be an error. It counts in the statistics if
+    /// `is_recorded`.
+    ///
+    /// # Errors
+    /// The reason why the script or the transaction has to be rolled back.
     fn call(
         &self,
         cx: &mut Context<'_>,
         spec: &Spec,
         args: Args<'_>,
+        is_recorded: bool,
         reply: &mut Reply<'_>,
-    ) -> bool;
+    ) -> Result<(), Error>;
 
     /// Returns every command that is not a subcommand.
     fn commands(&self) -> Vec<&'static Spec> {

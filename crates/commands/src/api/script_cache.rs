@@ -10,8 +10,6 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use annulet_resp::Error;
 use annulet_scripting::{Script, Sha1};
 
-use super::running_scripts::RunningScripts;
-
 /// Most memory of loaded scripts, in bytes; above it SCRIPT LOAD is refused.
 const LOADED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Most memory of evictable scripts, in bytes.
@@ -25,8 +23,6 @@ const OVERHEAD_BYTES: usize = 200;
 #[derive(Debug, Default)]
 pub struct ScriptCache {
     state: RwLock<CacheState>,
-    /// The scripts that SCRIPT KILL can end.
-    pub running: RunningScripts,
 }
 
 /// A script in a [`ScriptCache`]. It is not evicted while a clone of `script` exists.

@@ -2,6 +2,7 @@
 
 use annulet_catalogue::{Flags, Keys, MergePolicy};
 use annulet_resp::{Args, Error, OwnedArgs, Reply};
+use annulet_store::Db;
 
 use crate::api::blocking::WakeCondition;
 use crate::api::context::{Context, SlotContext};
@@ -171,6 +172,7 @@ impl Arity {
 
 impl Spec {
     /// Returns whether the command may change keys.
+    #[inline]
     pub const fn is_write(&self) -> bool {
         let is_script = matches!(self.group, Group::Scripting) && !matches!(self.keys, Keys::None);
         self.flags.contains(Flags::WRITE) || is_script && !self.flags.contains(Flags::READ)
@@ -178,6 +180,7 @@ impl Spec {
 
     /// Returns whether the command's time depends only on the length of its arguments: it is fast, or sets one key. RESTORE is
     /// not short, since what it decodes may be compressed.
+    #[inline]
     pub const fn is_short(&self) -> bool {
         let sets = self.flags.contains(Flags::OVERWRITE) || self.flags.contains(Flags::VARIABLE);
         let sets = sets && !self.flags.contains(Flags::DANGEROUS);
@@ -197,6 +200,22 @@ impl Spec {
             && !self.is_short()
             && !has_more
             && !matches!(self.group, Group::Scripting)
+    }
+
+    /// Returns whether the command is a script or a transaction, if it has keys.
+    #[inline]
+    pub const fn runs_other_commands(&self) -> bool {
+        matches!(self.group, Group::Scripting | Group::Transactions)
+    }
+
+    /// Returns whether [`run`](crate::run) runs the command in `db`. An unsharded database is one slot, so KEYS and the like are atomic
+    /// there.
+    pub fn runs_on_locked_slots(&self, db: Db) -> bool {
+        match self.run {
+            Run::Keys(_) | Run::Split { .. } | Run::Blocking(_) => true,
+            Run::Slots { .. } => db.is_unsharded() && self.name != "flushall",
+            Run::Session(_) | Run::Scan | Run::Transaction(_) | Run::PubSub(_) => false,
+        }
     }
 
     /// Returns whether a batch of parsed requests must end after this one.

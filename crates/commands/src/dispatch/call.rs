@@ -1,12 +1,10 @@
-//! Runs a command on slots that are locked already, for transactions and scripts.
+//! Runs a command on slots that are locked already.
 
 use annulet_catalogue::Flags;
 use annulet_resp::{Args, Error, Reply, reply_too_large};
 
-use super::table;
-use crate::api::context::{Context, PubSubMessage, SlotContext};
+use crate::api::context::{Context, Cost, PubSubMessage, SlotContext};
 use crate::api::database::check_nested_flushall;
-use crate::api::group::Group;
 use crate::api::partial_result::PartialResult;
 use crate::api::spec::{BlockingSpec, Outcome, PubSub, Run, Spec};
 use crate::families::connection::ping;
@@ -17,49 +15,56 @@ use crate::util::glob::Glob;
 /// Bytes of keys that are compared at a time.
 const COMPARED_BYTES: usize = 1024 * 1024;
 
-/// Why a script or a transaction ends early.
-pub(crate) const TOO_LONG: &str = "the script or transaction has computed for too long";
-
-/// Runs a command on the locked slots and writes its reply, which may be an error. Returns whether it succeeded.
+/// Implements [`Dispatcher::call`](crate::Dispatcher::call).
 pub(super) fn call(
     cx: &mut Context<'_>,
     spec: &Spec,
     args: Args<'_>,
+    is_recorded: bool,
     reply: &mut Reply<'_>,
-) -> bool {
-    let start = reply.position();
-    let mut outcome = run(cx, spec, args, reply);
-    // Writes check before they change anything.
-    if spec.flags.contains(Flags::READ) {
-        outcome = outcome.and_then(|()| reply.check_room(0));
-    }
-    if reply.is_too_long() {
-        outcome = Err(reply_too_large());
-    }
-    cx.note_call(table::number(spec), &outcome);
+) -> Outcome {
+    cx.nested()?.check()?;
+    let (supervisor, start) = (cx.nested()?.supervisor, reply.position());
+    let began = supervisor.start_timer(spec, args);
+    let mut outcome = if spec.keys.positions(args).any(|position| !cx.holds(args.at(position))) {
+        Err(Error::CrossSlot)
+    } else if spec.is_slow_with(args) && cx.budget(Cost::Unknown).is_err() {
+        Err(Error::NeedsOffload)
+    } else if spec.flags.contains(Flags::WRITE) {
+        cx.nested_write(spec.keys.first(args).map(|at| args.at(at)), |cx| {
+            run(cx, spec, args, reply)
+        })
+    } else {
+        run(cx, spec, args, reply)
+    };
     cx.add_events(spec, args);
+    // Redis has neither of these errors, so no script or transaction is prepared to go on after them.
+    if outcome == Err(Error::NeedsOffload) {
+        cx.nested()?.abort(Error::NeedsOffload);
+    } else if reply.check_room(0).is_err() || reply.has_overflowed() {
+        outcome = Err(cx.nested()?.abort(reply_too_large()));
+    }
     if let Err(error) = &outcome {
         reply.truncate(start);
         reply.error(error);
     }
-    outcome.is_ok()
+    if is_recorded {
+        supervisor.record(spec, args, Some(began), reply.since(start));
+    }
+    cx.nested()?.check_not_aborted()
 }
 
-fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    cx.check_not_offloaded()?;
-    if !cx.has_time_for(spec) {
-        return Err(Error::Other(format!("ERR not run: {TOO_LONG}")));
+/// Runs a command on the slots of a context, without blocking. A script or a transaction has to run within
+/// [`Context::atomically`].
+#[inline(always)]
+pub fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    match spec.run {
+        Run::Keys(run) => run(cx, args, reply),
+        _ => run_any(cx, spec, args, reply),
     }
-    if spec.keys.positions(args).any(|position| !cx.holds(args.at(position))) {
-        return Err(Error::CrossSlot);
-    }
-    if spec.flags.contains(Flags::WRITE) {
-        cx.begin_write(spec)?;
-    }
-    // A script does so itself before its first change.
-    if !spec.flags.contains(Flags::READ) && spec.group != Group::Scripting {
-        cx.lift_cost_limit();
-    }
+}
+
+fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match spec.run {
         Run::Keys(run) | Run::Split { run, .. } => run(cx, args, reply),
         Run::Blocking(BlockingSpec { run, timeout, .. }) => {
@@ -83,7 +88,9 @@ fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>)
         Run::Scan => scan(cx, spec, args, reply),
         Run::PubSub(PubSub::Publish(kind)) => {
             let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
-            reply.integer(cx.publish(PubSubMessage { kind, channel, text })? as i64);
+            let nested = cx.nested()?;
+            let receivers = nested.supervisor.publish(PubSubMessage { kind, channel, text });
+            reply.integer(receivers.map_err(|error| nested.abort(error))? as i64);
             Ok(())
         }
         Run::Session(_) => without_session(cx, spec, args, reply),
@@ -93,7 +100,7 @@ fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>)
 
 /// Runs a command without keys whose reply does not depend on the connection.
 fn without_session(
-    cx: &Context<'_>,
+    cx: &mut Context<'_>,
     spec: &Spec,
     args: Args<'_>,
     reply: &mut Reply<'_>,
@@ -101,7 +108,7 @@ fn without_session(
     match spec.name {
         "ping" => ping::write(args, reply)?,
         "echo" => reply.bulk(args.at(1)),
-        "time" => time::write(cx.now_micros(), reply),
+        "time" => time::write(cx.nested()?.supervisor.unix_micros().max(cx.now().0 * 1000), reply),
         _ => return Err(needs_connection(spec)),
     }
     Ok(())
@@ -118,11 +125,23 @@ fn gather(
     mut run: impl FnMut(&mut SlotContext<'_>, &mut PartialResult) -> Option<u64>,
     pattern: Option<&Glob<'_>>,
 ) -> Result<PartialResult, Error> {
+    if matches!(spec.name, "keys" | "flushdb") {
+        let keys = cx.whole_database(0).map_or(0, |slot| slot.entries.total_len());
+        cx.budget(Cost::Lookups(keys))?;
+    }
     let (mut gather, mut position) = (PartialResult::new(), Some(0));
     while let Some(from) = position {
         let mut slot = cx.whole_database(from).ok_or_else(|| needs_all_slots(spec))?;
         position = run(&mut slot, &mut gather);
-        while pattern.is_some_and(|pattern| !gather.compare(pattern, COMPARED_BYTES)) {}
+        while pattern.is_some_and(|pattern| !gather.compare(pattern, COMPARED_BYTES)) {
+            cx.budget(Cost::Unknown)?;
+        }
+    }
+    // A script frees at once: it may flush any number of times before its slot is released.
+    if cx.nested().is_err()
+        && let Some(mut slot) = cx.whole_database(0)
+    {
+        gather.garbage.drain(..).for_each(|entries| slot.entries.discard_all(entries));
     }
     Ok(gather)
 }
@@ -137,7 +156,10 @@ fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>
     while !scan.is_done(&scanned) {
         let slot = cx.whole_database(0).ok_or_else(|| needs_all_slots(spec))?;
         scan.step(&slot, &mut scanned);
-        while !scan.compare(&mut scanned, COMPARED_BYTES) {}
+        while !scan.compare(&mut scanned, COMPARED_BYTES) {
+            cx.nested()?.check()?;
+        }
+        cx.nested()?.check()?;
         scanned.next = scanned.next.filter(|cursor| cursor.slot() == only);
     }
     scanned.write(reply);

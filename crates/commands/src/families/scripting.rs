@@ -7,6 +7,7 @@ use crate::api::spec::Spec;
 
 pub use eval::{ScriptSource, engines_bytes as lua_bytes, no_script};
 pub use script::is_flush as is_script_flush;
+pub use script::{KillOutcome, is_kill_forced};
 
 /// The rows of these commands, in any order.
 pub(crate) const ROWS: &[&Spec] = &[

@@ -4,7 +4,7 @@
 //! clients cannot call, then for each part a key that determines its slot, and the part:
 //!
 //! ```text
-//! *exec (key part)...     part = a request as clients write it | `W` and a watcher of *watch
+//! *exec (key part)...     part = a request as clients write it | `C` and a further part of a split request | `W` and a watcher of *watch
 //! ```
 
 mod exec;

@@ -110,12 +110,15 @@ impl Harness {
                     slots.iter().map(|slot| self.keyspace.lock(*slot)).collect();
                 let entries = guards.iter_mut().map(|guard| guard.entries());
                 let mut cx = Context::new(now, db, entries);
-                cx.enable_nested_calls(&CommandTable, &self.node.scripts);
                 cx.set_maxmemory(self.maxmemory);
                 if self.limits_cost {
                     cx.limit_cost();
                 }
-                let outcome = run(&mut cx, args, reply);
+                let outcome = if spec.runs_other_commands() {
+                    cx.atomically(&CommandTable, &self.node.scripts, |cx| run(cx, args, reply))
+                } else {
+                    run(&mut cx, args, reply)
+                };
                 self.hits = cx.hits();
                 outcome
             }

@@ -2,20 +2,19 @@
 
 use std::time::Duration;
 
-use annulet_commands::{PartialResult, Run, Spec};
+use annulet_commands::{PartialResult, Run};
 use annulet_net::{clock, random};
-use annulet_resp::Args;
+use annulet_resp::Error;
 use annulet_ring::SlotSet;
-use annulet_store::{Db, UnixMillis};
 
-use super::run;
-use super::run::Hurdle;
+use super::admission::{Refusal, admit};
+use super::scan::COMPARED_BYTES_MAX;
+use crate::exec::call::{Call, NotRun};
+use crate::exec::locked_slots::LockedSlots;
 use crate::state::node::Node;
 use crate::util::lazy_free::free;
 use crate::util::time_slice::TimeSlice;
 
-/// Bytes of keys that are compared with a pattern in one step.
-const COMPARED_BYTES_MAX: usize = 64 * 1024;
 /// Results of this many bytes are handed to `progress` before all slots are finished.
 const PART_BYTES_MAX: usize = 1024 * 1024;
 /// How often `progress` is called at least, so that the caller knows that the command is at work, in milliseconds.
@@ -34,40 +33,45 @@ pub(crate) struct PartialGather {
 
 /// Runs a cluster-wide command on those of `slots` that this node may use, with pauses for other work. `progress` takes
 /// partial results from time to time; the rest is returned.
+///
+/// # Errors
+/// `-BUSY`. The command may have run on other slots.
 pub(crate) async fn gather_local(
     node: &Node,
-    spec: &Spec,
-    db: Db,
-    args: Args<'_>,
+    call: &Call<'_>,
     slots: &SlotSet,
     mut progress: impl FnMut(PartialGather),
-) -> PartialGather {
+) -> Result<PartialGather, Error> {
     let mut part = PartialGather::default();
-    let now = UnixMillis(clock::unix_millis());
     let random = random::u64();
     let mut reported_at = clock::boot_millis();
-    let Run::Slots { check, .. } = spec.run else { return part };
-    let Ok(pattern) = check(args) else { return part };
+    let Run::Slots { check, slot: run, .. } = call.spec.run else { return Ok(part) };
+    let pattern = check(call.args)?;
     let mut stretch = TimeSlice::new();
     for slot in slots.iter() {
         let (mark, mut next) = (part.gather.mark(), Some(0));
         while let Some(position) = next {
-            let at = (slot, position);
-            match run::run_slot(node, spec, (db, now, random), args, at, &mut part.gather) {
+            let step = |locked: LockedSlots<'_>| {
+                locked.step(call, position, random, |it| run(it, call.args, &mut part.gather))
+            };
+            let stepped = admit(node, call, &[slot]).map(step);
+            match stepped.or_else(|refusal| {
+                node.busy.is_irrelevant_to(slot, call.db).then_some(None).ok_or(refusal)
+            }) {
                 Ok(Some(position)) => next = Some(position),
                 Ok(None) => {
                     part.done.insert(slot);
                     next = None;
                 }
-                Err(Hurdle::Occupied) => {
+                Err(_) if node.busy.await_slot(slot) => {
                     let interval = Duration::from_millis(PROGRESS_INTERVAL_MS);
-                    let free = tokio::time::timeout(interval, node.until_free(slot));
-                    if free.await.is_err() {
-                        progress(PartialGather::default());
+                    match tokio::time::timeout(interval, node.until_not_busy(slot)).await {
+                        Ok(outcome) => outcome?,
+                        Err(_) => progress(PartialGather::default()),
                     }
                 }
-                Err(hurdle) => {
-                    if hurdle == Hurdle::Closed {
+                Err(refusal) => {
+                    if refusal != Refusal::NotRun(NotRun::NotOwner) {
                         part.closed.insert(slot);
                     }
                     // The slot is repeated from its beginning, here or at another owner.
@@ -96,5 +100,5 @@ pub(crate) async fn gather_local(
         }
     }
     free(std::mem::take(&mut part.gather.garbage));
-    part
+    Ok(part)
 }

@@ -1,440 +1,237 @@
-//! The unit of execution: slots that are locked together, and the commands that run on them.
-//!
-//! Every command on keys runs in a unit, from any source: call [`lock`], then [`LockedSlots::run`] for each command that
-//! belongs together, then [`LockedSlots::finish`].
+//! The slots of a command that has been admitted.
 
-use annulet_cluster::slot::{Access, Slot as SlotRole};
-use annulet_commands::{
-    CommandTable, Context, EventCollector, ExecutionLimits, Outcome, PubSubMessage, TABLE,
-};
-use annulet_net::clock;
-use annulet_resp::{Args, Reply, Version};
-use annulet_ring::Slot;
-use annulet_store::{Db, KeyChange, OwnedEntries, SlotGuard, UnixMillis};
-use bytes::BytesMut;
-use smallvec::SmallVec;
+use std::sync::Arc;
 
-pub(crate) use super::call::KeysCommand;
-pub(crate) use super::call_stats::CallStats;
-use crate::state::busy_slots::BusyGuard;
-use crate::state::lock_time::{measured, recent_cpu_micros};
-use crate::state::node::Node;
-use crate::state::slot_stats::SlotStats;
+use annulet_commands::{Context, SlotContext};
+use annulet_resp::Reply;
+use annulet_store::{KeyChange, OwnedEntries, SlotGuard};
+
+use super::blocking;
+use super::call::{Call, NotRun};
+use super::invoke::{Environment, invoke};
+use crate::state::busy_slots::OffloadedCall;
+use crate::state::node::{Node, SlotLock};
+use crate::state::stats::CallReport;
 use crate::util::lazy_free;
 
-/// Lock times of short commands with at most this many words are not measured.
-const UNMEASURED_WORDS_MAX: usize = 32;
-/// How long a script or a transaction may compute, in microseconds of processor time. Other commands on its slots wait meanwhile, and
-/// fail after a few seconds.
-const COMPUTING_MICROS_MAX: u64 = 1_500_000;
-/// How far one script or transaction may take a node beyond its memory limit, in bytes: the size of the largest value.
-const OVERSHOOT_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// Values of at least this many bytes are read after their slot is unlocked.
 const LARGE_VALUE_BYTES_MIN: u64 = 128 * 1024;
 
-/// The outcome of trying to lock slots.
-pub(crate) enum Lock<'n> {
-    /// The slots are locked.
-    Ready(LockedSlots<'n>),
-    /// A slot is frozen or in doubt: try again after a change.
-    Wait,
-    /// A long command occupies a slot: try again after a change.
-    Occupied,
-    /// This node does not own all slots.
-    Elsewhere,
+/// Lock guards in ascending order of their slots.
+pub(super) enum Guards<'n> {
+    One(SlotLock<'n>),
+    Many(Vec<SlotLock<'n>>),
 }
 
-/// Locked slots of this node.
-pub(crate) struct LockedSlots<'n> {
-    node: &'n Node,
-    /// The locked slots, in ascending order.
-    guards: SmallVec<[SlotGuard<'n, SlotRole>; 1]>,
-    /// Messages that are published before the slots are unlocked, so that those of later commands come after them.
-    messages: Vec<PubSubMessage>,
-    /// Events of the keys, while keyspace notifications are on.
-    events: Option<Box<EventCollector>>,
-    /// Keeps other commands from waiting for the locks, if the unit may take long.
-    hold: Option<Box<BusyGuard<'n>>>,
-}
-
-/// Locks slots, which are in ascending order, if this node may read them now, or write them if `write` is set.
-#[inline]
-pub(crate) fn lock<'n>(node: &'n Node, slots: &[Slot], write: bool) -> Lock<'n> {
-    let &[slot] = slots else { return lock_many(node, slots, write, |slot| node.lock(slot)) };
-    let Some(guard) = node.lock(slot) else { return Lock::Occupied };
-    match guard.companion().access(write) {
-        Access::Run => Lock::Ready(LockedSlots::new(node, SmallVec::from_buf([guard]))),
-        Access::Wait => Lock::Wait,
-        Access::NotOwner => Lock::Elsewhere,
+impl<'n> Guards<'n> {
+    #[inline(always)]
+    fn as_mut(&mut self) -> &mut [SlotLock<'n>] {
+        match self {
+            Self::One(guard) => std::slice::from_mut(guard),
+            Self::Many(guards) => guards,
+        }
     }
-}
 
-/// Locks slots like [`lock`], for a command that may take long. Until the unit is finished, other commands on the slots wait without
-/// keeping their threads. The caller may have to wait for another such command: it must be on a thread that serves no clients.
-pub(crate) fn occupy<'n>(node: &'n Node, slots: &[Slot], write: bool) -> Lock<'n> {
-    let hold = BusyGuard::new(node, &node.occupied, slots);
-    let lock = |slot| {
-        let mut guard = node.keyspace().lock(slot);
-        hold.describe(slot, SlotStats::of(&mut guard));
-        Some(guard)
-    };
-    match lock_many(node, slots, write, lock) {
-        Lock::Ready(unit) => Lock::Ready(LockedSlots { hold: Some(Box::new(hold)), ..unit }),
-        obstacle => {
-            drop(hold);
-            node.waiting.serve_occupied(node);
-            obstacle
+    #[inline(always)]
+    fn context(&mut self, call: &Call<'_>) -> Context<'_> {
+        match self {
+            Self::One(guard) => Context::single(call.now, call.db, guard.entries()),
+            Self::Many(guards) => {
+                Context::new(call.now, call.db, guards.iter_mut().map(SlotGuard::entries))
+            }
         }
     }
 }
 
-#[cold]
-#[inline(never)]
-fn lock_many<'n>(
-    node: &'n Node,
-    slots: &[Slot],
-    write: bool,
-    lock: impl Fn(Slot) -> Option<SlotGuard<'n, SlotRole>>,
-) -> Lock<'n> {
-    let mut guards = SmallVec::with_capacity(slots.len());
-    let mut is_closed = false;
-    for &slot in slots {
-        let Some(guard) = lock(slot) else { return Lock::Occupied };
-        match guard.companion().access(write) {
-            Access::Run => {}
-            Access::Wait => is_closed = true,
-            // Waiting would not bring a slot back that another node owns.
-            Access::NotOwner => return Lock::Elsewhere,
-        }
-        guards.push(guard);
-    }
-    if is_closed { Lock::Wait } else { Lock::Ready(LockedSlots::new(node, guards)) }
+/// Locked slots of this node. After any use of their entries, [`finish`](Self::finish) has to be called.
+pub(super) struct LockedSlots<'n> {
+    guards: Guards<'n>,
+    environment: Environment<'n>,
 }
 
 impl<'n> LockedSlots<'n> {
-    fn new(node: &'n Node, guards: SmallVec<[SlotGuard<'n, SlotRole>; 1]>) -> Self {
-        Self { node, guards, messages: Vec::new(), events: None, hold: None }
+    #[inline(always)]
+    pub(super) fn new(node: &'n Node, guards: Guards<'n>, is_out_of_memory: bool) -> Self {
+        Self { guards, environment: Environment { is_out_of_memory, ..Environment::new(node) } }
     }
 
-    /// Runs a command, whose keys are all in the slots of the unit, and writes its reply.
-    #[inline]
-    pub(crate) fn run(
-        &mut self,
-        command: KeysCommand,
-        at: (Db, UnixMillis),
-        args: Args<'_>,
-        reply: &mut Reply<'_>,
-    ) -> CallStats {
-        self.run_as(command, at, args, reply, command.run)
+    /// Returns a context on the slots, for checks before or after the command.
+    #[inline(always)]
+    pub(super) fn context(&mut self, call: &Call<'_>) -> Context<'_> {
+        self.guards.context(call)
     }
 
-    /// Runs `work` as the command.
-    #[inline]
-    fn run_as(
+    /// Runs the command under the locks, unless it is slow.
+    #[inline(always)]
+    pub(super) fn run(
         &mut self,
-        command: KeysCommand,
-        (db, now): (Db, UnixMillis),
-        args: Args<'_>,
+        call: &Call<'_>,
         reply: &mut Reply<'_>,
-        work: impl FnOnce(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Outcome,
-    ) -> CallStats {
+    ) -> Result<CallReport, NotRun> {
         #[cfg(annulet_sim)]
-        let before: Vec<u64> =
-            self.guards.iter_mut().map(|guard| guard.entries().sequence()).collect();
-        let (guards, node, stats) = (&mut self.guards[..], self.node, &self.node.stats);
-        let published = (&mut self.messages, &mut self.events);
-        let may_be_long = command.is_measured || args.len() > UNMEASURED_WORDS_MAX;
-        let began = stats.calls.begin(command.number, may_be_long);
-        let run = || {
-            let mut context = match guards {
-                [guard] => Context::single(now, db, guard.entries()),
-                guards => Context::new(now, db, guards.iter_mut().map(SlotGuard::entries)),
-            };
-            if command.runs_others {
-                let allowance = ExecutionLimits {
-                    is_out_of_memory: command.is_out_of_memory,
-                    entry_bytes_max: context.entry_bytes().saturating_add(growth_bytes_max(node)),
-                    clock: recent_cpu_micros,
-                    began_micros: recent_cpu_micros(),
-                    micros_max: COMPUTING_MICROS_MAX,
-                    random: annulet_net::random::u64,
-                };
-                context.enable_nested_calls(&CommandTable, &node.scripts);
-                // Rate limiters make unique names of the time in scripts.
-                context.limit(allowance, clock::unix_micros());
-                context.count_receivers_with(&*node.channels);
+        let before = crate::state::audit::sequences(self.guards.as_mut());
+        let result = invoke(&mut self.environment, call, self.guards.context(call), reply);
+        #[cfg(annulet_sim)]
+        self.audit(call, before);
+        result
+    }
+
+    /// Runs the command for as long as it takes, and [finishes](Self::finish). Meanwhile the slots are unlocked and busy.
+    pub(super) fn run_checked_out(
+        mut self,
+        call: &Call<'_>,
+        offloaded: &'n Arc<OffloadedCall>,
+        reply: &mut Reply<'_>,
+    ) -> Result<CallReport, NotRun> {
+        // Also for a read: a frozen slot may change its owner at any moment.
+        if !self.guards.as_mut().iter().all(|guard| guard.companion().may_write()) {
+            return Err(NotRun::Unavailable);
+        }
+        #[cfg(annulet_sim)]
+        let before = crate::state::audit::sequences(self.guards.as_mut());
+        let node = self.environment.node;
+        let mut owned = node.busy.check_out(offloaded, self.guards.as_mut());
+        self.guards = Guards::Many(Vec::new());
+
+        self.environment.offloaded = Some(offloaded);
+        let context = Context::new(call.now, call.db, owned.iter_mut().map(OwnedEntries::entries));
+        let result = invoke(&mut self.environment, call, context, reply);
+
+        // All slots stay locked until the last is back, so that no command sees a part of the changes.
+        let (mut guards, mut lost) = (Vec::new(), Vec::new());
+        for entries in owned {
+            let mut guard = node.keyspace().lock(entries.slot());
+            match guard.check_in(entries) {
+                Ok(()) => guards.push(guard),
+                Err(entries) => lost.push(entries),
             }
-            run_in(node, context, command, args, reply, published, work)
-        };
-        let mut lookups = match may_be_long && self.hold.is_none() {
-            true => measured(stats, run),
-            false => run(),
-        };
-        if began > 0 {
-            lookups.note_time(stats, command.number, may_be_long, began);
-        } else if lookups.is_put_off {
-            stats.calls.take_back(command.number);
         }
+        let is_awaited = node.busy.remove(offloaded);
+        self.guards = Guards::Many(guards);
         #[cfg(annulet_sim)]
-        for (guard, before) in self.guards.iter_mut().zip(before) {
-            crate::state::audit::ran(self.node, guard, before, command.write, args);
+        self.audit(call, before);
+        self.finish();
+        if is_awaited {
+            node.changed();
         }
-        lookups
+        lazy_free::free(lost);
+        result
     }
 
-    /// Returns copies of the values that the command reads if they are large, to [read](read_copies) them when the slots are unlocked.
-    pub(crate) fn copies(
-        &mut self,
-        command: KeysCommand,
-        (db, now): (Db, UnixMillis),
-        args: Args<'_>,
-    ) -> Option<Vec<OwnedEntries<'n>>> {
-        let is_alone = self.guards.len() == 1;
-        let is_large = self.guards.iter_mut().any(|guard| {
-            let (slot, mut entries) = (guard.slot(), guard.entries());
-            keys_in(command, db, args, (slot, is_alone)).any(|key| {
-                let entry = entries.peek(now, db, key);
-                entry.is_some_and(|entry| entry.memory_bytes() >= LARGE_VALUE_BYTES_MIN)
-            })
-        });
-        is_large.then(|| self.copy_values(command, (db, now), args))
-    }
-
-    /// Returns copies of the values of the command's keys.
-    pub(crate) fn copy_values(
-        &mut self,
-        command: KeysCommand,
-        (db, now): (Db, UnixMillis),
-        args: Args<'_>,
-    ) -> Vec<OwnedEntries<'n>> {
-        let is_alone = self.guards.len() == 1;
-        let copy = |guard: &mut SlotGuard<'n, SlotRole>| {
-            let slot = guard.slot();
-            guard.snapshot(now, db, keys_in(command, db, args, (slot, is_alone)))
-        };
-        self.guards.iter_mut().map(copy).collect()
-    }
-
-    /// Returns whether the values that the command has read are still those that were copied.
-    pub(crate) fn has_sources(
-        &mut self,
-        command: KeysCommand,
-        (copied, (db, now)): ((Db, UnixMillis), (Db, UnixMillis)),
-        args: Args<'_>,
-        copies: &mut [OwnedEntries<'_>],
-    ) -> bool {
-        let is_only_key = TABLE[command.number].keys.is_single();
-        self.guards.iter_mut().zip(copies).all(|(guard, copy)| {
-            // What is overwritten does not matter. But RESTORE must not overwrite a key that did not exist when it began.
-            let mut before = copy.entries();
-            let mut keys = keys_in(command, db, args, (guard.slot(), true));
-            let is_new = is_only_key && keys.all(|key| before.peek(copied.1, db, key).is_none());
-            let stored = command.stored_key(args).filter(|_| !is_new);
-            let keys = keys_in(command, db, args, (guard.slot(), true)).enumerate();
-            let keys = keys.filter(|(index, _)| Some(*index) != stored).map(|(_, key)| key);
-            guard.has_same(now, db, keys, (copy, copied.1))
+    /// Returns whether one of the command's keys has a large value.
+    pub(super) fn has_large_value(&mut self, call: &Call<'_>) -> bool {
+        let Guards::One(guard) = &mut self.guards else { return false };
+        let mut entries = guard.entries();
+        call.keys().any(|key| {
+            let entry = entries.peek(call.now, call.db, key);
+            entry.is_some_and(|entry| entry.memory_bytes() >= LARGE_VALUE_BYTES_MIN)
         })
     }
 
-    /// Stores the result of a command that has run on copies.
-    pub(crate) fn store_result(
-        &mut self,
-        command: KeysCommand,
-        (db, now): (Db, UnixMillis),
-        args: Args<'_>,
-        copies: &mut [OwnedEntries<'_>],
-    ) {
-        let Some(index) = command.stored_key(args) else { return };
-        let Some(key) = keys_in(command, db, args, (Slot::FIRST, true)).nth(index) else { return };
-        let copies = copies.iter_mut().map(OwnedEntries::entries);
-        let result = Context::new(now, db, copies).cloned(key);
-        let store = |context: &mut Context<'_>, _: Args<'_>, _: &mut Reply<'_>| {
-            match result {
-                Some((value, expiry)) => context.put_cloned(key, value, expiry),
-                None => drop(context.remove(key)),
+    /// Takes a snapshot of the values of a read, [finishes](Self::finish), and runs the command on the snapshot.
+    #[cold]
+    pub(super) fn run_on_snapshot(
+        mut self,
+        call: &Call<'_>,
+        offloaded: Option<&OffloadedCall>,
+        reply: &mut Reply<'_>,
+    ) -> Result<CallReport, NotRun> {
+        let mut snapshots = Vec::new();
+        for guard in self.guards.as_mut() {
+            let slot = guard.slot();
+            let keys = call.keys().filter(|key| call.db.slot_of(key) == slot);
+            snapshots.push(guard.snapshot(call.now, call.db, keys));
+        }
+        let mut environment = Environment { offloaded, ..Environment::new(self.environment.node) };
+        self.finish();
+        let context =
+            Context::new(call.now, call.db, snapshots.iter_mut().map(OwnedEntries::entries));
+        invoke(&mut environment, call, context, reply)
+    }
+
+    /// Starts recording which keys change, for blocked clients.
+    pub(super) fn collect_changes(&mut self) {
+        for mut entries in self.guards.as_mut().iter_mut().map(SlotGuard::entries) {
+            if !entries.collects_changes() {
+                entries.collect_changes(true);
             }
-            Ok(())
-        };
-        // The command has written its reply already.
-        let mut out = BytesMut::new();
-        let mut reply = Reply::new(&mut out, Version::default());
-        self.run_as(command, (db, now), args, &mut reply, store);
-    }
-
-    /// Calls `work` with a command context for the slots. For work that is no client's command.
-    pub(crate) fn with_context<T>(
-        &mut self,
-        (db, now): (Db, UnixMillis),
-        work: impl FnOnce(&mut Context<'_>) -> T,
-    ) -> T {
-        let entries = self.guards.iter_mut().map(SlotGuard::entries);
-        work(&mut Context::new(now, db, entries))
-    }
-
-    /// Starts or stops recording which keys change, for clients in blocking commands.
-    pub(crate) fn collect_changes(&mut self, follow: bool) {
-        self.guards.iter_mut().for_each(|guard| guard.entries().collect_changes(follow));
-    }
-
-    /// Discards the changes recorded since the slots were locked, so that they wake no client.
-    pub(crate) fn forget_changes(&mut self) {
-        self.guards.iter_mut().for_each(|guard| drop(guard.entries().take_changes()));
-        self.events.iter_mut().for_each(|events| events.changes.clear());
-    }
-
-    /// Publishes messages and unlocks the slots, then frees removed entries and serves waiting clients. Returns the number of
-    /// the last message if other nodes get it, else 0.
-    #[inline]
-    pub(crate) fn finish(self) -> u64 {
-        let (node, was_occupied) = (self.node, self.hold.is_some());
-        let (changed, published) = self.close();
-        if !changed.is_empty() {
-            node.waiting.serve(node, changed);
         }
-        if was_occupied {
-            node.waiting.serve_occupied(node);
-        }
-        published
     }
 
-    /// Does what [`finish`](Self::finish) does, but serves no waiting clients. Returns the changes for them, too.
-    #[inline]
-    pub(crate) fn close(self) -> (Vec<KeyChange>, u64) {
-        let Self { node, mut guards, messages, events, hold } = self;
-        let mut changed = Vec::new();
-        guards.iter_mut().for_each(|guard| changed.extend(guard.entries().take_changes()));
-        if events.is_some() || !changed.is_empty() {
-            changed = queue_events(node, &mut guards, events, changed);
+    /// Unlocks the slots, and serves the clients that are blocked on keys that have changed.
+    #[inline(always)]
+    pub(super) fn finish(self) {
+        let node = self.environment.node;
+        let changes = self.unlock();
+        if !changes.is_empty() {
+            blocking::serve(node, changes);
         }
-        let published = if messages.is_empty() { 0 } else { node.channels.publish_all(messages) };
-        if guards.iter().any(SlotGuard::has_garbage) {
-            let garbage = guards.iter_mut().flat_map(SlotGuard::take_garbage).collect();
-            drop(guards);
-            lazy_free::free_large(garbage);
+    }
+
+    /// Unlocks the slots. Returns the changes for which blocked clients have to be served.
+    #[inline(always)]
+    pub(super) fn unlock(mut self) -> Vec<KeyChange> {
+        let is_plain =
+            |guard: &mut SlotLock<'_>| !guard.has_garbage() && !guard.entries().collects_changes();
+        if self.guards.as_mut().iter_mut().all(is_plain) {
+            self.environment.changes
         } else {
-            drop(guards);
+            self.unlock_observed()
         }
-        drop(hold);
-        (changed, published)
     }
-}
 
-/// Returns how many bytes a script or a transaction may add before it is stopped so that the node stays alive.
-fn growth_bytes_max(node: &Node) -> u64 {
-    match node.memory.max() {
-        0 => u64::MAX,
-        max => max.saturating_sub(node.keyspace().used_bytes()).saturating_add(OVERSHOOT_BYTES_MAX),
-    }
-}
-
-/// Returns those keys of a command that are in a slot, or all of them if it is the only one.
-fn keys_in<'a>(
-    command: KeysCommand,
-    db: Db,
-    args: Args<'a>,
-    (slot, is_alone): (Slot, bool),
-) -> impl Iterator<Item = &'a [u8]> {
-    let keys = TABLE[command.number].keys.positions(args);
-    let keys = keys.map(move |position| args.at(position));
-    keys.filter(move |key| is_alone || db.slot_of(key) == slot)
-}
-
-/// Queues the events of locked slots if keyspace notifications are on. Returns all changes, for clients in blocking commands.
-#[cold]
-fn queue_events(
-    node: &Node,
-    guards: &mut [SlotGuard<'_, SlotRole>],
-    events: Option<Box<EventCollector>>,
-    changed: Vec<KeyChange>,
-) -> Vec<KeyChange> {
-    if !node.key_events.is_on() {
-        // The changes are collected for waiting clients, or because the notifications were on.
-        for guard in guards {
-            if !node.waiting.has(guard.slot()) {
+    #[cold]
+    fn unlock_observed(mut self) -> Vec<KeyChange> {
+        let Environment { node, mut changes, .. } = self.environment;
+        let mut garbage = Vec::new();
+        for guard in self.guards.as_mut() {
+            let mut rest = guard.entries().take_changes();
+            if node.key_events.is_on() && !rest.is_empty() {
+                // The command has published its own events. These keys have expired in the checks around it.
+                let mut events = node.key_events.collect();
+                events.add_expired(rest);
+                node.key_events.queue(events.list);
+                rest = events.changes;
+            } else if !node.key_events.is_on() && !node.blocked.has(guard.slot()) {
+                // Clients block only under the slot's lock, so none is missed.
                 guard.entries().collect_changes(false);
             }
+            changes.append(&mut rest);
+            garbage.append(&mut guard.take_garbage());
         }
-        return changed;
+        drop(self.guards);
+        lazy_free::free_large(garbage);
+        changes
     }
-    let mut events = events.unwrap_or_else(|| node.key_events.collect());
-    events.add_expired(changed);
-    node.key_events.queue(events.list);
-    events.changes
-}
 
-/// Runs a command on copies of the values that it reads, and writes its reply. No slot is locked.
-#[cold]
-pub(crate) fn read_copies(
-    node: &Node,
-    copies: &mut [OwnedEntries<'_>],
-    command: KeysCommand,
-    (db, now): (Db, UnixMillis),
-    args: Args<'_>,
-    reply: &mut Reply<'_>,
-) -> CallStats {
-    let stats = &node.stats;
-    let began = stats.calls.begin(command.number, true);
-    let context = Context::new(now, db, copies.iter_mut().map(OwnedEntries::entries));
-    let mut events = None;
-    let published = (&mut Vec::new(), &mut events);
-    let mut lookups = run_in(node, context, command, args, reply, published, command.run);
-    // What is stored later has its events then.
-    if let Some(events) = events.filter(|_| !command.write) {
-        node.key_events.queue(events.list);
+    #[cfg(annulet_sim)]
+    fn audit(&mut self, call: &Call<'_>, before: Vec<u64>) {
+        for (guard, before) in self.guards.as_mut().iter_mut().zip(before) {
+            crate::state::audit::ran(
+                self.environment.node,
+                guard,
+                before,
+                call.spec.is_write(),
+                call.args,
+            );
+        }
     }
-    if began > 0 {
-        lookups.note_time(stats, command.number, true, began);
-    }
-    lookups
-}
 
-#[inline]
-fn run_in(
-    node: &Node,
-    mut context: Context<'_>,
-    command: KeysCommand,
-    args: Args<'_>,
-    reply: &mut Reply<'_>,
-    (messages, events): (&mut Vec<PubSubMessage>, &mut Option<Box<EventCollector>>),
-    run: impl FnOnce(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Outcome,
-) -> CallStats {
-    let stats = &node.stats;
-    if node.key_events.is_on() {
-        context.collect_events(events.take().unwrap_or_else(|| node.key_events.collect()));
+    /// Runs one step of a command that visits whole slots, such as SCAN, and [finishes](Self::finish).
+    pub(super) fn step<T>(
+        mut self,
+        call: &Call<'_>,
+        position: u64,
+        random: u64,
+        step: impl FnOnce(&mut SlotContext<'_>) -> T,
+    ) -> T {
+        #[cfg(annulet_sim)]
+        let before = crate::state::audit::sequences(self.guards.as_mut());
+        let (guard, Call { now, db, .. }) = (&mut self.guards.as_mut()[0], *call);
+        let result = step(&mut SlotContext { now, db, random, position, entries: guard.entries() });
+        #[cfg(annulet_sim)]
+        self.audit(call, before);
+        self.finish();
+        result
     }
-    context.set_maxmemory(node.memory.max());
-    if command.may_be_put_off {
-        context.limit_cost();
-    }
-    if command.is_measured && !command.write {
-        reply.limit(node.memory.read_reply_bytes_max());
-    }
-    let start = reply.position();
-    let mut outcome = run(&mut context, args, reply);
-    if reply.is_too_long() {
-        outcome = Err(annulet_resp::reply_too_large());
-    }
-    let mut is_put_off = false;
-    if let Err(error) = &outcome {
-        reply.truncate(start);
-        is_put_off = matches!(error, annulet_resp::Error::NeedsOffload);
-        if !is_put_off {
-            reply.error(error);
-            stats.errors.add(error);
-            stats.calls.fail(command.number, 1);
-        }
-    }
-    if let Some(mut collected) = context.take_events(TABLE[command.number], args) {
-        if is_put_off {
-            // The command reports them when it runs. What has expired is reported now.
-            collected.list.retain(|event| event.name != "keymiss");
-        }
-        *events = Some(collected);
-    }
-    if let Some((published, calls)) = context.take_nested().filter(|_| !is_put_off) {
-        messages.extend(published);
-        calls.into_iter().for_each(|inner| stats.count_inner(inner));
-    }
-    let (hits, misses) = if command.write { (0, 0) } else { (context.hits(), context.misses()) };
-    CallStats { hits, misses, slow_micros: 0, is_put_off, published: 0 }
 }

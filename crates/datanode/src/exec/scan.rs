@@ -1,45 +1,47 @@
-//! Runs a part of a scan on the slots of this node.
+//! Runs a part of a SCAN on the slots of this node.
 
-use annulet_cluster::slot::Access;
-use annulet_commands::{ScanArgs, ScanPage, SlotContext};
-use annulet_net::clock;
+use annulet_commands::{ScanArgs, ScanPage};
+use annulet_resp::Error;
 use annulet_ring::Slot;
-use annulet_store::{Db, UnixMillis};
 
+use super::admission::{Refusal, admit};
+use super::call::{Call, NotRun};
+use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
 use crate::util::time_slice::TimeSlice;
 
 /// Bytes of keys that are compared with a pattern in one step.
-const COMPARED_BYTES_MAX: usize = 64 * 1024;
+pub(super) const COMPARED_BYTES_MAX: usize = 64 * 1024;
 
 /// Continues a scan, with pauses for other work, until it has examined enough entries, has finished slot `last`, or
 /// reaches a slot on which this node may not run it now. Returns the reason in the last case.
+///
+/// # Errors
+/// `-BUSY`.
 pub(crate) async fn scan_local(
     node: &Node,
-    db: Db,
+    call: &Call<'_>,
     scan: &ScanArgs<'_>,
     last: Slot,
-    scanned: &mut ScanPage,
-) -> Access {
-    let now = UnixMillis(clock::unix_millis());
-    let mut stretch = TimeSlice::new();
-    while let Some(cursor) = scanned.next
+    page: &mut ScanPage,
+) -> Result<Option<NotRun>, Error> {
+    let mut slice = TimeSlice::new();
+    while let Some(cursor) = page.next
         && cursor.slot() <= last
-        && !scan.is_done(scanned)
+        && !scan.is_done(page)
     {
-        {
-            let Some(mut guard) = node.lock(cursor.slot()) else { return Access::Wait };
-            let access = guard.companion().access(false);
-            if access != Access::Run {
-                return access;
+        match admit(node, call, &[cursor.slot()]) {
+            Ok(locked) => locked.step(call, 0, 0, |slot| scan.step(slot, page)),
+            Err(_) if node.busy.is_irrelevant_to(cursor.slot(), call.db) => {
+                page.next = cursor.next_slot()
             }
-            let entries = guard.entries();
-            scan.step(&SlotContext { now, db, random: 0, position: 0, entries }, scanned);
+            Err(Refusal::NotRun(reason)) => return Ok(Some(reason)),
+            Err(_) => return Err(busy_error()),
         }
-        while !scan.compare(scanned, COMPARED_BYTES_MAX) {
-            stretch.step().await;
+        while !scan.compare(page, COMPARED_BYTES_MAX) {
+            slice.step().await;
         }
-        stretch.step().await;
+        slice.step().await;
     }
-    Access::Run
+    Ok(None)
 }

@@ -24,17 +24,20 @@ pub(crate) struct ServerView<'a> {
     pub(crate) mode: Mode,
     /// The address the client connected to.
     pub(crate) local: &'a str,
-    /// The change of cluster settings that the command asks for. The caller of the command has it made, and then
-    /// replies.
-    pub(crate) change: Cell<Option<ConfigChange>>,
+    pub(crate) follow_up: Cell<Option<FollowUp>>,
 }
 
-/// The largest number of keys that CLUSTER GETKEYSINSLOT returns at once.
-const SLOT_KEYS_MAX: usize = 100_000;
+/// What the caller of a command has to do before it replies.
+pub(crate) enum FollowUp {
+    /// Change settings of the whole cluster.
+    ChangeSettings(ConfigChange),
+    /// Discard the reply, and run the command again when the slot is not busy any more.
+    AwaitSlot(Slot),
+}
 
 impl<'a> ServerView<'a> {
     pub(crate) fn new(node: &'a Arc<Node>, mode: Mode, local: &'a str) -> Self {
-        Self { node, mode, local, change: Cell::new(None) }
+        Self { node, mode, local, follow_up: Cell::new(None) }
     }
 
     fn snapshot(&self) -> MetricsSnapshot {
@@ -103,7 +106,9 @@ impl Server for ServerView<'_> {
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
         let change = ConfigChange::check(self.node, self.mode, settings)?;
         match self.mode {
-            Mode::Standalone | Mode::Unsharded => self.change.set(Some(change)),
+            Mode::Standalone | Mode::Unsharded => {
+                self.follow_up.set(Some(FollowUp::ChangeSettings(change)))
+            }
             Mode::Cluster => change.apply(self.node),
         }
         Ok(())
@@ -138,17 +143,19 @@ impl Server for ServerView<'_> {
     }
 
     fn slot_len(&self, db: Db, slot: Slot) -> usize {
-        let snapshot = self.node.slot_figures(slot);
+        let snapshot = self.node.slot_stats(slot);
         if snapshot.serves { snapshot.database(db).keys as usize } else { 0 }
     }
 
     fn slot_keys(&self, db: Db, slot: Slot, keys_max: usize) -> Vec<Vec<u8>> {
         let (mut keys, mut next) = (Vec::new(), Some(0));
-        let keys_max = keys_max.min(SLOT_KEYS_MAX);
         let now = UnixMillis(clock::unix_millis());
         // Unlocked after each step, so that other commands can use the slot.
         while let Some(position) = next.filter(|_| keys.len() < keys_max) {
-            let mut guard = self.node.keyspace().lock(slot);
+            let Some(mut guard) = self.node.lock(slot) else {
+                self.follow_up.set(Some(FollowUp::AwaitSlot(slot)));
+                break;
+            };
             if !guard.companion().serves() {
                 return Vec::new();
             }

@@ -15,7 +15,6 @@ use tokio::sync::Notify;
 
 use super::forwarded::{FrameHeader, PendingRequests};
 use super::fragments::FrameWriter;
-use crate::exec::offload::CommitDeadline;
 use crate::state::node::Node;
 use crate::state::stats;
 use crate::util::notify;
@@ -91,8 +90,8 @@ impl DeferredReplies {
     }
 
     /// Sends an empty answer, so that the sender of a frame waits on. Returns until when, in boot milliseconds.
-    fn send_keepalive(&self, (id, frame): (u64, FrameHeader), patience_ms: u64) -> u64 {
-        self.ready.borrow_mut().add(id, |out| frame.answer_none(out));
+    fn send_keepalive(&self, frame: FrameHeader, patience_ms: u64) -> u64 {
+        self.ready.borrow_mut().add(frame.id, |out| frame.answer_none(out));
         self.wake.raise();
         clock::boot_millis() + patience_ms
     }
@@ -110,14 +109,14 @@ impl DeferredReplies {
     pub(super) async fn add_held(
         &self,
         node: &Node,
-        (id, frame): (u64, FrameHeader),
+        frame: FrameHeader,
         (last, answer): (u64, BytesMut),
     ) {
         let interval = Duration::from_millis(PATIENCE_MS_MIN);
         while tokio::time::timeout(interval, node.channels.arrived(last)).await.is_err() {
-            self.send_keepalive((id, frame), 0);
+            self.send_keepalive(frame, 0);
         }
-        self.ready.borrow_mut().add(id, |out| out.extend_from_slice(&answer));
+        self.ready.borrow_mut().add(frame.id, |out| out.extend_from_slice(&answer));
     }
 
     /// Ends the cluster-wide command with this id, if it is running: its answer is not needed any more.
@@ -185,7 +184,7 @@ where
 /// Runs requests that wait for a slot as soon as possible, and answers whenever some have finished.
 pub(super) async fn run_rest(
     node: &Arc<Node>,
-    (id, frame): (u64, FrameHeader),
+    frame: FrameHeader,
     mut rest: PendingRequests,
     mut deadline: u64,
     deferred: &DeferredReplies,
@@ -205,25 +204,25 @@ pub(super) async fn run_rest(
             if room.await.is_ok() && clock::boot_millis() < deadline {
                 continue;
             }
-            deferred.ready.borrow_mut().add(id, |out| frame.give_up(&rest, out));
+            deferred.ready.borrow_mut().add(frame.id, |out| frame.give_up(&rest, out));
             break;
         }
         if rest.takes_long() {
-            run_long(node, (id, frame), &mut rest, (&mut deadline, patience_ms), deferred).await;
+            run_long(node, frame, &mut rest, &mut deadline, patience_ms, deferred).await;
             if deferred.closed.get() {
                 break;
             }
         }
         let before = deferred.ready.borrow().len();
         let held;
-        (rest, held) = deferred.ready.borrow_mut().add(id, |out| {
+        (rest, held) = deferred.ready.borrow_mut().add(frame.id, |out| {
             let start = out.len();
             let rest = frame.run_rest(node, rest, out);
             let held = rest.hold_answer(out, start);
             (rest, held)
         });
         if let Some(held) = held {
-            deferred.add_held(node, (id, frame), held).await;
+            deferred.add_held(node, frame, held).await;
         }
         stats::follow(&node.stats.waiting_bytes, bytes, rest.bytes());
         bytes = rest.bytes();
@@ -245,9 +244,9 @@ pub(super) async fn run_rest(
         let now = clock::boot_millis();
         // Early enough that the sender has time left to ask a new owner.
         if now + patience_ms / 2 >= deadline && may_extend_deadline {
-            deadline = deferred.send_keepalive((id, frame), patience_ms);
+            deadline = deferred.send_keepalive(frame, patience_ms);
         } else if now >= deadline {
-            deferred.ready.borrow_mut().add(id, |out| frame.give_up(&rest, out));
+            deferred.ready.borrow_mut().add(frame.id, |out| frame.give_up(&rest, out));
             break;
         }
     }
@@ -259,19 +258,19 @@ pub(super) async fn run_rest(
 /// Each answer extends the deadline by `patience_ms`, here and at the sender.
 async fn run_long(
     node: &Arc<Node>,
-    (id, frame): (u64, FrameHeader),
+    frame: FrameHeader,
     rest: &mut PendingRequests,
-    (deadline, patience_ms): (&mut u64, u64),
+    deadline: &mut u64,
+    patience_ms: u64,
     deferred: &DeferredReplies,
 ) {
-    let until = CommitDeadline::new(*deadline);
-    let mut work = pin!(frame.run_long(node, rest, &until));
+    let until = Cell::new(*deadline);
+    let mut work = pin!(frame.run_long(node, rest, || until.get()));
     loop {
         tokio::select! {
             biased;
             () = deferred.closed() => {
                 // The sender has given the request up.
-                until.end();
                 return;
             }
             done = &mut work => {
@@ -280,13 +279,13 @@ async fn run_long(
                     None => frame.answer_none(out),
                 };
                 *deadline = clock::boot_millis() + patience_ms;
-                deferred.ready.borrow_mut().add(id, answer);
+                deferred.ready.borrow_mut().add(frame.id, answer);
                 deferred.wake.raise();
                 return;
             }
             () = tokio::time::sleep(notify::until(*deadline) / 2) => {
-                *deadline = deferred.send_keepalive((id, frame), patience_ms);
-                until.extend(*deadline);
+                *deadline = deferred.send_keepalive(frame, patience_ms);
+                until.set(*deadline);
             }
         }
     }

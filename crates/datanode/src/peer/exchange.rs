@@ -9,12 +9,13 @@ use tokio::sync::oneshot;
 
 use super::client::{Answer, Link, ResponseHandler};
 use super::wire::{ForwardResult, NO_ROOM};
+use crate::state::stats::Completion;
 
 /// The answer of another node to a request.
 #[derive(Debug)]
 pub(crate) enum PeerResponse {
     /// The reply to the request that was forwarded.
-    Reply(Vec<u8>),
+    Reply(Completion),
     /// The request did not run where it was sent.
     NotHere,
     /// The slots on which a cluster-wide command ran, and its results there.
@@ -68,7 +69,9 @@ impl ResponseHandler for Exchange {
         let parts = || std::mem::take(&mut *self.parts.borrow_mut());
         let word = match answer {
             Answer::Results(table, replies) => match table.verdicts(replies).next() {
-                Some(ForwardResult::Reply(reply)) => PeerResponse::Reply(reply.to_vec()),
+                Some(ForwardResult::Reply { reply, report }) => {
+                    PeerResponse::Reply(Completion::decode(reply, report))
+                }
                 Some(ForwardResult::Later) => return false,
                 Some(ForwardResult::NoRoom) => PeerResponse::Unsent(NO_ROOM.to_owned()),
                 Some(ForwardResult::NotHere | ForwardResult::Again | ForwardResult::Bad) | None => {

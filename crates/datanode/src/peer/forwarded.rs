@@ -3,23 +3,26 @@
 //! The requests run in order. One that cannot run blocks only later ones on the same slots. What has run is answered at
 //! once; a request that waits for a slot is answered later.
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
+use annulet_commands::{Group, Spec};
 use annulet_net::clock;
-use annulet_resp::{Args, Progress, RequestParser, Version};
+use annulet_resp::{Args, Batch, Progress, RequestParser, Version};
 use annulet_ring::Slot;
-use annulet_store::{Db, UnixMillis};
+use annulet_store::{Db, KeyHash, UnixMillis};
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::deferred_replies::fills_link;
 use super::wire::{Forward, LIMITS, ResultCell, Results};
-use crate::exec::call::Slots;
-use crate::exec::offload::CommitDeadline;
-use crate::exec::run::{CallStats, KeysCommand, Ran};
-use crate::exec::{offload, run};
+use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
+use crate::exec::run;
+use crate::peer::scripts::fetch_and_offload;
+use crate::peer::wire::{FRAME_COMMANDS_MAX, parse_request};
 use crate::state::node::Node;
+use crate::state::stats::Completion;
 
 /// The most bytes of replies in one answer; requests that have not run by then have to be sent again.
 const REPLIES_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -33,17 +36,15 @@ const LONG_BYTES_MIN: usize = 64 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeferReason {
     /// A slot is frozen or in doubt, or the sender has a newer topology than this node: the request waits.
-    Closed,
+    Unavailable,
     /// The request takes long: it waits until it runs on another thread.
-    Long,
+    NeedsOffload,
     /// This node is not the owner.
-    Elsewhere,
+    NotOwner,
     /// The request would have to wait, and there is no room for it.
     NoRoom,
     /// The replies or the time for one answer are used up.
     Full,
-    /// The request cannot be parsed.
-    Bad,
 }
 
 /// Slots on which a request of the frame could not run: no later one may run there before it, even if the slot is open
@@ -56,9 +57,9 @@ impl StalledSlots {
     /// that waits: a later one must not wait here, or it would run first.
     pub(crate) fn before(&self, slots: &[Slot]) -> Option<DeferReason> {
         let stops = self.0.iter().filter(|(slot, _)| slots.contains(slot));
-        stops
-            .map(|(_, hindrance)| *hindrance)
-            .max_by_key(|hindrance| !matches!(hindrance, DeferReason::Closed | DeferReason::Long))
+        stops.map(|(_, hindrance)| *hindrance).max_by_key(|hindrance| {
+            !matches!(hindrance, DeferReason::Unavailable | DeferReason::NeedsOffload)
+        })
     }
 
     /// Blocks these slots for the rest of the frame.
@@ -106,17 +107,31 @@ impl PendingRequests {
     }
 }
 
-/// Room for replies and for waiting requests.
-#[derive(Debug, Clone, Copy)]
-struct FrameCapacity {
-    to_answer: bool,
-    to_wait: bool,
+/// A parsed request of a frame.
+struct ForwardedRequest {
+    spec: &'static Spec,
+    /// The slot and the hash of its first key.
+    first_key: Option<(Slot, KeyHash)>,
+    /// Its bytes in the frame.
+    bytes: Range<usize>,
+}
+
+/// The parsed requests of a frame.
+#[derive(Default)]
+struct ParsedFrame {
+    batch: Batch,
+    requests: Vec<ForwardedRequest>,
+}
+
+thread_local! {
+    /// Kept from one frame to the next for its capacity.
+    static PARSED: Cell<ParsedFrame> = Cell::default();
 }
 
 /// Properties that all requests of a frame share.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FrameHeader {
-    id: u64,
+    pub(super) id: u64,
     count: u32,
     db: Db,
     version: Version,
@@ -138,7 +153,7 @@ impl FrameHeader {
         may_wait: bool,
         out: &mut BytesMut,
     ) -> PendingRequests {
-        self.answer(node, (requests, 0..self.count), may_wait, out)
+        self.answer(node, requests, 0..self.count, may_wait, out)
     }
 
     /// Tries waiting requests again. Appends nothing when none of them has finished.
@@ -150,7 +165,7 @@ impl FrameHeader {
     ) -> PendingRequests {
         let start = out.len();
         let before = rest.indices.len();
-        let rest = self.answer(node, (&rest.requests, rest.indices.iter().copied()), true, out);
+        let rest = self.answer(node, &rest.requests, rest.indices.iter().copied(), true, out);
         if rest.indices.len() == before {
             out.truncate(start);
         }
@@ -163,27 +178,27 @@ impl FrameHeader {
         &self,
         node: &Arc<Node>,
         rest: &mut PendingRequests,
-        until: &CommitDeadline,
-    ) -> Option<(u32, BytesMut)> {
+        deadline: impl FnOnce() -> u64,
+    ) -> Option<(u32, Completion)> {
         let (bytes, place) = rest.long.take()?;
-        let mut parser = RequestParser::new(LIMITS);
-        let request = &rest.requests[bytes.clone()];
-        let Ok(Progress::Request { .. }) = parser.parse(request) else { return None };
-        let args = parser.args(request).to_owned();
-        let (command, slots) = resolve(args.as_args(), self.db)?;
-        let at = (self.db, self.version);
-        let (ran, reply) = offload::run(node, command, slots, args, at, until).await;
-        let Ran::Done(lookups) = ran else { return None };
-        node.stats.look(lookups);
+        let args = parse_request(&rest.requests[bytes.clone()])?;
+        let head = RequestHead {
+            spec: resolve(args.as_args(), self.db)?,
+            db: self.db,
+            version: self.version,
+        };
+        let slots = slots_of(head.spec, head.db, args.as_args());
+        let done =
+            fetch_and_offload(node, OwnedCall::new(head, args), slots, deadline).await.ok()?;
         rest.requests.drain(bytes);
-        Some((rest.indices.remove(place), reply))
+        Some((rest.indices.remove(place), done))
     }
 
     /// Answers one request.
-    pub(super) fn answer_one(&self, index: u32, reply: &[u8], out: &mut BytesMut) {
-        let results = Results::begin(out, self.id, self.count);
-        out.extend_from_slice(reply);
-        results.set(out, index, ResultCell::Reply { length: reply.len() });
+    pub(super) fn answer_one(&self, index: u32, done: &Completion, out: &mut BytesMut) {
+        let (results, start) = (Results::begin(out, self.id, self.count), out.len());
+        out.extend_from_slice(&done.reply);
+        results.complete(out, index, start, &done.report);
     }
 
     /// Answers that no further request has ended, after which the sender waits on.
@@ -197,113 +212,113 @@ impl FrameHeader {
         rest.indices.iter().for_each(|&index| results.set(out, index, ResultCell::NotHere));
     }
 
+    /// Runs `requests`, which have the positions `indices` in the frame.
     fn answer(
         &self,
         node: &Node,
-        (mut requests, indices): (&[u8], impl Iterator<Item = u32>),
+        requests: &[u8],
+        mut indices: impl Iterator<Item = u32>,
         may_wait: bool,
         out: &mut BytesMut,
     ) -> PendingRequests {
-        let results = Results::begin(out, self.id, self.count);
-        let start = out.len();
+        let (results, first) = (Results::begin(out, self.id, self.count), out.len());
         let began_micros = clock::unix_micros();
-        let now = UnixMillis(began_micros / 1000);
-        let (mut is_over, mut long_bytes) = (false, 0);
-        let mut parser = RequestParser::new(LIMITS);
-        let (mut stopped, mut rest) = (StalledSlots::default(), PendingRequests::default());
-        let mut lookups = CallStats::default();
-        // Could prefetch slots, buckets and entries for all requests first, as `session/batch.rs` does for local ones.
-        for index in indices {
-            let Ok(Progress::Request { length, .. }) = parser.parse(requests) else {
-                // The next request cannot be found after one that is garbled: all that are left are refused.
-                results.set(out, index, ResultCell::Bad);
-                requests = &[];
-                continue;
+        let (mut is_over, mut untimed_bytes, mut rest) = (false, 0, PendingRequests::default());
+        let mut parsed = PARSED.take();
+        parsed.read(node, self.db, requests);
+        for ((at, request), index) in parsed.requests.iter().enumerate().zip(&mut indices) {
+            let (spec, args, start) = (request.spec, parsed.batch.args(at, requests), out.len());
+            let call = Call {
+                spec,
+                args,
+                db: self.db,
+                now: UnixMillis(began_micros / 1000),
+                is_blocked: false,
             };
-            let (request, behind) = requests.split_at(length);
-            requests = behind;
-            let has_room = !is_over
-                && out.len() - start < REPLIES_BYTES_MAX
-                && !fills_link(node, out.len() - start);
-            let room = FrameCapacity { to_answer: has_room, to_wait: may_wait };
-            let state = (&mut stopped, &mut lookups);
-            match self.step(node, parser.args(request), (now, room), state, out) {
-                Ok((length, may_take_long)) => {
-                    results.set(out, index, ResultCell::Reply { length });
-                    long_bytes += length + request.len();
-                    if may_take_long || long_bytes >= LONG_BYTES_MIN {
-                        long_bytes = 0;
-                        is_over = clock::unix_micros().abs_diff(began_micros) >= FRAME_MICROS_MAX;
-                    }
+            let slots = match request.first_key {
+                Some((slot, _)) if spec.keys.is_single() && spec.group != Group::Generic => {
+                    Slots::from_buf_and_len([slot; 2], 1)
                 }
-                Err(hindrance @ (DeferReason::Closed | DeferReason::Long)) => {
-                    if hindrance == DeferReason::Long {
-                        let start = rest.requests.len();
-                        let bytes = start..start + request.len();
-                        rest.long.get_or_insert((bytes, rest.indices.len()));
+                _ => slots_of(spec, self.db, args),
+            };
+            is_over |= start - first >= REPLIES_BYTES_MAX || fills_link(node, start - first);
+            let reason = match rest.stopped.before(&slots) {
+                Some(reason) => reason,
+                None if is_over => DeferReason::Full,
+                None => match run::execute_buffered(node, &call, &slots, out, self.version) {
+                    Ok(report) => {
+                        results.complete(out, index, start, &report);
+                        rest.published = rest.published.max(report.published);
+                        untimed_bytes += out.len() - start + request.bytes.len();
+                        if !spec.is_short() || untimed_bytes >= LONG_BYTES_MIN {
+                            untimed_bytes = 0;
+                            is_over =
+                                clock::unix_micros().abs_diff(began_micros) >= FRAME_MICROS_MAX;
+                        }
+                        continue;
                     }
-                    rest.requests.extend_from_slice(request);
+                    // With an older topology than the sender's, this node may be about to get the slot.
+                    Err(NotRun::NotOwner) if node.view().version() >= self.topology => {
+                        DeferReason::NotOwner
+                    }
+                    Err(_) if !may_wait => DeferReason::NoRoom,
+                    Err(NotRun::NeedsOffload) => DeferReason::NeedsOffload,
+                    Err(NotRun::NotOwner | NotRun::Unavailable) => DeferReason::Unavailable,
+                },
+            };
+            rest.stopped.add(&slots, reason);
+            match reason {
+                DeferReason::Unavailable | DeferReason::NeedsOffload => {
+                    let start = rest.requests.len();
+                    rest.requests.extend_from_slice(&requests[request.bytes.clone()]);
+                    if reason == DeferReason::NeedsOffload {
+                        rest.long.get_or_insert((start..rest.requests.len(), rest.indices.len()));
+                    }
                     rest.indices.push(index);
                 }
-                Err(DeferReason::Elsewhere) => results.set(out, index, ResultCell::NotHere),
-                Err(DeferReason::NoRoom) => results.set(out, index, ResultCell::NoRoom),
-                Err(DeferReason::Full) => results.set(out, index, ResultCell::Again),
-                Err(DeferReason::Bad) => {
-                    // Its slots are not known, so that no later request may run.
-                    results.set(out, index, ResultCell::Bad);
-                    requests = &[];
-                }
+                DeferReason::NotOwner => results.set(out, index, ResultCell::NotHere),
+                DeferReason::NoRoom => results.set(out, index, ResultCell::NoRoom),
+                DeferReason::Full => results.set(out, index, ResultCell::Again),
             }
         }
-        node.stats.look(lookups);
-        (rest.published, rest.stopped) = (lookups.published, stopped);
+        // The slots of a malformed request are not known, so that no later one may run.
+        indices.for_each(|index| results.set(out, index, ResultCell::Bad));
+        parsed.batch.clear();
+        PARSED.set(parsed);
         rest
-    }
-
-    /// Runs one request if possible, and returns the length of its reply, and whether it may have taken long.
-    fn step(
-        &self,
-        node: &Node,
-        args: Args<'_>,
-        (now, room): (UnixMillis, FrameCapacity),
-        (stopped, lookups): (&mut StalledSlots, &mut CallStats),
-        out: &mut BytesMut,
-    ) -> Result<(usize, bool), DeferReason> {
-        let (command, slots) = resolve(args, self.db).ok_or(DeferReason::Bad)?;
-        if let Some(hindrance) = stopped.before(&slots) {
-            stopped.add(&slots, hindrance);
-            return Err(hindrance);
-        }
-        let closed = if room.to_wait { DeferReason::Closed } else { DeferReason::NoRoom };
-        let ran = match room.to_answer {
-            true => {
-                let start = out.len();
-                let reply = (&mut *out, self.version);
-                match run::run_keys_apart(node, command, (self.db, now), args, &slots, reply) {
-                    Ran::Done(found) => {
-                        *lookups += found;
-                        Ok((out.len() - start, command.is_measured))
-                    }
-                    Ran::Long if room.to_wait => Err(DeferReason::Long),
-                    Ran::Long | Ran::Wait => Err(closed),
-                    Ran::Elsewhere if node.view().version() < self.topology => Err(closed),
-                    Ran::Elsewhere => Err(DeferReason::Elsewhere),
-                }
-            }
-            false => Err(DeferReason::Full),
-        };
-        if let Err(hindrance) = ran {
-            stopped.add(&slots, hindrance);
-        }
-        ran
     }
 }
 
-fn resolve(args: Args<'_>, db: Db) -> Option<(KeysCommand, Slots)> {
-    let spec = annulet_commands::resolve(args)
-        .ok()
-        .or_else(|| annulet_commands::find_internal(args.name()))?;
-    let slots = run::slots_of(spec, db, args);
-    let command = KeysCommand::of(spec)?;
-    (!slots.is_empty()).then_some((command, slots))
+impl ParsedFrame {
+    /// Parses requests up to the first malformed one, and prefetches their entries in the stages of a client's batch.
+    fn read(&mut self, node: &Node, db: Db, input: &[u8]) {
+        let (keyspace, mut parser, mut start) = (node.keyspace(), RequestParser::new(LIMITS), 0);
+        self.requests.clear();
+        while self.requests.len() < FRAME_COMMANDS_MAX
+            && let Ok(Progress::Request { length, .. }) = parser.parse(&input[start..])
+        {
+            self.batch.push(&mut parser, start);
+            let args = self.batch.args(self.requests.len(), input);
+            let Some(spec) = resolve(args, db) else { break };
+            let first_key = spec.keys.first(args).map(|at| {
+                let slot = db.slot_of(args.at(at));
+                keyspace.prefetch_slot(slot);
+                (slot, keyspace.hash(slot, db, args.at(at)))
+            });
+            self.requests.push(ForwardedRequest { spec, first_key, bytes: start..start + length });
+            start += length;
+        }
+        run::prefetch(node, self.requests.iter().filter_map(|request| request.first_key));
+    }
+}
+
+/// Returns the command of a request, if it is one that can be forwarded.
+#[inline]
+fn resolve(args: Args<'_>, db: Db) -> Option<&'static Spec> {
+    let internal = || {
+        annulet_commands::find_internal(args.name()).filter(|spec| spec.arity.accepts(args.len()))
+    };
+    let spec = annulet_commands::resolve(args).ok().or_else(internal)?;
+    (spec.runs_on_locked_slots(db) && (db.is_unsharded() || spec.keys.first(args).is_some()))
+        .then_some(spec)
 }

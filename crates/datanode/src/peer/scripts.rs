@@ -8,17 +8,21 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_commands::{CachedScript, PartialResult, Sha1};
+use annulet_commands::{CachedScript, KillOutcome, PartialResult, Sha1};
 use annulet_net::clock;
 use annulet_resp::{Args, write_request};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::{Links, PeerResponse, PendingResponse, exchange};
+use crate::exec::call::{NotRun, OwnedCall, Slots};
+use crate::exec::offload;
 use crate::state::node::Node;
+use crate::state::stats::Completion;
 use crate::state::workers::Worker;
 use crate::util::parse::number;
 
@@ -49,7 +53,7 @@ pub(crate) fn answer(node: &Node, frame: Args<'_>) -> Option<PartialResult> {
     match frame.get(2)? {
         b"STORE" => drop(store(node, frame.get(3)?)),
         b"FLUSH" => node.scripts.flush(),
-        b"KILL" => answer.count = node.scripts.running.kill() as i64,
+        b"KILL" => answer.count = kill(node, frame.get(3)? == b"1", number(frame.get(4)?)?) as i64,
         b"GET" => {
             let find = |word| node.scripts.find(Sha1::from_hex(word)?);
             frame.iter().skip(3).filter_map(find).for_each(|cached| answer.push(&encode(&cached)));
@@ -81,6 +85,23 @@ pub(crate) async fn broadcast(
         answers.extend(receive(request).await);
     }
     answers
+}
+
+/// Runs SCRIPT KILL on this node, which the client has sent `waited_ms` ago.
+pub(crate) fn kill(node: &Node, is_forced: bool, waited_ms: u64) -> KillOutcome {
+    node.busy.kill_scripts(is_forced, waited_ms, node.busy_reply_threshold_ms.load(Relaxed))
+}
+
+/// Fetches the scripts that a command names and this node lacks, then [offloads](offload::run) the command.
+pub(crate) async fn fetch_and_offload(
+    node: &Arc<Node>,
+    call: OwnedCall,
+    slots: Slots,
+    deadline: impl FnOnce() -> u64,
+) -> Result<Completion, NotRun> {
+    // Held until the command has run, so that the cache does not evict them.
+    let _scripts = fetch(node, annulet_commands::scripts_named_by(call.args.as_args())).await;
+    offload::run(node, call, slots, deadline).await
 }
 
 /// Fetches those of the scripts that this node lacks from the others. Returns all that some node knows.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage, Spec};
 use annulet_net::clock;
-use annulet_resp::{Args, OwnedArgs, Progress, RequestParser};
+use annulet_resp::{Args, OwnedArgs, Progress, Reply, RequestParser, Version};
 use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::Db;
 use bytes::Buf;
@@ -18,14 +18,20 @@ use super::fragments::FrameAssembler;
 use super::probe::answer_probe;
 use super::scripts;
 use super::wire::{Forward, GatherRequest, Gathered, LIMITS, ScanRequest};
-use super::wire_blocking::{BlockRequest, BlockResult};
-use crate::exec::blocking::{BlockedRequest, CHECK_INTERVAL, TURN_MS};
+use super::wire_blocking::BlockRequest;
+use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS};
+use crate::exec::call::{RequestHead, slots_of};
 use crate::exec::gather::gather_local;
 use crate::exec::scan::scan_local;
-use crate::exec::{blocking, gather, run};
+use crate::exec::{blocking, gather};
+use crate::peer::wire::{Results, parse_request};
+use crate::peer::wire_blocking::encode_outcome;
+use crate::state::blocked_clients::BlockedRequest;
+use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
 use crate::state::pubsub::MessageBatch;
 use crate::state::stats;
+use crate::state::stats::CallReport;
 use crate::state::unsharded_counts::UnshardedCounts;
 use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
@@ -156,16 +162,14 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
                 (rest, held)
             });
             if let Some(held) = held {
-                let (node, id) = (Arc::clone(node), forward.id);
-                spawn(deferred, async move |deferred| {
-                    deferred.add_held(&node, (id, frame), held).await
-                });
+                let node = Arc::clone(node);
+                spawn(deferred, async move |deferred| deferred.add_held(&node, frame, held).await);
             }
             if !rest.is_empty() {
                 // Counted before the next frame is read.
                 stats::follow(&node.stats.waiting_bytes, 0, rest.bytes());
                 let deadline = clock::boot_millis() + forward.budget_ms;
-                let (node, frame) = (Arc::clone(node), (forward.id, frame));
+                let node = Arc::clone(node);
                 spawn(deferred, async move |deferred| {
                     run_rest(&node, frame, rest, deadline, deferred).await;
                 });
@@ -173,18 +177,18 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
         }
         b"GATHER" => {
             let GatherRequest { id, db, slots, request } = GatherRequest::decode(args)?;
-            let request = parse_one(request)?;
+            let request = parse_request(request)?;
             let spec = annulet_commands::resolve(request.as_args()).ok()?;
             if spec.name == "info" {
                 return count_databases(node, id, deferred);
             }
             let Run::Slots { check, .. } = spec.run else { return None };
             check(request.as_args()).ok()?;
-            gather(Arc::clone(node), (id, spec, db), slots, request, deferred);
+            gather(Arc::clone(node), id, spec, db, slots, request, deferred);
         }
         b"SCAN" => {
             let ScanRequest { id, db, last, request } = ScanRequest::decode(args)?;
-            let request = parse_one(request)?;
+            let request = parse_request(request)?;
             let spec = annulet_commands::resolve(request.as_args()).ok()?;
             let Run::Scan = spec.run else { return None };
             ScanArgs::parse(request.as_args()).ok()?;
@@ -193,11 +197,14 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
                 let Ok(scan) = ScanArgs::parse(request.as_args()) else { return };
                 let mut scanned = ScanPage::at(scan.cursor);
                 // The cursor in the result shows where it had to stop.
-                scan_local(&node, db, &scan, last, &mut scanned).await;
+                let call =
+                    RequestHead { spec, db, version: Version::Resp2 }.call(request.as_args());
+                if scan_local(&node, &call, &scan, last, &mut scanned).await.is_err() {
+                    return answer_busy(id, deferred);
+                }
                 let mut result = Vec::new();
                 scanned.encode(&mut result);
-                let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
-                deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+                respond(id, &result, deferred);
             });
         }
         b"BLOCK" => block(node, args, deferred)?,
@@ -215,9 +222,9 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
 fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
     let BlockRequest { id, db, version, since, has_waited, budget_ms, request } =
         BlockRequest::decode(args)?;
-    let args = parse_one(request)?;
+    let args = parse_request(request)?;
     let spec = annulet_commands::resolve(args.as_args()).ok()?;
-    let slots = run::slots_of(spec, db, args.as_args());
+    let slots = slots_of(spec, db, args.as_args());
     let &[slot] = &slots[..] else { return None };
     let (node, budget_ms) = (Arc::clone(node), budget_ms.min(TURN_MS));
     let origin = deferred.caller().filter(|caller| node.view().knows(caller)).cloned();
@@ -244,9 +251,8 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
             }
         };
         let Some(waited) = deferred.while_open(id, wait).await else { return };
-        let result = BlockResult::encode(&waited);
-        let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
-        deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+        let result = encode_outcome(&waited);
+        respond(id, &result, deferred);
     });
     Some(())
 }
@@ -256,23 +262,23 @@ fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<(
     let (id, batch) = (number(args.get(1)?)?, MessageBatch::decode(args)?);
     let acknowledgement = node.channels.receive(deferred.caller()?, &batch);
     let result = acknowledgement.map(|it| it.encode()).unwrap_or_default();
-    let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
-    deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+    respond(id, &result, deferred);
     Some(())
 }
 
 fn answer_gather(id: u64, gather: &PartialResult, deferred: &DeferredReplies) -> Option<()> {
     let mut result = Vec::new();
     gather.encode(&mut result);
-    let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &result };
-    deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+    respond(id, &result, deferred);
     Some(())
 }
 
 /// Runs a cluster-wide command on these slots as they open, and answers in parts.
 fn gather(
     node: Arc<Node>,
-    (id, spec, db): (u64, &'static Spec, Db),
+    id: u64,
+    spec: &'static Spec,
+    db: Db,
     slots: SlotSet,
     request: OwnedArgs,
     deferred: &Rc<DeferredReplies>,
@@ -285,12 +291,14 @@ fn gather(
             deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
             deferred.wake.raise();
         };
-        let args = request.as_args();
+        let call = RequestHead { spec, db, version: Version::Resp2 }.call(request.as_args());
         let progress = |part| answer(part, false);
         // A flush whose answer is not needed any more stops.
-        let work = gather_local(&node, spec, db, args, &slots, progress);
-        if let Some(rest) = deferred.while_wanted(id, work).await {
-            answer(rest, true);
+        let work = gather_local(&node, &call, &slots, progress);
+        match deferred.while_wanted(id, work).await {
+            Some(Ok(rest)) => answer(rest, true),
+            Some(Err(_)) => answer_busy(id, deferred),
+            None => {}
         }
     });
 }
@@ -299,15 +307,21 @@ fn gather(
 fn count_databases(node: &Node, id: u64, deferred: &DeferredReplies) -> Option<()> {
     let mut counts = UnshardedCounts::default();
     counts.count_local(node);
-    let answer = Gathered { id, last: true, slots: SlotSet::new(), result: &counts.encode() };
-    deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
+    respond(id, &counts.encode(), deferred);
     Some(())
 }
 
-fn parse_one(request: &[u8]) -> Option<OwnedArgs> {
-    let mut parser = RequestParser::new(LIMITS);
-    match parser.parse(request) {
-        Ok(Progress::Request { .. }) => Some(parser.args(request).to_owned()),
-        Ok(Progress::Incomplete { .. }) | Err(_) => None,
-    }
+/// Answers a GATHER or a SCAN that has met a busy script: with the error, as if it were a forwarded request.
+fn answer_busy(id: u64, deferred: &DeferredReplies) {
+    deferred.ready.borrow_mut().add(id, |out| {
+        let (results, start) = (Results::begin(out, id, 1), out.len());
+        Reply::new(out, Version::Resp2).error(&busy_error());
+        results.complete(out, 0, start, &CallReport::default());
+    });
+}
+
+/// Sends the whole result of a request.
+fn respond(id: u64, result: &[u8], deferred: &DeferredReplies) {
+    let answer = Gathered { id, last: true, slots: SlotSet::new(), result };
+    deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
 }

@@ -17,11 +17,12 @@
 
 use annulet_cluster::message::{ClusterId, PROTOCOL_VERSION};
 use annulet_net::secret::{self, ServerHandshake};
-use annulet_resp::{Args, Limits, Version};
+use annulet_resp::{Args, Limits, OwnedArgs, Progress, RequestParser, Version};
 use annulet_ring::{Incarnation, NodeId, NodeRef, Slot, SlotSet};
 use annulet_store::Db;
 use bytes::BytesMut;
 
+use crate::state::stats::CallReport;
 use crate::util::parse::number;
 
 /// Limits of a frame. It contains whole client requests, so they are above a client's: 512 MiB of value and its frame.
@@ -122,6 +123,9 @@ impl Greeting {
     }
 }
 
+/// Most requests in one FWD frame.
+pub(crate) const FRAME_COMMANDS_MAX: usize = 256;
+
 /// Requests for the owner of their slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Forward<'a> {
@@ -175,8 +179,8 @@ impl<'a> Forward<'a> {
 /// The outcome of one forwarded request, as an answer states it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ForwardResult<'a> {
-    /// The command ran; this is its reply.
-    Reply(&'a [u8]),
+    /// The command ran; these are its reply and its encoded [`CallReport`], which may be empty.
+    Reply { reply: &'a [u8], report: &'a [u8] },
     /// The command still waits, or an earlier answer has stated its outcome.
     Later,
     /// The command did not run: the receiver does not own its slot, or the slot stayed closed for too long.
@@ -194,6 +198,8 @@ pub(crate) const NO_ROOM: &str = "too many commands wait there";
 
 /// Size of an element of the table in an answer: the length of a reply, or one of the codes.
 const CELL_BYTES: usize = 4;
+/// Added to the length of a reply that is followed by a report. A reply is shorter than that.
+const HAS_REPORT: i32 = 1 << 30;
 const LATER: i32 = 0;
 const NOT_HERE: i32 = -1;
 const AGAIN: i32 = -2;
@@ -223,11 +229,27 @@ impl Results {
         Self { table }
     }
 
+    /// Notes that a request has run, whose reply is at the end of `out`, from `start` on.
+    #[inline]
+    pub(crate) fn complete(
+        &self,
+        out: &mut BytesMut,
+        index: u32,
+        start: usize,
+        report: &CallReport,
+    ) {
+        if report.is_empty() {
+            return self.set(out, index, ResultCell::Reply { length: out.len() - start });
+        }
+        report.append_to(out);
+        self.set(out, index, ResultCell::ReplyWithReport { length: out.len() - start });
+    }
+
     /// Sets the outcome of a request. The caller has appended its reply, if there is one.
     pub(crate) fn set(&self, out: &mut BytesMut, index: u32, verdict: ResultCell) {
         let cell = match verdict {
-            // A reply is shorter than 1 GiB.
             ResultCell::Reply { length } => length as i32,
+            ResultCell::ReplyWithReport { length } => length as i32 | HAS_REPORT,
             ResultCell::NotHere => NOT_HERE,
             ResultCell::Again => AGAIN,
             ResultCell::NoRoom => NO_ROOM_HERE,
@@ -242,6 +264,7 @@ impl Results {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResultCell {
     Reply { length: usize },
+    ReplyWithReport { length: usize },
     NotHere,
     Again,
     NoRoom,
@@ -265,7 +288,7 @@ impl<'a> ResultTable<'a> {
 
     /// The number of bytes of replies after the frame.
     pub(crate) fn replies_bytes(self) -> usize {
-        self.cells().map(|cell| usize::try_from(cell).unwrap_or(0)).sum()
+        self.cells().map(|cell| usize::try_from(cell & !HAS_REPORT).unwrap_or(0)).sum()
     }
 
     /// Returns the outcome of each request, in order. `replies` has at least [`Self::replies_bytes`] bytes.
@@ -275,14 +298,17 @@ impl<'a> ResultTable<'a> {
             NOT_HERE => ForwardResult::NotHere,
             AGAIN => ForwardResult::Again,
             NO_ROOM_HERE => ForwardResult::NoRoom,
-            length => {
-                match usize::try_from(length).ok().and_then(|n| replies.split_at_checked(n)) {
-                    Some((reply, rest)) => {
-                        replies = rest;
-                        ForwardResult::Reply(reply)
-                    }
-                    None => ForwardResult::Bad,
-                }
+            cell => {
+                let bytes = usize::try_from(cell & !HAS_REPORT)
+                    .ok()
+                    .and_then(|length| replies.split_off(..length));
+                let parts = bytes.and_then(|it| {
+                    if cell & HAS_REPORT == 0 { Some((it, &[][..])) } else { CallReport::split(it) }
+                });
+                parts.map_or(ForwardResult::Bad, |(reply, report)| ForwardResult::Reply {
+                    reply,
+                    report,
+                })
             }
         })
     }
@@ -382,6 +408,13 @@ impl<'a> Gathered<'a> {
         let slots = text(args.at(3))?.parse().ok()?;
         Some(Self { id: number(args.at(1))?, last, slots, result: args.at(4) })
     }
+}
+
+/// Parses one complete request.
+pub(crate) fn parse_request(request: &[u8]) -> Option<OwnedArgs> {
+    let mut parser = RequestParser::new(LIMITS);
+    matches!(parser.parse(request), Ok(Progress::Request { .. }))
+        .then(|| parser.args(request).to_owned())
 }
 
 /// Reads text.

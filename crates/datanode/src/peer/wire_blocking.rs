@@ -1,11 +1,14 @@
 //! The frames of the node link for blocking commands.
 
-use annulet_resp::{Args, Progress, RequestParser, Version};
+use annulet_resp::{Args, Version};
 use annulet_store::Db;
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 
-use super::wire::{DIGITS_MAX, LIMITS, decimal};
-use crate::exec::blocking::{ArrivalOrder, WaitOutcome};
+use super::wire::{DIGITS_MAX, decimal};
+use crate::exec::blocking::WaitOutcome;
+use crate::peer::wire::parse_request;
+use crate::state::blocked_clients::ArrivalOrder;
+use crate::state::stats::{CallReport, Completion};
 use crate::util::parse::number;
 
 /// A blocking command, which waits at the receiver until there is an element in its keys.
@@ -62,42 +65,31 @@ impl<'a> BlockRequest<'a> {
     }
 }
 
-/// The outcome of a blocking command: one byte for its kind, then the data.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct BlockResult(WaitOutcome);
-
-impl BlockResult {
-    pub(crate) fn encode(waited: &WaitOutcome) -> Vec<u8> {
-        match waited {
-            WaitOutcome::Reply(reply) => [b"=", &reply[..]].concat(),
-            WaitOutcome::NotNow => b"-".to_vec(),
-            WaitOutcome::Again(args) => {
-                let mut request = BytesMut::from(&b"+"[..]);
-                annulet_resp::write_request(&mut request, args.as_args().iter());
-                request.to_vec()
-            }
+/// Encodes the outcome of a blocking command: one byte for its kind, then the data.
+pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> BytesMut {
+    let mut out = BytesMut::new();
+    match outcome {
+        WaitOutcome::Reply(done) => {
+            out.put_u8(b'=');
+            out.put_slice(&done.reply);
+            done.report.append_to(&mut out);
+        }
+        WaitOutcome::NotRun => out.put_u8(b'-'),
+        WaitOutcome::Again(args) => {
+            out.put_u8(b'+');
+            annulet_resp::write_request(&mut out, args.as_args().iter());
         }
     }
+    out
+}
 
-    pub(crate) fn decode(result: &[u8]) -> Option<Self> {
-        let (kind, rest) = result.split_first()?;
-        match kind {
-            b'=' => Some(Self(WaitOutcome::Reply(rest.to_vec()))),
-            b'-' => Some(Self(WaitOutcome::NotNow)),
-            b'+' => {
-                let mut parser = RequestParser::new(LIMITS);
-                match parser.parse(rest) {
-                    Ok(Progress::Request { .. }) => {
-                        Some(Self(WaitOutcome::Again(parser.args(rest).to_owned())))
-                    }
-                    _ => None,
-                }
-            }
-            _ => None,
-        }
-    }
-
-    pub(crate) fn into_waited(self) -> WaitOutcome {
-        self.0
+/// Decodes the result of [`encode_outcome`].
+pub(crate) fn decode_outcome(bytes: &[u8]) -> Option<WaitOutcome> {
+    match bytes.split_first()? {
+        (b'=', rest) => CallReport::split(rest)
+            .map(|(reply, report)| WaitOutcome::Reply(Completion::decode(reply, report))),
+        (b'-', _) => Some(WaitOutcome::NotRun),
+        (b'+', rest) => parse_request(rest).map(WaitOutcome::Again),
+        _ => None,
     }
 }

@@ -1,60 +1,71 @@
-//! Runs a command exclusively: beside the connection's loop, which starts no other request until it has finished.
+//! Runs a command as a barrier: in a task of its own, while no other request of the connection runs.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use annulet_commands::Run;
 use annulet_net::clock;
-use annulet_resp::{Error, OwnedArgs};
+use annulet_resp::{Error, OwnedArgs, Reply};
 use bytes::BytesMut;
 
-use super::frame::RequestHead;
 use super::replies::ReplyIndex;
-use super::shared::{ConnectionState, Request};
+use super::shared::{ConnectionState, Request, is_rejection};
+use crate::exec::accounting::RequestArgs;
+use crate::exec::call::RequestHead;
+use crate::state::stats::{CallReport, Timing};
 
-/// A command that runs exclusively on its connection.
+/// A command that runs as a barrier.
 pub(super) struct BarrierCommand {
     pub(super) head: RequestHead,
     pub(super) args: OwnedArgs,
-    /// The place of the command's reply, which is the next one to be sent.
+    /// The index of the command's reply, which is the next one to be sent.
     pub(super) place: ReplyIndex,
+    /// The reports of the command's parts. Without a time in it, that of the whole command counts.
+    pub(super) report: RefCell<CallReport>,
 }
 
-/// Runs a command while no other request of the connection is under way. `run` writes the reply, and may send parts of
-/// it with [`ConnectionState::send_part`].
+/// Runs a command as a barrier, and records it. `run` writes the reply, and may send parts of it with
+/// [`ConnectionState::send_part`].
 pub(super) fn spawn<F>(shared: &Rc<ConnectionState>, request: Request<'_>, run: F)
 where
     F: AsyncFnOnce(&Rc<ConnectionState>, &BarrierCommand, &mut BytesMut) -> Result<(), Error>
         + 'static,
 {
-    let head = RequestHead { spec: request.spec, db: request.db, version: request.version };
-    let place = shared.replies.borrow_mut().reserve();
-    let command = BarrierCommand { head, args: request.args.to_owned(), place };
+    let (head, place) = (request.head(), shared.replies.borrow_mut().reserve());
+    let command =
+        BarrierCommand { head, args: request.args.to_owned(), place, report: RefCell::default() };
     shared.everywhere.set(true);
     shared.set_aside(command.args.held_bytes());
     shared.count();
-    let (shared, began) = (Rc::clone(shared), clock::monotonic_nanos());
+    let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
-        let mut out = BytesMut::new();
+        let (mut out, began) = (BytesMut::new(), clock::monotonic_nanos());
         // A change that is made in several steps would stay half applied.
         let must_complete = match head.spec.run {
             Run::Split { .. } => head.spec.is_write(),
             run => matches!(run, Run::Transaction(_)),
         };
-        let ended = tokio::select! {
+        let outcome = tokio::select! {
             biased;
             // The connection has ended: the rest of the reply is not needed.
             () = shared.abandoned(), if !must_complete => return,
-            ended = run(&shared, &command, &mut out) => ended,
+            outcome = run(&shared, &command, &mut out) => outcome,
         };
-        // Other commands are counted where their parts run, or have been counted already.
-        if matches!(head.spec.run, Run::Slots { .. } | Run::Scan) {
-            let nanos = clock::monotonic_nanos().saturating_sub(began);
-            shared.node.stats.calls.ran(annulet_commands::number(head.spec), nanos, ended.is_err());
+        let mut report = command.report.take();
+        if let Err(error) = outcome {
+            out.clear();
+            Reply::new(&mut out, head.version).error(&error);
+            report.is_rejected |= is_rejection(&error);
         }
-        match ended {
-            Ok(()) => shared.replies.borrow_mut().fill(place, &out),
-            Err(error) => shared.fail(place, head.version, &error),
+        if report.timing.weight == 0 && !report.is_rejected {
+            // As in Redis, the time for which a client is blocked does not count.
+            let is_blocking = matches!(head.spec.run, Run::Blocking(_));
+            let nanos =
+                if is_blocking { 0 } else { clock::monotonic_nanos().saturating_sub(began) };
+            report.timing = Timing { nanos, weight: 1 };
         }
+        shared.record(head.spec, RequestArgs::Parsed(command.args.as_args()), &report, &out);
+        shared.replies.borrow_mut().fill(place, &out);
         shared.everywhere.set(false);
         shared.set_aside(0);
         shared.count();

@@ -8,23 +8,18 @@
 
 use std::sync::Arc;
 
-use annulet_commands::{
-    CrossDbTransfer, Flags, Group, Mode, PubSub, Run, ScanArgs, Spec, Transaction,
-};
+use annulet_commands::{PubSub, Run, Spec};
 use annulet_net::{LogRateLimiter, clock};
 use annulet_resp::{
-    Args, Batch, Error, ForeignProtocol, Limits, Progress, ProtocolError, Reply, RequestParser,
+    Args, Batch, Error, ForeignProtocol, Limits, Progress, ProtocolError, RequestParser,
 };
 use annulet_ring::Slot;
-use annulet_store::{KeyHash, UnixMillis};
+use annulet_store::KeyHash;
 use bytes::{Buf, BytesMut};
 
-use super::chunked::Size;
+use super::Connection;
 use super::shared::Request;
-use super::{Connection, chunked, info, scan, scatter_gather, scripts, transaction, transfer};
-use crate::exec::call::Slots;
 use crate::exec::run;
-use crate::exec::run::{KeysCommand, Ran};
 use crate::state::node::Node;
 use crate::util::socket::BufferPool;
 
@@ -48,8 +43,10 @@ pub(crate) struct WorkerBuffers {
 struct ParsedRequest {
     /// The command's row; `None` when its name or number of arguments is wrong.
     spec: Option<&'static Spec>,
-    /// The slot of the command's first key, and the key's hash.
-    place: Option<(Slot, KeyHash)>,
+    /// The slot of the command's first key.
+    slot: Option<Slot>,
+    /// The hash of that key, unless another node owns it.
+    hash: Option<KeyHash>,
     /// Length of the encoded request in bytes.
     length: usize,
 }
@@ -68,20 +65,6 @@ impl ParsedRequest {
         let command = self.spec.map(|spec| spec.run);
         matches!(command, Some(Run::PubSub(PubSub::Subscribe(_) | PubSub::Unsubscribe(_))))
     }
-
-    /// Whether only an authenticated client may send it. Others get no other error about a known command.
-    fn needs_password(&self) -> bool {
-        self.spec.is_some_and(|spec| !spec.flags.contains(Flags::NO_AUTH))
-    }
-}
-
-/// A request in the input.
-#[derive(Clone, Copy)]
-struct ReceivedRequest<'a> {
-    args: Args<'a>,
-    /// The request's encoding, if it can be forwarded unchanged.
-    encoded: Option<&'a [u8]>,
-    now_micros: u64,
 }
 
 /// Why no further request was parsed.
@@ -117,7 +100,7 @@ impl Connection {
         // Taken out, since requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.socket.input);
         let end = self.read_batch(&input, buffers);
-        prefetch(&node, buffers);
+        run::prefetch(&node, buffers.requests.iter().filter_map(|it| it.slot.zip(it.hash)));
         let (mut used_bytes, mut ran, mut is_over) = (0, 0, false);
         let unsent_bytes = self.socket.unsent_bytes();
         // The batch ends when a request changes it.
@@ -130,11 +113,7 @@ impl Connection {
             let args = buffers.batch.args(index, &input);
             let bytes = used_bytes..used_bytes + request.length;
             let encoded = buffers.batch.is_encoded(index).then(|| &input[bytes]);
-            let arrived = ReceivedRequest { args, encoded, now_micros };
-            if !authenticated && request.needs_password() {
-                self.tally.commands += 1;
-                self.reject(request.spec, &Error::NoAuth);
-            } else if !args.is_empty() && self.answer(&node, request, arrived) == BatchFlow::Hold {
+            if self.answer(&node, request, args, encoded, now_micros) == BatchFlow::Hold {
                 self.blocked = true;
                 break;
             }
@@ -159,6 +138,7 @@ impl Connection {
         buffers.requests.clear();
         input.advance(used_bytes);
         if ran > 0 {
+            self.tally.commands += ran as u64;
             self.session.active_at_micros = now_micros;
         }
         let more = if all_ran { self.after_batch(end, &mut input) } else { is_over };
@@ -171,6 +151,7 @@ impl Connection {
     }
 
     /// Whether the next request has to wait, or there is no room for its reply.
+    #[inline(always)]
     fn is_held(&mut self) -> bool {
         if self.shared.everywhere.get() {
             self.blocked = true;
@@ -197,12 +178,14 @@ impl Connection {
             let args = buffers.batch.args(buffers.requests.len(), input);
             let spec = annulet_commands::resolve(args).ok();
             let key = spec.and_then(|spec| spec.keys.first(args)).map(|at| args.at(at));
-            let place = key.map(|key| {
-                let slot = db.slot_of(key);
-                keyspace.prefetch_slot(slot);
-                (slot, keyspace.hash(slot, db, key))
-            });
-            buffers.requests.push(ParsedRequest { spec, place, length });
+            let slot = key.map(|key| db.slot_of(key));
+            let hash = key.zip(slot).filter(|(_, slot)| !self.shared.node.is_remote(*slot)).map(
+                |(key, slot)| {
+                    keyspace.prefetch_slot(slot);
+                    keyspace.hash(slot, db, key)
+                },
+            );
+            buffers.requests.push(ParsedRequest { spec, slot, hash, length });
             if buffers.batch.is_closed() || spec.is_some_and(Spec::ends_batch) {
                 return BatchEnd::Batch;
             }
@@ -219,13 +202,14 @@ impl Connection {
             BatchEnd::Error(ProtocolError::Foreign(foreign)) => self.turn_away(foreign),
             BatchEnd::Error(error) => {
                 let error = self.told(error, input);
-                self.reply(|reply| reply.error(&error));
+                self.reject(None, &error);
                 self.session.closing = true;
             }
         }
         // A large value is read into its final buffer, if the command may store it.
         if let Some((name, _)) = self.parser.large_argument(input)
-            && annulet_commands::find(name).and_then(KeysCommand::of).is_some()
+            && annulet_commands::find(name)
+                .is_some_and(|spec| spec.runs_on_locked_slots(self.session.db))
         {
             self.parser.set_apart(input);
         }
@@ -233,16 +217,33 @@ impl Connection {
     }
 
     /// Runs a request, and discards its reply if the client does not want it (CLIENT REPLY).
+    #[inline(always)]
     fn answer(
         &mut self,
-        node: &Arc<Node>,
+        node: &Node,
         parsed: &ParsedRequest,
-        arrived: ReceivedRequest<'_>,
+        args: Args<'_>,
+        encoded: Option<&[u8]>,
+        now_micros: u64,
     ) -> BatchFlow {
+        if args.is_empty() {
+            return BatchFlow::Continue;
+        }
         // Nothing to discard while every reply is wanted: CLIENT REPLY OFF and SKIP write no reply themselves.
         let before = (!self.session.wants_every_reply())
             .then(|| (self.socket.output.len(), self.shared.replies.borrow().mark()));
-        let next = self.request(node, parsed, arrived);
+        let next = match parsed.spec {
+            Some(spec) => {
+                let (db, version) = (self.session.db, self.session.version);
+                let is_remote = parsed.slot.is_some() && parsed.hash.is_none();
+                self.dispatch(
+                    node,
+                    &Request { spec, args, encoded, db, version, now_micros, is_remote },
+                    parsed.slot,
+                )
+            }
+            None => self.reject_invalid(args),
+        };
         if next == BatchFlow::Continue
             && !self.session.wants_reply()
             && !parsed.is_subscription()
@@ -267,181 +268,19 @@ impl Connection {
         Error::Other(format!("ERR Protocol error: unauthenticated {what} length"))
     }
 
-    fn request(
-        &mut self,
-        node: &Arc<Node>,
-        parsed: &ParsedRequest,
-        arrived: ReceivedRequest<'_>,
-    ) -> BatchFlow {
-        let ReceivedRequest { args, encoded, now_micros } = arrived;
-        let Some(spec) = parsed.spec else {
-            if annulet_resp::is_http(args.name()) {
-                self.turn_away(ForeignProtocol::Http);
-                return BatchFlow::Continue;
+    /// Answers a request whose name or number of arguments is wrong.
+    #[cold]
+    fn reject_invalid(&mut self, args: Args<'_>) -> BatchFlow {
+        // Resolved again to get the text of the error.
+        match annulet_commands::resolve(args) {
+            _ if annulet_resp::is_http(args.name()) => self.turn_away(ForeignProtocol::Http),
+            Err(error @ Error::WrongArity { command }) => {
+                self.reject(annulet_commands::find(command.as_bytes()), &error)
             }
-            // Resolved again to get the text of the error.
-            if let Err(error) = annulet_commands::resolve(args) {
-                self.refuse(&error);
-            }
-            return BatchFlow::Continue;
-        };
-        self.session.command = spec.name;
-        self.has_written |= spec.is_write();
-        let (db, version) = (self.session.db, self.session.version);
-        let request = Request { spec, args, encoded, db, version };
-        if self.subscriptions.is_some()
-            && let Err(error) = self.check_subscribed(spec)
-        {
-            self.reject(Some(spec), &error);
-            return BatchFlow::Continue;
-        }
-        if self.shared.published.get() > 0 && self.waits_for_messages(request) {
-            return BatchFlow::Hold;
-        }
-        if let Run::Transaction(step) = spec.run {
-            self.tally.commands += 1;
-            // EXEC and WATCH are counted where they run.
-            if !matches!(step, Transaction::Exec | Transaction::Watch) {
-                node.stats.calls.count(annulet_commands::number(spec), 1);
-            }
-            return self.transaction(node, step, request, now_micros);
-        }
-        if self.queue.is_some() && !transaction::runs_at_once(spec) {
-            self.tally.commands += 1;
-            self.enqueue(request);
-            return BatchFlow::Continue;
-        }
-        if spec.group == Group::Scripting {
-            match spec.run {
-                // SCRIPT FLUSH must not overtake the requests before it, which may need the scripts.
-                Run::Session(_) if !self.shared.is_idle() => return BatchFlow::Hold,
-                _ => scripts::cache(node, request),
-            }
-        }
-        let transfers = db.is_unsharded() && CrossDbTransfer::parse(spec, args, db).is_some();
-        if let Some(command) = KeysCommand::of(spec).filter(|_| !transfers) {
-            let command = command.sent_by(self.session.id);
-            let now = UnixMillis(now_micros / 1000);
-            match parsed.place {
-                Some((slot, _)) if spec.keys.is_single() => {
-                    self.keys_command(node, command, request, &[slot], now);
-                }
-                _ => return self.multi_key_command(node, command, request, parsed.length, now),
-            }
-        } else if matches!(spec.run, Run::Session(_)) && !info::needs_other_nodes(&request) {
-            self.session_command(node, request, now_micros);
-        } else if self.spread(node, request) == BatchFlow::Hold {
-            return BatchFlow::Hold;
-        }
-        self.tally.commands += 1;
-        BatchFlow::Continue
-    }
-
-    /// Runs a command that takes any number of keys. `length` is that of the encoded request in bytes.
-    fn multi_key_command(
-        &mut self,
-        node: &Node,
-        command: KeysCommand,
-        request: Request<'_>,
-        length: usize,
-        now: UnixMillis,
-    ) -> BatchFlow {
-        let Request { spec, args, db, .. } = request;
-        match Size::of(spec, args, length) {
-            Size::TooLarge => self.fail(&chunked::too_large(spec)),
-            _ if matches!(spec.run, Run::Blocking(_)) => {
-                return self.blocking_command(node, command, request, now);
-            }
-            Size::Small => {
-                let slots = run::slots_of(spec, db, args);
-                // No slot keeps a script without keys, and so its messages, behind earlier commands.
-                if slots.is_empty() && !self.shared.is_idle() {
-                    return BatchFlow::Hold;
-                }
-                self.keys_command(node, command, request, &slots, now);
-            }
-            Size::Large if !self.shared.is_idle() => return BatchFlow::Hold,
-            Size::Large => chunked::spawn(&self.shared, request),
-        }
-        self.tally.commands += 1;
-        BatchFlow::Continue
-    }
-
-    /// Runs a command that involves other nodes or takes long, exclusively.
-    fn spread(&mut self, node: &Arc<Node>, request: Request<'_>) -> BatchFlow {
-        let Request { spec, args, .. } = request;
-        if let Run::Slots { check, .. } = spec.run {
-            if let Err(error) = check(args) {
-                self.fail(&error);
-            } else if !self.shared.is_idle() {
-                return BatchFlow::Hold;
-            } else {
-                scatter_gather::spawn(&self.shared, request);
-            }
-        } else if let Run::Keys(_) = spec.run {
-            if !self.shared.is_idle() {
-                return BatchFlow::Hold;
-            }
-            transfer::spawn(&self.shared, request);
-        } else if let Run::Session(_) = spec.run {
-            if !self.shared.is_idle() {
-                return BatchFlow::Hold;
-            }
-            info::spawn(&self.shared, request, &self.local);
-        } else if let Run::PubSub(command) = spec.run {
-            if !self.shared.is_idle() {
-                return BatchFlow::Hold;
-            }
-            return self.pub_sub(node, command, request);
-        } else if let Run::Scan = spec.run {
-            if let Err(error) = ScanArgs::parse(args) {
-                self.fail(&error);
-            } else if !self.shared.is_idle() {
-                return BatchFlow::Hold;
-            } else {
-                scan::spawn(&self.shared, request);
-            }
+            Err(error) => self.reject(None, &error),
+            Ok(_) => {}
         }
         BatchFlow::Continue
-    }
-
-    /// Runs a command on keys at once if possible, else queues it for its slots.
-    pub(super) fn keys_command(
-        &mut self,
-        node: &Node,
-        command: KeysCommand,
-        request: Request<'_>,
-        slots: &[Slot],
-        now: UnixMillis,
-    ) {
-        let Request { spec, args, db, version, .. } = request;
-        let splits = matches!(spec.run, Run::Split { .. }) && self.shared.mode != Mode::Cluster;
-        if slots.len() > 1 && !splits {
-            return self.reject(Some(spec), &Error::CrossSlot);
-        }
-        if !self.shared.is_busy(slots) {
-            let mut replies = self.shared.replies.borrow_mut();
-            let at = (db, now);
-            let ran = match replies.is_empty() {
-                true => {
-                    let mut reply = self.socket.reply(version);
-                    run::run_keys(node, command, at, args, slots, &mut reply)
-                }
-                false => replies.push_with(|out| {
-                    run::run_keys_apart(node, command, at, args, slots, (out, version))
-                }),
-            };
-            if let Ran::Done(lookups) = ran {
-                self.tally.hits += u64::from(lookups.hits);
-                self.tally.misses += u64::from(lookups.misses);
-                drop(replies);
-                if lookups.published > 0 {
-                    self.shared.note_published(lookups.published);
-                }
-                return;
-            }
-        }
-        self.shared.queue(Slots::from_slice(slots), request);
     }
 
     /// Closes the connection of a client that speaks another protocol. It gets no reply.
@@ -451,35 +290,5 @@ impl Connection {
             tracing::warn!(client = %self.session.remote, suppressed, "closed a connection to a client port: {protocol}");
         }
         self.session.closing = true;
-    }
-
-    pub(super) fn fail(&mut self, error: &Error) {
-        self.shared.node.stats.errors.add(error);
-        self.reply(|reply| reply.error(error));
-    }
-
-    pub(super) fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
-        let mut replies = self.shared.replies.borrow_mut();
-        if replies.is_empty() {
-            return write(&mut Reply::new(&mut self.socket.output, self.session.version));
-        }
-        let mut aside = BytesMut::new();
-        write(&mut Reply::new(&mut aside, self.session.version));
-        replies.push(&aside);
-    }
-}
-
-/// Second and third stage: prefetches the buckets, then the entries.
-fn prefetch(node: &Node, buffers: &WorkerBuffers) {
-    let keyspace = node.keyspace();
-    for (slot, hash) in buffers.requests.iter().filter_map(|request| request.place) {
-        keyspace.prefetch_bucket(slot, hash);
-    }
-    // A single request would only wait for its bucket here instead of later.
-    if buffers.requests.len() == 1 {
-        return;
-    }
-    for (slot, hash) in buffers.requests.iter().filter_map(|request| request.place) {
-        keyspace.prefetch_entry(slot, hash);
     }
 }

@@ -7,25 +7,22 @@ use annulet_commands::{BlockingSpec, Run, Spec, UnblockMode};
 use annulet_net::{clock, random};
 use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
 use annulet_ring::Slot;
-use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
-use super::batch::BatchFlow;
-use super::frame::RequestHead;
 use super::shared::{ConnectionState, Request};
-use super::{Connection, barrier, forward};
-use crate::exec::blocking::{ArrivalOrder, BlockedRequest, CHECK_INTERVAL, TURN_MS, WaitOutcome};
-use crate::exec::run::KeysCommand;
-use crate::exec::{blocking, run};
-use crate::peer::wire_blocking::{BlockRequest, BlockResult};
+use super::{barrier, forward};
+use crate::exec::blocking;
+use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
+use crate::exec::call::{RequestHead, slots_of};
+use crate::peer::wire_blocking::{BlockRequest, decode_outcome};
 use crate::peer::{Link, PeerResponse, exchange};
-use crate::state::node::Node;
-use crate::util::notify;
+use crate::session::retry::{Retry, WaitReason};
+use crate::state::blocked_clients::{ArrivalOrder, BlockedRequest};
 use crate::util::notify::Cancellation;
 
-/// Pause before a request is repeated that could not run, in milliseconds.
-const RETRY_PAUSE_MS: u64 = 5;
+/// Most keys on which a command blocks: each takes memory at the owner of the slot, which cannot close the client.
+const KEYS_MAX: usize = 4096;
 /// Memory of a waiting request for each of its keys, here or at the owner of the slot, in bytes.
 const WAITING_KEY_BYTES: usize = 512;
 
@@ -36,62 +33,44 @@ pub(super) struct RemoteWait {
     pub(super) id: u64,
 }
 
-impl Connection {
-    /// Runs a command that may wait for an element in its keys.
-    pub(super) fn blocking_command(
-        &mut self,
-        node: &Node,
-        command: KeysCommand,
-        request: Request<'_>,
-        now: UnixMillis,
-    ) -> BatchFlow {
-        let slots = run::slots_of(request.spec, request.db, request.args);
-        match (timeout(request.spec, request.args), &slots[..]) {
-            (Err(error), _) => self.fail(&error),
-            (Ok(Some(timeout_ms)), &[slot]) => {
-                if !self.shared.is_idle() {
-                    return BatchFlow::Hold;
-                }
-                spawn(&self.shared, slot, timeout_ms, request);
-            }
-            (Ok(_), _) => self.keys_command(node, command, request, &slots, now),
-        }
-        self.tally.commands += 1;
-        BatchFlow::Continue
-    }
-}
-
 /// Returns the client's timeout in milliseconds: 0 for no limit, `None` if the command does not block.
-fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
+pub(super) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
     match spec.run {
         Run::Blocking(BlockingSpec { timeout, .. }) => timeout(args),
         _ => Ok(None),
     }
 }
 
-/// Runs a blocking command whose keys are all in `slot`, with a timeout in milliseconds.
-fn spawn(shared: &Rc<ConnectionState>, slot: Slot, timeout_ms: u64, request: Request<'_>) {
+/// Runs a command that has a [`timeout`].
+pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
     shared.is_blocked.set(true);
     barrier::spawn(shared, request, async move |shared, command, out| {
-        let ended = run(shared, command, (slot, timeout_ms), out).await;
+        let ended = run(shared, command, out).await;
         shared.is_blocked.set(false);
         ended
     });
-    shared.set_more_aside(keys * WAITING_KEY_BYTES);
+    shared.set_more_aside(keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
 }
 
 /// Runs the command until it has a reply or is cancelled: at least once, however short its timeout is.
 async fn run(
     shared: &ConnectionState,
     command: &BarrierCommand,
-    (slot, timeout_ms): (Slot, u64),
     out: &mut BytesMut,
 ) -> Result<(), Error> {
+    let (RequestHead { spec, db, .. }, args) = (command.head, command.args.as_args());
+    if spec.keys.positions(args).len() > KEYS_MAX {
+        return Err(Error::Other(format!(
+            "ERR {} takes at most {KEYS_MAX} keys",
+            spec.name.to_ascii_uppercase()
+        )));
+    }
+    let [slot] = slots_of(spec, db, args)[..] else { return Err(Error::CrossSlot) };
     let since = (clock::unix_micros(), random::u64());
-    let deadline = match timeout_ms {
-        0 => u64::MAX,
-        _ => clock::boot_millis().saturating_add(timeout_ms),
+    let deadline = match timeout(spec, args)? {
+        None | Some(0) => u64::MAX,
+        Some(timeout_ms) => clock::boot_millis().saturating_add(timeout_ms),
     };
     let blocking = shared.node.clients.begin_blocking(&shared.client);
     if shared.has_hung_up() {
@@ -99,12 +78,9 @@ async fn run(
         shared.cancel_wait();
     }
     let mut args = command.args.clone();
-    let mut changes = shared.node.changes();
-    // Counted from the first failure: the owner may have kept the request for long before its slot moved.
-    let mut failing_since_ms = None;
+    let (mut retry, mut is_failing) = (Retry::new(&shared.node), false);
     let mut has_run = false;
     loop {
-        changes.mark_unchanged();
         let now = clock::boot_millis();
         // Checked after `begin_blocking`, so that a later close cancels the wait.
         if shared.client.is_closing() {
@@ -122,34 +98,30 @@ async fn run(
         let budget_ms = deadline.saturating_sub(now).min(TURN_MS);
         let turn = WaitRound { slot, since, has_waited: has_run, budget_ms };
         match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
-            WaitOutcome::Reply(reply) => {
-                out.extend_from_slice(&reply);
+            WaitOutcome::Reply(done) => {
+                command.report.replace(done.report);
+                *out = done.reply;
                 return Ok(());
             }
-            WaitOutcome::Again(_) | WaitOutcome::NotNow if shared.has_hung_up() => {
+            WaitOutcome::Again(_) | WaitOutcome::NotRun if shared.has_hung_up() => {
                 shared.client.close()
             }
-            WaitOutcome::NotNow if blocking.cancellation.is_cancelled() => {}
+            WaitOutcome::NotRun if blocking.cancellation.is_cancelled() => {}
             WaitOutcome::Again(pinned) => {
-                has_run = true;
-                args = pinned;
-                failing_since_ms = None;
-                let reached_ms = clock::boot_millis();
-                if reached_ms < now + budget_ms {
-                    // The slot has moved; this node may learn the new owner later than the old one did.
-                    notify::for_change(&mut changes, reached_ms + RETRY_PAUSE_MS).await;
+                (has_run, is_failing, args) = (true, false, pinned);
+                if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
+                    // The slot has migrated; this node may learn the new owner later than the old one did.
+                    Retry::new(&shared.node).wait(slot, &WaitReason::Closed).await?;
                 }
             }
-            WaitOutcome::NotNow => {
-                let now = clock::boot_millis();
-                if now
-                    >= *failing_since_ms.get_or_insert(now) + shared.node.config.forward_timeout_ms
-                {
-                    return Err(Error::TryAgain {
-                        reason: format!("The owner of slot {slot} cannot be reached"),
-                    });
+            WaitOutcome::NotRun => {
+                if !std::mem::replace(&mut is_failing, true) {
+                    // The owner may have kept the request for long before its first failure.
+                    retry.renew();
                 }
-                notify::for_change(&mut changes, now + RETRY_PAUSE_MS).await;
+                retry
+                    .wait(slot, &WaitReason::Unreachable("it does not serve the slot".to_owned()))
+                    .await?;
             }
         }
     }
@@ -188,7 +160,7 @@ async fn ask(
         };
         return Ok(blocking::wait(&shared.node, slot, blocked, budget_ms).await);
     }
-    let Some(route) = forward::route(shared, &view, slot) else { return Ok(WaitOutcome::NotNow) };
+    let Some(route) = forward::route(shared, &view, slot) else { return Ok(WaitOutcome::NotRun) };
     let mut request = BytesMut::new();
     write_request(&mut request, args.as_args().iter());
     // Each sign of life of the owner extends this deadline.
@@ -218,8 +190,8 @@ async fn ask(
     }
     match word {
         PeerResponse::Gathered(parts) => {
-            let result = parts.first().and_then(|(_, result)| BlockResult::decode(result));
-            Ok(result.map_or(WaitOutcome::NotNow, BlockResult::into_waited))
+            let result = parts.first().and_then(|(_, result)| decode_outcome(result));
+            Ok(result.unwrap_or(WaitOutcome::NotRun))
         }
         PeerResponse::Unknown(reason, _) if head.spec.is_write() => {
             Err(forward::unknown(head.spec, &reason))
@@ -227,6 +199,6 @@ async fn ask(
         PeerResponse::Unsent(_)
         | PeerResponse::Unknown(..)
         | PeerResponse::NotHere
-        | PeerResponse::Reply(_) => Ok(WaitOutcome::NotNow),
+        | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
     }
 }

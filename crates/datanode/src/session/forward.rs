@@ -2,6 +2,7 @@
 //! over.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use annulet_cluster::slot::SlotState;
 use annulet_cluster::view::View;
@@ -9,24 +10,26 @@ use annulet_commands::{Mode, Spec};
 use annulet_net::clock;
 use annulet_resp::{Error, Progress, RequestParser};
 use annulet_ring::Slot;
-use annulet_store::UnixMillis;
+use bytes::BytesMut;
 
 use super::frame::Route;
 use super::order::{Attempt, Command, Executor, FrameId, Settled};
 use super::retry::WaitReason;
 use super::shared::ConnectionState;
 use super::{offload, split};
+use crate::exec::accounting::RequestArgs;
+use crate::exec::call::NotRun;
 use crate::exec::run;
-use crate::exec::run::{KeysCommand, Ran};
 use crate::info::server_view::cluster_host_and_port;
 use crate::peer::wire::{Forward, ForwardResult, LIMITS, NO_ROOM};
 use crate::peer::{Answer, Link, Links, ResponseHandler};
 use crate::state::node::Node;
 use crate::state::stats;
+use crate::state::stats::CallReport;
 use crate::util::notify;
 
 /// Pause before an owner that could not be reached is tried again, unless the topology changes first, in milliseconds.
-pub(super) const RETRY_PAUSE_MS: u64 = 20;
+const RETRY_PAUSE_MS: u64 = 20;
 /// How long a cluster client waits for a slot before it is redirected to the node that it may have come from (R11).
 const REDIRECT_PATIENCE_MS: u64 = 100;
 
@@ -38,20 +41,46 @@ pub(super) fn route(shared: &ConnectionState, view: &View, slot: Slot) -> Option
     Some(Route { owner, topology: view.version() })
 }
 
+/// The routes that one batch has used: to find a route takes longer than to forward a request.
+#[derive(Default)]
+pub(super) struct RouteCache {
+    view: Option<Arc<View>>,
+    /// A slot of each owner, and the link to that owner.
+    links: Vec<(Slot, Rc<Link>)>,
+}
+
+impl RouteCache {
+    /// Returns what [`route`] returned at the first call for the slot's owner.
+    pub(super) fn route(
+        &mut self,
+        shared: &ConnectionState,
+        slot: Slot,
+    ) -> Option<Route<Rc<Link>>> {
+        let view = self.view.get_or_insert_with(|| shared.node.view());
+        let owner = |slot| view.owner(slot).map(std::ptr::from_ref);
+        if let Some((_, link)) = self.links.iter().find(|(known, _)| owner(*known) == owner(slot)) {
+            return Some(Route { owner: Rc::clone(link), topology: view.version() });
+        }
+        route(shared, view, slot).inspect(|route| self.links.push((slot, Rc::clone(&route.owner))))
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.view = None;
+        self.links.clear();
+    }
+}
+
 /// Runs or sends commands that are ready, and starts the task that retries blocked ones.
 pub(super) fn advance(shared: &Rc<ConnectionState>) {
     let mut order = shared.order.borrow_mut();
-    let (mut started, mut published) = (Vec::new(), 0);
+    let mut executor = LocalExecutor { shared, started: Vec::new() };
     if order.is_ready() {
         shared.tried_at(change(&shared.node));
-        let mut here = LocalExecutor { shared, started, published };
-        order.advance(&mut here);
-        (started, published) = (here.started, here.published);
+        order.advance(&mut executor);
     }
     let newly_blocked = order.take_newly_blocked();
     drop(order);
-    shared.note_published(published);
-    for command in started {
+    for command in executor.started {
         match command.slots.len() {
             0 | 1 => offload::spawn(shared, command),
             _ => split::spawn(shared, command),
@@ -116,8 +145,6 @@ fn patience(shared: &ConnectionState, deadline: u64) -> u64 {
 struct LocalExecutor<'a> {
     shared: &'a Rc<ConnectionState>,
     started: Vec<Rc<Command>>,
-    /// Number of the last message that the commands have published; 0 if none.
-    published: u64,
 }
 
 impl Executor<Rc<Link>> for LocalExecutor<'_> {
@@ -132,7 +159,7 @@ impl Executor<Rc<Link>> for LocalExecutor<'_> {
         if shared.is_abandoned() {
             // Dropped like the unread input of the connection: what it popped would be lost, and what it wrote might overwrite a
             // later write of the same client on a new connection.
-            shared.answer(command.place, &[]);
+            shared.replies.borrow_mut().fill(command.place, &[]);
             return Attempt::Settled;
         }
         if !shared.has_room_at(command.place) && node.view().owner(slot) == Some(&node.me()) {
@@ -145,30 +172,26 @@ impl Executor<Rc<Link>> for LocalExecutor<'_> {
         let deadline = command.deadline.get();
         let is_late = now >= deadline;
         let obstacle = match (run_here(shared, slot, command), shared.mode) {
-            (Ran::Done(lookups), _) => {
-                self.published = self.published.max(lookups.published);
-                return Attempt::Settled;
-            }
-            (Ran::Long, _) => return Attempt::Long,
-            (Ran::Wait, _) => WaitReason::Closed,
+            (Ok(()), _) => return Attempt::Settled,
+            (Err(NotRun::NeedsOffload), _) => return Attempt::NeedsOffload,
+            (Err(NotRun::Unavailable), _) => WaitReason::Closed,
             // The owner has redirected the client here, and this node has not received that configuration yet.
-            (Ran::Elsewhere, Mode::Cluster)
+            (Err(NotRun::NotOwner), Mode::Cluster)
                 if is_about_to_be_ours(shared, slot) && now < patience(shared, deadline) =>
             {
                 WaitReason::Promised
             }
-            (Ran::Elsewhere, Mode::Cluster) => match address(shared, slot) {
+            (Err(NotRun::NotOwner), Mode::Cluster) => match address(shared, slot) {
                 Some(address) => {
                     let error = Error::Moved { slot: slot.get(), address };
-                    shared.node.stats.calls.reject(annulet_commands::number(command.head.spec));
-                    shared.fail(command.place, command.head.version, &error);
+                    shared.fail(command.place, command.head.spec, &error);
                     return Attempt::Settled;
                 }
                 None => WaitReason::NoOwner,
             },
-            (Ran::Elsewhere, Mode::Standalone | Mode::Unsharded) => {
+            (Err(NotRun::NotOwner), Mode::Standalone | Mode::Unsharded) => {
                 match route(shared, &shared.node.view(), slot) {
-                    Some(route) if !is_late => return Attempt::Elsewhere(route),
+                    Some(route) if !is_late => return Attempt::NotOwner(route),
                     Some(_) => last.cloned().unwrap_or_else(|| overdue(shared, slot)),
                     None => WaitReason::NoOwner,
                 }
@@ -185,7 +208,7 @@ impl Executor<Rc<Link>> for LocalExecutor<'_> {
         if now < command.deadline.get() {
             return Attempt::Blocked(obstacle);
         }
-        shared.fail(command.place, command.head.version, &obstacle.error(slot));
+        shared.fail(command.place, command.head.spec, &obstacle.error(slot));
         Attempt::Settled
     }
 
@@ -217,24 +240,18 @@ fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
 }
 
 /// Runs a waiting command on this node if possible, and stores its reply.
-fn run_here(shared: &ConnectionState, slot: Slot, command: &Command) -> Ran {
-    let (head, now) = (command.head, UnixMillis(clock::unix_millis()));
-    let mut parser = RequestParser::new(LIMITS);
-    let parsed = parser.parse(&command.request);
-    let (Ok(Progress::Request { .. }), Some(keys)) = (parsed, KeysCommand::of(head.spec)) else {
+fn run_here(shared: &ConnectionState, slot: Slot, command: &Command) -> Result<(), NotRun> {
+    let (mut parser, mut out) = (RequestParser::new(LIMITS), BytesMut::new());
+    let Ok(Progress::Request { .. }) = parser.parse(&command.request) else {
         debug_assert!(false, "only requests that were understood wait");
-        return Ran::Wait;
+        return Err(NotRun::Unavailable);
     };
-    let mut out = bytes::BytesMut::new();
-    let args = parser.args(&command.request);
-    let slots = [slot];
-    let out_of = (&mut out, head.version);
-    let ran = run::run_keys_apart(&shared.node, keys, (head.db, now), args, &slots, out_of);
-    if let Ran::Done(lookups) = ran {
-        shared.node.stats.look(lookups);
-        shared.answer(command.place, &out);
-    }
-    ran
+    let call = command.head.call(parser.args(&command.request));
+    let report =
+        run::execute_buffered(&shared.node, &call, &[slot], &mut out, command.head.version)?;
+    shared.note_published(report.published);
+    shared.answer(command, &report, &out);
+    Ok(())
 }
 
 /// Sends a frame to its owner.
@@ -298,12 +315,22 @@ impl ConnectionState {
     fn settle<'a>(&self, id: FrameId, verdicts: impl Iterator<Item = ForwardResult<'a>>) {
         let (mut order, mut replies) = (self.order.borrow_mut(), self.replies.borrow_mut());
         for (index, verdict) in verdicts.enumerate() {
-            if verdict == ForwardResult::Later {
+            if let ForwardResult::Later = verdict {
                 continue;
             }
             let Some(sent) = order.unsettled(id, index) else { continue };
             let settled = match verdict {
-                ForwardResult::Reply(reply) => {
+                ForwardResult::Reply { reply, report } => {
+                    let request = order
+                        .frame(id)
+                        .filter(|_| !report.is_empty())
+                        .map_or(&[][..], |frame| frame.request(index));
+                    self.record(
+                        sent.spec,
+                        RequestArgs::Encoded(request),
+                        &CallReport::decode(report).unwrap_or_default(),
+                        reply,
+                    );
                     replies.fill(sent.place, reply);
                     Settled::Answered
                 }
@@ -349,12 +376,11 @@ impl ConnectionState {
     fn give_up(&self, id: FrameId, reason: &str) {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();
-        let version = order.frame(id).map(|frame| frame.version).unwrap_or_default();
         for (index, sent, again) in order.all_unknown(id) {
             let settled = match again {
                 true => Settled::Blocked(WaitReason::Unreachable(reason.to_owned())),
                 false => {
-                    self.fail(sent.place, version, &unknown(sent.spec, reason));
+                    self.fail(sent.place, sent.spec, &unknown(sent.spec, reason));
                     Settled::Answered
                 }
             };

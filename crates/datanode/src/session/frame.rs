@@ -7,23 +7,15 @@ use annulet_store::Db;
 use bytes::BytesMut;
 
 use super::replies::ReplyIndex;
+use crate::exec::call::RequestHead;
+use crate::peer::wire::FRAME_COMMANDS_MAX;
 
-/// Commands in one frame.
-const FRAME_COMMANDS_MAX: usize = 256;
 /// Bytes after which a frame takes no more commands.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Initial capacity of a frame, which is enough for a short pipeline.
-const FIRST_BYTES: usize = 512;
-const FIRST_COMMANDS: usize = 8;
-
-/// Properties of a command that are needed besides its arguments.
-#[derive(Clone, Copy)]
-pub(crate) struct RequestHead {
-    pub(crate) spec: &'static Spec,
-    pub(crate) db: Db,
-    pub(crate) version: Version,
-}
+const FIRST_BYTES: usize = 2048;
+const FIRST_COMMANDS: usize = 16;
 
 /// The owner of a slot, as far as this node knows.
 pub(crate) struct Route<O> {

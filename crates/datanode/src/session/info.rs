@@ -36,7 +36,6 @@ pub(super) fn needs_other_nodes(request: &Request<'_>) -> bool {
 /// Runs INFO on an idle connection. `local` is the address that the client connected to.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>, local: &str) {
     let (_, port) = host_and_port(local);
-    shared.node.stats.calls.count(annulet_commands::number(request.spec), 1);
     barrier::spawn(shared, request, async move |shared, command, out| {
         let counts = count(shared).await;
         let mut figures = MetricsSnapshot::new(&shared.node, Mode::Unsharded, port);

@@ -1,141 +1,96 @@
-//! Commands without keys, which run at once where the client is connected, and error replies to requests that do not
-//! run.
+//! Commands without keys, which run where the client is connected.
 
-use std::sync::Arc;
-
-use annulet_commands::{
-    CommandTable, Flags, Group, Run, SessionContext, Spec, Transaction, exec_abort,
-};
+use annulet_commands::{CommandTable, Group, Run, SessionContext, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
 use super::shared::{ConnectionState, Request};
-use super::{Connection, barrier, scatter_gather, scripts, transaction};
-use crate::info::server_view::ServerView;
-use crate::state::node::Node;
+use super::{Connection, barrier, scripts, transaction};
+use crate::info::server_view::{FollowUp, ServerView};
 use crate::state::settings::change_cluster;
 
 impl Connection {
-    /// Runs a command without keys.
-    pub(super) fn session_command(
-        &mut self,
-        node: &Arc<Node>,
-        request: Request<'_>,
-        now_micros: u64,
-    ) {
-        let spec = request.spec;
-        let Run::Session(run) = spec.run else { return };
+    /// Runs a command without keys: at once, or as a barrier if it may have to wait.
+    pub(super) fn session_command(&mut self, request: Request<'_>) {
+        let Request { spec, args, now_micros, .. } = request;
         if transaction::runs_at_once(spec) {
             self.forget_transaction();
             self.end_subscriptions();
         }
-        if spec.group == Group::Scripting {
-            node.stats.calls.count(annulet_commands::number(spec), 1);
-            return barrier::spawn(&self.shared, request, async move |shared, command, out| {
-                *out = scripts::run(shared, spec, command.args.as_args()).await?;
-                Ok(())
-            });
-        }
-        if matches!(spec.name, "client|kill" | "client|unblock") && node.clients.count_blocked() > 0
+        let unblocks = matches!(spec.name, "client|kill" | "client|unblock")
+            && self.shared.node.clients.count_blocked() > 0;
+        if !unblocks
+            && spec.group != Group::Scripting
+            && !matches!(spec.name, "config|set" | "cluster|getkeysinslot")
         {
-            node.stats.calls.count(annulet_commands::number(spec), 1);
-            return barrier::spawn(&self.shared, request, async move |shared, command, out| {
-                *out = run_deferred(shared, spec, command.args.as_args()).await?;
-                shared.node.clients.cancellations_confirmed().await;
-                Ok(())
+            return self.respond(request, |it, reply| {
+                it.run_keyless(spec, args, now_micros, reply).map(drop)
             });
         }
-        let (number, may_be_long) = (annulet_commands::number(spec), !spec.is_short());
-        let began = node.stats.calls.begin(number, may_be_long);
-        let server = ServerView::new(node, self.shared.mode, &self.local);
-        let mut context = SessionContext {
-            now_micros,
-            session: &mut self.session,
-            server: &server,
-            dispatcher: &CommandTable,
-        };
-        let mut replies = self.shared.replies.borrow_mut();
-        let mut aside = BytesMut::new();
-        let out = if replies.is_empty() { &mut self.socket.output } else { &mut aside };
-        let mut reply = Reply::new(out, context.session.version);
-        let start = reply.position();
-        if let Err(error) = run(&mut context, request.args, &mut reply) {
-            reply.truncate(start);
-            reply.error(&error);
-            node.stats.errors.add(&error);
-            node.stats.calls.fail(number, 1);
-        }
-        let change = server.change.take();
-        if change.is_some() {
-            reply.truncate(start);
-        }
-        if !aside.is_empty() {
-            replies.push(&aside);
-        }
-        drop(replies);
-        if began > 0 {
-            let slow_micros = node.stats.took(number, may_be_long, began);
-            if slow_micros > 0 && !spec.flags.contains(Flags::SKIP_SLOW_LOG) {
-                node.log_slow(request.args, slow_micros, self.session.id);
+        barrier::spawn(&self.shared, request, async move |shared, command, out| {
+            *out = run(shared, spec, command.args.as_args()).await?;
+            if unblocks {
+                shared.node.clients.cancellations_confirmed().await;
             }
-        }
-        if let Some(change) = change {
-            scatter_gather::change_settings(&self.shared, request, change);
-        }
+            Ok(())
+        });
     }
 
-    /// Replies with an error to a request that is no valid command.
-    pub(super) fn refuse(&mut self, error: &Error) {
-        let known = match error {
-            Error::WrongArity { command } => annulet_commands::find(command.as_bytes()),
-            _ => None,
-        };
-        self.reject(known, error);
-    }
-
-    /// Replies to a command with an error instead of running it. A transaction that the command would join or run is
-    /// discarded.
-    pub(super) fn reject(&mut self, spec: Option<&Spec>, error: &Error) {
-        self.spoil_queue();
-        let Some(spec) = spec else { return self.fail(error) };
-        self.shared.node.stats.calls.reject(annulet_commands::number(spec));
-        if !matches!(spec.run, Run::Transaction(Transaction::Exec)) {
-            return self.fail(error);
-        }
-        self.forget_transaction();
-        self.fail(&exec_abort(error));
+    fn run_keyless(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        now_micros: u64,
+        reply: &mut Reply<'_>,
+    ) -> Result<Option<FollowUp>, Error> {
+        let Run::Session(run) = spec.run else { return Err(Error::Syntax) };
+        let server = ServerView::new(&self.shared.node, self.shared.mode, &self.local);
+        let session = &mut self.session;
+        run(
+            &mut SessionContext { now_micros, session, server: &server, dispatcher: &CommandTable },
+            args,
+            reply,
+        )?;
+        Ok(server.follow_up.take())
     }
 }
 
-/// Runs a command without keys as part of the command that runs exclusively. Returns its reply.
-pub(super) async fn run_deferred(
+/// Runs a command without keys within a barrier. Returns its reply.
+pub(super) async fn run(
     shared: &ConnectionState,
-    spec: &Spec,
+    spec: &'static Spec,
     args: Args<'_>,
 ) -> Result<BytesMut, Error> {
-    let Run::Session(run) = spec.run else { return Err(Error::Syntax) };
-    let args = args.to_owned();
-    let ran = shared.on_connection(move |connection| {
-        let Connection { shared, session, local, .. } = connection;
-        let server = ServerView::new(&shared.node, shared.mode, local);
-        let mut out = BytesMut::new();
-        let mut reply = Reply::new(&mut out, session.version);
-        let mut context = SessionContext {
-            now_micros: clock::unix_micros(),
-            session,
-            server: &server,
-            dispatcher: &CommandTable,
-        };
-        run(&mut context, args.as_args(), &mut reply)?;
-        let change = server.change.take();
-        connection.update_record();
-        Ok((out, change))
-    });
-    let closed = || Err(Error::Other("ERR the connection was closed".to_owned()));
-    let (out, change) = ran.await.unwrap_or_else(closed)?;
-    if let Some(change) = change {
-        change_cluster(&shared.node, change).await?;
+    match spec.group {
+        Group::Scripting => scripts::run(shared, spec, args).await,
+        _ => run_on_connection(shared, spec, args).await,
     }
-    Ok(out)
+}
+
+/// Lets the connection's loop run a command without keys, from within a barrier. Returns its reply.
+pub(super) async fn run_on_connection(
+    shared: &ConnectionState,
+    spec: &'static Spec,
+    args: Args<'_>,
+) -> Result<BytesMut, Error> {
+    loop {
+        let args = args.to_owned();
+        let ran = shared.on_connection(move |connection| {
+            let mut out = BytesMut::new();
+            let reply = &mut Reply::new(&mut out, connection.session.version);
+            let follow_up =
+                connection.run_keyless(spec, args.as_args(), clock::unix_micros(), reply)?;
+            connection.update_record();
+            Ok((out, follow_up))
+        });
+        let closed = || Err(Error::Other("ERR the connection was closed".to_owned()));
+        match ran.await.unwrap_or_else(closed)? {
+            (out, None) => return Ok(out),
+            (out, Some(FollowUp::ChangeSettings(change))) => {
+                return change_cluster(&shared.node, change).await.map(|()| out);
+            }
+            (_, Some(FollowUp::AwaitSlot(slot))) => shared.node.until_not_busy(slot).await?,
+        }
+    }
 }

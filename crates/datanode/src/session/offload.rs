@@ -1,64 +1,51 @@
-//! Runs a command that takes long. Later commands of the connection on the same slot wait for it.
+//! Offloads a slow command of a client. Later commands of the connection on the same slot wait for it.
 
 use std::rc::Rc;
 
 use annulet_net::clock;
-use annulet_resp::{Progress, RequestParser};
 
 use super::order::Command;
 use super::shared::ConnectionState;
-use crate::exec::offload;
-use crate::exec::offload::CommitDeadline;
-use crate::exec::run::{KeysCommand, Ran};
-use crate::peer::wire::LIMITS;
+use crate::exec::call::OwnedCall;
+use crate::peer::scripts;
+use crate::peer::wire::parse_request;
 
-/// Runs a command that holds its only lane, and sets its reply.
+/// Runs a command that is the first in the queue of its slot, or has no slot, and sets its reply.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<Command>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
-        let has_run = run(&shared, &command).await.is_some();
+        let mut has_run = run(&shared, &command).await;
+        // No queue retries a script without keys.
+        while !has_run && command.slots.is_empty() {
+            has_run = run(&shared, &command).await;
+        }
         // The time for which it has waited and run counts neither for it nor for those behind it.
         let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
         shared.order.borrow_mut().extend(&command, deadline);
         if has_run {
             shared.release(&command);
         } else {
-            // The slot was closed, or has moved.
             shared.order.borrow_mut().put_back(&command);
             shared.wake.raise();
         }
     });
 }
 
-/// Returns `None` if the command has not run.
-async fn run(shared: &ConnectionState, command: &Command) -> Option<()> {
-    let head = command.head;
-    let mut parser = RequestParser::new(LIMITS);
-    let Ok(Progress::Request { .. }) = parser.parse(&command.request) else { return None };
-    let keys = KeysCommand::of(head.spec)?;
+/// Returns false if the command has not run.
+async fn run(shared: &ConnectionState, command: &Command) -> bool {
     let work = async {
-        let _turn = shared.turn_for_long().acquire().await;
-        // For another thread. Of the commands of a connection only one at a time is copied.
-        let args = parser.args(&command.request).to_owned();
-        let until = CommitDeadline::ever();
-        offload::run(
-            &shared.node,
-            keys,
-            command.slots.clone(),
-            args,
-            (head.db, head.version),
-            &until,
-        )
-        .await
+        // One at a time, so that one connection neither takes all threads nor doubles all its requests in memory.
+        let _permit = shared.offload_permit().acquire().await;
+        let call = OwnedCall::new(command.head, parse_request(&command.request)?);
+        scripts::fetch_and_offload(&shared.node, call, command.slots.clone(), || u64::MAX)
+            .await
+            .ok()
     };
-    let (ran, out) = tokio::select! {
+    let done = tokio::select! {
         biased;
         // The client has closed its connection. What it wanted to write is still written.
-        () = shared.abandoned(), if !keys.write => return Some(()),
+        () = shared.abandoned(), if !command.head.spec.is_write() => return true,
         done = work => done,
     };
-    let Ran::Done(lookups) = ran else { return None };
-    shared.node.stats.look(lookups);
-    shared.answer(command.place, &out);
-    Some(())
+    done.map(|done| shared.answer(command, &done.report, &done.reply)).is_some()
 }

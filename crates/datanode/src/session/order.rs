@@ -26,10 +26,10 @@ use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use self::slot_queue::{SlotHasher, SlotQueue};
-use super::frame::{Frame, RequestHead, Route, SentCommand};
+use super::frame::{Frame, Route, SentCommand};
 use super::replies::ReplyIndex;
 use super::retry::WaitReason;
-use crate::exec::call::Slots;
+use crate::exec::call::{RequestHead, Slots};
 
 /// The largest number of frames of one connection that are under way. Further commands fill the next ones.
 const FRAMES_IN_FLIGHT_MAX: usize = 16;
@@ -53,11 +53,11 @@ pub(crate) enum Attempt<O> {
     /// The command has been answered.
     Settled,
     /// The command takes long: it has to be started, as one on several slots.
-    Long,
+    NeedsOffload,
     /// The command cannot run now.
     Blocked(WaitReason),
     /// Another node owns the slot.
-    Elsewhere(Route<O>),
+    NotOwner(Route<O>),
 }
 
 /// Runs the commands that are ready.
@@ -242,7 +242,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 self.forget(&command);
                 true
             }
-            Attempt::Long => {
+            Attempt::NeedsOffload => {
                 lane.holder = QueueState::Command;
                 ground.start(command);
                 false
@@ -255,7 +255,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 self.block(slot);
                 false
             }
-            Attempt::Elsewhere(route) => {
+            Attempt::NotOwner(route) => {
                 let id = self.open_frame(route, (command.head, command.request.len()), deadline);
                 self.load(slot, id);
                 false

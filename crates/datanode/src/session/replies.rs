@@ -79,6 +79,7 @@ impl ReplyQueue {
     }
 
     /// Appends a ready reply.
+    #[cfg(test)]
     pub(crate) fn push(&mut self, reply: &[u8]) {
         self.push_with(|out| out.extend_from_slice(reply));
     }

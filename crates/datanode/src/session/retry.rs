@@ -1,10 +1,12 @@
-//! Reasons why a command has no reply yet.
+//! Reasons why a command has no reply yet, and the wait until its next try.
 
+use annulet_net::{Backoff, clock};
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
 use crate::peer::wire::NO_ROOM;
 use crate::state::node::Node;
+use crate::util::notify;
 
 /// The reason why a command cannot run now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +26,7 @@ impl WaitReason {
     pub(crate) fn error(&self, slot: Slot) -> Error {
         match self {
             Self::Closed | Self::Promised => Error::TryAgain {
-                reason: format!("Slot {slot} is being handed over; the command did not run"),
+                reason: format!("Slot {slot} is migrating; the command did not run"),
             },
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
             Self::Unreachable(reason) => Error::TryAgain {
@@ -39,22 +41,54 @@ impl WaitReason {
 /// How often a command gets a new deadline for a slot that is closed on another node. That node may be cut off from the
 /// NameNode, which this one cannot see.
 const REMOTE_RENEWALS_MAX: u32 = 12;
+/// The first and the longest pause between tries, in milliseconds.
+const PAUSE_FIRST_MS: u64 = 5;
+const PAUSE_MAX_MS: u64 = 100;
 
-/// Decides whether a command that asks owners by itself gets a new deadline.
-#[derive(Default)]
-pub(super) struct DeadlineRenewals(u32);
+/// Retries a command that asks the owners of its slots by itself. Created before the first try, so that it misses no change.
+pub(super) struct Retry<'a> {
+    node: &'a Node,
+    changes: tokio::sync::watch::Receiver<u64>,
+    backoff: Backoff,
+    /// When the command fails unless its obstacle ends by itself, in boot milliseconds.
+    pub(super) deadline: u64,
+    remote_renewals: u32,
+}
 
-impl DeadlineRenewals {
-    /// Returns whether the obstacle at `slot` ends by itself, so that the command should go on waiting.
-    pub(super) fn grant(&mut self, node: &Node, slot: Slot, obstacle: &WaitReason) -> bool {
-        match obstacle {
-            WaitReason::Closed if node.will_reopen(slot) => true,
+impl<'a> Retry<'a> {
+    pub(super) fn new(node: &'a Node) -> Self {
+        let deadline = clock::boot_millis() + node.config.forward_timeout_ms;
+        let backoff = Backoff::new(PAUSE_FIRST_MS, PAUSE_MAX_MS);
+        Self { node, changes: node.changes(), backoff, deadline, remote_renewals: 0 }
+    }
+
+    /// Starts the timeout anew, because the command has made progress.
+    pub(super) fn renew(&mut self) {
+        self.deadline = clock::boot_millis() + self.node.config.forward_timeout_ms;
+    }
+
+    /// Waits for a change of the node, or for a short pause.
+    ///
+    /// # Errors
+    /// The reply for the client, when the deadline has passed.
+    pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
+        // Asked before the wait, at whose end the slot may have reopened.
+        let will_reopen = self.node.will_reopen(slot);
+        let pause = self.backoff.next_wait().min(notify::until(self.deadline));
+        let _ = tokio::time::timeout(pause, self.changes.changed()).await;
+        if clock::boot_millis() < self.deadline {
+            return Ok(());
+        }
+        let ends_by_itself = match reason {
+            WaitReason::Closed if will_reopen => true,
             WaitReason::Closed => {
-                self.0 += 1;
-                self.0 <= REMOTE_RENEWALS_MAX && node.has_namenode()
+                self.remote_renewals += 1;
+                self.remote_renewals <= REMOTE_RENEWALS_MAX && self.node.has_namenode()
             }
             WaitReason::Unreachable(reason) => reason == NO_ROOM,
             WaitReason::Promised | WaitReason::NoOwner => false,
-        }
+        };
+        self.renew();
+        if ends_by_itself { Ok(()) } else { Err(reason.error(slot)) }
     }
 }

@@ -6,7 +6,6 @@
 
 use std::rc::Rc;
 
-use annulet_cluster::slot::Access;
 use annulet_commands::{Mode, ScanArgs, ScanCursor, ScanPage};
 use annulet_net::clock;
 use annulet_resp::{Error, Reply, write_request};
@@ -14,17 +13,16 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
-use super::retry::{DeadlineRenewals, WaitReason};
+use super::retry::WaitReason;
 use super::shared::{ConnectionState, Request};
 use super::{barrier, forward};
+use crate::exec::call::NotRun;
 use crate::exec::scan::scan_local;
 use crate::peer::wire::ScanRequest;
 use crate::peer::{PeerResponse, exchange};
+use crate::session::retry::Retry;
+use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
-use crate::util::notify;
-
-/// Pause before a slot that could not be scanned is tried again, unless there is a change before, in milliseconds.
-const RETRY_PAUSE_MS: u64 = 5;
 
 /// Runs one call of SCAN.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
@@ -45,13 +43,10 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
         scanned.next = Some(ScanCursor::at(slot));
     }
     let last = only.unwrap_or(Slot::LAST);
-    let mut deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    let mut changes = shared.node.changes();
-    let mut renewals = DeadlineRenewals::default();
+    let mut retry = Retry::new(&shared.node);
     while let Some(cursor) = scanned.next
         && !scan.is_done(&scanned)
     {
-        changes.mark_unchanged();
         let obstacle = match shared.mode {
             Mode::Standalone | Mode::Unsharded => {
                 go_on(shared, command, &scan, last, &mut scanned).await?
@@ -67,13 +62,7 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
         if scan.cursor != Some(cursor) {
             break;
         }
-        let now = clock::boot_millis();
-        if now >= deadline && renewals.grant(&shared.node, cursor.slot(), &obstacle) {
-            deadline = now + shared.node.config.forward_timeout_ms;
-        } else if now >= deadline {
-            return Err(obstacle.error(cursor.slot()));
-        }
-        notify::for_change(&mut changes, deadline.min(now + RETRY_PAUSE_MS)).await;
+        retry.wait(cursor.slot(), &obstacle).await?;
     }
     Ok(scanned)
 }
@@ -90,7 +79,8 @@ async fn go_on(
     let Some(cursor) = scanned.next else { return Ok(WaitReason::Closed) };
     let view = shared.node.view();
     if view.owner(cursor.slot()) == Some(&shared.node.me()) {
-        scan_local(&shared.node, command.head.db, scan, last, scanned).await;
+        scan_local(&shared.node, &command.head.call(command.args.as_args()), scan, last, scanned)
+            .await?;
         return Ok(WaitReason::Closed);
     }
     let Some(route) = forward::route(shared, &view, cursor.slot()) else {
@@ -113,7 +103,8 @@ async fn go_on(
         PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
             Ok(WaitReason::Unreachable(reason))
         }
-        PeerResponse::NotHere | PeerResponse::Reply(_) => Ok(WaitReason::Closed),
+        PeerResponse::Reply(_) => Err(busy_error()),
+        PeerResponse::NotHere => Ok(WaitReason::Closed),
     }
 }
 
@@ -125,8 +116,8 @@ async fn go_on_for_one(
     scan: &ScanArgs<'_>,
     scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
-    let (node, db) = (&shared.node, command.head.db);
-    while scan_local(node, db, scan, Slot::LAST, scanned).await == Access::NotOwner
+    let (node, call) = (&shared.node, command.head.call(command.args.as_args()));
+    while scan_local(node, &call, scan, Slot::LAST, scanned).await? == Some(NotRun::NotOwner)
         && let Some(cursor) = scanned.next
     {
         if let Some(last) = end_of_given_away(node, cursor.slot()) {

@@ -10,30 +10,24 @@ use annulet_store::Db;
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
-use super::frame::RequestHead;
 use super::owners::{OwnerGroups, by_owner};
 use super::shared::{ConnectionState, Request};
 use super::{barrier, forward};
+use crate::exec::call::RequestHead;
 use crate::exec::gather::gather_local;
 use crate::peer::wire::GatherRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::state::settings::{ConfigChange, change_cluster};
-use crate::util::notify;
+use crate::session::retry::{Retry, WaitReason};
+use crate::state::busy_slots::busy_error;
 use crate::util::time_slice::TimeSlice;
 
 /// Items that are written between two reads of the clock.
 const ITEMS_PER_STEP: usize = 1024;
-/// The time limit for all slots together, in milliseconds.
-const TIMEOUT_MS: u64 = 60_000;
-/// Pause before slots that did not answer are asked again, unless the topology changes first.
-const RETRY_PAUSE_MS: u64 = 5;
 
 /// The slots that are left, and the results so far.
 struct GatherProgress {
     todo: SlotSet,
     total: PartialResult,
-    /// When a slot last answered, or all owners could be reached, in boot milliseconds.
-    alive_at: u64,
 }
 
 /// Runs the command on all slots.
@@ -47,19 +41,6 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             }
             _ => list(shared, command, &gather, out).await,
         }
-        Ok(())
-    });
-}
-
-/// Changes settings of the whole cluster. Later requests of the client see the change.
-pub(super) fn change_settings(
-    shared: &Rc<ConnectionState>,
-    request: Request<'_>,
-    change: ConfigChange,
-) {
-    barrier::spawn(shared, request, async move |shared, command, out| {
-        change_cluster(&shared.node, change).await?;
-        Reply::new(out, command.head.version).ok();
         Ok(())
     });
 }
@@ -84,33 +65,27 @@ async fn list(
 }
 
 async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<PartialResult, Error> {
-    let start = clock::boot_millis();
-    let mut rounds = GatherProgress {
-        todo: slots_of(&command.head),
-        total: PartialResult::new(),
-        alive_at: start,
-    };
-    let mut changes = shared.node.changes();
+    if let Run::Slots { check, .. } = command.head.spec.run {
+        check(command.args.as_args())?;
+    }
+    let mut rounds = GatherProgress { todo: slots_of(&command.head), total: PartialResult::new() };
+    let mut retry = Retry::new(&shared.node);
     loop {
-        changes.mark_unchanged();
-        let left = rounds.todo.len();
-        let all_in_reach = match shared.mode {
-            Mode::Standalone | Mode::Unsharded => round(shared, command, &mut rounds).await?,
-            Mode::Cluster => round_here(shared, command, &mut rounds).await,
-        };
-        if rounds.todo.is_empty() {
-            return Ok(rounds.total);
+        let (left, mut reason) = (rounds.todo.len(), WaitReason::Closed);
+        if shared.mode == Mode::Cluster {
+            // Cluster clients ask every node themselves.
+            rounds.todo = gather(shared, command, &rounds.todo.clone(), &mut rounds).await?;
+        } else if !round(shared, command, &mut rounds).await? {
+            reason = WaitReason::NoOwner;
         }
-        let now = clock::boot_millis();
-        if all_in_reach || rounds.todo.len() < left {
-            rounds.alive_at = now;
+        let Some(slot) = rounds.todo.iter().next() else { return Ok(rounds.total) };
+        if rounds.todo.len() < left {
+            retry.renew();
         }
-        if now >= start + TIMEOUT_MS
-            || now >= rounds.alive_at + shared.node.config.forward_timeout_ms
-        {
-            return Err(unfinished(&command.head, rounds.todo.len()));
-        }
-        notify::for_change(&mut changes, now + RETRY_PAUSE_MS).await;
+        retry
+            .wait(slot, &reason)
+            .await
+            .map_err(|_| unfinished(&command.head, rounds.todo.len()))?;
     }
 }
 
@@ -121,16 +96,6 @@ fn slots_of(head: &RequestHead) -> SlotSet {
         "flushall" => is_whole(head.db.siblings().filter_map(Db::slot).collect()),
         _ => is_whole(head.db.slot().into_iter().collect()),
     }
-}
-
-/// Runs the command on the slots of this node. For cluster clients, which ask every node themselves.
-async fn round_here(
-    shared: &ConnectionState,
-    command: &BarrierCommand,
-    rounds: &mut GatherProgress,
-) -> bool {
-    rounds.todo = gather(shared, command, &rounds.todo.clone(), rounds).await;
-    true
 }
 
 /// Sends the command to the owners of the remaining slots, and removes those that have answered. False: not every owner
@@ -154,14 +119,14 @@ async fn round(
         });
         asked.push((answer, slots));
     }
-    let (mut all_in_reach, mut in_doubt) = (nowhere.is_empty(), None);
-    gather(shared, command, &here, rounds).await;
+    let mut all_in_reach = nowhere.is_empty();
+    let mut failure = gather(shared, command, &here, rounds).await.err();
     for (answer, slots) in asked {
         match answer.word().await {
             PeerResponse::Gathered(parts) => take(parts, &slots, rounds)?,
             // A node that did not answer may still run the command; a retry would hide that from the client.
             PeerResponse::Unknown(reason, _) if command.head.spec.is_write() => {
-                in_doubt = Some(forward::unknown(command.head.spec, &reason));
+                failure = Some(forward::unknown(command.head.spec, &reason));
             }
             // Reads may run twice on a slot.
             PeerResponse::Unknown(_, parts) => {
@@ -169,11 +134,12 @@ async fn round(
                 all_in_reach = false;
             }
             PeerResponse::Unsent(_) => all_in_reach = false,
-            PeerResponse::NotHere | PeerResponse::Reply(_) => {}
+            PeerResponse::Reply(_) => failure = Some(busy(&command.head)),
+            PeerResponse::NotHere => {}
         }
     }
     // All other parts have ended: later requests of the client run after them.
-    in_doubt.map_or(Ok(all_in_reach), Err)
+    failure.map_or(Ok(all_in_reach), Err)
 }
 
 /// Adds the results of another node.
@@ -198,7 +164,7 @@ async fn gather(
     command: &BarrierCommand,
     slots: &SlotSet,
     rounds: &mut GatherProgress,
-) -> SlotSet {
+) -> Result<SlotSet, Error> {
     let (head, args) = (command.head, command.args.as_args());
     let mut closed = SlotSet::new();
     let mut take = |part: crate::exec::gather::PartialGather| {
@@ -207,9 +173,9 @@ async fn gather(
         rounds.todo.difference_with(&part.done);
         closed.union_with(&part.closed);
     };
-    let rest = gather_local(&shared.node, head.spec, head.db, args, slots, &mut take).await;
-    take(rest);
-    closed
+    let rest = gather_local(&shared.node, &head.call(args), slots, &mut take).await;
+    take(rest.map_err(|_| busy(&head))?);
+    Ok(closed)
 }
 
 /// Returns the error for a timeout. For writes it is not `TRYAGAIN`, which clients may understand as "not run".
@@ -219,4 +185,11 @@ fn unfinished(head: &RequestHead, slots: usize) -> Error {
         true => Error::Indeterminate { reason },
         false => Error::TryAgain { reason },
     }
+}
+
+/// Returns the error for a slot with a busy script. A write may have run on other slots, which `-BUSY` would deny.
+fn busy(head: &RequestHead) -> Error {
+    let reason =
+        "The command ran on only some slots: another one is busy running a script".to_owned();
+    if head.spec.is_write() { Error::Indeterminate { reason } } else { busy_error() }
 }

@@ -1,6 +1,9 @@
 //! Requests of a client that concern the script caches of all nodes: see [`crate::peer::scripts`].
 
+use std::time::Duration;
+
 use annulet_commands::{KillOutcome, ScriptSource, Sha1, Spec};
+use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
@@ -8,6 +11,9 @@ use super::keyless;
 use super::shared::{ConnectionState, Request};
 use crate::peer::scripts;
 use crate::state::node::Node;
+
+/// How often SCRIPT KILL checks scripts that are not busy yet, in milliseconds.
+const KILL_POLL_MS: u64 = 10;
 
 /// Keeps the script that a request runs in the cache of the client's node, where the owner of any key can fetch it.
 pub(super) fn cache(node: &Node, request: Request<'_>) {
@@ -28,9 +34,27 @@ pub(super) async fn run(
     let (node, worker) = (&shared.node, &shared.worker);
     match spec.name {
         "script|kill" => {
-            let others = scripts::broadcast(node, worker, &[b"KILL"]).await;
-            let others = others.iter().map(|answer| KillOutcome::of_number(answer.count));
-            others.fold(node.scripts.running.kill(), KillOutcome::max).check()?;
+            let (is_forced, sent_ms) =
+                (annulet_commands::is_kill_forced(args)?, clock::boot_millis());
+            loop {
+                // The clocks count whole milliseconds, and may differ by some.
+                let waited_ms = (clock::boot_millis() - sent_ms).saturating_sub(KILL_POLL_MS);
+                let words =
+                    ["KILL".to_owned(), u8::from(is_forced).to_string(), waited_ms.to_string()];
+                let local = scripts::kill(node, is_forced, waited_ms);
+                let others =
+                    scripts::broadcast(node, worker, &words.each_ref().map(String::as_bytes)).await;
+                match others
+                    .iter()
+                    .map(|answer| KillOutcome::of_number(answer.count))
+                    .fold(local, KillOutcome::max)
+                {
+                    KillOutcome::BelowThreshold => {
+                        tokio::time::sleep(Duration::from_millis(KILL_POLL_MS)).await
+                    }
+                    outcome => break outcome.check()?,
+                }
+            }
             let mut out = BytesMut::new();
             Reply::new(&mut out, Version::default()).ok();
             Ok(out)
@@ -38,10 +62,10 @@ pub(super) async fn run(
         "script|exists" => {
             let sha1s = args.iter().skip(2).filter_map(Sha1::from_hex).collect();
             let _scripts = scripts::fetch(node, sha1s).await;
-            keyless::run_deferred(shared, spec, args).await
+            keyless::run_on_connection(shared, spec, args).await
         }
         name => {
-            let reply = keyless::run_deferred(shared, spec, args).await?;
+            let reply = keyless::run_on_connection(shared, spec, args).await?;
             if name == "script|flush" {
                 scripts::broadcast(node, worker, &[b"FLUSH"]).await;
             } else if name == "script|load"

@@ -14,16 +14,19 @@ use bytes::BytesMut;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::blocking::RemoteWait;
-use super::frame::RequestHead;
 use super::order::{Command, CommandOrder};
 use super::replies::{ReplyIndex, ReplyQueue};
 use super::watch::WatchedKeys;
 use super::{Connection, forward, offload};
-use crate::exec::call::Slots;
+use crate::exec::accounting;
+use crate::exec::accounting::RequestArgs;
+use crate::exec::call::RequestHead;
 use crate::peer::Link;
+use crate::session::forward::RouteCache;
 use crate::state::clients::Client;
 use crate::state::node::Node;
 use crate::state::stats;
+use crate::state::stats::CallReport;
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
 
@@ -38,7 +41,7 @@ const PARTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The connection is measured again when a command's memory has changed by this many bytes.
 const ASIDE_BYTES_STEP: usize = 1024 * 1024;
 
-/// A request that cannot run at once; it lies in the input.
+/// A request as it lies in the input.
 #[derive(Clone, Copy)]
 pub(super) struct Request<'a> {
     pub(super) spec: &'static Spec,
@@ -47,11 +50,19 @@ pub(super) struct Request<'a> {
     pub(super) encoded: Option<&'a [u8]>,
     pub(super) db: Db,
     pub(super) version: Version,
+    /// When its batch began, in microseconds since the epoch.
+    pub(super) now_micros: u64,
+    /// Whether another node probably owns its first key.
+    pub(super) is_remote: bool,
 }
 
 impl Request<'_> {
+    pub(super) fn head(&self) -> RequestHead {
+        RequestHead { spec: self.spec, db: self.db, version: self.version }
+    }
+
     /// Returns the approximate length of the encoded request in bytes.
-    fn length(&self) -> usize {
+    pub(super) fn length(&self) -> usize {
         self.encoded.map_or_else(|| self.args.iter().map(<[u8]>::len).sum(), <[u8]>::len)
     }
 
@@ -72,6 +83,8 @@ pub(super) struct ConnectionState {
     pub(super) worker: Rc<Worker>,
     /// The connection in the registry of clients.
     pub(super) client: Arc<Client>,
+    client_id: u64,
+    routes: RefCell<RouteCache>,
     pub(super) mode: Mode,
     pub(super) replies: RefCell<ReplyQueue>,
     /// Raised when there is a reply, or a command to start: the loop calls [`Self::start_new`] and takes the replies.
@@ -110,8 +123,8 @@ pub(super) struct ConnectionState {
     /// Whether the connection has ended: commands under way need no reply.
     is_abandoned: Cell<bool>,
     abandoned: Notify,
-    /// See [`Self::turn_for_long`].
-    turn_for_long: OnceCell<Box<Semaphore>>,
+    /// See [`Self::offload_permit`].
+    offload_permit: OnceCell<Box<Semaphore>>,
     /// Number of waiting commands and of their bytes, as last added to the node's counters.
     counted: Cell<(usize, usize)>,
 }
@@ -121,12 +134,15 @@ impl ConnectionState {
         node: Arc<Node>,
         worker: Rc<Worker>,
         client: Arc<Client>,
+        client_id: u64,
         mode: Mode,
     ) -> Self {
         Self {
             node,
             worker,
             client,
+            client_id,
+            routes: RefCell::default(),
             mode,
             replies: RefCell::default(),
             wake: Signal::default(),
@@ -148,14 +164,16 @@ impl ConnectionState {
             has_hung_up: Cell::new(false),
             is_abandoned: Cell::new(false),
             abandoned: Notify::new(),
-            turn_for_long: OnceCell::new(),
+            offload_permit: OnceCell::new(),
             counted: Cell::default(),
         }
     }
 
     /// Notes the number of a message that the client has published on this node.
     pub(super) fn note_published(&self, number: u64) {
-        self.published.set(self.published.get().max(number));
+        if number > 0 {
+            self.published.set(self.published.get().max(number));
+        }
     }
 
     /// Notes that the client has closed its sending side. A blocking command is cancelled.
@@ -213,8 +231,8 @@ impl ConnectionState {
     }
 
     /// Returns what allows one command at a time that takes long, so that other clients get their turns soon.
-    pub(super) fn turn_for_long(&self) -> &Semaphore {
-        self.turn_for_long.get_or_init(|| Box::new(Semaphore::new(1)))
+    pub(super) fn offload_permit(&self) -> &Semaphore {
+        self.offload_permit.get_or_init(|| Box::new(Semaphore::new(1)))
     }
 
     /// Whether no command waits or is under way.
@@ -265,9 +283,24 @@ impl ConnectionState {
         self.unsent_bytes.get() + ready <= limit
     }
 
-    /// Stores the reply to a queued command, unless the connection has ended.
-    pub(super) fn answer(&self, place: ReplyIndex, reply: &[u8]) {
-        self.replies.borrow_mut().fill(place, if self.is_abandoned.get() { &[] } else { reply });
+    /// Records a request of this connection whose reply is final.
+    #[inline]
+    pub(super) fn record(
+        &self,
+        spec: &Spec,
+        args: RequestArgs<'_>,
+        report: &CallReport,
+        reply: &[u8],
+    ) {
+        accounting::record(&self.node, self.client_id, spec, args, report, reply);
+    }
+
+    /// Records a queued command, and stores its reply unless the connection has ended.
+    pub(super) fn answer(&self, command: &Command, report: &CallReport, reply: &[u8]) {
+        self.record(command.head.spec, RequestArgs::Encoded(&command.request), report, reply);
+        self.replies
+            .borrow_mut()
+            .fill(command.place, if self.is_abandoned.get() { &[] } else { reply });
     }
 
     /// Returns the bytes of replies that the client could read now.
@@ -289,21 +322,20 @@ impl ConnectionState {
     }
 
     /// Whether an earlier command on one of the slots is not finished.
-    pub(super) fn is_busy(&self, slots: &[Slot]) -> bool {
+    pub(super) fn has_queued(&self, slots: &[Slot]) -> bool {
         self.order.borrow().is_busy(slots)
     }
 
     /// Gives a command its place among the replies and in the lanes of its slots. [`Self::start_new`] starts it.
-    pub(super) fn queue(self: &Rc<Self>, slots: Slots, request: Request<'_>) {
+    pub(super) fn queue(self: &Rc<Self>, slots: &[Slot], request: &Request<'_>) {
         let place = self.replies.borrow_mut().reserve();
-        let head = RequestHead { spec: request.spec, db: request.db, version: request.version };
+        let head = request.head();
         let mut order = self.order.borrow_mut();
         let length = request.length();
         if let [slot] = slots[..]
             && self.mode != Mode::Cluster
         {
-            let view = self.node.view();
-            let route = || Some((forward::route(self, &view, slot)?, self.deadline()));
+            let route = || Some((self.routes.borrow_mut().route(self, slot)?, self.deadline()));
             if order.join(slot, (place, head, length), route, |out| request.write(out)) {
                 return;
             }
@@ -311,7 +343,13 @@ impl ConnectionState {
         let mut bytes = BytesMut::new();
         request.write(&mut bytes);
         let deadline = Cell::new(self.deadline());
-        let command = order.wait(Command { place, head, slots, request: bytes.into(), deadline });
+        let command = order.wait(Command {
+            place,
+            head,
+            slots: slots.into(),
+            request: bytes.into(),
+            deadline,
+        });
         if command.slots.is_empty() {
             offload::spawn(self, command);
         }
@@ -330,6 +368,7 @@ impl ConnectionState {
         self.unsent_bytes.set(unsent_bytes);
         if !self.order.borrow().is_empty() {
             self.start();
+            self.routes.borrow_mut().clear();
         }
         self.deadline.set(0);
     }
@@ -381,13 +420,27 @@ impl ConnectionState {
         }
     }
 
-    /// Replies to a command with an error.
-    pub(super) fn fail(&self, place: ReplyIndex, version: Version, error: &Error) {
-        self.node.stats.errors.add(error);
-        let mut out = BytesMut::new();
-        Reply::new(&mut out, version).error(error);
-        self.replies.borrow_mut().fill(place, &out);
+    /// Records a queued command that its owner has not answered, and replies with an error.
+    pub(super) fn fail(&self, place: ReplyIndex, spec: &Spec, error: &Error) {
+        let (report, reply) = (
+            CallReport { is_rejected: is_rejection(error), ..CallReport::default() },
+            encode(error),
+        );
+        self.record(spec, RequestArgs::Encoded(&[]), &report, &reply);
+        self.replies.borrow_mut().fill(place, &reply);
     }
+}
+
+/// Returns whether an error says that the command did not begin.
+pub(super) fn is_rejection(error: &Error) -> bool {
+    matches!(&*error.code(), "BUSY" | "CLUSTERDOWN" | "CROSSSLOT" | "MOVED" | "TRYAGAIN")
+}
+
+/// Returns an error as a reply, which is the same in both protocol versions.
+pub(super) fn encode(error: &Error) -> BytesMut {
+    let mut out = BytesMut::new();
+    Reply::new(&mut out, Version::Resp2).error(error);
+    out
 }
 
 impl Drop for ConnectionState {

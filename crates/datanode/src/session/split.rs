@@ -1,8 +1,9 @@
 //! A command with keys of several owners: split into one part per owner, run in parallel, merged into one reply.
 //!
 //! Each owner runs its part atomically. So a command whose slots are all on one node is atomic, unless it is so large
-//! that it runs in stretches: see [`super::chunked`].
+//! that it runs in chunks: see [`super::chunked`].
 
+use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -10,24 +11,24 @@ use annulet_commands::Keys;
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write_request};
 use annulet_ring::Slot;
-use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
 use super::forward;
-use super::frame::{RequestHead, Route};
+use super::frame::Route;
 use super::merge::MergedReply;
 use super::order::Command;
 use super::owners::{OwnerGroups, by_owner};
-use super::retry::{DeadlineRenewals, WaitReason};
+use super::retry::WaitReason;
 use super::shared::ConnectionState;
-use crate::exec::call::Slots;
-use crate::exec::offload::CommitDeadline;
-use crate::exec::run::{KeysCommand, Ran};
-use crate::exec::{offload, run};
+use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
+use crate::exec::run;
+use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::{Forward, LIMITS};
 use crate::peer::{Link, PeerResponse, PendingResponse, exchange};
+use crate::session::retry::Retry;
+use crate::session::shared::is_rejection;
 use crate::state::stats;
-use crate::util::notify;
+use crate::state::stats::{CallReport, Completion};
 
 /// Indices among the keys of the command.
 type KeyIndices = Vec<usize>;
@@ -49,62 +50,68 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<Command>) {
 pub(super) struct SplitRequest<'a> {
     pub(super) head: RequestHead,
     pub(super) args: Args<'a>,
-    /// The deadline of the parts, in boot milliseconds.
-    pub(super) deadline: u64,
 }
 
 async fn run(shared: &ConnectionState, command: &Command, args: Args<'_>) {
-    let Command { place, head, .. } = *command;
-    let split = SplitRequest { head, args, deadline: command.deadline.get() };
-    let mut out = BytesMut::new();
-    match run_parts(shared, &split, 0..split.keys()).await {
-        Ok(merged) => merged.write(&mut Reply::new(&mut out, head.version)),
-        Err(error) => return shared.fail(place, head.version, &error),
+    let (split, report) = (SplitRequest { head: command.head, args }, RefCell::default());
+    let mut retry = Retry::new(&shared.node);
+    retry.deadline = command.deadline.get();
+    let merged = run_parts_until(shared, &split, 0..split.keys(), &report, retry).await;
+    let (mut report, mut out): (CallReport, _) = (report.into_inner(), BytesMut::new());
+    match merged {
+        Ok(merged) => merged.write(&mut Reply::new(&mut out, command.head.version)),
+        Err(error) => {
+            report.is_rejected |= is_rejection(&error);
+            return shared.answer(command, &report, &super::shared::encode(&error));
+        }
     }
-    shared.replies.borrow_mut().fill(place, &out);
+    shared.answer(command, &report, &out);
     let (now, timeout_ms) = (clock::boot_millis(), shared.node.config.forward_timeout_ms);
-    if now + timeout_ms / 2 >= split.deadline {
+    if now + timeout_ms / 2 >= command.deadline.get() {
         // The time for which the command has waited does not count for those behind it.
         shared.order.borrow_mut().extend(command, now + timeout_ms);
     }
 }
 
-/// Runs the command for some of its keys, on all their owners concurrently.
+/// Runs the command for some of its keys, on all their owners concurrently. Adds the reports of the parts to `report`.
 pub(super) async fn run_parts(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
     keys: Range<usize>,
+    report: &RefCell<CallReport>,
 ) -> Result<MergedReply, Error> {
-    let mut split = SplitRequest { ..*split };
+    run_parts_until(shared, split, keys, report, Retry::new(&shared.node)).await
+}
+
+async fn run_parts_until(
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
+    keys: Range<usize>,
+    report: &RefCell<CallReport>,
+    mut retry: Retry<'_>,
+) -> Result<MergedReply, Error> {
     let mut merged = MergedReply::new(&split.head.spec.run, keys.clone());
     let mut todo: KeyIndices = keys.clone().collect();
-    let mut changes = shared.node.changes();
-    let mut renewals = DeadlineRenewals::default();
     loop {
-        changes.mark_unchanged();
-        let SplitAttempt { left, obstacle, refusal } =
-            round(shared, &split, &todo, &mut merged).await?;
+        let SplitAttempt { left, obstacle, replies } =
+            round(shared, split, &todo, retry.deadline).await?;
         todo = left;
-        let ran = keys.end - todo.len();
-        if let Some(error) = refusal {
-            return Err(split.failure(ran, error));
+        // The error reply of an owner, such as `-OOM`.
+        let mut refusal = None;
+        for (keys, done) in replies {
+            report.borrow_mut().merge(done.report);
+            if let Err(error) = merged.add(&keys, &done.reply) {
+                todo.extend(keys);
+                refusal.get_or_insert(error);
+            }
         }
+        todo.sort_unstable();
         let Some(&first) = todo.first() else { return Ok(merged) };
-        let deadline = split.deadline;
-        let until = match obstacle {
-            WaitReason::Unreachable(_) => {
-                deadline.min(clock::boot_millis() + forward::RETRY_PAUSE_MS)
-            }
-            WaitReason::Closed | WaitReason::Promised | WaitReason::NoOwner => deadline,
+        let outcome = match refusal {
+            Some(error) => Err(error),
+            None => retry.wait(split.slot(first), &obstacle).await,
         };
-        notify::for_change(&mut changes, until).await;
-        if clock::boot_millis() >= deadline {
-            if renewals.grant(&shared.node, split.slot(first), &obstacle) {
-                split.renew_deadline(shared);
-                continue;
-            }
-            return Err(split.failure(ran, obstacle.error(split.slot(first))));
-        }
+        outcome.map_err(|error| split.failure(keys.end - todo.len(), error))?;
     }
 }
 
@@ -113,8 +120,7 @@ struct SplitAttempt {
     /// The keys for which the command has not run.
     left: KeyIndices,
     obstacle: WaitReason,
-    /// The error reply of an owner, such as `-OOM`.
-    refusal: Option<Error>,
+    replies: Vec<(KeyIndices, Completion)>,
 }
 
 /// Tries all remaining keys once, and waits for all owners.
@@ -122,7 +128,7 @@ async fn round(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
     todo: &[usize],
-    merged: &mut MergedReply,
+    deadline: u64,
 ) -> Result<SplitAttempt, Error> {
     let spec = split.head.spec;
     let keys = todo.iter().map(|&key| (split.slot(key), key));
@@ -131,11 +137,11 @@ async fn round(
     let mut obstacle = WaitReason::NoOwner;
     let (mut sent, mut replies) = (Vec::new(), Vec::new());
     for (route, keys) in there {
-        sent.push((split.send(shared, route, &keys), keys));
+        sent.push((send(shared, route, split.head, deadline, split.part(&keys).as_args()), keys));
     }
     if !here.is_empty() {
-        match split.run_here(shared, &here).await {
-            Some(reply) => replies.push((here, Vec::from(reply))),
+        match run_here(shared, split.head, split.part(&here)).await {
+            Some(reply) => replies.push((here, reply)),
             None => {
                 left.extend(here);
                 obstacle = WaitReason::Closed;
@@ -158,22 +164,38 @@ async fn round(
             }
         }
     }
-    let mut refusal = None;
-    for (keys, reply) in replies {
-        if let Err(error) = merged.add(&keys, &reply) {
-            left.extend(keys);
-            refusal.get_or_insert(error);
+    Ok(SplitAttempt { left, obstacle, replies })
+}
+
+/// Runs a command on this node, offloaded if necessary. `None` if it has not run.
+pub(super) async fn run_here(
+    shared: &ConnectionState,
+    head: RequestHead,
+    args: OwnedArgs,
+) -> Option<Completion> {
+    let (node, slots, mut reply) =
+        (&shared.node, slots_of(head.spec, head.db, args.as_args()), BytesMut::new());
+    match run::execute_buffered(node, &head.call(args.as_args()), &slots, &mut reply, head.version)
+    {
+        Ok(report) => {
+            if report.published > 0 {
+                node.channels.arrived(report.published).await;
+            }
+            Some(Completion { reply, report })
         }
+        Err(NotRun::NeedsOffload) => {
+            fetch_and_offload(node, OwnedCall::new(head, args), slots, || u64::MAX).await.ok()
+        }
+        Err(NotRun::NotOwner | NotRun::Unavailable) => None,
     }
-    left.sort_unstable();
-    Ok(SplitAttempt { left, obstacle, refusal })
 }
 
 /// Sends a command to the owner of its slots.
 pub(super) fn send(
     shared: &ConnectionState,
     route: Route<Rc<Link>>,
-    (head, deadline): (RequestHead, u64),
+    head: RequestHead,
+    deadline: u64,
     args: Args<'_>,
 ) -> PendingResponse {
     let mut request = BytesMut::new();
@@ -206,39 +228,6 @@ impl SplitRequest<'_> {
         Error::Indeterminate { reason }
     }
 
-    /// Sends the part with these keys to their owner.
-    fn send(
-        &self,
-        shared: &ConnectionState,
-        route: Route<Rc<Link>>,
-        keys: &[usize],
-    ) -> PendingResponse {
-        send(shared, route, (self.head, self.deadline), self.part(keys).as_args())
-    }
-
-    /// Runs the part with these keys on this node. `None` if it has not run.
-    async fn run_here(&self, shared: &ConnectionState, keys: &[usize]) -> Option<BytesMut> {
-        let head = self.head;
-        let part = self.part(keys);
-        let args = part.as_args();
-        let slots: Slots = run::slots_of(head.spec, head.db, args);
-        let now = UnixMillis(clock::unix_millis());
-        let mut out = BytesMut::new();
-        let command = KeysCommand::of(head.spec)?;
-        let (at, reply) = ((head.db, now), (&mut out, head.version));
-        let mut ran = run::run_keys_apart(&shared.node, command, at, args, &slots, reply);
-        if ran == Ran::Long {
-            let (at, until) = ((head.db, head.version), CommitDeadline::ever());
-            (ran, out) = offload::run(&shared.node, command, slots, part, at, &until).await;
-        }
-        let Ran::Done(lookups) = ran else { return None };
-        shared.node.stats.look(lookups);
-        if lookups.published > 0 {
-            shared.node.channels.arrived(lookups.published).await;
-        }
-        Some(out)
-    }
-
     /// Returns the command with only some of its keys.
     pub(super) fn part(&self, keys: &[usize]) -> OwnedArgs {
         let args = self.args;
@@ -247,11 +236,6 @@ impl SplitRequest<'_> {
             .iter()
             .flat_map(|key| (0..step).map(move |offset| args.at(first + key * step + offset)));
         std::iter::once(args.name()).chain(kept).collect()
-    }
-
-    /// Gives the next parts a deadline as long as that of a new command.
-    pub(super) fn renew_deadline(&mut self, shared: &ConnectionState) {
-        self.deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     }
 
     /// The number of keys.

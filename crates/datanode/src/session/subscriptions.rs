@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use super::batch::BatchFlow;
 use super::shared::{ConnectionState, Request};
 use super::{Connection, barrier};
-use crate::exec::run;
+use crate::exec::call::slots_of;
 use crate::state::clients::Client;
 use crate::state::node::Node;
 use crate::state::pubsub::{Channels, Mailbox};
@@ -96,55 +96,39 @@ impl Connection {
     /// Runs a command on channels. No other request of the connection is under way.
     pub(super) fn pub_sub(
         &mut self,
-        node: &Arc<Node>,
+        node: &Node,
         command: PubSub,
         request: Request<'_>,
     ) -> BatchFlow {
-        let (channels, args, mode) = (&node.channels, request.args, self.shared.mode);
         if self.has_to_wait(command) {
             return BatchFlow::Hold;
         }
-        let mut confirmation = None;
-        match command {
-            PubSub::Subscribe(kind) => confirmation = Some(self.subscribe(node, kind, request)),
-            PubSub::Unsubscribe(kind) => confirmation = Some(self.unsubscribe(node, kind, request)),
-            PubSub::Publish(kind) => self.publish(channels, kind, args),
-            PubSub::Channels(_) if args.len() > 3 => {
-                let subcommand = annulet_resp::typed(args.at(1));
-                self.fail(&Error::SubcommandArguments { command: "pubsub", subcommand });
-            }
-            PubSub::Channels(kind) => match args.get(2).map(Glob::new).transpose() {
-                Err(error) => self.fail(&error),
-                Ok(pattern) => self.reply(|reply| {
-                    let names = channels.names(kind, pattern.as_ref(), mode);
-                    reply.array(names.len());
-                    names.iter().for_each(|name| reply.bulk(name));
-                }),
-            },
-            PubSub::Count(kind) => self.reply(|reply| {
-                reply.array(2 * (args.len() - 2));
-                for channel in args.iter().skip(2) {
-                    reply.bulk(channel);
-                    reply.integer(channels.subscribers(kind, channel, mode) as i64);
-                }
-            }),
-            PubSub::Patterns => {
-                let patterns = channels.names(ChannelKind::Pattern, None, mode);
-                self.reply(|reply| reply.integer(patterns.len() as i64));
-            }
-        }
-        node.stats.calls.count(annulet_commands::number(request.spec), 1);
-        match confirmation {
-            Some(confirmation) if channels.has_peers() => {
-                // Messages that arrive meanwhile are queued behind the confirmation.
-                barrier::spawn(&self.shared, request, async move |shared, _, out| {
-                    shared.node.channels.replicated().await;
-                    *out = confirmation;
-                    Ok(())
+        let confirmation = match command {
+            PubSub::Subscribe(kind) => self.subscribe(node, kind, request),
+            PubSub::Unsubscribe(kind) => self.unsubscribe(node, kind, request),
+            _ => {
+                self.respond(request, |it, reply| {
+                    it.publish_or_inspect(command, request.args, reply)
                 });
+                // What is written for a request whose reply is not wanted is discarded.
+                if self.session.wants_every_reply() {
+                    self.take_messages();
+                }
+                return BatchFlow::Continue;
             }
-            Some(confirmation) => self.reply(|reply| reply.raw(&confirmation)),
-            None => {}
+        };
+        if node.channels.has_peers() {
+            // Messages that arrive meanwhile are queued behind the confirmation.
+            barrier::spawn(&self.shared, request, async move |shared, _, out| {
+                shared.node.channels.replicated().await;
+                *out = confirmation;
+                Ok(())
+            });
+        } else {
+            self.respond(request, |_, reply| {
+                reply.raw(&confirmation);
+                Ok(())
+            });
         }
         BatchFlow::Continue
     }
@@ -175,7 +159,7 @@ impl Connection {
             return false;
         }
         let (view, me) = (self.shared.node.view(), self.shared.node.me());
-        let slots = run::slots_of(spec, db, args);
+        let slots = slots_of(spec, db, args);
         let may_leave =
             is_exec && slots.is_empty() || slots.iter().any(|slot| view.owner(*slot) != Some(&me));
         if may_leave {
@@ -185,22 +169,50 @@ impl Connection {
         may_leave
     }
 
-    fn publish(&mut self, channels: &Channels, kind: ChannelKind, args: Args<'_>) {
-        let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
-        let receipt = channels.publish(PubSubMessage { kind, channel, text }.into());
-        self.shared.note_published(receipt.number);
-        // Redis Cluster counts the subscribers of one node, which for a sharded channel are all.
-        let is_local = self.shared.mode == Mode::Cluster && kind == ChannelKind::Named;
-        let count = receipt.local + if is_local { 0 } else { receipt.remote };
-        self.reply(|reply| reply.integer(count as i64));
-        // What is written for a request whose reply is not wanted is discarded.
-        if self.session.wants_every_reply() {
-            self.take_messages();
+    /// Runs PUBLISH or PUBSUB.
+    fn publish_or_inspect(
+        &self,
+        command: PubSub,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), Error> {
+        let (channels, mode) = (&self.shared.node.channels, self.shared.mode);
+        match command {
+            PubSub::Publish(kind) => {
+                let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
+                let receipt = channels.publish(PubSubMessage { kind, channel, text }.into());
+                self.shared.note_published(receipt.number);
+                // Redis Cluster counts the subscribers of one node, which for a sharded channel are all.
+                let is_local = mode == Mode::Cluster && kind == ChannelKind::Named;
+                reply.integer((receipt.local + if is_local { 0 } else { receipt.remote }) as i64);
+            }
+            PubSub::Channels(_) if args.len() > 3 => {
+                let subcommand = annulet_resp::typed(args.at(1));
+                return Err(Error::SubcommandArguments { command: "pubsub", subcommand });
+            }
+            PubSub::Channels(kind) => {
+                let names =
+                    channels.names(kind, args.get(2).map(Glob::new).transpose()?.as_ref(), mode);
+                reply.array(names.len());
+                names.iter().for_each(|name| reply.bulk(name));
+            }
+            PubSub::Count(kind) => {
+                reply.array(2 * (args.len() - 2));
+                for channel in args.iter().skip(2) {
+                    reply.bulk(channel);
+                    reply.integer(channels.subscribers(kind, channel, mode) as i64);
+                }
+            }
+            PubSub::Patterns => {
+                reply.integer(channels.names(ChannelKind::Pattern, None, mode).len() as i64)
+            }
+            PubSub::Subscribe(_) | PubSub::Unsubscribe(_) => return Err(Error::Syntax),
         }
+        Ok(())
     }
 
     /// Begins subscriptions, and returns their confirmations.
-    fn subscribe(&mut self, node: &Arc<Node>, kind: ChannelKind, request: Request<'_>) -> BytesMut {
+    fn subscribe(&mut self, node: &Node, kind: ChannelKind, request: Request<'_>) -> BytesMut {
         let mode = self.shared.mode;
         let subscriptions =
             self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.record, mode));
@@ -220,12 +232,7 @@ impl Connection {
     }
 
     /// Ends subscriptions, and returns their confirmations.
-    fn unsubscribe(
-        &mut self,
-        node: &Arc<Node>,
-        kind: ChannelKind,
-        request: Request<'_>,
-    ) -> BytesMut {
+    fn unsubscribe(&mut self, node: &Node, kind: ChannelKind, request: Request<'_>) -> BytesMut {
         let word: &[u8] = match kind {
             ChannelKind::Named => b"unsubscribe",
             ChannelKind::Pattern => b"punsubscribe",

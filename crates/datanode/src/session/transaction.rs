@@ -4,33 +4,30 @@
 //! all its slots; on the sharded port each node runs its part atomically. Commands without keys run on this node afterwards,
 //! and only if that request has run, so that a transaction that is aborted has no effect.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use annulet_commands::{
     CrossDbTransfer, EXEC_PARTS, Group, Mode, PubSub, Run, ScriptSource, Sha1, Spec, Transaction,
     TransactionPart, check_in_transaction, check_nested_flushall, cross_database_error,
     is_script_flush, no_script,
 };
-use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
-use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
 use super::batch::BatchFlow;
-use super::chunked::Size;
-use super::frame::RequestHead;
 use super::merge::MergedReply;
 use super::shared::{ConnectionState, Request};
 use super::split::SplitRequest;
 use super::transaction_split::SplitCommand;
 use super::watch::Registration;
 use super::{Connection, barrier, chunked, keyless, scripts, split, watch};
-use crate::exec::run;
-use crate::exec::run::KeysCommand;
+use crate::exec::accounting::RequestArgs;
+use crate::exec::call::{RequestHead, slots_of};
 use crate::state::node::Node;
+use crate::state::stats::CallReport;
 
 /// Memory that the queue of a transaction may take, in bytes: it has to fit into one frame between nodes. The queue also
 /// counts towards `maxmemory-clients`.
@@ -62,12 +59,9 @@ enum QueuedCommand {
     Keys { key: Option<Vec<u8>>, request: Vec<u8> },
     /// A command with keys in several slots.
     Split(SplitCommand),
-    /// A command on the connection or the server, which runs on this node.
+    /// A command that this node answers: one on the connection or the server, UNWATCH, or an EVALSHA of a script that an earlier
+    /// command of the transaction removes.
     Session(&'static Spec, OwnedArgs),
-    /// UNWATCH, which has no effect inside a transaction.
-    Unwatch,
-    /// EVALSHA of a script that an earlier command of the transaction removes.
-    NoScript,
 }
 
 impl QueuedCommand {
@@ -77,7 +71,6 @@ impl QueuedCommand {
             Self::Keys { key, request } => key.as_ref().map_or(0, Vec::len) + request.capacity(),
             Self::Split(cut) => cut.memory_bytes(),
             Self::Session(_, args) => args.held_bytes(),
-            Self::Unwatch | Self::NoScript => 0,
         };
         size_of::<Self>() + apart
     }
@@ -115,7 +108,9 @@ impl TransactionQueue {
                     let request = Request { args: eval.as_args(), encoded: None, ..request };
                     return queued(request, shared.mode);
                 }
-                None if self.flushes_scripts => return Ok(QueuedCommand::NoScript),
+                None if self.flushes_scripts => {
+                    return Ok(QueuedCommand::Session(spec, args.to_owned()));
+                }
                 None => scripts::cache(&shared.node, request),
             },
             None if spec.name == "script|flush" && is_script_flush(args) => {
@@ -132,7 +127,7 @@ impl TransactionQueue {
         let keys = self.commands.iter().filter_map(|queued| match queued {
             QueuedCommand::Keys { key, .. } => key.as_ref(),
             QueuedCommand::Split(cut) => cut.requests.first().map(|(key, _)| key),
-            QueuedCommand::Session(..) | QueuedCommand::Unwatch | QueuedCommand::NoScript => None,
+            QueuedCommand::Session(..) => None,
         });
         let first_key = keys.chain(watched.iter().map(|it| &it.key)).next();
         // Stands for the first key, which may be long and would be repeated.
@@ -154,11 +149,18 @@ impl TransactionQueue {
                     add(key, TransactionPart::Request(&std::mem::take(request)));
                 }
                 QueuedCommand::Split(cut) => {
-                    cut.requests
-                        .drain(..)
-                        .for_each(|(key, part)| add(&key, TransactionPart::Request(&part)));
+                    for (index, (key, part)) in cut.requests.drain(..).enumerate() {
+                        add(
+                            &key,
+                            if index == 0 {
+                                TransactionPart::Request(&part)
+                            } else {
+                                TransactionPart::Continuation(&part)
+                            },
+                        );
+                    }
                 }
-                QueuedCommand::Session(..) | QueuedCommand::Unwatch | QueuedCommand::NoScript => {}
+                QueuedCommand::Session(..) => {}
             }
         }
         args
@@ -179,25 +181,29 @@ impl TransactionQueue {
             match queued {
                 QueuedCommand::Keys { .. } => reply.raw(&replies.next().unwrap_or_default()),
                 QueuedCommand::Split(cut) => cut.replies.merge(&mut replies, reply),
-                QueuedCommand::Unwatch => reply.ok(),
-                QueuedCommand::NoScript => reply.error(&no_script()),
                 QueuedCommand::Session(spec, args) => {
-                    let ran = match spec.group {
-                        _ if keyless_bytes > KEYLESS_REPLIES_BYTES_MAX => Err(Error::Other(
-                            "ERR not run: the replies of the transaction take too much memory"
-                                .to_owned(),
-                        )),
-                        Group::Scripting => scripts::run(shared, spec, args.as_args()).await,
-                        _ => keyless::run_deferred(shared, spec, args.as_args()).await,
-                    };
-                    match ran {
-                        Ok(bytes) => {
-                            keyless_bytes += bytes.len();
-                            shared.set_more_aside(bytes.len());
-                            reply.raw(&bytes);
+                    let (args, calls) = (args.as_args(), &shared.node.stats.calls);
+                    let began = calls.start_timer(spec, args);
+                    let outcome = match spec.run {
+                        // UNWATCH has no effect inside a transaction.
+                        Run::Transaction(_) => Ok(BytesMut::from("+OK\r\n")),
+                        Run::Keys(_) => Err(no_script()),
+                        _ if keyless_bytes > KEYLESS_REPLIES_BYTES_MAX => {
+                            let text =
+                                "ERR not run: the replies of the transaction take too much memory";
+                            Err(Error::Other(text.to_owned()))
                         }
-                        Err(error) => reply.error(&error),
-                    }
+                        _ => keyless::run(shared, spec, args).await,
+                    };
+                    let bytes = outcome.unwrap_or_else(|error| super::shared::encode(&error));
+                    let report = CallReport {
+                        timing: calls.stop_timer(spec, args, began),
+                        ..CallReport::default()
+                    };
+                    shared.record(spec, RequestArgs::Parsed(args), &report, &bytes);
+                    keyless_bytes += bytes.len();
+                    shared.set_more_aside(bytes.len());
+                    reply.raw(&bytes);
                 }
             }
         }
@@ -217,38 +223,40 @@ impl Connection {
     /// Runs MULTI, EXEC, DISCARD, WATCH or UNWATCH.
     pub(super) fn transaction(
         &mut self,
-        node: &Arc<Node>,
+        node: &Node,
         step: Transaction,
         request: Request<'_>,
-        now_micros: u64,
     ) -> BatchFlow {
-        let other = |text: &str| Error::Other(text.to_owned());
+        let is_spoiled = self.queue.as_ref().is_some_and(|queue| queue.is_spoiled);
         match (step, self.queue.is_some()) {
-            (Transaction::Multi, false) => {
-                self.queue = Some(Box::default());
-                self.reply(|reply| reply.ok());
-            }
-            (Transaction::Multi, true) => self.fail(&other("ERR MULTI calls can not be nested")),
-            (Transaction::Exec, false) => self.fail(&other("ERR EXEC without MULTI")),
             (Transaction::Exec, true) if !self.shared.is_idle() && self.is_exec_exclusive() => {
                 return BatchFlow::Hold;
             }
-            (Transaction::Exec, true) => self.exec(node, request, now_micros),
-            (Transaction::Discard, false) => self.fail(&other("ERR DISCARD without MULTI")),
-            (Transaction::Discard, true) => {
-                self.forget_transaction();
-                self.reply(|reply| reply.ok());
-            }
-            (Transaction::Watch, true) => {
-                self.fail(&other("ERR WATCH inside MULTI is not allowed"));
-            }
+            (Transaction::Exec, true) if !is_spoiled => self.exec(node, request),
             (Transaction::Watch, false) if !self.shared.is_idle() => return BatchFlow::Hold,
             (Transaction::Watch, false) => watch::spawn(&self.shared, request),
-            (Transaction::Unwatch, true) => self.put(QueuedCommand::Unwatch),
-            (Transaction::Unwatch, false) => {
-                self.forget_transaction();
-                self.reply(|reply| reply.ok());
-            }
+            (Transaction::Unwatch, true) => self.enqueue(request),
+            state => self.respond(request, |it, reply| {
+                let fail = |text: &str| Err(Error::Other(text.to_owned()));
+                match state {
+                    (Transaction::Multi, false) => it.queue = Some(Box::default()),
+                    (Transaction::Multi, true) => return fail("ERR MULTI calls can not be nested"),
+                    (Transaction::Exec, false) => return fail("ERR EXEC without MULTI"),
+                    (Transaction::Exec, true) => {
+                        it.forget_transaction();
+                        return fail("EXECABORT Transaction discarded because of previous errors.");
+                    }
+                    (Transaction::Discard, false) => return fail("ERR DISCARD without MULTI"),
+                    (Transaction::Watch, _) => {
+                        return fail("ERR WATCH inside MULTI is not allowed");
+                    }
+                    (Transaction::Discard, true) | (Transaction::Unwatch, _) => {
+                        it.forget_transaction()
+                    }
+                }
+                reply.ok();
+                Ok(())
+            }),
         }
         BatchFlow::Continue
     }
@@ -279,24 +287,16 @@ impl Connection {
             Group::Scripting if !queue.is_spoiled => queue.queued_script(&self.shared, request),
             _ => queued(request, self.shared.mode),
         };
-        match queued {
-            Ok(queued) => self.put(queued),
-            Err(error) => {
-                self.spoil_queue();
-                self.fail(&error);
-            }
-        }
-    }
-
-    /// Adds a command to the queue, if there is room.
-    fn put(&mut self, queued: QueuedCommand) {
-        let Some(queue) = &mut self.queue else { return };
+        let queued = match queued {
+            Ok(queued) => queued,
+            Err(error) => return self.reject(Some(request.spec), &error),
+        };
         let bytes = queue.bytes + queued.memory_bytes();
         if bytes > BYTES_MAX {
-            queue.is_spoiled = true;
-            return self.fail(&Error::Other(format!(
+            let text = format!(
                 "ERR the commands of a transaction may take at most {BYTES_MAX} bytes of memory"
-            )));
+            );
+            return self.reject(Some(request.spec), &Error::Other(text));
         }
         queue.bytes = bytes;
         queue.commands.push(queued);
@@ -309,32 +309,20 @@ impl Connection {
             || self.queue.as_ref().is_some_and(|queue| !queue.is_keys_only())
     }
 
-    fn exec(&mut self, node: &Arc<Node>, request: Request<'_>, now_micros: u64) {
+    fn exec(&mut self, node: &Node, request: Request<'_>) {
         let is_exclusive = self.is_exec_exclusive();
         let mut queue = self.queue.take().unwrap_or_default();
-        if queue.is_spoiled {
-            self.forget_transaction();
-            return self.fail(&Error::Other(
-                "EXECABORT Transaction discarded because of previous errors.".to_owned(),
-            ));
-        }
         let watched = watch::take(&self.shared);
         let args = queue.take_request(node, &watched);
-        if !is_exclusive && let Some(command) = KeysCommand::of(&PARTS) {
+        if !is_exclusive {
             let request = Request { spec: &PARTS, args: args.as_args(), encoded: None, ..request };
-            let slots = run::slots_of(&PARTS, request.db, request.args);
-            return self.keys_command(
-                node,
-                command,
-                request,
-                &slots,
-                UnixMillis(now_micros / 1000),
-            );
+            let slots = slots_of(&PARTS, request.db, request.args);
+            return self.keys_command(node, &request, &slots);
         }
         barrier::spawn(&self.shared, request, async move |shared, command, out| {
             shared.set_more_aside(queue.bytes);
             let head = RequestHead { spec: &PARTS, ..command.head };
-            match run_at_owners(shared, head, args, &watched).await {
+            match run_at_owners(shared, head, args, &watched, &command.report).await {
                 Ok(MergedReply::Aborted) => Reply::new(out, head.version).null_array(),
                 Ok(merged) => {
                     let replies = merged.into_values().into_iter().skip(watched.len());
@@ -357,6 +345,7 @@ async fn run_at_owners(
     head: RequestHead,
     args: OwnedArgs,
     watched: &[Registration],
+    report: &RefCell<CallReport>,
 ) -> Result<MergedReply, Error> {
     let args = args.as_args();
     if args.len() == 1 {
@@ -366,13 +355,12 @@ async fn run_at_owners(
         let reason = "ERR a watched key is in another database than the one selected now: SELECT the database before WATCH";
         return Err(Error::Other(reason.to_owned()));
     }
-    if !watched.is_empty() && run::slots_of(head.spec, head.db, args).len() > 1 {
+    if !watched.is_empty() && slots_of(head.spec, head.db, args).len() > 1 {
         return Err(Error::CrossSlot);
     }
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    let split = SplitRequest { head, args, deadline };
+    let split = SplitRequest { head, args };
     chunked::check_slot(shared, &split).await?;
-    split::run_parts(shared, &split, 0..split.keys()).await
+    split::run_parts(shared, &split, 0..split.keys(), report).await
 }
 
 /// Returns a short key by which commands without keys are routed: one in `slot`, or else one that this node owns. It is empty if
@@ -391,7 +379,7 @@ fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
 fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     let Request { spec, args, db, .. } = request;
     check_in_transaction(spec)?;
-    if let Run::Session(_) = spec.run {
+    if let Run::Session(_) | Run::Transaction(_) = spec.run {
         return match spec.name {
             "select" | "auth" | "hello" => Err(Error::Other(format!(
                 "ERR {} cannot be part of a transaction; send it before MULTI",
@@ -411,14 +399,11 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
         }
         _ => {}
     }
-    if Size::of(spec, args, bytes.len()) == Size::TooLarge {
-        return Err(chunked::too_large(spec));
-    }
     check_nested_flushall(spec, db)?;
     if CrossDbTransfer::parse(spec, args, db).is_some() {
         return Err(cross_database_error());
     }
-    let slots = run::slots_of(spec, db, args);
+    let slots = slots_of(spec, db, args);
     if slots.len() > 1 {
         // Cluster clients have to send each command to the owner of all its keys.
         let cut = if mode == Mode::Cluster { None } else { SplitCommand::of(request) };

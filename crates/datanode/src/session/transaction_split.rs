@@ -8,10 +8,10 @@ use annulet_resp::{Reply, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::frame::RequestHead;
 use super::merge::MergedReply;
 use super::shared::Request;
 use super::split::SplitRequest;
+use crate::exec::call::RequestHead;
 
 /// A command that was cut into parts.
 pub(super) struct SplitCommand {
@@ -32,7 +32,7 @@ impl SplitCommand {
     pub(super) fn of(request: Request<'_>) -> Option<Self> {
         let Request { spec, args, db, version, .. } = request;
         let Run::Split { .. } = spec.run else { return None };
-        let split = SplitRequest { head: RequestHead { spec, db, version }, args, deadline: 0 };
+        let split = SplitRequest { head: RequestHead { spec, db, version }, args };
         let mut keys = BTreeMap::<Slot, Vec<usize>>::new();
         (0..split.keys()).for_each(|key| keys.entry(split.slot(key)).or_default().push(key));
         let keys: Vec<_> = keys.into_values().collect();

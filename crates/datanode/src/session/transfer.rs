@@ -4,109 +4,62 @@
 //! turn. A key that is moved is first stored in its new database, then removed from the old one if it has not changed meanwhile;
 //! else it is taken back, and moved anew. So no failure loses the key, and for a moment other clients see it in both databases.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, VALUE, WATCH_KEYS};
-use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
-use annulet_ring::Slot;
-use annulet_store::{Db, UnixMillis, WatchToken};
+use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
-use super::frame::RequestHead;
-use super::retry::{DeadlineRenewals, WaitReason};
+use super::retry::WaitReason;
 use super::shared::{ConnectionState, Request};
 use super::split::SplitRequest;
 use super::watch::Registration;
 use super::{barrier, forward, split, watch};
-use crate::exec::run;
-use crate::exec::run::{KeysCommand, Ran};
+use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::PeerResponse;
-use crate::util::notify;
+use crate::session::retry::Retry;
 
 /// How often a key is moved anew because it has changed meanwhile.
 const TRIES_MAX: usize = 100;
 
-/// The outcome of running a command on the node of both databases.
-enum Together {
-    /// The command's reply is written.
-    Done,
-    /// The databases are on different nodes.
-    Apart,
-    /// The command has not run.
-    NotNow(WaitReason),
-}
-
 /// Runs MOVE or COPY with a key that goes to another unsharded database.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
-        let slots = run::slots_of(command.head.spec, command.head.db, command.args.as_args());
-        let mut deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-        let mut changes = shared.node.changes();
-        let mut renewals = DeadlineRenewals::default();
-        loop {
-            changes.mark_unchanged();
-            let obstacle = match run_together(shared, command, (&slots, deadline), out).await? {
-                Together::Done => return Ok(()),
-                Together::Apart => return run_apart(shared, command, out).await,
-                Together::NotNow(obstacle) => obstacle,
+        let (head, args) = (command.head, command.args.as_args());
+        let (slots, mut retry) = (slots_of(head.spec, head.db, args), Retry::new(&shared.node));
+        let done = loop {
+            let view = shared.node.view();
+            let owner = view.owner(slots[0]);
+            if slots.iter().any(|slot| view.owner(*slot) != owner) {
+                return run_apart(shared, command, out).await;
+            }
+            let reason = match forward::route(shared, &view, slots[0]) {
+                None if owner != Some(&shared.node.me()) => WaitReason::NoOwner,
+                None => match split::run_here(shared, head, command.args.clone()).await {
+                    Some(done) => break done,
+                    None => WaitReason::Closed,
+                },
+                Some(route) => {
+                    match split::send(shared, route, head, retry.deadline, args).word().await {
+                        PeerResponse::Reply(done) => break done,
+                        PeerResponse::NotHere | PeerResponse::Gathered(_) => WaitReason::Closed,
+                        PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
+                        PeerResponse::Unknown(reason, _) => {
+                            return Err(forward::unknown(head.spec, &reason));
+                        }
+                    }
+                }
             };
-            let now = clock::boot_millis();
-            if now >= deadline
-                && slots.iter().any(|slot| renewals.grant(&shared.node, *slot, &obstacle))
-            {
-                deadline = now + shared.node.config.forward_timeout_ms;
-            }
-            if now >= deadline {
-                return Err(obstacle.error(slots[0]));
-            }
-            notify::for_change(&mut changes, deadline.min(now + forward::RETRY_PAUSE_MS)).await;
-        }
+            let slot = slots.iter().find(|slot| shared.node.will_reopen(**slot));
+            retry.wait(*slot.unwrap_or(&slots[0]), &reason).await?;
+        };
+        command.report.replace(done.report);
+        *out = done.reply;
+        Ok(())
     });
-}
-
-/// Runs the command on the node that holds both databases, if one does.
-async fn run_together(
-    shared: &ConnectionState,
-    command: &BarrierCommand,
-    (slots, deadline): (&[Slot], u64),
-    out: &mut BytesMut,
-) -> Result<Together, Error> {
-    let (head, args, view) = (command.head, command.args.as_args(), shared.node.view());
-    let Some(owner) = view.owner(slots[0]) else {
-        return Ok(Together::NotNow(WaitReason::NoOwner));
-    };
-    if slots.iter().any(|slot| view.owner(*slot) != Some(owner)) {
-        return Ok(Together::Apart);
-    }
-    if *owner == shared.node.me() {
-        let Some(keys) = KeysCommand::of(head.spec) else { return Err(Error::Syntax) };
-        let at = (head.db, UnixMillis(clock::unix_millis()));
-        let reply = (&mut *out, head.version);
-        return Ok(match run::run_keys_apart(&shared.node, keys, at, args, slots, reply) {
-            Ran::Done(lookups) => {
-                shared.node.stats.look(lookups);
-                Together::Done
-            }
-            // Neither command takes long.
-            Ran::Wait | Ran::Elsewhere | Ran::Long => Together::NotNow(WaitReason::Closed),
-        });
-    }
-    let Some(route) = forward::route(shared, &view, slots[0]) else {
-        return Ok(Together::NotNow(WaitReason::NoOwner));
-    };
-    match split::send(shared, route, (head, deadline), args).word().await {
-        PeerResponse::Reply(reply) => {
-            out.extend_from_slice(&reply);
-            Ok(Together::Done)
-        }
-        PeerResponse::NotHere | PeerResponse::Gathered(_) => {
-            Ok(Together::NotNow(WaitReason::Closed))
-        }
-        PeerResponse::Unsent(reason) => Ok(Together::NotNow(WaitReason::Unreachable(reason))),
-        PeerResponse::Unknown(reason, _) => Err(forward::unknown(head.spec, &reason)),
-    }
 }
 
 /// Runs the command between two nodes.
@@ -204,10 +157,10 @@ async fn ask(
 ) -> Result<Vec<u8>, Error> {
     let args: OwnedArgs =
         std::iter::once(spec.name.as_bytes()).chain(words.iter().copied()).collect();
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     let head = RequestHead { spec, db, version: Version::Resp2 };
-    let split = SplitRequest { head, args: args.as_args(), deadline };
-    let [answer] = split::run_parts(shared, &split, 0..1).await?.into_strings();
+    let split = SplitRequest { head, args: args.as_args() };
+    let [answer] =
+        split::run_parts(shared, &split, 0..1, &RefCell::default()).await?.into_strings();
     // The value, and its request to the other node.
     shared.set_aside(2 * answer.len());
     Ok(answer)

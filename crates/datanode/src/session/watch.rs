@@ -3,6 +3,7 @@
 //! The owner of each key registers a watcher and removes it when the key changes (`annulet_store::WatchToken`). The connection
 //! keeps the same watchers, to send them with EXEC or to release them.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,10 +13,10 @@ use annulet_net::{clock, random};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, WatchToken};
 
-use super::frame::RequestHead;
 use super::shared::{ConnectionState, Request};
 use super::split::SplitRequest;
 use super::{barrier, chunked, split};
+use crate::exec::call::RequestHead;
 use crate::state::node::Node;
 use crate::state::stats;
 use crate::util::time_slice::TimeSlice;
@@ -49,7 +50,7 @@ pub(super) fn new_watcher(node: &Node) -> WatchToken {
 pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let (head, args) = (command.head, command.args.as_args());
-        chunked::check_slot(shared, &SplitRequest { head, args, deadline: 0 }).await?;
+        chunked::check_slot(shared, &SplitRequest { head, args }).await?;
         let mut pause = TimeSlice::new();
         for first in (1..args.len()).step_by(chunked::KEYS_MAX) {
             let keys = (first..args.len()).take(chunked::KEYS_MAX).map(|at| args.at(at));
@@ -143,7 +144,6 @@ async fn send(
         args.push(&watcher.encode());
     }
     let head = RequestHead { spec, db: first.db, version: Version::Resp2 };
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    let split = SplitRequest { head, args: args.as_args(), deadline };
-    split::run_parts(shared, &split, 0..split.keys()).await.map(drop)
+    let split = SplitRequest { head, args: args.as_args() };
+    split::run_parts(shared, &split, 0..split.keys(), &RefCell::default()).await.map(drop)
 }

@@ -46,6 +46,11 @@ pub fn take_ran() -> Vec<Ran> {
     RAN.take()
 }
 
+/// Returns the number of the latest effect of each slot.
+pub(crate) fn sequences(guards: &mut [SlotGuard<'_, SlotRole>]) -> Vec<u64> {
+    guards.iter_mut().map(|guard| guard.entries().sequence()).collect()
+}
+
 /// Notes a command that has run, under the slot's lock. `before` is the number of the slot's latest effect before it.
 pub(crate) fn ran(
     node: &Node,

@@ -1,155 +1,225 @@
-//! Slots that a long command keeps from other clients: it makes their writes wait, or occupies the slots, so that every other
-//! command on them waits.
+//! Busy slots: those whose entries a slow command has checked out of the keyspace.
+//!
+//! A busy slot can be locked like any other, and its ownership can change; only its entries are absent. It enters and leaves the
+//! registry here while it is locked, so the registry agrees with `SlotGuard::is_checked_out` under that lock.
 
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::SeqCst;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use annulet_cluster::slot::{Access, Slot as SlotRole};
-use annulet_net::task;
+use annulet_commands::{KillOutcome, NestedProgress};
+use annulet_net::clock;
+use annulet_resp::Error;
 use annulet_ring::Slot;
-use annulet_store::SlotGuard;
+use annulet_store::{DATABASES, Db, OwnedEntries};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use super::lifecycle::ControlLinkState;
-use super::node::Node;
+use super::node::SlotLock;
 use super::slot_stats::SlotStats;
 
-/// How often a thread tries to lock a slot before it looks whether the slot is occupied: a new script is usually short.
-const TRIES_MIN: u32 = 16;
+/// Slow reads that run at a time. Any number of them may build a result from the same large keys.
+pub(crate) const SNAPSHOT_THREADS_MAX: usize = 2;
+/// Commands that have slots checked out at a time: one for each unsharded database, and two more.
+pub(crate) const CHECKOUT_THREADS_MAX: usize = DATABASES as usize + 2;
+/// After a slow command, those that waited for its slots get an eighth of its time before the next slow one, up to this long.
+const COMMANDS_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// A migration that waited gets as much time as the slow command took, within these bounds.
+const MIGRATION_PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 
-/// Slots that long commands hold.
-#[derive(Debug, Default)]
+/// Orders the slow commands of one slot. Holds the monotonic time in nanoseconds before which the next one does not begin.
+type OffloadQueue = Arc<tokio::sync::Mutex<u64>>;
+
+/// The busy slots of a node, and the limits for offloaded commands.
+#[derive(Debug)]
 pub(crate) struct BusySlots {
-    count: AtomicUsize,
-    slots: Mutex<Vec<HeldSlot>>,
-    /// Rises with each hold.
-    latest: AtomicUsize,
+    pub(crate) snapshot_threads: Arc<Semaphore>,
+    pub(crate) checkout_threads: Arc<Semaphore>,
+    /// The queues by slot; `None` is that of scripts without keys.
+    queues: Mutex<BTreeMap<Option<Slot>, OffloadQueue>>,
+    checkouts: Mutex<Vec<Checkout>>,
 }
 
 #[derive(Debug)]
-struct HeldSlot {
-    slot: Slot,
-    /// The number of the hold.
-    hold: usize,
-    /// The counts of the slot from before it was occupied, once it is locked.
-    figures: Option<SlotStats>,
-    /// Whether another command waits for the end.
-    is_awaited: bool,
+struct Checkout {
+    call: Arc<OffloadedCall>,
+    /// The slots, with their counts from before the command.
+    slots: BTreeMap<Slot, SlotStats>,
+}
+
+/// The state of an offloaded command that other threads see.
+#[derive(Debug, Default)]
+pub(crate) struct OffloadedCall {
+    db: Db,
+    began_nanos: u64,
+    /// Whether it is a script or a transaction.
+    can_roll_back: AtomicBool,
+    is_in_script: AtomicBool,
+    has_written: AtomicBool,
+    replies_busy: AtomicBool,
+    is_awaited: AtomicBool,
+    delays_migration: AtomicBool,
+    stop: OnceLock<StopReason>,
+}
+
+/// Why a script or a transaction has to be rolled back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StopReason {
+    /// SCRIPT KILL.
+    Killed,
+    /// Another node has taken over one of its slots.
+    SlotLost,
+}
+
+/// Returns the reply to commands on the slots of a script that has exceeded `busy-reply-threshold`.
+pub(crate) fn busy_error() -> Error {
+    let text =
+        "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SCRIPT KILL FORCE.";
+    Error::Other(text.to_owned())
+}
+
+impl OffloadedCall {
+    pub(crate) fn new(db: Db) -> Self {
+        Self { db, began_nanos: clock::monotonic_nanos(), ..Self::default() }
+    }
+
+    pub(crate) fn elapsed_ms(&self) -> u64 {
+        clock::monotonic_nanos().saturating_sub(self.began_nanos) / 1_000_000
+    }
+
+    pub(crate) fn stop_reason(&self) -> Option<StopReason> {
+        self.stop.get().copied()
+    }
+
+    /// Notes what the script or the transaction does. Returns true once, when a script has exceeded `threshold_ms`.
+    pub(crate) fn note_progress(&self, progress: NestedProgress, threshold_ms: u64) -> bool {
+        self.can_roll_back.store(true, Relaxed);
+        self.is_in_script.store(progress.is_in_script, Relaxed);
+        self.has_written.store(progress.has_written, Relaxed);
+        progress.is_in_script
+            && threshold_ms > 0
+            && self.elapsed_ms() >= threshold_ms
+            && !self.replies_busy.swap(true, Relaxed)
+    }
+
+    /// Returns when the next slow command on the slots may begin, in monotonic nanoseconds, now that this one has ended.
+    pub(crate) fn next_turn_nanos(&self) -> u64 {
+        let elapsed = Duration::from_millis(self.elapsed_ms());
+        let pause = if self.delays_migration.load(Relaxed) {
+            elapsed.clamp(MIGRATION_PAUSE[0], MIGRATION_PAUSE[1])
+        } else if self.is_awaited.load(Relaxed) {
+            (elapsed / 8).min(COMMANDS_PAUSE_MAX)
+        } else {
+            Duration::ZERO
+        };
+        clock::monotonic_nanos() + pause.as_nanos() as u64
+    }
+}
+
+impl Default for BusySlots {
+    fn default() -> Self {
+        Self {
+            snapshot_threads: Arc::new(Semaphore::new(SNAPSHOT_THREADS_MAX)),
+            checkout_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
+            queues: Mutex::default(),
+            checkouts: Mutex::default(),
+        }
+    }
 }
 
 impl BusySlots {
-    /// Returns whether a long command holds one of the slots. Then its end is a [change](Node::changes) of the node.
-    #[inline]
-    pub(crate) fn has(&self, slots: &[Slot]) -> bool {
-        self.count.load(SeqCst) > 0 && self.wait_for(slots)
+    /// Returns the queue of the slow commands whose first slot is `slot`.
+    pub(crate) fn queue(&self, slot: Option<Slot>) -> OffloadQueue {
+        Arc::clone(self.queues.lock().entry(slot).or_default())
     }
 
-    #[cold]
-    fn wait_for(&self, slots: &[Slot]) -> bool {
-        let mut held = self.slots.lock();
-        let awaited = held.iter_mut().filter(|held| slots.contains(&held.slot));
-        awaited.map(|held| held.is_awaited = true).count() > 0
+    /// Takes the entries out of locked slots, which are busy from now on.
+    pub(crate) fn check_out<'n>(
+        &self,
+        call: &Arc<OffloadedCall>,
+        guards: &mut [SlotLock<'n>],
+    ) -> Vec<OwnedEntries<'n>> {
+        let slots = guards.iter_mut().map(|guard| (guard.slot(), SlotStats::of(guard))).collect();
+        self.checkouts.lock().push(Checkout { call: Arc::clone(call), slots });
+        guards.iter_mut().map(SlotLock::check_out).collect()
     }
 
-    /// Returns the counts of a slot from before it was occupied, if they are known.
-    pub(crate) fn figures(&self, slot: Slot) -> Option<SlotStats> {
-        let slots = self.slots.lock();
-        slots.iter().filter(|held| held.slot == slot).find_map(|held| held.figures)
-    }
-}
-
-/// Holds slots until it is dropped.
-pub(crate) struct BusyGuard<'n> {
-    node: &'n Node,
-    held: &'n BusySlots,
-    number: usize,
-}
-
-impl<'n> BusyGuard<'n> {
-    /// Holds slots. `held` is one of the lists of `node`.
-    pub(crate) fn new(node: &'n Node, held: &'n BusySlots, slots: &[Slot]) -> Self {
-        let number = held.latest.fetch_add(1, SeqCst);
-        let new = |&slot| HeldSlot { slot, hold: number, figures: None, is_awaited: false };
-        held.slots.lock().extend(slots.iter().map(new));
-        held.count.fetch_add(1, SeqCst);
-        Self { node, held, number }
+    /// Removes a command whose slots are checked in and still locked. Returns whether anything waits for them.
+    pub(crate) fn remove(&self, call: &Arc<OffloadedCall>) -> bool {
+        self.checkouts.lock().retain(|it| !Arc::ptr_eq(&it.call, call));
+        call.is_awaited.load(Relaxed)
     }
 
-    /// Keeps the counts of a slot for as long as it is held.
-    pub(crate) fn describe(&self, slot: Slot, figures: SlotStats) {
-        let mut slots = self.held.slots.lock();
-        let mut own = slots.iter_mut().filter(|held| held.hold == self.number);
-        if let Some(held) = own.find(|held| held.slot == slot) {
-            held.figures = Some(figures);
-        }
-    }
-}
-
-impl Drop for BusyGuard<'_> {
-    fn drop(&mut self) {
-        let mut is_awaited = false;
-        self.held.slots.lock().retain(|held| {
-            let is_own = held.hold == self.number;
-            is_awaited |= is_own && held.is_awaited;
-            !is_own
+    /// Stops the command on a locked slot whose entries are dropped.
+    pub(crate) fn revoke(&self, slot: Slot) {
+        self.find(slot, |it| {
+            it.slots.remove(&slot);
+            it.call.stop.get_or_init(|| StopReason::SlotLost);
         });
-        self.held.count.fetch_sub(1, SeqCst);
-        if is_awaited {
-            self.node.changed();
-        }
-    }
-}
-
-impl Node {
-    /// Locks a slot. `None` if a long command occupies it: try again after a [change](Self::changes).
-    #[inline]
-    pub(crate) fn lock(&self, slot: Slot) -> Option<SlotGuard<'_, SlotRole>> {
-        self.keyspace().try_lock(slot).or_else(|| self.lock_contended(slot))
     }
 
-    /// Tries again and again: a thread that waited for the lock itself could not give up when the slot becomes occupied.
+    /// Returns whether the slot is busy. If so, its check-in will be a [change](super::node::Node::changes) of the node.
+    pub(crate) fn await_slot(&self, slot: Slot) -> bool {
+        self.find(slot, |it| it.call.is_awaited.store(true, Relaxed)).is_some()
+    }
+
+    /// Notes that a migration waits for the slot. Returns for how many milliseconds the slot has been busy.
+    pub(crate) fn await_for_migration(&self, slot: Slot) -> u64 {
+        let note = |it: &mut Checkout| {
+            it.call.delays_migration.store(true, Relaxed);
+            it.call.elapsed_ms()
+        };
+        self.find(slot, note).unwrap_or(0)
+    }
+
+    /// Returns whether commands on the slot get `-BUSY`. After SCRIPT KILL they wait for the rollback instead.
+    pub(crate) fn replies_busy(&self, slot: Slot) -> bool {
+        self.find(slot, |it| it.call.replies_busy.load(Relaxed) && it.call.stop_reason().is_none())
+            == Some(true)
+    }
+
+    /// Returns the counts of a busy slot from before its command.
+    pub(crate) fn stats(&self, slot: Slot) -> Option<SlotStats> {
+        self.find(slot, |it| it.slots[&slot])
+    }
+
+    /// Returns whether the slot is busy, and neither has nor can get keys of the keyspace to which `db` belongs.
+    pub(crate) fn is_irrelevant_to(&self, slot: Slot, db: Db) -> bool {
+        let is_irrelevant = |it: &mut Checkout| {
+            it.call.db.kind() != db.kind()
+                && db.siblings().all(|db| it.slots[&slot].database(db).keys == 0)
+        };
+        self.find(slot, is_irrelevant) == Some(true)
+    }
+
+    /// Runs SCRIPT KILL, which was sent `waited_ms` ago, for the scripts that ran by then and have exceeded `threshold_ms`. One that
+    /// writes just after this check is rolled back all the same. FORCE ends transactions, too.
+    pub(crate) fn kill_scripts(
+        &self,
+        is_forced: bool,
+        waited_ms: u64,
+        threshold_ms: u64,
+    ) -> KillOutcome {
+        let kill = |Checkout { call, .. }: &Checkout| {
+            let is_meant = if is_forced { &call.can_roll_back } else { &call.is_in_script };
+            if !is_meant.load(Relaxed) || call.elapsed_ms() < waited_ms {
+                KillOutcome::NotBusy
+            } else if call.elapsed_ms() < threshold_ms {
+                KillOutcome::BelowThreshold
+            } else if call.has_written.load(Relaxed) && !is_forced {
+                KillOutcome::Unkillable
+            } else {
+                call.stop.get_or_init(|| StopReason::Killed);
+                KillOutcome::Killed
+            }
+        };
+        self.checkouts.lock().iter().map(kill).max().unwrap_or(KillOutcome::NotBusy)
+    }
+
     #[cold]
-    fn lock_contended(&self, slot: Slot) -> Option<SlotGuard<'_, SlotRole>> {
-        for tries in 0.. {
-            if let Some(guard) = self.keyspace().try_lock(slot) {
-                return Some(guard);
-            }
-            if tries >= TRIES_MIN && self.occupied.has(&[slot]) {
-                return None;
-            }
-            task::spin_wait(tries);
-        }
-        None
-    }
-
-    /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
-    pub(crate) fn has_namenode(&self) -> bool {
-        *self.standing.borrow() == ControlLinkState::Linked
-    }
-
-    /// Returns whether a slot is closed for a reason that ends by itself: a long command, backpressure, or a commit that
-    /// the NameNode is working on. Commands wait for that without a deadline. Must not be called with a locked slot.
-    pub(crate) fn will_reopen(&self, slot: Slot) -> bool {
-        match self.lock(slot).map(|guard| guard.companion().access(true)) {
-            None => true,
-            Some(Access::Wait) => self.has_namenode(),
-            Some(Access::Run) => {
-                self.held.has(&[slot])
-                    || self.occupied.has(&[slot])
-                    || self.channels.has_backpressure()
-            }
-            Some(Access::NotOwner) => false,
-        }
-    }
-
-    /// Returns whether this node may write a slot, unless it is held. Must not be called with a locked slot.
-    pub(crate) fn is_open(&self, slot: Slot) -> bool {
-        self.lock(slot).is_none_or(|guard| guard.companion().may_write())
-    }
-
-    /// Waits while a long command occupies the slot.
-    pub(crate) async fn until_free(&self, slot: Slot) {
-        let mut changes = self.changes();
-        while self.occupied.has(&[slot]) && changes.changed().await.is_ok() {}
+    fn find<T>(&self, slot: Slot, read: impl FnOnce(&mut Checkout) -> T) -> Option<T> {
+        self.checkouts.lock().iter_mut().find(|it| it.slots.contains_key(&slot)).map(read)
     }
 }

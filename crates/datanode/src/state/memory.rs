@@ -251,7 +251,7 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
             }
             if !evicts_later || std::mem::replace(&mut has_retried, true) {
                 // A command whose own database is busy does not run now: it waits, and is checked again.
-                return evicts_later && db.slot().is_some_and(|slot| node.occupied.has(&[slot]));
+                return evicts_later && db.slot().is_some_and(|slot| node.busy.await_slot(slot));
             }
             // The slots that were skipped may be free by now.
             node.memory.evictions.iter().for_each(|it| it.backoff_until_ms.store(0, Relaxed));

@@ -1,5 +1,6 @@
 //! State that all parts of one DataNode share: identity, keyspace, and the view of the cluster.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
@@ -12,12 +13,12 @@ use annulet_cluster::view::{View, ViewUpdateError};
 use annulet_commands::ScriptCache;
 use annulet_net::secret::{self, Secret};
 use annulet_net::{clock, process, random};
-use annulet_resp::Args;
+use annulet_resp::Error;
 use annulet_ring::{Incarnation, NodeRef, Slot};
-use annulet_store::{Detached, Keyspace};
+use annulet_store::{Detached, Keyspace, SlotGuard};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::busy_slots::BusySlots;
 use super::clients::Clients;
@@ -33,7 +34,9 @@ use super::unreachable_peers::UnreachablePeers;
 use super::workers::Workers;
 use super::{clients, settings, stats};
 use crate::config::{Config, ResolvedAddresses};
-use crate::exec::{blocking, offload};
+use crate::state::blocked_clients::BlockedClients;
+use crate::state::busy_slots::busy_error;
+use crate::state::paused_writes::PausedWrites;
 
 /// Capacity of the queue of the control link. Senders wait when it is full.
 pub(crate) const CONTROL_QUEUE_MESSAGES_MAX: usize = 256;
@@ -41,6 +44,9 @@ pub(crate) const CONTROL_QUEUE_MESSAGES_MAX: usize = 256;
 /// Bytes of commands that may wait on this node for a slot or for another node. Above the limit, connections with
 /// waiting commands are not read, and commands that other nodes forward wait at those nodes.
 pub(crate) const WAITING_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// The lock guard of a slot, with the slot's ownership state.
+pub(crate) type SlotLock<'n> = SlotGuard<'n, SlotRole>;
 
 /// One DataNode.
 pub(crate) struct Node {
@@ -54,7 +60,7 @@ pub(crate) struct Node {
     pub(crate) workers: Arc<Workers>,
     pub(crate) clients: Clients,
     /// Clients that wait in blocking commands such as BLPOP.
-    pub(crate) waiting: blocking::BlockedClients,
+    pub(crate) blocked: BlockedClients,
     /// Subscribers of channels, and the messages for them.
     pub(crate) channels: Arc<Channels>,
     /// Refuses clients of other machines while no password is set.
@@ -70,12 +76,8 @@ pub(crate) struct Node {
     /// Changes of the cluster's settings that clients of this node have asked for.
     pub(crate) config_changes: PendingConfigChanges,
     pub(crate) stats: Stats,
-    /// Limits how many commands that take long run at the same time.
-    pub(crate) turns_for_long: Arc<Semaphore>,
-    /// Slots whose writes wait for such a command, or for their migration.
-    pub(crate) held: BusySlots,
-    /// Slots on which every command waits for a long one, such as a script.
-    pub(crate) occupied: BusySlots,
+    pub(crate) busy: BusySlots,
+    pub(crate) paused_writes: PausedWrites,
     /// The memory limit and the eviction policy.
     pub(crate) memory: MemoryLimit,
     /// Random, 40 hexadecimal digits: `run_id` of INFO.
@@ -106,6 +108,8 @@ pub(crate) struct Node {
     cluster: OnceLock<(ClusterId, Keyspace<SlotRole>)>,
     hash_seed: OnceLock<u64>,
     view: ArcSwap<View>,
+    /// See [`Self::is_remote`].
+    remote_slots: Box<[AtomicBool]>,
     changes: watch::Sender<u64>,
     /// Held while a configuration is applied.
     configuring: Mutex<()>,
@@ -140,7 +144,7 @@ impl Node {
             ),
             memory: MemoryLimit::of(&config),
             channels: Arc::clone(&channels),
-            waiting: blocking::BlockedClients::default(),
+            blocked: BlockedClients::default(),
             migration: MigrationState::new(config.migration_rate_limit),
             unevictable: Mutex::default(),
             is_stopping: AtomicBool::new(false),
@@ -154,10 +158,10 @@ impl Node {
             config,
             secret,
             resolved,
-            stats: Stats::new(2 * workers.count()),
-            turns_for_long: Arc::new(Semaphore::new(offload::AT_A_TIME)),
-            held: BusySlots::default(),
-            occupied: BusySlots::default(),
+            stats: Stats::new(workers.count()),
+            busy: BusySlots::default(),
+            paused_writes: PausedWrites::default(),
+            remote_slots: Slot::all().map(|_| AtomicBool::new(false)).collect(),
             workers,
             run_id: format!("{:032x}{:08x}", random::u128(), random::u64() as u32),
             started_at_millis: clock::unix_millis(),
@@ -253,9 +257,11 @@ impl Node {
             guard.companion_mut().step(event, &mut effects);
             for effect in &effects {
                 match effect {
+                    // The exporter starts it when it first gets the entries.
+                    SlotEffect::StartLog if guard.is_checked_out() => {}
                     SlotEffect::StartLog => guard.entries().start_export(),
-                    SlotEffect::StopLog => guard.entries().stop_export(),
-                    SlotEffect::DropData => detached = Some(guard.entries().detach()),
+                    SlotEffect::StopLog => guard.stop_export(),
+                    SlotEffect::DropData => detached = Some(self.detach(&mut guard)),
                     SlotEffect::ImportLost | SlotEffect::Wake | SlotEffect::Refuse => {}
                 }
             }
@@ -288,13 +294,14 @@ impl Node {
                 let is_elsewhere = |role: &SlotRole| role.access(false) == Access::NotOwner;
                 let was_here = !is_elsewhere(guard.companion());
                 guard.companion_mut().step(SlotEvent::config(change, &me), &mut effects);
+                self.remote_slots[slot.index()].store(change.owner.as_ref() != Some(&me), Relaxed);
                 if was_here && is_elsewhere(guard.companion()) {
                     self.migration.recently_migrated.note(slot, now_ms);
                 }
                 for effect in &effects {
                     match effect {
-                        SlotEffect::StopLog => guard.entries().stop_export(),
-                        SlotEffect::DropData => dropped.push(guard.entries().detach()),
+                        SlotEffect::StopLog => guard.stop_export(),
+                        SlotEffect::DropData => dropped.push(self.detach(&mut guard)),
                         SlotEffect::ImportLost => {
                             stats::add(&self.stats.migration_slots_lost, 1);
                             tracing::error!(%slot, attempt = ?change.attempt, "this node owns a slot by an attempt whose copy it does not hold: the slot starts empty, its keys are lost");
@@ -322,19 +329,71 @@ impl Node {
             let mut guard = keyspace.lock(slot);
             let epoch = guard.companion().epoch();
             *guard.companion_mut() = SlotRole::new(epoch, annulet_cluster::slot::SlotState::None);
-            dropped.push(guard.entries().detach());
+            dropped.push(self.detach(&mut guard));
         }
         self.changed();
         dropped
     }
 
-    /// Adds a command to the slow log, which has just ended after `micros`. `client` is the number of its connection;
-    /// 0: unknown.
-    #[cold]
-    pub(crate) fn log_slow(&self, args: Args<'_>, micros: u64, client: u64) {
-        let now_seconds = clock::unix_millis() / 1000;
-        let client = self.clients.address_and_name(client).unwrap_or_default();
-        self.stats.slow_log.add(args, micros, now_seconds, client);
+    /// Takes all entries out of a slot that this node has lost, and stops a command that works on them.
+    fn detach(&self, guard: &mut SlotLock<'_>) -> Detached {
+        if guard.is_checked_out() {
+            self.busy.revoke(guard.slot());
+        }
+        guard.detach()
+    }
+
+    /// Locks a slot to use its entries outside of a command; `None` if it is busy.
+    pub(crate) fn lock(&self, slot: Slot) -> Option<SlotLock<'_>> {
+        Some(self.keyspace().lock(slot)).filter(|guard| !guard.is_checked_out())
+    }
+
+    /// Returns whether another node probably owns the slot. Takes no lock; a wrong answer costs only time.
+    #[inline]
+    pub(crate) fn is_remote(&self, slot: Slot) -> bool {
+        self.remote_slots[slot.index()].load(Relaxed)
+    }
+
+    /// Returns whether commands on the slot run or wait on this node. Locks the slot.
+    pub(crate) fn holds(&self, slot: Slot) -> bool {
+        self.keyspace().lock(slot).companion().access(false) != Access::NotOwner
+    }
+
+    /// Returns whether this node owns the slot and has not frozen it. Locks the slot.
+    pub(crate) fn is_open(&self, slot: Slot) -> bool {
+        self.keyspace().lock(slot).companion().may_write()
+    }
+
+    /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
+    pub(crate) fn has_namenode(&self) -> bool {
+        *self.standing.borrow() == ControlLinkState::Linked
+    }
+
+    /// Returns whether a slot is unavailable for a reason that ends by itself: a slow command, backpressure, or a commit that
+    /// the NameNode is working on. Commands wait for that without a deadline. Locks the slot.
+    pub(crate) fn will_reopen(&self, slot: Slot) -> bool {
+        match self.lock(slot).map(|guard| guard.companion().access(true)) {
+            None => true,
+            Some(Access::Wait) => self.has_namenode(),
+            Some(Access::Run) => {
+                self.paused_writes.contains(slot) || self.channels.has_backpressure()
+            }
+            Some(Access::NotOwner) => false,
+        }
+    }
+
+    /// Waits while a slot is busy.
+    ///
+    /// # Errors
+    /// `-BUSY`.
+    pub(crate) async fn until_not_busy(&self, slot: Slot) -> Result<(), Error> {
+        let mut changes = self.changes();
+        while self.busy.await_slot(slot) {
+            if self.busy.replies_busy(slot) || changes.changed().await.is_err() {
+                return Err(busy_error());
+            }
+        }
+        Ok(())
     }
 
     /// Stops the node; clients get the replies that are under way.
@@ -348,7 +407,7 @@ impl Node {
         let mut served = ServedTotals::default();
         let (capacity, mut sizes, mut slots) = (Capacity::of(self), Vec::new(), 0);
         for slot in Slot::all() {
-            let figures = self.slot_figures(slot);
+            let figures = self.slot_stats(slot);
             served.expired += figures.expired;
             if figures.serves {
                 served.keys += figures.keys;

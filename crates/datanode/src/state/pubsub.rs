@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use annulet_commands::{ChannelKind, Glob, Mode, PubSubMessage, ReceiverCounter};
+use annulet_commands::{ChannelKind, Glob, Mode, PubSubMessage};
 use annulet_net::clock;
 use annulet_ring::NodeRef;
 use parking_lot::Mutex;
@@ -97,8 +97,9 @@ impl PubSubState {
     }
 }
 
-impl ReceiverCounter for Channels {
-    fn receivers(&self, PubSubMessage { kind, channel, .. }: &PubSubMessage) -> u64 {
+impl Channels {
+    /// Returns the number of subscriptions in the cluster that would get the message now.
+    pub(crate) fn receivers(&self, PubSubMessage { kind, channel, .. }: &PubSubMessage) -> u64 {
         let state = self.state.lock();
         let local = state.subscribers.matching(*kind, channel).flat_map(|found| found.value);
         let remote = state.peers.values().map(|peer| peer.counts.receivers(*kind, channel));

@@ -1,4 +1,4 @@
-//! Counts of one slot, also while a long command occupies it.
+//! Counts of one slot, also while it is busy.
 
 use annulet_cluster::slot::Slot as SlotRole;
 use annulet_ring::Slot;
@@ -58,15 +58,10 @@ impl SlotStats {
 }
 
 impl Node {
-    /// Returns the counts of a slot. While a long command occupies it, they are those from before.
-    pub(crate) fn slot_figures(&self, slot: Slot) -> SlotStats {
-        loop {
-            if let Some(mut guard) = self.lock(slot) {
-                return SlotStats::of(&mut guard);
-            }
-            if let Some(figures) = self.occupied.figures(slot) {
-                return figures;
-            }
-        }
+    /// Returns the counts of a slot. While it is busy, they are those from before.
+    pub(crate) fn slot_stats(&self, slot: Slot) -> SlotStats {
+        let mut guard = self.keyspace().lock(slot);
+        let before = if guard.is_checked_out() { self.busy.stats(slot) } else { None };
+        before.unwrap_or_else(|| SlotStats::of(&mut guard))
     }
 }

@@ -5,6 +5,7 @@
 mod calls;
 mod errors;
 mod latency_spikes;
+mod report;
 mod slow_log;
 
 use std::cmp::Ordering;
@@ -14,14 +15,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::message::DatabaseLoad;
-use annulet_commands::NestedCallStats;
-use annulet_net::clock;
 
 pub(crate) use self::calls::{Calls, CommandFigures, set_worker};
 pub(crate) use self::errors::ErrorCounts;
 pub(crate) use self::latency_spikes::LatencySpikes;
-pub(crate) use self::slow_log::SlowLog;
-use crate::exec::run::CallStats;
+pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, Timing};
+pub(crate) use self::slow_log::{SlowCall, SlowLog};
 use crate::util::histogram::Histogram;
 
 /// A command that is always short exceeds this only when its thread had to wait for a processor.
@@ -130,13 +129,16 @@ impl Stats {
         }
     }
 
-    /// Adds the lookups of commands that ran for another node, or after waiting: once per frame.
-    pub(crate) fn look(&self, lookups: CallStats) {
-        for (counter, count) in [(&self.hits, lookups.hits), (&self.misses, lookups.misses)] {
-            if count > 0 {
-                add(counter, u64::from(count));
-            }
-        }
+    /// Counts the lookups of a read.
+    #[inline]
+    pub(crate) fn count_lookups(&self, hits: u32, misses: u32) {
+        let Some(line) = self.workers.get(calls::worker()) else {
+            add(&self.hits, hits.into());
+            return add(&self.misses, misses.into());
+        };
+        // Only this thread writes its line.
+        line.hits.store(get(&line.hits) + u64::from(hits), Relaxed);
+        line.misses.store(get(&line.misses) + u64::from(misses), Relaxed);
     }
 
     /// Returns the sums over all connections since the start.
@@ -207,28 +209,6 @@ impl Stats {
 }
 
 impl Stats {
-    /// Notes the duration of a measured command. Returns it in microseconds, at least 1, if it belongs in the slow log;
-    /// else 0.
-    #[cold]
-    pub(crate) fn took(&self, number: usize, may_be_long: bool, began_nanos: u64) -> u64 {
-        let micros = self.calls.end(number, may_be_long, began_nanos);
-        if self.spikes.is_spike(micros) {
-            let event = if may_be_long { "command" } else { "fast-command" };
-            self.spikes.add(event, micros, clock::unix_millis() / 1000);
-        }
-        if self.slow_log.wants(micros) { micros.max(1) } else { 0 }
-    }
-
-    /// Counts the commands that a transaction or a script has called.
-    #[cold]
-    pub(crate) fn count_inner(&self, inner: NestedCallStats) {
-        self.calls.count(inner.number, inner.count);
-        for (code, count) in inner.errors {
-            self.calls.fail(inner.number, count);
-            self.errors.add_code(code, count);
-        }
-    }
-
     /// Sets `slowlog-log-slower-than`. Short commands are measured only if one could be logged.
     pub(crate) fn set_slow_log_micros(&self, micros_min: u64) {
         self.slow_log.micros_min.store(micros_min, Relaxed);

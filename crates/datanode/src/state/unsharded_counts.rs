@@ -21,7 +21,7 @@ impl UnshardedCounts {
     /// Counts the databases that this node serves. Does not wait for long commands.
     pub(crate) fn count_local(&mut self, node: &Node) {
         for (db, counts) in databases().zip(&mut self.0) {
-            let figures = db.slot().map(|slot| node.slot_figures(slot)).filter(|it| it.serves);
+            let figures = db.slot().map(|slot| node.slot_stats(slot)).filter(|it| it.serves);
             *counts = figures.map(|figures| figures.database(db)).or(*counts);
         }
     }
@@ -55,7 +55,7 @@ fn databases() -> impl Iterator<Item = Db> {
 /// Returns the sizes of the unsharded databases that this node serves. Locks their slots, one after another.
 pub(crate) fn database_loads(node: &Node) -> Vec<DatabaseLoad> {
     let load = |db: Db| {
-        let figures = node.slot_figures(db.slot()?);
+        let figures = node.slot_stats(db.slot()?);
         let keys = figures.database(db).keys;
         let bytes = if keys > 0 { figures.bytes } else { 0 };
         figures.serves.then_some(DatabaseLoad { db: db.number(), keys, bytes })

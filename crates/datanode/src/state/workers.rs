@@ -14,7 +14,6 @@ use std::task::Poll;
 use annulet_net::{clock, task};
 use tokio::sync::mpsc;
 
-use super::offload_pool::OffloadPool;
 use super::stats::set_worker;
 
 /// Capacity of the task queue of a worker. The accepting side waits when all queues are full.
@@ -53,8 +52,6 @@ impl Worker {
 pub struct Workers {
     serving: Vec<TaskQueue>,
     moving: Vec<TaskQueue>,
-    /// Threads for commands that occupy their slots for long.
-    pub(crate) computing: OffloadPool,
 }
 
 /// The sending side of one worker's task queue.
@@ -77,8 +74,7 @@ impl Workers {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             given => given,
         };
-        let computing = OffloadPool::start(threads, threads)?;
-        let mut workers = Self { serving: Vec::new(), moving: Vec::new(), computing };
+        let mut workers = Self { serving: Vec::new(), moving: Vec::new() };
         for index in 0..threads {
             let (queue, tasks) = TaskQueue::new();
             let taken_ms = Arc::clone(&queue.taken_ms);
@@ -88,7 +84,7 @@ impl Workers {
         for index in 0..MOVERS {
             let (queue, tasks) = TaskQueue::new();
             let taken_ms = Arc::clone(&queue.taken_ms);
-            let work = move || work(2 * threads + index, tasks, taken_ms);
+            let work = move || work(threads + index, tasks, taken_ms);
             task::background_thread(&format!("annulet-mover-{index}"), work)?;
             workers.moving.push(queue);
         }

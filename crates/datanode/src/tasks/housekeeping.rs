@@ -153,11 +153,12 @@ fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
 /// last a member.
 fn remove_orphaned_watchers(node: &Node, last_seen_ms: &mut BTreeMap<u64, u64>, now_ms: u64) {
     last_seen_ms.extend(node.view().members().iter().map(|it| (it.node.inc.0 as u64, now_ms)));
-    for (gone, _) in
-        last_seen_ms.extract_if(.., |_, seen_ms| now_ms > *seen_ms + ORPHANED_WATCHERS_MS)
-    {
-        Slot::all().for_each(|slot| node.keyspace().lock(slot).entries().unwatch_node(gone));
-    }
+    last_seen_ms.retain(|gone, seen_ms| {
+        let unwatch = |slot| node.lock(slot).map(|mut guard| guard.entries().unwatch_node(*gone));
+        // Kept for the next round if a slot is busy.
+        now_ms <= *seen_ms + ORPHANED_WATCHERS_MS
+            || Slot::all().map(unwatch).filter(Option::is_none).count() > 0
+    });
 }
 
 fn measure(node: &Node) {
@@ -228,7 +229,9 @@ fn pack_batch(node: &Node, (first, place): (Slot, usize)) -> (usize, Option<(Slo
                 return (entries, Some((slot, place)));
             }
             let (detached, next) = measured(&node.stats, || {
-                node.keyspace().lock(slot).entries().defrag(place, PLACES_PER_LOCK_MAX)
+                node.lock(slot)
+                    .map(|mut guard| guard.entries().defrag(place, PLACES_PER_LOCK_MAX))
+                    .unwrap_or_default()
             });
             entries += detached.len();
             old.push(detached);

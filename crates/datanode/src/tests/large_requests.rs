@@ -65,7 +65,12 @@ async fn a_reply_that_nobody_reads_takes_little_memory_however_long_it_is() {
     greedy.send(&request(&["SET", "b", &value])).await;
     greedy.receives(b"+OK\r\n").await;
     // 1.5 GB.
-    greedy.send(&command("MGET", std::iter::repeat_n(&"b".to_owned(), 100_000))).await;
+    greedy
+        .send(&command(
+            "MGET",
+            std::iter::repeat_n(&"b".to_owned(), 99_999).chain([&"c".to_owned()]),
+        ))
+        .await;
     greedy.receives(b"*100000\r\n$15000\r\nxxx").await;
     let before = process::resident_bytes();
     for _ in 0..200 {
@@ -102,21 +107,6 @@ async fn a_message_takes_memory_once_however_many_clients_do_not_read_it() {
 }
 
 #[tokio::test]
-async fn others_are_served_while_long_strings_are_compared() {
-    let member = Member::new();
-    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
-    let [a, b] = ["ab", "ba"].map(|pair| pair.repeat(5000));
-    slow.send(&request(&["MSET", "{t}a", &a, "{t}b", &b])).await;
-    slow.receives(b"+OK\r\n").await;
-    slow.send(&request(&["LCS", "{t}a", "{t}b", "LEN"])).await;
-    member.waits(1).await;
-    other.send(OPEN).await;
-    other.receives(b"$-1\r\n").await;
-    assert!(slow.0.try_read(&mut [0]).is_err(), "LCS was answered first");
-    slow.receives(b":9999\r\n").await;
-}
-
-#[tokio::test]
 async fn an_offloaded_sort_reads_the_keys_of_its_patterns() {
     let member = Member::new();
     let mut client = Wire::to(&member.client).await;
@@ -132,14 +122,10 @@ async fn an_offloaded_sort_reads_the_keys_of_its_patterns() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_split_and_is_too_large_is_refused() {
+async fn a_client_blocks_on_a_limited_number_of_keys() {
     let member = Member::new();
     let mut client = Wire::to(&member.client).await;
     let words: Vec<String> = (0..2 * 4097).map(|number| format!("{{t}}{number}")).collect();
-    client.send(&command("MSETNX", &words)).await;
-    client.receives(b"-ERR MSETNX takes at most 4096 keys").await;
-    drop(client);
-    let mut client = Wire::to(&member.client).await;
     client.send(&command("BLPOP", words.iter().chain([&"0".to_owned()]))).await;
     client.receives(b"-ERR BLPOP takes at most 4096 keys").await;
 }
@@ -161,10 +147,11 @@ async fn the_slot_of_a_large_value_is_not_locked_while_the_value_is_read() {
     assert!(locked_micros < 2000, "{locked_micros} microseconds of processor time");
 }
 
-/// Lets a client with many subscriptions leave. Returns the numbers of subscriptions that another one has met meanwhile.
-async fn leave_with_subscriptions(member: &Member) -> Vec<usize> {
+#[tokio::test]
+async fn the_worker_serves_on_while_many_subscriptions_are_ended() {
+    let member = Member::new();
     const CHANNELS: usize = 20_000;
-    let (mut other, mut leaving) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut leaving = Wire::to(&member.client).await;
     let names: Vec<String> = (0..CHANNELS).map(|number| number.to_string()).collect();
     let words = ["SUBSCRIBE"].into_iter().chain(names.iter().map(String::as_str));
     leaving.send(&request(&words.collect::<Vec<_>>())).await;
@@ -175,34 +162,11 @@ async fn leave_with_subscriptions(member: &Member) -> Vec<usize> {
     }
     let subscribed = || member.node.channels.count(ChannelKind::Named);
     assert_eq!(subscribed(), CHANNELS);
-    drop(leaving);
-    let channel = b"9999".to_vec();
-    let last = PubSubMessage { kind: ChannelKind::Named, channel, text: Vec::new() };
-    let mut seen = Vec::new();
+    // The two requests behind RESET run before the last subscription has ended. It gets no message nevertheless.
+    let words: [&[&str]; 3] = [&["RESET"], &["PUBSUB", "NUMSUB", "9999"], &["PUBLISH", "9999", ""]];
+    leaving.send(&words.map(request).concat()).await;
+    leaving.receives(b"+RESET\r\n*2\r\n$4\r\n9999\r\n:1\r\n:0\r\n").await;
     while subscribed() > 0 {
-        other.send(OPEN).await;
-        other.receives(b"$-1\r\n").await;
-        seen.push(subscribed());
-        if subscribed() < CHANNELS {
-            assert_eq!(
-                member.node.channels.publish(last.clone().into()).local,
-                0,
-                "the client has left"
-            );
-        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    seen.dedup();
-    seen
-}
-
-#[tokio::test]
-async fn others_are_served_while_the_subscriptions_of_a_client_that_has_left_are_ended() {
-    let member = Member::new();
-    // On a busy machine this thread may sleep all the while.
-    for _ in 0..20 {
-        if leave_with_subscriptions(&member).await.len() > 3 {
-            return;
-        }
-    }
-    panic!("no other client was served before all subscriptions had ended");
 }

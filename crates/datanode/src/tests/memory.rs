@@ -3,7 +3,8 @@
 use annulet_store::{Db, DbKind, UnixMillis};
 
 use super::*;
-use crate::exec::run::{KeysCommand, run_keys};
+use crate::exec::call::Call;
+use crate::exec::run::execute;
 use crate::state::memory;
 
 const LIMIT: u64 = 8_000_000;
@@ -136,13 +137,20 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
         let spec = annulet_commands::resolve(args)
             .ok()
             .or_else(|| annulet_commands::find_internal(args.name()));
-        let command = spec.and_then(KeysCommand::of).expect("a command");
+        let call = Call {
+            spec: spec.expect("a command"),
+            args,
+            db,
+            now: UnixMillis(1),
+            is_blocked: false,
+        };
         let mut out = bytes::BytesMut::new();
         let mut reply = annulet_resp::Reply::new(&mut out, annulet_resp::Version::Resp2);
         reply.limit(1000);
         let sequence = || member.node.keyspace().lock(slot).entries().sequence();
         let before = sequence();
-        run_keys(&member.node, command, (db, UnixMillis(1)), args, &[slot], &mut reply);
+        // A transaction is offloaded if this thread is very slow.
+        while execute(&member.node, &call, &[slot], &mut reply).is_err() {}
         (text(&out), sequence() != before)
     };
     let words = |line: &str| line.replace('#', &value).split(' ').map(Vec::from).collect();

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use super::*;
-use crate::exec::offload;
-use crate::state::busy_slots::BusyGuard;
+use crate::state::busy_slots::{CHECKOUT_THREADS_MAX, SNAPSHOT_THREADS_MAX};
+use crate::state::paused_writes::WritePause;
 
 /// More than are looked up at once.
 const MEMBERS: usize = 60_000;
@@ -20,6 +20,15 @@ async fn with_sets_and(config: Config) -> Member {
     member.thaw();
     add_sets(&member, ["{b}one", "{b}other"]).await;
     member
+}
+
+/// Keeps offloaded commands from beginning, until the result is dropped.
+async fn take_all_threads(member: &Member) -> impl Sized {
+    let busy = &member.node.busy;
+    (
+        busy.snapshot_threads.acquire_many(SNAPSHOT_THREADS_MAX as u32).await,
+        busy.checkout_threads.acquire_many(CHECKOUT_THREADS_MAX as u32).await,
+    )
 }
 
 async fn add_sets(member: &Member, names: [&str; 2]) {
@@ -39,7 +48,7 @@ async fn others_are_served_while_large_sets_are_combined_and_the_clients_own_com
     let member = with_sets().await;
     let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
     member.node.stats.forget(Default::default());
-    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let turns = take_all_threads(&member).await;
     let count = request(&["SCARD", "{b}all"]);
     slow.send(&[request(&UNION), count.clone(), request(&["GET", "a"])].concat()).await;
     member.waits(2).await;
@@ -57,7 +66,7 @@ async fn others_are_served_while_large_sets_are_combined_and_the_clients_own_com
 async fn a_long_command_of_another_node_is_answered_when_it_has_ended_and_those_behind_it_later() {
     let member = with_sets().await;
     let mut link = Wire::link(&member).await;
-    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let turns = take_all_threads(&member).await;
     let (union, count) = (request(&UNION), request(&["SCARD", "{b}all"]));
     let elsewhere = request(&["GET", "a"]);
     link.send(&forward(1, &[&union, &count, &elsewhere])).await;
@@ -84,7 +93,7 @@ async fn each_of_several_long_commands_in_a_frame_is_answered() {
 async fn a_node_waits_on_for_a_long_command_and_what_it_has_given_up_does_not_run_later() {
     let member = with_sets().await;
     let (mut link, mut client) = (Wire::link(&member).await, Wire::to(&member.client).await);
-    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let turns = take_all_threads(&member).await;
     let (union, remove) = (request(&UNION), request(&["DEL", "{b}one"]));
     link.send(&forward_within("300", 1, &[&union, &remove])).await;
     // The first answer, and one for each half of the time limit.
@@ -102,7 +111,7 @@ async fn a_node_waits_on_for_a_long_command_and_what_it_has_given_up_does_not_ru
 async fn a_long_command_does_not_wait_for_its_turn_when_another_node_owns_its_slot() {
     let member = with_sets().await;
     let mut link = Wire::link(&member).await;
-    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let turns = take_all_threads(&member).await;
     link.send(&forward(1, &[&request(&UNION)])).await;
     link.receives(&answer(1, &[0], b"")).await;
     let addresses = member.node.resolved.announce.clone();
@@ -119,7 +128,7 @@ async fn the_time_of_a_long_command_counts_neither_for_it_nor_for_those_behind_i
     let member =
         with_sets_and(Config { forward_timeout_ms: timeout_ms, ..Config::default() }).await;
     let mut client = Wire::to(&member.client).await;
-    let turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let turns = take_all_threads(&member).await;
     client.send(&[request(&UNION), request(&["APPEND", "{b}text", "x"])].concat()).await;
     member.waits(2).await;
     tokio::time::sleep(Duration::from_millis(timeout_ms + 1)).await;
@@ -146,7 +155,7 @@ async fn a_client_has_one_turn_at_a_time_and_none_when_it_has_left() {
         let sets = ["one", "other"].map(|name| format!("{{{tag}}}{name}"));
         request(&["SINTERCARD", "2", &sets[0], &sets[1]])
     };
-    let turns = &member.node.turns_for_long;
+    let turns = &member.node.busy.snapshot_threads;
     let [one, rest] = [turns.acquire().await, turns.acquire().await];
     greedy.send(&[count("b"), count("c")].concat()).await;
     member.waits(2).await;
@@ -297,13 +306,13 @@ async fn no_change_of_another_client_is_lost_while_very_many_members_are_added()
 }
 
 #[tokio::test]
-async fn writes_to_a_slot_wait_while_a_long_command_holds_it_and_reads_go_on() {
+async fn writes_to_a_slot_wait_while_they_are_paused_and_reads_go_on() {
     let member = with_sets().await;
     let (mut writer, mut reader) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
     let mut worker = Wire::to(&member.client).await;
     reader.send(&request(&["RPUSH", "{b}jobs", "job"])).await;
     reader.receives(b":1\r\n").await;
-    let hold = BusyGuard::new(&member.node, &member.node.held, &[Slot::of_key(b"b")]);
+    let hold = WritePause::new(&member.node, Slot::of_key(b"b"));
     writer.send(&request(&["SADD", "{b}one", "new"])).await;
     worker.send(&request(&["BLMOVE", "{b}jobs", "{b}taken", "LEFT", "LEFT", "0"])).await;
     member.waits(2).await;
@@ -390,137 +399,95 @@ async fn a_few_bits_of_a_large_string_are_counted_without_a_turn() {
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["SETBIT", "bits", "400000000", "1"])).await;
     client.receives(b":0\r\n").await;
-    let _turns = member.node.turns_for_long.acquire_many(offload::AT_A_TIME as u32).await;
+    let _turns = take_all_threads(&member).await;
     client.send(&request(&["BITCOUNT", "bits", "-1", "-1"])).await;
     client.receives(b":1\r\n").await;
     client.send(&request(&["BITPOS", "bits", "1", "-1"])).await;
     client.receives(b":400000000\r\n").await;
 }
 
-/// Computes for some tenths of a second, then reads key `b`.
-const LONG_SCRIPT: &str = "for i = 1, 2e7 do end return redis.call('GET', 'b')";
-
-/// Waits until a script or a transaction occupies the slot of key `b`.
-async fn occupied(member: &Member) {
-    let slots = [Slot::of_key(b"b")];
-    while !member.node.occupied.has(&slots) {
-        tokio::time::sleep(Duration::from_millis(1)).await;
+/// Sends commands and checks the beginning of each reply.
+async fn check(client: &mut Wire, steps: &[(&str, &str)]) {
+    for (command, reply) in steps {
+        client.send(&request(&command.split(' ').collect::<Vec<_>>())).await;
+        client.receives(reply.as_bytes()).await;
     }
 }
 
 #[tokio::test]
-async fn while_a_long_script_runs_only_commands_on_its_slots_wait() {
-    let member = Member::new();
-    member.thaw();
-    let script = request(&["EVAL", LONG_SCRIPT, "1", "b"]);
-    let (mut client, mut link) = (Wire::to(&member.client).await, Wire::link(&member).await);
-    let (mut reader, mut writer) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
-    client.send(&script).await;
-    occupied(&member).await;
-    writer.send(&request(&["SET", "b", "x"])).await;
-    link.send(&forward(1, &[&request(&["GET", "b"])])).await;
-    link.send(&forward(2, &[&request(&["GET", "other"])])).await;
-    link.receives(&answer(1, &[0], b"")).await;
-    link.receives(&answer(2, &[5], b"$-1\r\n")).await;
-    reader.send(&request(&["GET", "other"])).await;
-    reader.receives(b"$-1\r\n").await;
-    assert!(member.node.occupied.has(&[Slot::of_key(b"b")]), "the script runs all the while");
-    client.receives(b"$-1\r\n").await;
-    writer.receives(b"+OK\r\n").await;
+async fn a_large_blocking_pop_is_offloaded_and_later_clients_get_what_is_left() {
+    for has_to_wait in [false, true] {
+        let member = with_sets().await;
+        let [mut large, mut small, mut other] = [
+            Wire::to(&member.client).await,
+            Wire::to(&member.client).await,
+            Wire::to(&member.client).await,
+        ];
+        let rename = [("RENAME {b}new {b}z", "+OK\r\n")];
+        check(&mut other, &[("ZUNIONSTORE {b}new 1 {b}one", ":60000\r\n")]).await;
+        let threads = take_all_threads(&member).await;
+        check(&mut other, &rename[..usize::from(!has_to_wait)]).await;
+        check(&mut large, &[("BZMPOP 0 1 {b}z MIN COUNT 59999", "")]).await;
+        member.waits(1).await;
+        check(&mut small, &[("BZPOPMIN {b}z 0", "")]).await;
+        member.waits(2).await;
+        check(&mut other, &rename[..usize::from(has_to_wait)]).await;
+        check(&mut other, &[("ZCARD {b}z", ":60000\r\n")]).await;
+        drop(threads);
+        large.receives(b"*2\r\n$4\r\n{b}z\r\n*59999\r\n").await;
+        small.receives(b"*3\r\n$4\r\n{b}z\r\n$11\r\n{b}one:9999\r\n").await;
+    }
 }
 
 #[tokio::test]
-async fn a_command_does_not_fail_however_long_a_script_keeps_its_slot() {
-    let member = Member::with(Config { forward_timeout_ms: 20, ..Config::default() });
-    member.thaw();
-    let (mut client, mut link) = (Wire::to(&member.client).await, Wire::link(&member).await);
-    let mut writer = Wire::to(&member.client).await;
-    let script = "for i = 1, 1e8 do end return redis.call('GET', 'b')";
-    client.send(&request(&["EVAL", script, "1", "b"])).await;
-    occupied(&member).await;
-    link.send(&forward_within("100", 1, &[&request(&["APPEND", "b", "x"])])).await;
-    link.receives(&answer(1, &[0], b"")).await;
-    // Its time is over again and again.
-    link.receives(&answer(1, &[0], b"")).await;
-    writer.send(&request(&["SET", "b", "y"])).await;
-    client.receives(b"$-1\r\n").await;
-    writer.receives(b"+OK\r\n").await;
+async fn others_are_served_before_a_slow_lcs() {
+    let member = Member::new();
+    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let threads = take_all_threads(&member).await;
+    check(&mut slow, &[("SETRANGE b 2999 x", ":3000\r\n"), ("LCS b b LEN", "")]).await;
+    member.waits(1).await;
+    check(&mut other, &[("APPEND b x", ":3001\r\n")]).await;
+    drop(threads);
+    slow.receives(b":3001\r\n").await;
 }
 
 #[tokio::test]
-async fn script_kill_ends_a_script_unless_it_has_written() {
+async fn very_many_keys_of_one_slot_change_at_one_moment() {
     let member = Member::new();
-    member.thaw();
-    let (mut client, mut killer) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
-    let kill = request(&["SCRIPT", "KILL"]);
-    killer.send(&kill).await;
-    killer.receives(b"-NOTBUSY No scripts in execution right now.\r\n").await;
-    for (script, killed, reply) in [
-        ("while true do end", "+OK\r\n", "-ERR Script killed by user with SCRIPT KILL."),
-        (
-            "redis.call('SET', KEYS[1], 1) while true do end",
-            "-UNKILLABLE ",
-            "-ERR the script was stopped",
-        ),
-    ] {
-        client.send(&request(&["EVAL", script, "1", "b"])).await;
-        occupied(&member).await;
+    let (mut writer, mut reader) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let words: Vec<String> = (0..MEMBERS).map(|number| format!("{{b}}{number}")).collect();
+    for (name, reply, count) in
+        [("MSETNX", ":1", ":2"), ("DEL", ":30000", ":0"), ("MSET", "+OK", ":2")]
+    {
+        check(&mut writer, &[(&format!("{name} {}", words.join(" ")), "")]).await;
         loop {
-            killer.send(&kill).await;
-            let answer = killer.line().await;
-            if answer.starts_with(killed) {
-                break;
+            reader.send(&request(&["EXISTS", "{b}0", "{b}59998"])).await;
+            match reader.line().await.trim() {
+                seen if seen == count => break,
+                seen => assert_ne!(seen, ":1", "{name} is half done"),
             }
-            assert!(answer.starts_with("-NOTBUSY"), "{answer}");
         }
-        let answer = client.line().await;
-        assert!(answer.starts_with(reply), "{answer}");
+        assert_eq!(writer.line().await.trim(), reply);
     }
 }
 
 #[tokio::test]
-async fn a_transaction_with_a_new_script_changes_nothing_before_it_is_on_a_thread_of_its_own() {
-    let member = Member::new();
-    member.thaw();
-    let mut client = Wire::to(&member.client).await;
-    let script = request(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "b"]);
-    let words: [&[&str]; 3] = [&["MULTI"], &["INCR", "b"], &["EXEC"]];
-    let [multi, increment, exec] = words.map(request);
-    client.send(&[multi, increment, script, exec].concat()).await;
-    client.receives(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:2\r\n").await;
-}
-
-#[tokio::test]
-async fn a_client_that_waits_for_an_element_gets_one_that_comes_while_a_script_occupies_the_slot() {
-    let member = Member::new();
-    member.thaw();
-    let (mut waiting, mut client) =
-        (Wire::to(&member.client).await, Wire::to(&member.client).await);
-    waiting.send(&request(&["BLPOP", "b", "0"])).await;
-    while !member.node.waiting.has(Slot::of_key(b"b")) {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    let script = "redis.call('RPUSH', 'b', 'x') for i = 1, 1e7 do end return 1";
-    let script = request(&["EVAL", script, "1", "b"]);
-    client.send(&[&script[..], &script].concat()).await;
-    waiting.receives(b"*2\r\n$1\r\nb\r\n$1\r\nx\r\n").await;
-    client.receives(b":1\r\n:1\r\n").await;
-}
-
-#[tokio::test]
-async fn between_the_long_scripts_of_several_clients_others_are_served() {
-    let member = Member::new();
-    member.thaw();
-    let script = request(&["EVAL", LONG_SCRIPT, "1", "b"]);
-    let mut clients = Vec::new();
-    for _ in 0..4 {
-        let mut client = Wire::to(&member.client).await;
-        client.send(&script).await;
-        clients.push(client);
-    }
-    let mut other = Wire::to(&member.client).await;
-    clients[0].receives(b"$-1\r\n").await;
-    other.send(&request(&["SET", "b", "x"])).await;
-    other.receives(b"+OK\r\n").await;
-    clients[3].receives(b"$1\r\nx\r\n").await;
+async fn a_full_node_refuses_a_blocking_move_and_serves_one_that_waits_already() {
+    let policy = "noeviction".to_owned();
+    let member = Member::with(Config {
+        maxmemory: "8mb".to_owned(),
+        maxmemory_policy: policy,
+        ..Config::default()
+    });
+    let (mut early, mut late) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    check(&mut early, &[("BLMOVE {b}jobs {b}taken LEFT LEFT 0", "")]).await;
+    member.waits(1).await;
+    let steps = [
+        ("RPUSH {b}new x y", ":2\r\n"),
+        ("SETRANGE b 9999999 x", ":10000000\r\n"),
+        ("RENAME {b}new {b}jobs", "+OK\r\n"),
+        ("BLMOVE {b}jobs {b}taken LEFT LEFT 0", "-OOM"),
+    ];
+    check(&mut late, &steps).await;
+    early.receives(b"$1\r\nx\r\n").await;
 }

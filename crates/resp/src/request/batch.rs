@@ -30,6 +30,7 @@ struct RequestPosition {
 
 impl Batch {
     /// Adds the request that `parser` has just completed and that begins at `start` in the input.
+    #[inline(always)]
     pub fn push(&mut self, parser: &mut RequestParser, start: usize) {
         debug_assert!(self.apart.is_none(), "the last request of a batch");
         let base = match parser.form {
@@ -53,6 +54,7 @@ impl Batch {
     ///
     /// # Panics
     /// When `index` is too high, or `input` is another one.
+    #[inline(always)]
     pub fn args<'a>(&'a self, index: usize, input: &'a [u8]) -> Args<'a> {
         let request = self.requests[index];
         let first = index.checked_sub(1).map_or(0, |previous| self.requests[previous].spans_end);
@@ -66,6 +68,7 @@ impl Batch {
 
     /// Returns whether the bytes of a request in the input are the whole request, in the form in which programs send
     /// it.
+    #[inline(always)]
     pub fn is_encoded(&self, index: usize) -> bool {
         self.requests[index].form == Form::Multibulk
             && self.apart.as_ref().is_none_or(|(at, _)| *at != index)

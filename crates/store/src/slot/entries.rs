@@ -368,7 +368,7 @@ impl Entries<'_> {
     }
 
     /// Frees removed entries when the slot has been unlocked.
-    pub(crate) fn discard_all(&mut self, entries: Detached) {
+    pub fn discard_all(&mut self, entries: Detached) {
         self.garbage.get_or_insert_default().detached.push(entries);
     }
 

@@ -76,8 +76,9 @@ impl Entries<'_> {
     }
 
     /// Returns whether the changes of keys are collected.
+    #[inline]
     pub fn collects_changes(&mut self) -> bool {
-        self.metadata.changed_mut().is_some()
+        !self.metadata.is_unobserved() && self.metadata.changed_mut().is_some()
     }
 
     /// Returns the changes of keys since the last call, in order, if they are collected.

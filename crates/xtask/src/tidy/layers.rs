@@ -26,6 +26,20 @@ const LAYERS: &[CrateLayers] = &[
             &["base"],
         ],
     },
+    CrateLayers {
+        name: "datanode",
+        layers: &[
+            &["server"],
+            &["session"],
+            &["info"],
+            &["tasks"],
+            &["peer"],
+            &["exec"],
+            &["state"],
+            &["config"],
+            &["util"],
+        ],
+    },
     CrateLayers { name: "commands", layers: &[&["dispatch"], &["families"], &["api"], &["util"]] },
 ];
 

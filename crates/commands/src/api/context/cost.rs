@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use annulet_catalogue::Keys;
-use annulet_resp::Error;
+use annulet_resp::{Args, Error};
 use annulet_store::value::{Collection, Hash, List, Set, SortedSet, Stream, Type};
 use annulet_store::{EntryRef, Value};
 
@@ -58,27 +58,16 @@ impl Cost {
 }
 
 impl Spec {
-    /// Returns whether a request with `args_len` arguments, members or keys, is too slow for a worker thread by their number
-    /// alone. False up to 1000 arguments.
-    pub const fn is_slow_with(&self, args_len: usize) -> bool {
+    /// Returns whether a request is too slow for a worker thread by the number or the size of its arguments alone.
+    pub fn is_slow_with(&self, args: Args<'_>) -> bool {
+        let args_len = args.len();
         let cost = match (self.group, self.keys) {
             (Group::List, Keys::At(_)) => Cost::Members(args_len),
             (Group::SortedSet | Group::Geo | Group::Stream, _) => Cost::Edits(args_len),
             _ => Cost::Lookups(args_len),
         };
-        cost.is_high()
+        cost.is_high() || Cost::Bytes(args.iter().map(<[u8]>::len).sum()).is_high()
     }
-}
-
-/// Whether a context allows slow commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CostLimit {
-    /// Any cost is allowed.
-    Off,
-    /// A high cost fails.
-    On,
-    /// A high cost has failed. Remembered because a script can catch the error.
-    Exceeded,
 }
 
 impl Context<'_> {
@@ -86,7 +75,7 @@ impl Context<'_> {
     /// anything.
     #[inline]
     pub fn limit_cost(&mut self) {
-        self.cost_limit = CostLimit::On;
+        self.is_cost_limited = true;
     }
 
     /// Declares the cost of a command. Call it before the command changes anything.
@@ -95,8 +84,7 @@ impl Context<'_> {
     /// [`Error::NeedsOffload`] if the cost is high and [limited](Self::limit_cost).
     #[inline]
     pub(crate) fn budget(&mut self, cost: Cost) -> Outcome {
-        if cost.is_high() && self.cost_limit != CostLimit::Off {
-            self.cost_limit = CostLimit::Exceeded;
+        if cost.is_high() && self.is_cost_limited {
             return Err(Error::NeedsOffload);
         }
         Ok(())
@@ -115,18 +103,6 @@ impl Context<'_> {
         let member_bytes = entry.memory_bytes() as usize / len(entry.value()).max(1);
         self.budget(cost(count))?;
         self.budget(Cost::Bytes(count.saturating_mul(member_bytes)))
-    }
-
-    /// Fails with [`Error::NeedsOffload`] if an earlier command of this script or transaction has.
-    pub(crate) fn check_not_offloaded(&self) -> Outcome {
-        if self.cost_limit == CostLimit::Exceeded { Err(Error::NeedsOffload) } else { Ok(()) }
-    }
-
-    /// Allows any cost from now on. Called before a script or a transaction changes anything, since it cannot restart then.
-    pub(crate) fn lift_cost_limit(&mut self) {
-        if self.cost_limit == CostLimit::On {
-            self.cost_limit = CostLimit::Off;
-        }
     }
 
     /// Returns the number of members of a collection, or of bytes of a string; 0 if there is no such key.

@@ -64,7 +64,8 @@ impl Context<'_> {
     }
 
     /// Returns whether events are collected.
-    pub(crate) fn collects_events(&self) -> bool {
+    #[inline]
+    pub fn collects_events(&self) -> bool {
         self.events.is_some()
     }
 

@@ -1,8 +1,7 @@
-//! What scripts and transactions have besides their slots: limits, since they keep the slots locked whatever they call, and
-//! what is done with their commands at the end.
+//! Scripts and transactions: commands that run other commands, and commit or are rolled back as a whole.
 
-use annulet_catalogue::Flags;
-use annulet_resp::Error;
+use annulet_resp::{Args, Error};
+use annulet_scripting::LogLevel;
 use annulet_store::Entries;
 
 use super::Context;
@@ -10,55 +9,74 @@ use crate::api::dispatcher::Dispatcher;
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::{ChannelKind, Outcome, Spec};
 
-/// Short commands of a script or a transaction between two looks at the clock, which cost as much as such a command.
-const SHORT_COMMANDS_PER_LOOK: u32 = 16;
-/// Most bytes of messages that a script or a transaction publishes.
-const MESSAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The node, as a running script or transaction sees it. The defaults suit a node without limits, clock and subscribers.
+pub trait Supervisor {
+    /// Returns the script cache of the node.
+    fn scripts(&self) -> &ScriptCache;
 
-#[derive(Default)]
-pub(super) struct NestedState<'a> {
-    dispatcher: Option<&'a dyn Dispatcher>,
-    scripts: Option<&'a ScriptCache>,
-    /// Whether a write command has begun.
-    has_written: bool,
-    /// The time that TIME returns, in microseconds since the epoch; 0 if it was not set.
-    now_micros: u64,
-    allowance: Option<ExecutionLimits>,
-    /// Number of short commands that have run.
-    short: u32,
-    messages: Vec<PubSubMessage>,
-    receivers: Option<&'a dyn ReceiverCounter>,
-    /// Length of the messages in bytes.
-    messages_bytes: usize,
-    calls: Vec<NestedCallStats>,
-}
+    /// Returns whether the node was above its memory limit at the start, and could evict nothing.
+    fn is_out_of_memory(&self) -> bool {
+        false
+    }
 
-/// How long a script or a transaction may compute, and how much memory it may take.
-#[derive(Clone, Copy, Debug)]
-pub struct ExecutionLimits {
-    /// Whether the node was above its memory limit at the start, and could evict nothing.
-    pub is_out_of_memory: bool,
-    /// The memory of the entries of its slots, in bytes, above which it is stopped so that the node stays alive.
-    pub entry_bytes_max: u64,
-    /// Returns the time for which this thread has computed, in microseconds.
-    pub clock: fn() -> u64,
-    /// The time on that clock at which the script or the transaction began.
-    pub began_micros: u64,
-    /// How long it may compute until no further command runs.
-    pub micros_max: u64,
+    /// Called before each command, and every few microseconds of a script.
+    ///
+    /// # Errors
+    /// The reason for a rollback.
+    fn check(&self, _progress: NestedProgress) -> Outcome {
+        Ok(())
+    }
+
+    /// Keeps a message until the commit. Returns the number of its receivers.
+    ///
+    /// # Errors
+    /// The reason for a rollback.
+    fn publish(&self, _message: PubSubMessage) -> Result<u64, Error> {
+        Ok(0)
+    }
+
+    /// Called before a command runs. Returns a value for [`record`](Self::record).
+    fn start_timer(&self, _spec: &Spec, _args: Args<'_>) -> u64 {
+        0
+    }
+
+    /// Takes a command and its encoded reply for the statistics. `began` is `None` if the command was rejected.
+    fn record(&self, _spec: &Spec, _args: Args<'_>, _began: Option<u64>, _reply: &[u8]) {}
+
+    /// Returns the CPU time since the start, in microseconds.
+    fn cpu_micros(&self) -> u64 {
+        0
+    }
+
+    /// Returns the time of the start in microseconds since the epoch, for TIME.
+    fn unix_micros(&self) -> u64 {
+        0
+    }
+
     /// Returns 64 random bits.
-    pub random: fn() -> u64,
+    fn random(&self) -> u64 {
+        0
+    }
+
+    /// Takes a message of `redis.log`.
+    fn log(&self, _level: LogLevel, _message: &[u8]) {}
 }
 
-/// The calls of one command within a transaction or a script.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NestedCallStats {
-    /// The command's [number](crate::number).
-    pub number: usize,
-    /// How often the command was called.
-    pub count: u64,
-    /// How often the command failed with which code.
-    pub errors: Vec<(String, u64)>,
+impl Supervisor for ScriptCache {
+    fn scripts(&self) -> &ScriptCache {
+        self
+    }
+}
+
+/// What a script or a transaction has done so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NestedProgress {
+    /// Whether a script runs now.
+    pub is_in_script: bool,
+    /// Whether a write command has begun.
+    pub has_written: bool,
+    /// Bytes by which the entries and the undo logs of the slots have grown.
+    pub grown_bytes: i64,
 }
 
 /// A message that a transaction or a script publishes.
@@ -72,152 +90,99 @@ pub struct PubSubMessage {
     pub text: Vec<u8>,
 }
 
-/// Knows the subscribers of the cluster.
-pub trait ReceiverCounter {
-    /// Returns the number of subscriptions that would get the message now.
-    fn receivers(&self, message: &PubSubMessage) -> u64;
+/// The state of a running script or transaction.
+pub(crate) struct NestedState<'a> {
+    pub(crate) dispatcher: &'a dyn Dispatcher,
+    pub(crate) supervisor: &'a dyn Supervisor,
+    pub(crate) progress: NestedProgress,
+    /// Why it will be rolled back. Kept here because a script can catch an error.
+    abort: Option<Error>,
+}
+
+impl NestedState<'_> {
+    /// Dooms the script or the transaction: no further command runs, and it ends with the first such error.
+    pub(crate) fn abort(&mut self, error: Error) -> Error {
+        self.abort.get_or_insert(error).clone()
+    }
+
+    /// Returns an error if the script or the transaction has to end now.
+    pub(crate) fn check(&mut self) -> Outcome {
+        self.check_not_aborted()?;
+        self.supervisor.check(self.progress).map_err(|error| self.abort(error))
+    }
+
+    /// Returns the error that has doomed the script or the transaction, if there is one.
+    pub(crate) fn check_not_aborted(&self) -> Outcome {
+        self.abort.clone().map_or(Ok(()), Err)
+    }
+
+    /// Returns whether commands that need memory are refused: the node is full, and nothing has been written yet. As in Redis,
+    /// the first write admits all that follow.
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        !self.progress.has_written && self.supervisor.is_out_of_memory()
+    }
 }
 
 impl<'a> Context<'a> {
-    /// Limits a script or a transaction. `now_micros` is the time that TIME returns, in microseconds since the epoch.
-    pub fn limit(&mut self, allowance: ExecutionLimits, now_micros: u64) {
-        let nested = self.nested();
-        (nested.allowance, nested.now_micros) = (Some(allowance), now_micros);
-    }
-
-    /// Provides what scripts and transactions need to run other commands. Without it they are refused.
-    pub fn enable_nested_calls(
+    /// Runs a script or a transaction. If `run` fails, its writes and keyspace events are rolled back. An error that a script
+    /// raises is no such failure but its reply, so its writes stay, as in Redis.
+    pub fn atomically(
         &mut self,
-        dispatcher: &'a dyn Dispatcher,
-        scripts: &'a ScriptCache,
-    ) {
-        let nested = self.nested();
-        (nested.dispatcher, nested.scripts) = (Some(dispatcher), Some(scripts));
-    }
-
-    /// Returns the command table.
-    pub(crate) fn dispatcher(&mut self) -> Result<&'a dyn Dispatcher, Error> {
-        self.nested().dispatcher.ok_or_else(not_enabled)
-    }
-
-    /// Returns the script cache of the node.
-    pub(crate) fn scripts(&mut self) -> Result<&'a ScriptCache, Error> {
-        self.nested().scripts.ok_or_else(not_enabled)
-    }
-
-    fn nested(&mut self) -> &mut NestedState<'a> {
-        self.nested.get_or_insert_default()
-    }
-
-    fn allowance(&self) -> Option<ExecutionLimits> {
-        self.nested.as_ref()?.allowance
-    }
-
-    /// Returns what TIME in a script returns, in microseconds since the epoch.
-    pub(crate) fn now_micros(&self) -> u64 {
-        let now_micros = self.nested.as_ref().map_or(0, |nested| nested.now_micros);
-        now_micros.max(self.now.0.saturating_mul(1000))
-    }
-
-    /// Returns the memory of the entries of all locked slots, in bytes.
-    pub fn entry_bytes(&self) -> u64 {
-        self.locked.iter().map(Entries::entry_bytes).sum()
-    }
-
-    /// Returns a seed for the random numbers of a script.
-    pub(crate) fn random_seed(&self) -> u64 {
-        self.allowance().map_or(self.now.0, |it| (it.random)())
-    }
-
-    /// Returns whether the time of the script or the transaction is over.
-    pub(crate) fn is_time_over(&self) -> bool {
-        self.allowance().is_some_and(|it| self.computed_micros() > it.micros_max)
-    }
-
-    /// Returns for how long the script or the transaction has computed, in microseconds; 0 if that is not measured.
-    pub(crate) fn computed_micros(&self) -> u64 {
-        self.allowance().map_or(0, |it| (it.clock)().saturating_sub(it.began_micros))
-    }
-
-    /// Returns whether the script or the transaction has time for one more command.
-    pub(crate) fn has_time_for(&mut self, spec: &Spec) -> bool {
-        let nested = self.nested();
-        nested.short = nested.short.wrapping_add(spec.is_short().into());
-        let looks = !spec.is_short() || nested.short.is_multiple_of(SHORT_COMMANDS_PER_LOOK);
-        !looks || !self.is_time_over()
-    }
-
-    /// Returns whether commands that need memory are refused: the node is full, and nothing has been written yet. After
-    /// its first write a script or a transaction is admitted, since a refusal would leave it half applied.
-    pub(crate) fn is_out_of_memory(&mut self) -> bool {
-        !self.nested().has_written && self.allowance().is_some_and(|it| it.is_out_of_memory)
-    }
-
-    /// Must be called before each write command of a script or a transaction.
-    ///
-    /// # Errors
-    /// When the command needs memory, and the earlier ones have exceeded [`ExecutionLimits::entry_bytes_max`].
-    pub(crate) fn begin_write(&mut self, spec: &Spec) -> Outcome {
-        self.nested().has_written = true;
-        let is_exceeded = |it: ExecutionLimits| self.entry_bytes() > it.entry_bytes_max;
-        if spec.flags.contains(Flags::DENY_OOM) && self.allowance().is_some_and(is_exceeded) {
-            let text = "OOM the script or transaction has written far beyond 'maxmemory'; its earlier writes stay. Write less at a time";
-            return Err(Error::Other(text.to_owned()));
+        dispatcher: &dyn Dispatcher,
+        supervisor: &dyn Supervisor,
+        run: impl FnOnce(&mut Context<'_>) -> Outcome,
+    ) -> Outcome {
+        let state = NestedState {
+            dispatcher,
+            supervisor,
+            progress: NestedProgress::default(),
+            abort: None,
+        };
+        let earlier_events = self.events.as_ref().map_or(0, |events| events.list.len());
+        let mut nested = Context {
+            locked: self.locked.iter_mut().map(Entries::reborrow).collect(),
+            events: self.events.take(),
+            nested: Some(Box::new(state)),
+            ..*self
+        };
+        nested.locked.iter_mut().for_each(Entries::begin_undo);
+        let outcome = run(&mut nested);
+        self.events = nested.events;
+        if outcome.is_ok() {
+            nested.locked.iter_mut().for_each(Entries::commit);
+            (self.hits, self.misses) = (nested.hits, nested.misses);
+        } else {
+            nested.locked.iter_mut().for_each(|entries| entries.rollback(self.now));
+            self.events.iter_mut().for_each(|events| events.list.truncate(earlier_events));
         }
-        Ok(())
+        outcome
     }
 
-    /// Sets what counts the receivers for PUBLISH in a script or a transaction. Without it there are none.
-    pub fn count_receivers_with(&mut self, counter: &'a dyn ReceiverCounter) {
-        self.nested().receivers = Some(counter);
+    /// Returns the state of the running script or transaction; an error outside of [`atomically`](Self::atomically).
+    pub(crate) fn nested(&mut self) -> Result<&mut NestedState<'a>, Error> {
+        self.nested
+            .as_deref_mut()
+            .ok_or_else(|| Error::Other("ERR scripts and transactions cannot run here".to_owned()))
     }
 
-    /// Queues a message, to be published at the end. Returns the number of its receivers.
-    ///
-    /// # Errors
-    /// When the messages take too much memory.
-    pub(crate) fn publish(&mut self, message: PubSubMessage) -> Result<u64, Error> {
-        let nested = self.nested();
-        nested.messages_bytes +=
-            size_of::<PubSubMessage>() + message.channel.len() + message.text.len();
-        if nested.messages_bytes > MESSAGES_BYTES_MAX {
-            let text = format!(
-                "ERR a script or a transaction publishes at most {MESSAGES_BYTES_MAX} bytes"
-            );
-            return Err(Error::Other(text));
-        }
-        let receivers = nested.receivers.map_or(0, |it| it.receivers(&message));
-        nested.messages.push(message);
-        Ok(receivers)
+    /// Runs a write command of a script or a transaction, whose keys are in the slot of `key`, and notes its growth.
+    pub(crate) fn nested_write(
+        &mut self,
+        key: Option<&[u8]>,
+        run: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        let index = key.map_or(0, |key| self.index(key));
+        let bytes = |cx: &Self| {
+            cx.locked.get(index).map_or(0, |it| (it.entry_bytes() + it.undo_bytes()) as i64)
+        };
+        let (before, hits, misses) = (bytes(self), self.hits, self.misses);
+        let outcome = run(self);
+        // As in Redis, only the lookups of reads count.
+        (self.hits, self.misses) = (hits, misses);
+        let grown_bytes = bytes(self) - before;
+        let progress = &mut self.nested()?.progress;
+        progress.has_written = true;
+        progress.grown_bytes += grown_bytes;
+        outcome
     }
-
-    /// Counts a call of the command with this [number](crate::number) within a transaction or a script.
-    pub(crate) fn note_call(&mut self, number: usize, outcome: &Outcome) {
-        let all = &mut self.nested().calls;
-        let place = all.iter().position(|calls| calls.number == number);
-        let place = place.unwrap_or_else(|| {
-            all.push(NestedCallStats { number, count: 0, errors: Vec::new() });
-            all.len() - 1
-        });
-        let calls = &mut all[place];
-        calls.count += 1;
-        if let Err(error) = outcome {
-            let code = error.code();
-            match calls.errors.iter_mut().find(|(known, _)| *known == code) {
-                Some((_, count)) => *count += 1,
-                None => calls.errors.push((code, 1)),
-            }
-        }
-    }
-
-    /// Takes what the script or the transaction that has run leaves: the messages that are to be published, and the
-    /// calls of its commands.
-    #[inline]
-    pub fn take_nested(&mut self) -> Option<(Vec<PubSubMessage>, Vec<NestedCallStats>)> {
-        self.nested.take().map(|nested| (nested.messages, nested.calls))
-    }
-}
-
-fn not_enabled() -> Error {
-    Error::Other("ERR scripts and transactions cannot run here".to_owned())
 }

@@ -1,7 +1,7 @@
 //! EVAL script numkeys [key ...] [arg ...], EVALSHA sha1 numkeys ..., EVAL_RO, EVALSHA_RO
 //!
 //! Runs a Lua script, given as text or by its SHA1. No other command runs on its keys meanwhile. The variants with RO refuse to
-//! write. The caller limits how long a script computes; what it has written until then stays.
+//! write. A script has no time limit.
 //!
 //! > EVAL "return redis.call('SET', KEYS[1], ARGV[1])" 1 key value
 //! OK
@@ -20,10 +20,10 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use annulet_scripting::{Engine, EngineOptions, Host, Script, Sha1};
+use annulet_scripting::{Engine, EngineOptions, Host, LogLevel, Script, Sha1};
 
+use crate::api::context::Supervisor;
 use crate::api::prelude::*;
-use crate::api::running_scripts::{Running, RunningScripts};
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::PubSub;
 
@@ -70,18 +70,22 @@ pub(crate) const EVALSHA_RO: Spec = Spec {
 /// Hexadecimal digits of a SHA1.
 const SHA1_DIGITS: usize = 40;
 
-/// A script that has computed for this long and has changed nothing may have to begin again on another thread, in microseconds.
-const OFFLOAD_AFTER_MICROS: u64 = 5_000;
-
-const KILLED: &str = "Script killed by user with SCRIPT KILL.";
-
 /// A thread reports the memory of its engine again when it has changed by this many bytes.
 const REPORTED_BYTES_STEP: usize = 64 * 1024;
 
 thread_local! {
     static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
     /// The memory of this thread's engine in bytes, as it was last added to [`ENGINES_BYTES`].
-    static REPORTED_BYTES: Cell<usize> = const { Cell::new(0) };
+    static REPORTED_BYTES: ReportedBytes = const { ReportedBytes(Cell::new(0)) };
+}
+
+/// A thread's share of [`ENGINES_BYTES`], which ends with the thread.
+struct ReportedBytes(Cell<usize>);
+
+impl Drop for ReportedBytes {
+    fn drop(&mut self) {
+        ENGINES_BYTES.fetch_sub(self.0.get(), Ordering::Relaxed);
+    }
 }
 
 /// The memory that the engines of all threads hold between scripts, in bytes.
@@ -144,9 +148,9 @@ fn with_engine(act: impl FnOnce(&mut Engine) -> Outcome) -> Outcome {
             None => engine.insert(Engine::new(EngineOptions::default())?),
         };
         let outcome = act(engine);
-        let (before, now) = (REPORTED_BYTES.get(), engine.used_bytes());
+        let (before, now) = (REPORTED_BYTES.with(|it| it.0.get()), engine.used_bytes());
         if now.abs_diff(before) >= REPORTED_BYTES_STEP {
-            REPORTED_BYTES.set(now);
+            REPORTED_BYTES.with(|it| it.0.set(now));
             // Wraps around when the memory has shrunk, as the sum then does.
             ENGINES_BYTES.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
         }
@@ -179,14 +183,14 @@ fn run(
     if keys > args.len() - 3 {
         return Err(other("ERR Number of keys can't be greater than number of args"));
     }
-    let (table, scripts) = (cx.dispatcher()?, cx.scripts()?);
-    let Some(script) = find(scripts, args.at(1))? else {
-        // Before a command runs as a long one, its node fetches missing scripts from the other nodes.
+    let (table, supervisor) = (cx.nested()?.dispatcher, cx.nested()?.supervisor);
+    let Some(script) = find(supervisor.scripts(), args.at(1))? else {
+        // Before a command is offloaded, its node fetches missing scripts from the other nodes.
         cx.budget(Cost::Unknown)?;
         return Err(no_script());
     };
     let flags = script.flags();
-    if needs_memory(&script) && cx.is_out_of_memory() {
+    if needs_memory(&script) && cx.nested()?.is_out_of_memory() {
         return Err(Error::OutOfMemory);
     }
     if is_read_only && flags.are_declared && !flags.no_writes {
@@ -195,23 +199,30 @@ fn run(
     if script.may_take_long() {
         cx.budget(Cost::Unknown)?;
     }
-    let before_micros = cx.computed_micros();
+    let (before_micros, start) = (supervisor.cpu_micros(), reply.position());
+    cx.nested()?.progress.is_in_script = true;
+    let is_read_only = is_read_only || flags.no_writes;
+    let mut host = ScriptHost {
+        cx,
+        table,
+        supervisor,
+        is_read_only,
+        allows_oom: flags.allow_oom,
+        has_exceeded_limit: false,
+    };
     with_engine(|engine| {
-        let is_read_only = is_read_only || flags.no_writes;
-        let mut inside = Inside {
-            cx,
-            table,
-            is_read_only,
-            allows_oom: flags.allow_oom,
-            all_running: &scripts.running,
-            has_written: false,
-            running: None,
-        };
-        engine.run(&script, args, keys, &mut inside, reply);
+        engine.run(&script, args, keys, &mut host, reply);
         Ok(())
     })?;
-    script.note_run(cx.computed_micros() - before_micros);
-    cx.check_not_offloaded()
+    script.note_run(supervisor.cpu_micros().saturating_sub(before_micros));
+    let (has_exceeded_limit, nested) = (host.has_exceeded_limit, cx.nested()?);
+    nested.progress.is_in_script = false;
+    if has_exceeded_limit {
+        let text =
+            reply.since(start).strip_prefix(b"-").unwrap_or(b"ERR the script exceeded a limit");
+        nested.abort(Error::Other(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()));
+    }
+    nested.check_not_aborted()
 }
 
 /// Returns whether a full node refuses the script before it begins. A script without a line of flags begins, and is refused
@@ -222,41 +233,35 @@ pub(crate) fn needs_memory(script: &Script) -> bool {
 }
 
 /// The host of a script: commands run on the slots that its request has locked.
-struct Inside<'c, 'a> {
+struct ScriptHost<'c, 'a> {
     cx: &'c mut Context<'a>,
     table: &'a dyn Dispatcher,
     is_read_only: bool,
     /// Whether the script has the flag `allow-oom`.
     allows_oom: bool,
-    all_running: &'a RunningScripts,
-    has_written: bool,
-    /// Set when the script has run for long.
-    running: Option<Running<'a>>,
+    supervisor: &'a dyn Supervisor,
+    has_exceeded_limit: bool,
 }
 
-impl Host for Inside<'_, '_> {
+impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) {
-        match command(self.table, args, self.is_read_only) {
-            Ok(spec) => {
-                let grows = spec.flags.contains(Flags::DENY_OOM);
-                if grows && !self.allows_oom && self.cx.is_out_of_memory() {
-                    self.cx.note_call(self.table.number(spec), &Err(Error::OutOfMemory));
-                    return reply.error(&Error::OutOfMemory);
-                }
-                if spec.is_write() && !self.has_written {
-                    self.has_written = self.running.as_ref().is_none_or(Running::begin_to_write);
-                    if !self.has_written {
-                        return reply.error(&Error::Other(format!("ERR {KILLED}")));
-                    }
-                }
-                self.table.call(self.cx, spec, args, reply);
+        let start = reply.position();
+        let outcome = command(self.table, args, self.is_read_only).and_then(|spec| {
+            let grows = spec.flags.contains(Flags::DENY_OOM) && !self.allows_oom;
+            if grows && self.cx.nested()?.is_out_of_memory() {
+                self.supervisor.record(spec, args, None, b"-OOM");
+                return Err(Error::OutOfMemory);
             }
-            Err(error) => reply.error(&error),
+            self.table.call(self.cx, spec, args, true, reply)
+        });
+        if let Err(error) = outcome {
+            reply.truncate(start);
+            reply.error(&error);
         }
     }
 
     fn random_seed(&mut self) -> u64 {
-        self.cx.random_seed()
+        self.supervisor.random()
     }
 
     fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
@@ -264,20 +269,23 @@ impl Host for Inside<'_, '_> {
     }
 
     fn must_stop(&mut self) -> Option<&'static str> {
-        if self.cx.computed_micros() > OFFLOAD_AFTER_MICROS {
-            if self.cx.budget(Cost::Unknown).is_err() {
-                return Some("the script was offloaded");
-            }
-            let has_written = self.has_written;
-            if self
-                .running
-                .get_or_insert_with(|| Running::new(self.all_running, has_written))
-                .is_killed()
-            {
-                return Some(KILLED);
-            }
+        // The client gets the reason of the abort instead of this text.
+        self.cx.nested().and_then(|nested| nested.check()).err().map(|_| "aborted")
+    }
+
+    fn before_slow_step(&mut self) -> Option<&'static str> {
+        if let (Err(error), Ok(nested)) = (self.cx.budget(Cost::Unknown), self.cx.nested()) {
+            nested.abort(error);
         }
-        self.cx.is_time_over().then_some("the script was stopped: it has computed for too long")
+        self.must_stop()
+    }
+
+    fn limit_exceeded(&mut self) {
+        self.has_exceeded_limit = true;
+    }
+
+    fn log(&mut self, level: LogLevel, message: &[u8]) {
+        self.supervisor.log(level, message);
     }
 }
 

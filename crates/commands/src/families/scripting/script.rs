@@ -1,4 +1,4 @@
-//! SCRIPT LOAD script, SCRIPT EXISTS sha1 [sha1 ...], SCRIPT FLUSH [ASYNC|SYNC], SCRIPT KILL
+//! SCRIPT LOAD script, SCRIPT EXISTS sha1 [sha1 ...], SCRIPT FLUSH [ASYNC|SYNC], SCRIPT KILL [FORCE]
 //!
 //! Keeps scripts for EVALSHA, on every node, and forgets them.
 //!
@@ -85,16 +85,55 @@ pub fn is_flush(args: Args<'_>) -> bool {
 
 pub(crate) const KILL: Spec = Spec {
     name: "script|kill",
-    summary: "Ends a script that has run for long and has written nothing.",
-    arity: Arity::Exactly(2),
+    summary: "Ends a busy script that has written nothing; with FORCE, rolls back one that has.",
+    arity: Arity::AtLeast(2),
     flags: Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
-    run: Run::Session(|cx, _, reply| {
-        cx.server.scripts().running.kill().check()?;
-        reply.ok();
-        Ok(())
-    }),
+    // The DataNode, which knows the running scripts, asks all nodes instead.
+    run: Run::Session(|_, args, _| is_kill_forced(args).and(KillOutcome::NotBusy.check())),
     ..SCRIPT
 };
+
+/// Returns whether a SCRIPT KILL has the option FORCE, or the error for other arguments.
+pub fn is_kill_forced(args: Args<'_>) -> Result<bool, Error> {
+    match args.len() {
+        2 => Ok(false),
+        3 if args.at(2).eq_ignore_ascii_case(b"force") => Ok(true),
+        _ => Err(KILL.wrong_arity()),
+    }
+}
+
+/// The outcome of SCRIPT KILL on one node. That on a cluster is the greatest one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KillOutcome {
+    /// No script runs.
+    NotBusy,
+    /// A script runs and is not busy yet. As in Redis, SCRIPT KILL waits until it is, or has ended.
+    BelowThreshold,
+    /// The busy scripts have written.
+    Unkillable,
+    /// A script was told to end.
+    Killed,
+}
+
+impl KillOutcome {
+    /// Returns the outcome with this number, which is what `as` makes of it.
+    pub fn of_number(number: i64) -> Self {
+        let all = [Self::BelowThreshold, Self::Unkillable, Self::Killed];
+        all.into_iter().find(|outcome| *outcome as i64 == number).unwrap_or(Self::NotBusy)
+    }
+
+    /// Returns the error that the client gets if no script was killed.
+    pub fn check(self) -> Outcome {
+        let reason = match self {
+            Self::Killed => return Ok(()),
+            Self::NotBusy | Self::BelowThreshold => "NOTBUSY No scripts in execution right now.",
+            Self::Unkillable => {
+                "UNKILLABLE Sorry the script already executed write commands against the dataset. Wait until it ends, or roll it back with SCRIPT KILL FORCE."
+            }
+        };
+        Err(Error::Other(reason.to_owned()))
+    }
+}
 
 pub(crate) const HELP: Spec = Spec {
     name: "script|help",

@@ -24,6 +24,7 @@ pub const EXEC_PARTS: Spec = Spec {
 };
 
 const REQUEST: u8 = b'*';
+const CONTINUATION: u8 = b'C';
 const WATCHED: u8 = b'W';
 
 /// One part of a transaction.
@@ -31,6 +32,8 @@ const WATCHED: u8 = b'W';
 pub enum TransactionPart<'a> {
     /// A request, as clients write it.
     Request(&'a [u8]),
+    /// A further part of a request that was split by slot. It is no call of its own in the statistics.
+    Continuation(&'a [u8]),
     /// The watcher that [`WATCH_KEYS`](super::WATCH_KEYS) has registered for the key. The transaction removes it.
     Watched(WatchToken),
 }
@@ -40,6 +43,7 @@ impl<'a> TransactionPart<'a> {
     pub fn encode(self) -> Cow<'a, [u8]> {
         match self {
             TransactionPart::Request(request) => request.into(),
+            TransactionPart::Continuation(request) => [&[CONTINUATION], request].concat().into(),
             TransactionPart::Watched(watcher) => [vec![WATCHED], watcher.encode()].concat().into(),
         }
     }
@@ -48,6 +52,7 @@ impl<'a> TransactionPart<'a> {
         let (kind, rest) = argument.split_first()?;
         match *kind {
             REQUEST => Some(TransactionPart::Request(argument)),
+            CONTINUATION => Some(TransactionPart::Continuation(rest)),
             WATCHED => WatchToken::decode(rest).map(TransactionPart::Watched),
             _ => None,
         }
@@ -63,7 +68,7 @@ pub fn exec_abort(reason: &Error) -> Error {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let malformed = || Error::Other("ERR malformed transaction from another node".to_owned());
-    let table = cx.dispatcher()?;
+    let table = cx.nested()?.dispatcher;
     let pairs = || (1..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
     cx.budget(Cost::Commands(args.len() / 2))?;
     // Held until the end, so that the cache does not evict them.
@@ -71,38 +76,38 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut is_unchanged = true;
     for (key, part) in pairs() {
         match TransactionPart::decode(part).ok_or_else(malformed)? {
-            TransactionPart::Request(request) => scripts.extend(admit(cx, request)?),
+            TransactionPart::Request(request) | TransactionPart::Continuation(request) => {
+                scripts.extend(admit(cx, request)?)
+            }
             TransactionPart::Watched(watcher) => is_unchanged &= cx.is_unchanged(key, watcher),
         }
     }
-    let mut outcome = Ok(());
-    if is_unchanged {
-        let mut may_have_changed = false;
-        reply.array(args.len() / 2);
-        for (_, part) in pairs() {
-            match TransactionPart::decode(part) {
-                Some(TransactionPart::Request(request)) => {
-                    may_have_changed |= run_one(table, cx, request, reply)
-                }
-                Some(TransactionPart::Watched(_)) | None => reply.ok(),
-            }
-            cx.check_not_offloaded()?;
-            if reply.has_overflowed() && !may_have_changed {
-                // A later command may delete what this one could not return.
-                outcome = Err(annulet_resp::reply_too_large());
-                break;
-            }
-        }
-    } else {
-        reply.null_array();
-    }
-    // Last, because a transaction that is offloaded checks its watchers again.
+    // A rollback restores the watchers, so a transaction that runs again checks them again.
     for (key, part) in pairs() {
         if let Some(TransactionPart::Watched(watcher)) = TransactionPart::decode(part) {
             cx.unwatch(key, watcher);
         }
     }
-    outcome
+    if !is_unchanged {
+        reply.null_array();
+        return Ok(());
+    }
+    reply.array(args.len() / 2);
+    let mut parser = RequestParser::new(Limits::default());
+    for (_, part) in pairs() {
+        let (request, is_recorded) = match TransactionPart::decode(part) {
+            Some(TransactionPart::Request(request)) => (request, true),
+            Some(TransactionPart::Continuation(request)) => (request, false),
+            Some(TransactionPart::Watched(_)) | None => {
+                reply.ok();
+                continue;
+            }
+        };
+        let Ok(Progress::Request { .. }) = parser.parse(request) else { return Err(malformed()) };
+        let args = parser.args(request);
+        table.call(cx, table.resolve(args)?, args, is_recorded, reply)?;
+    }
+    Ok(())
 }
 
 /// Checks one request before the transaction begins, and changes nothing. Returns the cached script that it names by SHA1.
@@ -110,15 +115,17 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 /// # Errors
 /// When it needs memory on a full node, or when the transaction has to be offloaded.
 fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Error> {
-    if !cx.is_out_of_memory() && !names_script(request) {
+    if !cx.nested()?.is_out_of_memory() && !names_script(request) {
         return Ok(None);
     }
     let args = parse(request);
-    let Ok(spec) = cx.dispatcher()?.resolve(args.as_args()) else { return Ok(None) };
+    let Ok(spec) = cx.nested()?.dispatcher.resolve(args.as_args()) else { return Ok(None) };
     let source = ScriptSource::of(spec, args.as_args());
     let script = match source {
-        Some(ScriptSource::Sha1(sha1)) => cx.scripts()?.find(sha1).map(|cached| cached.script),
-        Some(ScriptSource::Text(text)) => match cx.scripts()?.find_text(text) {
+        Some(ScriptSource::Sha1(sha1)) => {
+            cx.nested()?.supervisor.scripts().find(sha1).map(|cached| cached.script)
+        }
+        Some(ScriptSource::Text(text)) => match cx.nested()?.supervisor.scripts().find_text(text) {
             Some(cached) => Some(cached.script),
             None => Script::new(text).ok().map(Arc::new),
         },
@@ -126,7 +133,7 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
     };
     let grows =
         spec.flags.contains(Flags::DENY_OOM) || script.as_deref().is_some_and(eval::needs_memory);
-    if grows && cx.is_out_of_memory() {
+    if grows && cx.nested()?.is_out_of_memory() {
         return Err(exec_abort(&Error::OutOfMemory));
     }
     if source.is_some() && script.as_deref().is_none_or(Script::may_take_long) {
@@ -160,25 +167,5 @@ fn parse(request: &[u8]) -> OwnedArgs {
     match parser.parse(request) {
         Ok(Progress::Request { .. }) => parser.args(request).to_owned(),
         _ => OwnedArgs::default(),
-    }
-}
-
-/// Runs one request. Returns whether it may have changed something.
-fn run_one(
-    table: &dyn Dispatcher,
-    cx: &mut Context<'_>,
-    request: &[u8],
-    reply: &mut Reply<'_>,
-) -> bool {
-    let args = parse(request);
-    match table.resolve(args.as_args()) {
-        Ok(spec) => {
-            let has_run = table.call(cx, spec, args.as_args(), reply);
-            spec.group == Group::Scripting || has_run && !spec.flags.contains(Flags::READ)
-        }
-        Err(error) => {
-            reply.error(&error);
-            false
-        }
     }
 }

@@ -62,7 +62,7 @@ pub(super) const CLIENTS: &[MetricRow] = &[
     MetricRow::gauge("watching_clients", |it| stats::get(&it.node.stats.watching_clients)),
     MetricRow::fixed("clients_in_timeout_table", "0"),
     MetricRow::gauge("total_watched_keys", |it| stats::get(&it.node.stats.watched_keys)),
-    MetricRow::fixed("total_blocking_keys", "0"),
+    MetricRow::gauge("total_blocking_keys", |it| it.node.blocked.key_count() as u64),
     MetricRow::fixed("total_blocking_keys_on_nokey", "0"),
 ];
 

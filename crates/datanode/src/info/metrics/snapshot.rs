@@ -114,7 +114,7 @@ impl SlotTotals {
         let mut sums = Self::default();
         sums.unsharded.count_local(node);
         for slot in Slot::all() {
-            let snapshot = node.slot_figures(slot);
+            let snapshot = node.slot_stats(slot);
             sums.expired += snapshot.expired;
             if !snapshot.serves || snapshot.keys == 0 {
                 continue;

@@ -87,10 +87,10 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     assert_eq!(
         table.verdicts(&bytes[length..]).collect::<Vec<_>>(),
         [
-            ForwardResult::Reply(b"+OK\r\n"),
+            ForwardResult::Reply { reply: b"+OK\r\n", report: b"" },
             ForwardResult::NotHere,
             ForwardResult::Later,
-            ForwardResult::Reply(b"$-1\r\n"),
+            ForwardResult::Reply { reply: b"$-1\r\n", report: b"" },
             ForwardResult::Bad,
             ForwardResult::NoRoom,
         ]

@@ -36,7 +36,7 @@ struct Remote;
 
 impl Executor<u8> for Remote {
     fn attempt(&mut self, _: Slot, _: &Command, _: Option<&WaitReason>) -> Attempt<u8> {
-        Attempt::Elsewhere(Route { owner: 1, topology: 1 })
+        Attempt::NotOwner(Route { owner: 1, topology: 1 })
     }
 
     fn start(&mut self, _: Rc<Command>) {}

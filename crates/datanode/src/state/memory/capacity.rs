@@ -67,7 +67,7 @@ impl<'a> Capacity<'a> {
     /// Returns approximately the bytes of unevictable keys, including those of slots that are arriving. Must not be
     /// called with a locked slot.
     pub(crate) fn used_bytes(&self) -> u64 {
-        let figures = |slot| self.node.slot_figures(slot);
+        let figures = |slot| self.node.slot_stats(slot);
         let databases = Db::all().filter_map(Db::slot);
         let bytes = |slot| self.slot_bytes(slot, &figures(slot));
         match self.sharded {

@@ -8,15 +8,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use annulet_commands::TABLE;
+use annulet_commands::{Spec, TABLE};
 use annulet_net::clock;
+use annulet_resp::Args;
 
+use super::{CallCount, Timing};
 use crate::util::histogram::Histogram;
 
 /// The first calls of each command on each worker are all measured: this many.
 const MEASURED_FIRST: u64 = 16;
 /// Average number of calls from one measured call to the next.
 const INTERVAL_MEAN: u64 = 64;
+/// A call with more arguments is always timed.
+const SAMPLED_ARGUMENTS_MAX: usize = 32;
 
 thread_local! {
     /// The index of this thread's worker.
@@ -26,6 +30,12 @@ thread_local! {
 /// Sets the index of this thread's worker. Commands on other threads are not counted.
 pub(crate) fn set_worker(index: usize) {
     WORKER.set(index as u32);
+}
+
+/// Returns the index of this thread's worker; beyond all workers on other threads.
+#[inline]
+pub(super) fn worker() -> usize {
+    WORKER.get() as usize
 }
 
 /// The calls of every command, by its [number](annulet_commands::number).
@@ -94,82 +104,73 @@ impl Calls {
         }
     }
 
-    /// Counts a call that begins. Returns the present time in nanoseconds if the call has to be measured, which is
-    /// always so with `may_be_long`; else 0.
-    #[inline]
-    pub(crate) fn begin(&self, number: usize, may_be_long: bool) -> u64 {
-        let Some(line) = self.line(number) else { return 0 };
-        line.count.store(line.count.load(Relaxed) + 1, Relaxed);
-        if may_be_long {
-            return clock::monotonic_nanos();
+    /// Returns the present time in nanoseconds if a call that begins has to be timed; else 0.
+    #[inline(always)]
+    pub(crate) fn start_timer(&self, spec: &Spec, args: Args<'_>) -> u64 {
+        if let Some(line) = self.sampled_line(spec, args) {
+            let interval = line.interval.load(Relaxed);
+            if interval as u32 > 0 {
+                line.interval.store(interval - 1, Relaxed);
+                return 0;
+            }
         }
-        let interval = line.interval.load(Relaxed);
-        if interval as u32 == 0 {
-            return clock::monotonic_nanos();
-        }
-        line.interval.store(interval - 1, Relaxed);
-        0
+        clock::monotonic_nanos()
     }
 
-    /// Notes the end of a measured call. Returns its duration in microseconds.
+    /// Returns the time of a call for which [`start_timer`](Self::start_timer) has returned `began`.
+    #[inline(always)]
+    pub(crate) fn stop_timer(&self, spec: &Spec, args: Args<'_>, began: u64) -> Timing {
+        if began == 0 {
+            Timing::default()
+        } else {
+            self.measure(self.sampled_line(spec, args), began)
+        }
+    }
+
     #[cold]
-    pub(crate) fn end(&self, number: usize, may_be_long: bool, began_nanos: u64) -> u64 {
-        let now_nanos = clock::monotonic_nanos();
-        let nanos = now_nanos.saturating_sub(began_nanos);
-        let (Some(line), Some(command)) = (self.line(number), self.commands.get(number)) else {
-            return 0;
-        };
-        let mut stands_for = 1;
-        if !may_be_long {
+    fn measure(&self, sampled: Option<&CacheLine>, began: u64) -> Timing {
+        let (now_nanos, mut weight) = (clock::monotonic_nanos(), 1);
+        if let Some(line) = sampled {
             let interval = Interval::from_bits(line.interval.load(Relaxed));
-            stands_for += interval.length;
+            weight += interval.length;
             // The last digits of the clock serve as a random number.
             let next = interval.next(self.measures_all.load(Relaxed), now_nanos);
             line.interval.store(next.to_bits(), Relaxed);
         }
-        command.nanos.fetch_add(nanos * stands_for, Relaxed);
-        command.latencies.get_or_init(Histogram::default).record_many(nanos, stands_for);
-        nanos / 1000
+        Timing { nanos: now_nanos.saturating_sub(began) * weight, weight }
     }
 
-    /// Undoes [`begin`](Self::begin) for a call that has not run.
-    #[cold]
-    pub(crate) fn take_back(&self, number: usize) {
-        if let Some(line) = self.line(number) {
-            line.count.store(line.count.load(Relaxed).saturating_sub(1), Relaxed);
-        }
+    /// Returns this worker's counters for a call that cannot be slow; `None` if the call is always timed.
+    #[inline(always)]
+    fn sampled_line(&self, spec: &Spec, args: Args<'_>) -> Option<&CacheLine> {
+        let is_short = spec.is_short() && args.len() <= SAMPLED_ARGUMENTS_MAX && !args.has_shared();
+        self.line(annulet_commands::number(spec)).filter(|_| is_short)
     }
 
-    /// Counts calls that were not measured.
+    /// Counts successful calls that were not timed.
+    #[inline]
     pub(crate) fn count(&self, number: usize, calls: u64) {
         if let Some(line) = self.line(number) {
-            line.count.store(line.count.load(Relaxed) + calls, Relaxed);
+            line.count.store(line.count.load(Relaxed).saturating_add(calls), Relaxed);
         }
     }
 
-    /// Counts calls that ended in an error.
-    #[cold]
-    pub(crate) fn fail(&self, number: usize, calls: u64) {
-        if let Some(command) = self.commands.get(number) {
-            command.failed.fetch_add(calls, Relaxed);
+    /// Counts calls with their outcome and time.
+    pub(crate) fn add(&self, calls: &CallCount) {
+        let (command, timing) = (&self.commands[calls.number], calls.timing);
+        if calls.is_rejected {
+            return super::add(&command.rejected, calls.count);
         }
-    }
-
-    /// Counts a call that was refused before it ran.
-    #[cold]
-    pub(crate) fn reject(&self, number: usize) {
-        if let Some(command) = self.commands.get(number) {
-            command.rejected.fetch_add(1, Relaxed);
+        self.count(calls.number, calls.count);
+        if !calls.error_code.is_empty() {
+            super::add(&command.failed, calls.count);
         }
-    }
-
-    /// Counts a call that ran as a task of its own, with its duration.
-    pub(crate) fn ran(&self, number: usize, nanos: u64, failed: bool) {
-        self.count(number, 1);
-        if let Some(command) = self.commands.get(number) {
-            command.nanos.fetch_add(nanos, Relaxed);
-            command.latencies.get_or_init(Histogram::default).record_many(nanos, 1);
-            command.failed.fetch_add(u64::from(failed), Relaxed);
+        if timing.weight > 0 {
+            super::add(&command.nanos, timing.nanos);
+            command
+                .latencies
+                .get_or_init(Histogram::default)
+                .record_many(timing.mean_nanos(), timing.weight);
         }
     }
 
@@ -221,7 +222,7 @@ impl Calls {
 
     #[inline]
     fn line(&self, number: usize) -> Option<&CacheLine> {
-        self.lines.get(WORKER.get() as usize * TABLE.len() + number)
+        self.lines.get(worker() * TABLE.len() + number)
     }
 }
 
@@ -258,12 +259,16 @@ mod tests {
     use super::*;
 
     /// Counts `times` calls of a command; returns how many were measured.
-    fn call(calls: &Calls, number: usize, times: u64) -> u64 {
+    fn call(calls: &Calls, times: u64) -> u64 {
         let is_measured = |_: &u64| {
-            let began = calls.begin(number, false);
-            if began > 0 {
-                calls.end(number, false, began);
-            }
+            let (spec, args) =
+                (annulet_commands::find(b"get").unwrap(), annulet_resp::OwnedArgs::default());
+            let began = calls.start_timer(spec, args.as_args());
+            calls.add(&CallCount::new(
+                spec,
+                Some(calls.stop_timer(spec, args.as_args(), began)),
+                b"",
+            ));
             began > 0
         };
         (0..times).filter(is_measured).count() as u64
@@ -273,12 +278,12 @@ mod tests {
     fn all_calls_are_counted_and_those_that_are_measured_stand_for_the_others() {
         set_worker(1);
         let calls = Calls::new(2);
-        assert_eq!(call(&calls, 3, MEASURED_FIRST), MEASURED_FIRST);
-        let measured = call(&calls, 3, 100_000);
+        assert_eq!(call(&calls, MEASURED_FIRST), MEASURED_FIRST);
+        let measured = call(&calls, 100_000);
         assert!((1_000..3_100).contains(&measured), "{measured}");
         let figures = calls.figures();
         let [command] = &figures[..] else { panic!("one command was called") };
-        assert_eq!((command.name, command.calls), (TABLE[3].name, 100_000 + MEASURED_FIRST));
+        assert_eq!((command.name, command.calls), ("get", 100_000 + MEASURED_FIRST));
         let counted = command.latencies.expect("some").count();
         assert!(command.calls - counted < 2 * INTERVAL_MEAN, "{counted} of {}", command.calls);
     }
@@ -287,25 +292,24 @@ mod tests {
     fn after_a_reset_the_next_calls_are_measured_again() {
         set_worker(0);
         let calls = Calls::new(1);
-        call(&calls, 0, 1_000);
-        calls.fail(0, 1);
+        call(&calls, 1_000);
         calls.reset();
         assert!(calls.figures().is_empty());
-        assert_eq!(call(&calls, 0, 3), 3);
-        calls.reject(1);
+        assert_eq!(call(&calls, 3), 3);
+        calls.add(&CallCount::new(TABLE[0], None, b"-OOM"));
         let counts: Vec<_> =
             calls.figures().iter().map(|it| (it.calls, it.rejected, it.failed)).collect();
-        assert_eq!(counts, [(3, 0, 0), (0, 1, 0)]);
+        assert_eq!(counts, [(0, 1, 0), (3, 0, 0)]);
     }
 
     #[test]
     fn every_call_is_measured_where_that_is_wanted() {
         set_worker(0);
         let calls = Calls::new(1);
-        call(&calls, 0, 1_000);
+        call(&calls, 1_000);
         calls.measure_all(true);
-        assert_eq!(call(&calls, 0, 1_000), 1_000);
+        assert_eq!(call(&calls, 1_000), 1_000);
         calls.measure_all(false);
-        assert!(call(&calls, 0, 1_000) < 100);
+        assert!(call(&calls, 1_000) < 100);
     }
 }

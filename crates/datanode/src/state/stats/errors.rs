@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use annulet_cluster::message::RecentErrors;
 use annulet_net::clock;
-use annulet_resp::Error;
 use parking_lot::Mutex;
 
 /// The largest number of distinct codes; further ones are counted as [`OTHERS`].
@@ -26,19 +25,15 @@ struct ErrorCount {
 pub(crate) struct ErrorCounts(Mutex<BTreeMap<String, ErrorCount>>);
 
 impl ErrorCounts {
-    /// Counts an error reply.
-    #[cold]
-    pub(crate) fn add(&self, error: &Error) {
-        self.add_code(error.code(), 1);
-    }
-
-    /// Counts several error replies with one code.
-    pub(super) fn add_code(&self, code: String, count: u64) {
+    /// Counts error replies with one code; none if that is empty.
+    pub(crate) fn add(&self, code: &str, count: u64) {
+        if code.is_empty() {
+            return;
+        }
         let mut counts = self.0.lock();
-        let code = match counts.len() < CODES_MAX || counts.contains_key(&code) {
-            true => code,
-            false => OTHERS.to_owned(),
-        };
+        let code =
+            if counts.len() < CODES_MAX || counts.contains_key(code) { code } else { OTHERS }
+                .to_owned();
         let errors = counts.entry(code).or_default();
         errors.count += count;
         errors.latest_ms = clock::boot_millis();
@@ -74,13 +69,13 @@ mod tests {
     #[test]
     fn errors_are_counted_by_code_and_there_are_only_so_many_codes() {
         let errors = ErrorCounts::default();
-        [Error::Syntax, Error::WrongType, Error::NotAnInteger].iter().for_each(|it| errors.add(it));
+        ["ERR", "WRONGTYPE", "", "ERR"].iter().for_each(|it| errors.add(it, 1));
         assert_eq!(errors.counts(), [("ERR".to_owned(), 2), ("WRONGTYPE".to_owned(), 1)]);
         let now_ms = clock::boot_millis();
         assert_eq!(errors.recent("ERR", now_ms).map(|it| it.count), Some(2));
         assert_eq!(errors.recent("ERR", now_ms + RECENT_S * 1000), None);
         for number in 0..2 * CODES_MAX {
-            errors.add(&Error::Other(format!("CODE{number} of a script")));
+            errors.add(&format!("CODE{number}"), 1);
         }
         assert_eq!((errors.counts().len(), errors.total()), (CODES_MAX + 1, 3 + 256));
         errors.reset();

@@ -4,9 +4,11 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use annulet_commands::SlowLogEntry;
+use annulet_commands::{Flags, SlowLogEntry, Spec};
 use annulet_resp::Args;
 use parking_lot::Mutex;
+
+use super::Timing;
 
 /// Number of words of a request that are kept, and bytes of each.
 const WORDS_MAX: usize = 32;
@@ -40,22 +42,31 @@ impl Default for SlowLog {
     }
 }
 
+/// A slow command, before its client is known.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SlowCall {
+    pub(super) micros: u64,
+    pub(super) args: Vec<Vec<u8>>,
+}
+
+impl SlowCall {
+    pub(crate) fn new(args: Args<'_>, timing: Timing) -> Self {
+        Self { micros: timing.mean_nanos() / 1000, args: shortened(args) }
+    }
+}
+
 impl SlowLog {
-    /// Returns whether a command of this duration is logged.
-    pub(crate) fn wants(&self, micros: u64) -> bool {
-        micros >= self.micros_min.load(Relaxed)
+    /// Returns whether a call with this time is logged.
+    pub(crate) fn wants(&self, spec: &Spec, timing: Timing) -> bool {
+        timing.weight > 0
+            && timing.mean_nanos() / 1000 >= self.micros_min.load(Relaxed)
+            && !spec.flags.contains(Flags::SKIP_SLOW_LOG)
     }
 
     /// Adds a command that has just ended. `client` is the address and the name of its connection.
-    pub(crate) fn add(
-        &self,
-        args: Args<'_>,
-        micros: u64,
-        now_seconds: u64,
-        (client, mut client_name): (String, Vec<u8>),
-    ) {
+    pub(crate) fn add(&self, call: SlowCall, now_seconds: u64, client: (String, Vec<u8>)) {
+        let (SlowCall { micros, args }, (client, mut client_name)) = (call, client);
         client_name.truncate(WORD_BYTES_MAX);
-        let args = shortened(args);
         let mut entries = self.entries.lock();
         let id = entries.issued;
         entries.issued += 1;
@@ -103,7 +114,11 @@ mod tests {
 
     fn enter(log: &SlowLog, words: &[&str]) {
         let args = OwnedArgs::from_iter(words);
-        log.add(args.as_args(), 12_000, 5, ("10.0.0.1:5".to_owned(), Vec::new()));
+        log.add(
+            SlowCall::new(args.as_args(), Timing::default()),
+            5,
+            ("10.0.0.1:5".to_owned(), Vec::new()),
+        );
     }
 
     #[test]

@@ -5,9 +5,9 @@
 
 use annulet_ring::{Slot, SlotSet};
 
-use crate::state::busy_slots::BusyGuard;
 use crate::state::lifecycle::DrainState;
 use crate::state::node::Node;
+use crate::state::paused_writes::WritePause;
 
 /// Bytes that writes may add to a batch before it has sent anything.
 const BURST_BYTES: u64 = 4 * 1024 * 1024;
@@ -27,7 +27,7 @@ struct SlotWrites<'a> {
     added_bytes: u64,
     /// Whether writes wait for the whole migration, because they have made an earlier attempt fail.
     stays_paused: bool,
-    pause: Option<BusyGuard<'a>>,
+    pause: Option<WritePause<'a>>,
 }
 
 impl<'a> Backpressure<'a> {
@@ -50,19 +50,17 @@ impl<'a> Backpressure<'a> {
         let node = self.node;
         let (mut added_bytes, mut log_bytes) = (0, 0);
         for writes in &mut self.slots {
-            let mut guard = node.keyspace().lock(writes.slot);
-            let mut entries = guard.entries();
-            writes.added_bytes += entries.take_added_bytes();
+            if let Some(mut guard) = node.lock(writes.slot) {
+                writes.added_bytes += guard.entries().take_added_bytes();
+                log_bytes += guard.entries().log_bytes() as u64;
+            }
             added_bytes += writes.added_bytes;
-            log_bytes += entries.log_bytes() as u64;
         }
         let is_behind = added_bytes > BURST_BYTES + sent_bytes / 2 || log_bytes > LOG_BYTES_MAX;
         let mean_bytes = added_bytes / self.slots.len().max(1) as u64;
         for writes in &mut self.slots {
             if writes.stays_paused || is_behind && writes.added_bytes >= mean_bytes {
-                writes
-                    .pause
-                    .get_or_insert_with(|| BusyGuard::new(node, &node.held, &[writes.slot]));
+                writes.pause.get_or_insert_with(|| WritePause::new(node, writes.slot));
             } else if !is_behind {
                 writes.pause = None;
             }

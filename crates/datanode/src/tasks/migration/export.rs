@@ -11,12 +11,17 @@ use super::backpressure::note_overrun;
 use super::frames::{Data, Fin, Learn, Offer, encode_mark, encode_watched};
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
+use crate::state::slot_stats::SlotStats;
 
 /// Size of a DATA frame, and of the part of a slot that is copied under one lock, in bytes.
 const DATA_BYTES_MAX: usize = 64 * 1024;
 /// The most that a slot may still have to send when it is frozen, in bytes. Only a large value that was set at the last
 /// moment can exceed it.
 const FREEZE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// A batch of several slots is aborted when one has been busy for this long, in milliseconds. The NameNode then migrates them one
+/// by one, so that only the busy slot waits.
+const BUSY_MS_MAX: u64 = 1000;
 
 /// The slots of a batch that are being sent.
 pub(super) struct BatchExport<'a> {
@@ -38,6 +43,8 @@ struct ExportedSlot {
     keys: u64,
     /// Wall time in microseconds at which the slot was frozen; 0 before.
     frozen_at: u64,
+    /// Whether the exporter has had the entries yet.
+    has_begun: bool,
     /// Bytes sent.
     bytes: u64,
 }
@@ -50,6 +57,7 @@ impl<'a> BatchExport<'a> {
             digest: Digest::default(),
             keys: 0,
             frozen_at: 0,
+            has_begun: false,
             bytes: 0,
         };
         let mut slots: Vec<ExportedSlot> = slots.iter().map(leaving).collect();
@@ -60,9 +68,7 @@ impl<'a> BatchExport<'a> {
     /// Returns the frame that offers the slots to the target.
     pub(super) fn learn(&self, overcommit_bytes: u64) -> Learn {
         let offers = self.slots.iter().map(|leaving| {
-            let mut guard = self.node.keyspace().lock(leaving.slot);
-            let entries = guard.entries();
-            let (keys, bytes) = (entries.total_len() as u64, entries.used_bytes());
+            let SlotStats { keys, bytes, .. } = self.node.slot_stats(leaving.slot);
             Offer { slot: leaving.slot, epoch: leaving.epoch, keys, bytes }
         });
         Learn { attempt: self.attempt, now: now(), overcommit_bytes, offers: offers.collect() }
@@ -86,6 +92,18 @@ impl<'a> BatchExport<'a> {
         (self.next, self.round_bytes) = (0, 0);
     }
 
+    /// Returns whether the next slot of the round is busy, or an error if the batch should not wait for it any longer.
+    pub(super) fn is_next_busy(&self) -> Result<bool, String> {
+        let next = self.slots.get(self.next).map(|it| it.slot);
+        let Some(slot) = next.filter(|slot| self.node.lock(*slot).is_none()) else {
+            return Ok(false);
+        };
+        if self.node.busy.await_for_migration(slot) > BUSY_MS_MAX && self.slots.len() > 1 {
+            return Err(busy(slot));
+        }
+        Ok(true)
+    }
+
     /// Writes the next DATA frame of the round. True: it was the last one.
     pub(super) fn write_data(&mut self, out: &mut BytesMut) -> Result<bool, String> {
         while let Some(leaving) = self.slots.get_mut(self.next) {
@@ -96,8 +114,14 @@ impl<'a> BatchExport<'a> {
             let before = self.data.len();
             let (attempt, slot, data) = (self.attempt, leaving.slot, &mut self.data);
             let progress = measured(&self.node.stats, || {
-                let mut guard = self.node.keyspace().lock(slot);
+                let Some(mut guard) = self.node.lock(slot) else { return Ok(ExportProgress::More) };
                 check(guard.companion().state(), attempt, slot)?;
+                if !std::mem::replace(&mut leaving.has_begun, true)
+                    && !guard.entries().is_exporting()
+                {
+                    // The slot was busy when its migration began.
+                    guard.entries().start_export();
+                }
                 data.part(slot, &mut leaving.digest, |out| guard.entries().export_chunk(room, out))
                     .map_err(|_| note_overrun(self.node, slot))
             })?;
@@ -124,9 +148,11 @@ impl<'a> BatchExport<'a> {
         self.round_bytes
     }
 
-    /// Approximately how many bytes of changes have not been sent.
+    /// Approximately how many bytes of changes have not been sent. A busy slot counts as far behind.
     pub(super) fn unsent_bytes(&self) -> u64 {
-        let unsent = |slot| self.node.keyspace().lock(slot).entries().unsent_bytes();
+        let unsent = |slot| {
+            self.node.lock(slot).map_or(u32::MAX.into(), |mut guard| guard.entries().unsent_bytes())
+        };
         self.slots.iter().map(|leaving| unsent(leaving.slot)).sum()
     }
 
@@ -135,7 +161,7 @@ impl<'a> BatchExport<'a> {
         let mut batch = Digest::default();
         for leaving in &mut self.slots {
             let slot = leaving.slot;
-            let mut guard = self.node.keyspace().lock(slot);
+            let mut guard = self.node.lock(slot).ok_or_else(|| busy(slot))?;
             check(guard.companion().state(), self.attempt, slot)?;
             if guard.entries().unsent_bytes() > FREEZE_BYTES_MAX {
                 return Err(note_overrun(self.node, slot));
@@ -238,6 +264,10 @@ fn grouped(slots: &[(Slot, Epoch)]) -> Vec<SlotsAtEpoch> {
             epoch: group.first().map_or(Epoch(0), |(_, epoch)| *epoch),
         })
         .collect()
+}
+
+fn busy(slot: Slot) -> String {
+    format!("slot {slot} is busy with a slow command")
 }
 
 fn now() -> UnixMillis {

@@ -32,6 +32,8 @@ const IDLE_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const STAND_BACK_MS: u64 = 1;
 /// How often backpressure is adjusted while the target takes nothing.
 const BACKPRESSURE_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a busy slot is checked.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long sending CANCEL may take. The target also learns from the configuration that the batch was given up.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -287,6 +289,11 @@ impl Stream<'_> {
                 return Ok(event(answer, &self.outgoing));
             }
             self.backpressure.adjust(self.outgoing.sent().1);
+            if matches!(self.task, Task::Send(_)) && self.outgoing.is_next_busy()? {
+                tokio::time::sleep(BUSY_POLL_INTERVAL).await;
+                // The target is not to blame for the pause.
+                return Ok(MigrationEvent::Progress);
+            }
             // Only first copies are slowed down, while no write waits for them. Slowed changes might never be complete.
             let wait_ms = match self.task {
                 Task::Send(None) if !self.backpressure.is_applied() => copy_wait_ms(self.node),

@@ -20,7 +20,6 @@ use tokio::sync::oneshot;
 use super::frames::{Data, Fin, Learn, Refusal, decode_watched, encode_mark, encode_ready};
 use super::reservation::Reservation;
 use super::sender_clock::SenderClock;
-use crate::peer::wire;
 use crate::peer::wire::LIMITS;
 use crate::state::lock_time::measured;
 use crate::state::memory::capacity::Capacity;

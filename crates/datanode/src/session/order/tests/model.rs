@@ -150,19 +150,19 @@ impl World {
         for (index, number) in frame.commands {
             let known = self.commands[number];
             let slots = slots(&[known.slot]);
-            let closed = if may_wait { DeferReason::Closed } else { DeferReason::NoRoom };
+            let closed = if may_wait { DeferReason::Unavailable } else { DeferReason::NoRoom };
             let hindrance = stopped.before(&slots).or_else(|| match self.access(node, known) {
                 Access::Run => None,
                 Access::Wait => Some(closed),
                 Access::NotOwner if self.heard[node] < frame.topology => Some(closed),
-                Access::NotOwner => Some(DeferReason::Elsewhere),
+                Access::NotOwner => Some(DeferReason::NotOwner),
             });
             match hindrance {
                 None => verdicts.push((index, Some(self.run(number)))),
                 Some(hindrance) => {
                     stopped.add(&slots, hindrance);
                     match hindrance {
-                        DeferReason::Closed => rest.push((index, number)),
+                        DeferReason::Unavailable => rest.push((index, number)),
                         _ => verdicts.push((index, None)),
                     }
                 }
@@ -185,7 +185,7 @@ impl Executor<usize> for World {
                 Attempt::Settled
             }
             Access::Wait => Attempt::Blocked(WaitReason::Closed),
-            Access::NotOwner => Attempt::Elsewhere(Route {
+            Access::NotOwner => Attempt::NotOwner(Route {
                 owner: self.owner(0, known.slot),
                 topology: self.heard[0] as u64,
             }),

@@ -1,0 +1,126 @@
+//! Scripts without a time limit: BUSY, SCRIPT KILL, and joins and shutdowns while a script runs.
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::support::cluster::{CLUSTER, info, key_of_each};
+use crate::support::{Client, Cluster, Value, resp, wait};
+use crate::unsharded::{UNSHARDED, holder};
+
+const WAIT: Duration = Duration::from_secs(60);
+const ENDLESS: &str = "redis.call('SET', KEYS[1], 'new') while true do end";
+
+fn has_code(reply: &Value, code: &str) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with(code))
+}
+
+/// Starts a script on `key`, whose value is `old`, and waits until the key's slot answers `-BUSY`.
+fn start(port: u16, script: &str, key: &str) -> Client {
+    let (mut client, mut other) = (Client::connect(port), Client::connect(port));
+    assert_eq!(client.call(&["CONFIG", "SET", "busy-reply-threshold", "50"]), Value::ok());
+    assert_eq!(client.call(&["SET", key, "old"]), Value::ok());
+    client.send(&resp::request(&["EVAL", script, "1", key])).expect("it is sent");
+    wait::until("the script is busy", WAIT, || has_code(&other.call(&["GET", key]), "BUSY "));
+    client
+}
+
+#[test]
+fn only_the_database_of_a_script_is_busy_and_a_forced_kill_rolls_it_back() {
+    let cluster = Cluster::start(2);
+    let mut script = start(cluster.ports()[0] + UNSHARDED, ENDLESS, "k");
+    for port in cluster.ports() {
+        let mut client = Client::connect(port + UNSHARDED);
+        for command in
+            ["SET a b", "MGET a b", "BLPOP a 0", "KEYS *", "SCAN 0", "FLUSHDB", "EVAL return 0"]
+        {
+            let reply = client.call(&command.split(' ').collect::<Vec<_>>());
+            assert!(has_code(&reply, "BUSY "), "{command}: {reply:?}");
+        }
+        assert!(has_code(&client.call(&["SCRIPT", "KILL"]), "UNKILLABLE "));
+        for db in 1..16 {
+            client.call(&["SELECT", &db.to_string()]);
+            assert_eq!(client.call(&["EVAL", "for i = 1, 3e6 do end return 1", "0"]).integer(), 1);
+        }
+        assert_eq!(Client::connect(port).call(&["DBSIZE"]).integer(), 0);
+    }
+    let mut killer = Client::connect(cluster.ports()[1] + UNSHARDED);
+    assert_eq!(killer.call(&["SCRIPT", "KILL", "FORCE"]), Value::ok());
+    assert_eq!(killer.call(&["GET", "k"]).text(), "old");
+    assert!(has_code(&script.read().expect("a reply"), "ERR Script killed"));
+}
+
+#[test]
+fn no_worker_waits_for_a_busy_slot() {
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0] + CLUSTER;
+    let _script = start(port, ENDLESS, "k");
+    let mut client = Client::connect(port);
+    let slot = client.call(&["CLUSTER", "KEYSLOT", "k"]).integer().to_string();
+    assert!(has_code(&client.call(&["CLUSTER", "GETKEYSINSLOT", &slot, "9"]), "BUSY "));
+    assert_eq!(client.call(&["CLUSTER", "COUNTKEYSINSLOT", &slot]).integer(), 1);
+}
+
+#[test]
+fn a_node_that_is_told_to_stop_rolls_an_endless_script_back_and_keeps_the_keys() {
+    let mut cluster = Cluster::start(2);
+    let (stay, leaver) = (cluster.ports()[0], cluster.ports()[1]);
+    let key = &key_of_each(&cluster)[&leaver];
+    let mut script = start(stay, ENDLESS, key);
+    cluster.node(leaver).signal(Signal::TERM);
+    assert!(has_code(&script.read().expect("a reply"), "TRYAGAIN "));
+    assert!(cluster.take_node(leaver).wait_for_exit(WAIT).success());
+    assert_eq!(script.call(&["GET", key]).text(), "old");
+}
+
+#[test]
+fn a_drain_waits_for_no_slot_but_the_busy_one() {
+    let cluster = Cluster::start(2);
+    let (stay, leaver) = (cluster.ports()[0], cluster.ports()[1]);
+    let key = &key_of_each(&cluster)[&leaver];
+    let _script = start(stay, ENDLESS, key);
+    let mut drain = cluster.start_subcommand(&["drain", &format!("127.0.0.1:{leaver}")]);
+    wait::until("one slot is left", WAIT, || cluster.shares()[&leaver] == 1);
+    let mut client = Client::connect(stay);
+    assert_eq!(client.call(&["SCRIPT", "KILL", "FORCE"]), Value::ok());
+    assert!(drain.wait_for_exit(WAIT).success());
+    assert_eq!(client.call(&["GET", key]).text(), "old");
+}
+
+/// Lets a node join while a forwarded script writes for about `duration`.
+fn join_during_script(duration: Duration) {
+    let mut cluster = Cluster::start(2);
+    let owner = holder(&cluster.ports());
+    let port = cluster.ports().into_iter().find(|port| *port != owner).expect("two nodes");
+    let script = |rounds| {
+        format!(
+            "for i = 1, {rounds} do redis.call('RPUSH', 'list', i) for j = 1, 1e6 do end end return 1"
+        )
+    };
+    let (mut other, began) = (Client::connect(port + UNSHARDED), Instant::now());
+    other.call(&["SELECT", "1"]);
+    other.call(&["EVAL", &script(20), "0"]);
+    let rounds = (20.0 * duration.div_duration_f64(began.elapsed())).max(200.0) as i64;
+    let mut client = start(port + UNSHARDED, &script(rounds), "k");
+    cluster.add_node();
+    wait::until("the script has ended", 10 * duration + WAIT, || {
+        assert!(other.call(&["INCR", "served"]).integer() > 0);
+        !has_code(&Client::connect(port + UNSHARDED).call(&["GET", "k"]), "BUSY ")
+    });
+    assert_eq!(client.read().expect("a reply").integer(), 1);
+    cluster.settle();
+    assert_eq!(client.call(&["LLEN", "list"]).integer(), rounds);
+    assert!(info(owner, "annulet_slots_sent") > 0);
+    assert!(!cluster.namenode().log().contains("dead"), "{}", cluster.namenode().log());
+}
+
+#[test]
+fn a_script_ends_with_all_its_writes_during_a_join() {
+    join_during_script(Duration::from_secs(2));
+}
+
+#[test]
+#[ignore = "takes 30 s; part of scripts/test --long"]
+fn a_script_of_thirty_seconds_ends_with_all_its_writes_during_a_join() {
+    join_during_script(Duration::from_secs(33));
+}

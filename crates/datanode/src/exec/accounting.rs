@@ -1,0 +1,81 @@
+//! The accounting step: command statistics, error statistics, slow log and latency monitor.
+//!
+//! The node to which the client is connected records each request once, when its reply is final. So a request counts as one
+//! call however often it was tried, and into however many parts it was split.
+
+use annulet_commands::{Spec, TABLE, number};
+use annulet_net::clock;
+use annulet_resp::{Args, Limits, Progress, RequestParser};
+
+use crate::state::node::Node;
+use crate::state::stats::{CallCount, CallReport, SlowCall};
+
+/// The arguments of a request, which only the slow log needs.
+#[derive(Clone, Copy)]
+pub(crate) enum RequestArgs<'a> {
+    Parsed(Args<'a>),
+    Encoded(&'a [u8]),
+}
+
+/// Records a request of the client with this id, and the commands that it has called. Must be called on a worker.
+#[inline(always)]
+pub(crate) fn record(
+    node: &Node,
+    client_id: u64,
+    spec: &Spec,
+    args: RequestArgs<'_>,
+    report: &CallReport,
+    reply: &[u8],
+) {
+    if report.is_empty() && reply.first() != Some(&b'-') {
+        node.stats.calls.count(number(spec), 1);
+    } else {
+        record_details(node, client_id, TABLE[number(spec)], args, report, reply);
+    }
+}
+
+#[inline(never)]
+fn record_details(
+    node: &Node,
+    client_id: u64,
+    spec: &Spec,
+    args: RequestArgs<'_>,
+    report: &CallReport,
+    reply: &[u8],
+) {
+    let (stats, micros) = (&node.stats, report.timing.mean_nanos() / 1000);
+    let log_slow = |call| {
+        let client = node.clients.address_and_name(client_id).unwrap_or_default();
+        stats.slow_log.add(call, clock::unix_millis() / 1000, client);
+    };
+    let call = CallCount::new(spec, (!report.is_rejected).then_some(report.timing), reply);
+    let mut is_rethrown = false;
+    if let Some(nested) = &report.nested {
+        for nested in &nested.counts {
+            stats.calls.add(nested);
+            stats.errors.add(&nested.error_code, nested.count);
+            // As in Redis, an error of `redis.call` that ends the script is one error.
+            is_rethrown |= !call.error_code.is_empty()
+                && nested.error_code == call.error_code
+                && String::from_utf8_lossy(reply).contains("@user_script");
+        }
+        nested.slow.iter().cloned().for_each(log_slow);
+    }
+    stats.calls.add(&call);
+    stats.errors.add(&call.error_code, (!is_rethrown).into());
+    if stats.spikes.is_spike(micros) {
+        let event = if spec.is_short() { "fast-command" } else { "command" };
+        stats.spikes.add(event, micros, clock::unix_millis() / 1000);
+    }
+    if stats.slow_log.wants(spec, report.timing) {
+        let mut parser = RequestParser::new(Limits::default());
+        let args = match args {
+            RequestArgs::Parsed(args) => args,
+            RequestArgs::Encoded(request) => match parser.parse(request) {
+                Ok(Progress::Request { .. }) => parser.args(request),
+                _ => return,
+            },
+        };
+        log_slow(SlowCall::new(args, report.timing));
+    }
+}

@@ -1,0 +1,124 @@
+//! The admission step: the only way for a command to reach a slot.
+
+use annulet_cluster::slot::Access;
+use annulet_commands::{EventClass, Flags, Group, exec_abort};
+use annulet_resp::{Error, Reply};
+use annulet_ring::Slot;
+
+use super::call::{Call, NotRun};
+use super::locked_slots::{Guards, LockedSlots};
+use crate::state::busy_slots::busy_error;
+use crate::state::memory;
+use crate::state::node::{Node, SlotLock};
+use crate::state::stats::CallReport;
+
+/// Why a command is not admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// The command may run later, or on another node.
+    NotRun(NotRun),
+    /// The client gets `-OOM`.
+    OutOfMemory,
+    /// The client gets `-BUSY`: a script has kept the slot for longer than `busy-reply-threshold`.
+    BusyScript,
+}
+
+const UNAVAILABLE: Refusal = Refusal::NotRun(NotRun::Unavailable);
+
+impl Refusal {
+    /// Writes the error reply if the refusal is final.
+    #[cold]
+    pub(super) fn answer(
+        self,
+        call: &Call<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<CallReport, NotRun> {
+        reply.error(&match self {
+            Self::NotRun(reason) => return Err(reason),
+            Self::OutOfMemory => Error::OutOfMemory,
+            Self::BusyScript if call.spec.group == Group::Transactions => exec_abort(&busy_error()),
+            Self::BusyScript => busy_error(),
+        });
+        Ok(CallReport::rejected())
+    }
+}
+
+/// Checks ownership, backpressure and memory, and locks `slots`. The calling thread must have no slot locked.
+#[inline(always)]
+pub(super) fn admit<'n>(
+    node: &'n Node,
+    call: &Call<'_>,
+    slots: &[Slot],
+) -> Result<LockedSlots<'n>, Refusal> {
+    let may_grow = call.spec.flags.contains(Flags::DENY_OOM) || call.spec.runs_other_commands();
+    let mut is_out_of_memory = false;
+    if may_grow && !memory::has_room(node, call.db, Some(call.args)) {
+        is_out_of_memory = evict(node, call, slots)?;
+    }
+    if node.channels.is_full() && may_publish(node, call) {
+        return lock_all(node, call, slots).and(Err(UNAVAILABLE));
+    }
+    let guards = match *slots {
+        [slot] => Guards::One(lock(node, call, slot)?),
+        _ => Guards::Many(lock_all(node, call, slots)?),
+    };
+    Ok(LockedSlots::new(node, guards, is_out_of_memory))
+}
+
+/// Locks one slot, if the command may use it now.
+#[inline(always)]
+fn lock<'n>(node: &'n Node, call: &Call<'_>, slot: Slot) -> Result<SlotLock<'n>, Refusal> {
+    let (guard, is_write) = (node.keyspace().lock(slot), call.spec.is_write());
+    match guard.companion().access(is_write) {
+        Access::NotOwner => Err(Refusal::NotRun(NotRun::NotOwner)),
+        Access::Wait => Err(UNAVAILABLE),
+        Access::Run if guard.is_checked_out() => {
+            // Under the slot's lock, which the check-in takes too: the wake-up cannot be missed.
+            node.busy.await_slot(slot);
+            let is_final = node.busy.replies_busy(slot) && !call.is_blocked;
+            Err(if is_final { Refusal::BusyScript } else { UNAVAILABLE })
+        }
+        Access::Run if is_write && node.paused_writes.contains(slot) => Err(UNAVAILABLE),
+        Access::Run => Ok(guard),
+    }
+}
+
+/// Locks any number of slots.
+#[inline(never)]
+fn lock_all<'n>(
+    node: &'n Node,
+    call: &Call<'_>,
+    slots: &[Slot],
+) -> Result<Vec<SlotLock<'n>>, Refusal> {
+    let mut guards = Vec::with_capacity(slots.len());
+    for &slot in slots {
+        match lock(node, call, slot) {
+            Ok(guard) => guards.push(guard),
+            // A later slot may have another owner, and then waiting would not help.
+            Err(UNAVAILABLE) => {}
+            Err(refusal) => return Err(refusal),
+        }
+    }
+    if guards.len() == slots.len() { Ok(guards) } else { Err(UNAVAILABLE) }
+}
+
+/// Evicts keys for a command. Returns whether the node is still full.
+#[cold]
+fn evict(node: &Node, call: &Call<'_>, slots: &[Slot]) -> Result<bool, Refusal> {
+    // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
+    drop(lock_all(node, call, slots)?);
+    let is_full = !memory::evict_to_fit(node, call.db, Some(call.args));
+    // Scripts and transactions decide by their own commands and flags, before their first write.
+    if is_full && !call.spec.runs_other_commands() && !call.is_blocked {
+        return Err(Refusal::OutOfMemory);
+    }
+    Ok(is_full)
+}
+
+/// Returns whether a command may publish messages or keyspace events.
+#[cold]
+fn may_publish(node: &Node, call: &Call<'_>) -> bool {
+    let events = &node.key_events;
+    call.spec.runs_other_commands()
+        || events.is_on() && (call.spec.is_write() || events.classes().contains(EventClass::Miss))
+}

@@ -1,0 +1,177 @@
+//! Watches over a script or a transaction: decides when it is rolled back, and keeps its messages and statistics until it commits.
+
+use std::cell::RefCell;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_commands::{
+    CommandTable, Context, LogLevel, NestedProgress, Outcome, PubSubMessage, ScriptCache, Spec,
+    Supervisor,
+};
+use annulet_net::{LogRateLimiter, clock, random};
+use annulet_resp::{Args, Error, Reply};
+
+use super::call::Call;
+use super::invoke::Environment;
+use crate::state::busy_slots::OffloadedCall;
+use crate::state::lock_time::recent_cpu_micros;
+use crate::state::node::Node;
+use crate::state::stats::{CallReport, NestedCalls};
+
+/// CPU time after which a script or a transaction leaves its worker, in microseconds.
+const WORKER_MICROS_MAX: u64 = 5_000;
+/// A script or a transaction may exceed `maxmemory` by an eighth, or by this many bytes if that is more.
+const OVERSHOOT_BYTES_MIN: u64 = 128 * 1024 * 1024;
+/// It may also take this multiple of the size of its request, which has a limit of its own.
+const OVERSHOOT_PER_REQUEST_BYTE: u64 = 4;
+/// Most bytes of messages that a script or a transaction publishes.
+const MESSAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A node that is stopping rolls back scripts that have run for this long, so that their slots can migrate. In milliseconds.
+const SHUTDOWN_GRACE_MS: u64 = 5_000;
+/// Longest message of `redis.log`, in bytes.
+const LOG_BYTES_MAX: usize = 1024;
+
+struct NodeSupervisor<'a> {
+    node: &'a Node,
+    offloaded: Option<&'a OffloadedCall>,
+    is_out_of_memory: bool,
+    request_bytes: u64,
+    began_cpu_micros: u64,
+    began_unix_micros: u64,
+    pending: RefCell<PendingOutput>,
+}
+
+/// What takes effect only if the script or the transaction commits.
+#[derive(Default)]
+struct PendingOutput {
+    messages: Vec<PubSubMessage>,
+    messages_bytes: usize,
+    calls: NestedCalls,
+}
+
+/// Runs a script or a transaction. After an error it has had no effect.
+#[inline(never)]
+pub(super) fn run(
+    environment: &Environment<'_>,
+    call: &Call<'_>,
+    context: &mut Context<'_>,
+    reply: &mut Reply<'_>,
+    report: &mut CallReport,
+) -> Outcome {
+    let Environment { node, offloaded, is_out_of_memory, .. } = *environment;
+    let supervisor = NodeSupervisor {
+        node,
+        offloaded,
+        is_out_of_memory,
+        request_bytes: call.args.iter().map(|arg| arg.len() as u64).sum(),
+        began_cpu_micros: recent_cpu_micros(),
+        began_unix_micros: clock::unix_micros(),
+        pending: RefCell::default(),
+    };
+    context.atomically(&CommandTable, &supervisor, |context| {
+        annulet_commands::run(context, call.spec, call.args, reply)?;
+        if reply.is_too_long() { Err(annulet_resp::reply_too_large()) } else { Ok(()) }
+    })?;
+    let PendingOutput { messages, calls, .. } = supervisor.pending.into_inner();
+    if !messages.is_empty() {
+        report.published = node.channels.publish_all(messages);
+    }
+    report.nested = Some(Box::new(calls));
+    Ok(())
+}
+
+impl Supervisor for NodeSupervisor<'_> {
+    fn scripts(&self) -> &ScriptCache {
+        &self.node.scripts
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        self.is_out_of_memory
+    }
+
+    fn check(&self, progress: NestedProgress) -> Outcome {
+        let (node, max) = (self.node, self.node.memory.max());
+        if max > 0 && progress.grown_bytes > OVERSHOOT_BYTES_MIN as i64 {
+            // The keyspace counts the growth only when the slots are released, so nothing is evicted for it before.
+            let allowed = max
+                .saturating_sub(node.keyspace().used_bytes())
+                .saturating_add((max / 8).max(OVERSHOOT_BYTES_MIN))
+                .saturating_add(OVERSHOOT_PER_REQUEST_BYTE * self.request_bytes);
+            if progress.grown_bytes as u64 > allowed {
+                let text = "OOM the script or transaction wrote far beyond 'maxmemory' and was rolled back. Write less at a time";
+                return Err(Error::Other(text.to_owned()));
+            }
+        }
+        let Some(offloaded) = self.offloaded else {
+            return if self.cpu_micros() > WORKER_MICROS_MAX {
+                Err(Error::NeedsOffload)
+            } else {
+                Ok(())
+            };
+        };
+        if offloaded.stop_reason().is_some() {
+            return Err(Error::Other("ERR Script killed by user with SCRIPT KILL...".to_owned()));
+        }
+        let threshold_ms = node.busy_reply_threshold_ms.load(Relaxed);
+        if offloaded.note_progress(progress, threshold_ms) {
+            tracing::warn!(
+                threshold_ms,
+                "slow script: commands on its slots get -BUSY until it ends. SCRIPT KILL FORCE rolls it back"
+            );
+            node.changed();
+        }
+        if progress.is_in_script
+            && node.is_stopping.load(Relaxed)
+            && offloaded.elapsed_ms() >= SHUTDOWN_GRACE_MS
+        {
+            let reason = "The script was rolled back because its node is shutting down".to_owned();
+            return Err(Error::TryAgain { reason });
+        }
+        Ok(())
+    }
+
+    fn publish(&self, message: PubSubMessage) -> Result<u64, Error> {
+        let mut pending = self.pending.borrow_mut();
+        pending.messages_bytes +=
+            size_of_val(&message) + message.channel.len() + message.text.len();
+        if pending.messages_bytes > MESSAGES_BYTES_MAX {
+            return Err(Error::Other(format!(
+                "ERR a script or a transaction publishes at most {MESSAGES_BYTES_MAX} bytes; it was rolled back"
+            )));
+        }
+        let receivers = self.node.channels.receivers(&message);
+        pending.messages.push(message);
+        Ok(receivers)
+    }
+
+    fn start_timer(&self, spec: &Spec, args: Args<'_>) -> u64 {
+        self.node.stats.calls.start_timer(spec, args)
+    }
+
+    fn record(&self, spec: &Spec, args: Args<'_>, began: Option<u64>, reply: &[u8]) {
+        let stats = &self.node.stats;
+        let timing = began.map(|began| stats.calls.stop_timer(spec, args, began));
+        self.pending.borrow_mut().calls.add(&stats.slow_log, spec, args, timing, reply);
+    }
+
+    fn cpu_micros(&self) -> u64 {
+        recent_cpu_micros().saturating_sub(self.began_cpu_micros)
+    }
+
+    fn unix_micros(&self) -> u64 {
+        self.began_unix_micros
+    }
+
+    fn random(&self) -> u64 {
+        random::u64()
+    }
+
+    fn log(&self, level: LogLevel, message: &[u8]) {
+        static LOG: LogRateLimiter = LogRateLimiter::new();
+        let text = message[..message.len().min(LOG_BYTES_MAX)].escape_ascii();
+        if matches!(level, LogLevel::Debug | LogLevel::Verbose) {
+            tracing::debug!("script: {text}");
+        } else if let Some(suppressed) = LOG.check() {
+            tracing::info!(suppressed, "script: {text}");
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Decides how one request runs: at once, in the queue of its slots, or as a barrier.
+
+use annulet_commands::{CrossDbTransfer, Flags, Group, Mode, Run, Spec, Transaction, exec_abort};
+use annulet_resp::{Error, Reply};
+use annulet_ring::Slot;
+use annulet_store::UnixMillis;
+
+use super::batch::BatchFlow;
+use super::shared::Request;
+use super::{
+    Connection, blocking, chunked, info, scan, scatter_gather, scripts, transaction, transfer,
+};
+use crate::exec::accounting::{RequestArgs, record};
+use crate::exec::call::{Call, slots_of};
+use crate::exec::run;
+use crate::state::node::Node;
+use crate::state::stats::CallReport;
+
+impl Connection {
+    /// Runs or queues a request. `first_slot` is the slot of its first key.
+    #[inline(always)]
+    pub(super) fn dispatch(
+        &mut self,
+        node: &Node,
+        request: &Request<'_>,
+        first_slot: Option<Slot>,
+    ) -> BatchFlow {
+        let spec = request.spec;
+        if !self.session.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
+            self.reject(Some(spec), &Error::NoAuth);
+            return BatchFlow::Continue;
+        }
+        self.session.command = spec.name;
+        self.has_written |= spec.is_write();
+        if self.subscriptions.is_some()
+            && let Err(error) = self.check_subscribed(spec)
+        {
+            self.reject(Some(spec), &error);
+            return BatchFlow::Continue;
+        }
+        if let (Some(slot), Run::Keys(_), None) = (first_slot, spec.run, &self.queue)
+            && spec.keys.is_single()
+            && !is_transfer(request)
+        {
+            self.keys_command(node, request, &[slot]);
+            return BatchFlow::Continue;
+        }
+        self.dispatch_other(node, *request)
+    }
+
+    /// Runs or queues a request that is not a plain command on one key.
+    #[inline(never)]
+    fn dispatch_other(&mut self, node: &Node, request: Request<'_>) -> BatchFlow {
+        let (Request { spec, args, db, .. }, is_idle) = (request, self.shared.is_idle());
+        if self.shared.published.get() > 0 && self.waits_for_messages(request) {
+            return BatchFlow::Hold;
+        }
+        let timeout = blocking::timeout(spec, args);
+        match spec.run {
+            Run::Transaction(step) => return self.transaction(node, step, request),
+            _ if self.queue.is_some() && !transaction::runs_at_once(spec) => self.enqueue(request),
+            // SCRIPT FLUSH must not overtake the requests before it, which may need the scripts.
+            Run::Session(_)
+                if !info::needs_other_nodes(&request)
+                    && (is_idle || spec.group != Group::Scripting) =>
+            {
+                self.session_command(request);
+            }
+            _ if let Err(error) = &timeout => self.respond(request, |_, _| Err(error.clone())),
+            _ if spec.runs_on_locked_slots(db)
+                && (timeout == Ok(None) || spec.keys.first(args).is_none())
+                && !is_transfer(&request)
+                && !chunked::is_needed(request) =>
+            {
+                let slots = slots_of(spec, db, args);
+                // No slot keeps a script without keys, and so its messages, behind earlier commands.
+                if slots.is_empty() && !is_idle {
+                    return BatchFlow::Hold;
+                }
+                if spec.group == Group::Scripting {
+                    scripts::cache(node, request);
+                }
+                self.keys_command(node, &request, &slots);
+            }
+            // All others begin when the earlier requests have ended.
+            _ if !is_idle => return BatchFlow::Hold,
+            Run::PubSub(command) => return self.pub_sub(node, command, request),
+            Run::Blocking(_) => blocking::spawn(&self.shared, request),
+            Run::Split { .. } => chunked::spawn(&self.shared, request),
+            Run::Keys(_) => transfer::spawn(&self.shared, request),
+            Run::Slots { .. } => scatter_gather::spawn(&self.shared, request),
+            Run::Scan => scan::spawn(&self.shared, request),
+            Run::Session(_) => info::spawn(&self.shared, request, &self.local),
+        }
+        BatchFlow::Continue
+    }
+
+    /// Runs a command on keys at once if possible, else queues it for its slots.
+    #[inline(always)]
+    pub(super) fn keys_command(&mut self, node: &Node, request: &Request<'_>, slots: &[Slot]) {
+        let Request { spec, args, db, version, .. } = *request;
+        if slots.len() > 1
+            && (!matches!(spec.run, Run::Split { .. }) || self.shared.mode == Mode::Cluster)
+        {
+            return self.reject(Some(spec), &Error::CrossSlot);
+        }
+        if !request.is_remote && !self.shared.has_queued(slots) {
+            let call = Call {
+                spec,
+                args,
+                db,
+                now: UnixMillis(request.now_micros / 1000),
+                is_blocked: false,
+            };
+            let finish = |report: CallReport, reply: &[u8]| {
+                record(node, self.session.id, spec, RequestArgs::Parsed(args), &report, reply);
+                self.shared.note_published(report.published);
+            };
+            let mut replies = self.shared.replies.borrow_mut();
+            let result = if replies.is_empty() {
+                let mut reply = self.socket.reply(version);
+                let start = reply.position();
+                run::execute(node, &call, slots, &mut reply)
+                    .map(|report| finish(report, reply.since(start)))
+            } else {
+                replies.push_with(|out| {
+                    let start = out.len();
+                    run::execute_buffered(node, &call, slots, out, version)
+                        .map(|report| finish(report, &out[start..]))
+                })
+            };
+            if result.is_ok() {
+                return;
+            }
+        }
+        self.shared.queue(slots, request);
+    }
+
+    /// Runs a command that needs no slot and does not wait, and records it.
+    pub(super) fn respond(
+        &mut self,
+        request: Request<'_>,
+        run: impl FnOnce(&mut Self, &mut Reply<'_>) -> Result<(), Error>,
+    ) {
+        let Request { spec, args, version, .. } = request;
+        let began = self.shared.node.stats.calls.start_timer(spec, args);
+        let mut out = bytes::BytesMut::new();
+        if let Err(error) = run(self, &mut Reply::new(&mut out, version)) {
+            out.clear();
+            Reply::new(&mut out, version).error(&error);
+        }
+        let timing = self.shared.node.stats.calls.stop_timer(spec, args, began);
+        self.shared.record(
+            spec,
+            RequestArgs::Parsed(args),
+            &CallReport { timing, ..CallReport::default() },
+            &out,
+        );
+        self.reply(|reply| reply.raw(&out));
+    }
+
+    /// Replies with an error instead of running a request. A transaction that it would join or run is discarded.
+    #[cold]
+    pub(super) fn reject(&mut self, spec: Option<&Spec>, error: &Error) {
+        self.spoil_queue();
+        let mut error = error.clone();
+        if spec.is_some_and(|spec| matches!(spec.run, Run::Transaction(Transaction::Exec))) {
+            self.forget_transaction();
+            error = exec_abort(&error);
+        }
+        let out = super::shared::encode(&error);
+        match spec {
+            Some(spec) => {
+                self.shared.record(spec, RequestArgs::Encoded(&[]), &CallReport::rejected(), &out)
+            }
+            None => self.shared.node.stats.errors.add(&error.code(), 1),
+        }
+        self.reply(|reply| reply.raw(&out));
+    }
+
+    /// Appends a reply behind all earlier ones.
+    pub(super) fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
+        let (mut replies, version) = (self.shared.replies.borrow_mut(), self.session.version);
+        if replies.is_empty() {
+            write(&mut Reply::new(&mut self.socket.output, version));
+        } else {
+            replies.push_with(|out| write(&mut Reply::new(out, version)));
+        }
+    }
+}
+
+/// Returns whether a request moves or copies a key to another unsharded database.
+#[inline]
+fn is_transfer(&Request { spec, args, db, .. }: &Request<'_>) -> bool {
+    db.is_unsharded()
+        && spec.group == Group::Generic
+        && CrossDbTransfer::parse(spec, args, db).is_some()
+}

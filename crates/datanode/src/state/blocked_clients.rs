@@ -1,0 +1,129 @@
+//! The queues of requests that are blocked on keys of this node, such as BLPOP.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use annulet_commands::Spec;
+use annulet_resp::{OwnedArgs, Version};
+use annulet_ring::{NodeRef, Slot};
+use annulet_store::{Db, KeyChange};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::stats::Completion;
+use crate::util::notify::Cancellation;
+
+/// A key with its database.
+pub(crate) type DbKey = (Db, Vec<u8>);
+
+/// When a request first arrived, in microseconds, and a random number to order requests of the same microsecond.
+pub(crate) type ArrivalOrder = (u64, u64);
+
+/// A request that waits until its reply is not null.
+pub(crate) struct BlockedRequest {
+    pub(crate) spec: &'static Spec,
+    pub(crate) db: Db,
+    pub(crate) version: Version,
+    pub(crate) args: OwnedArgs,
+    pub(crate) since: ArrivalOrder,
+    /// Whether the client has waited already, here or at another node.
+    pub(crate) has_waited: bool,
+    /// The member of the cluster that has forwarded the request. No element is taken once it is no member any more:
+    /// a machine that is gone does not close its connections.
+    pub(crate) origin: Option<NodeRef>,
+    /// Ends the wait. From then on no element is taken for the request.
+    pub(crate) cancellation: Cancellation,
+}
+
+/// A request in the queues of its keys.
+pub(crate) struct Waiter {
+    pub(crate) request: BlockedRequest,
+    pub(crate) slot: Slot,
+    /// Locked while the request is tried, and before its slot is.
+    pub(crate) state: Mutex<WaiterState>,
+    /// Wakes the request's task: the state has changed, or the slot was unavailable when the request should have been served.
+    pub(crate) wake: Notify,
+}
+
+/// How far a blocked request is.
+pub(crate) enum WaiterState {
+    /// Any thread that changes one of its keys may serve it.
+    Waiting,
+    /// It is too slow for that: its own task offloads it, and later requests wait meanwhile.
+    Offloaded,
+    /// It has run.
+    Served(Completion),
+    /// Its task has ended.
+    Ended,
+}
+
+impl BlockedRequest {
+    /// Returns the keys for which the request waits.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = DbKey> {
+        let args = self.args.as_args();
+        self.spec.awaited_keys(args).map(move |at| (self.db, args.at(at).to_vec()))
+    }
+}
+
+/// All requests that are blocked on this node.
+#[derive(Default)]
+pub(crate) struct BlockedClients(Mutex<QueueTable>);
+
+#[derive(Default)]
+struct QueueTable {
+    /// The requests by key, in order of arrival.
+    queues: HashMap<DbKey, BTreeMap<ArrivalOrder, Arc<Waiter>>>,
+    /// Number of requests in each slot.
+    slots: HashMap<Slot, usize>,
+}
+
+impl BlockedClients {
+    /// Adds a request to the queues of all its keys. Its slot must be locked.
+    pub(crate) fn insert(&self, waiter: &Arc<Waiter>) {
+        let mut table = self.0.lock();
+        *table.slots.entry(waiter.slot).or_default() += 1;
+        for key in waiter.request.keys() {
+            table.queues.entry(key).or_default().insert(waiter.request.since, Arc::clone(waiter));
+        }
+    }
+
+    /// Removes a request.
+    pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
+        let (mut table, since) = (self.0.lock(), &waiter.request.since);
+        for key in waiter.request.keys() {
+            let Some(queue) = table.queues.get_mut(&key) else { continue };
+            if queue.get(since).is_some_and(|other| Arc::ptr_eq(other, waiter)) {
+                queue.remove(since);
+            }
+            if queue.is_empty() {
+                table.queues.remove(&key);
+            }
+        }
+        if let Some(count @ 2..) = table.slots.remove(&waiter.slot) {
+            table.slots.insert(waiter.slot, count - 1);
+        }
+    }
+
+    /// Returns whether a request is blocked in the slot.
+    pub(crate) fn has(&self, slot: Slot) -> bool {
+        self.0.lock().slots.contains_key(&slot)
+    }
+
+    /// Returns the number of keys on which requests are blocked.
+    pub(crate) fn key_count(&self) -> usize {
+        self.0.lock().queues.len()
+    }
+
+    /// Returns those changed keys on which requests are blocked.
+    pub(crate) fn awaited(&self, changes: Vec<KeyChange>) -> Vec<DbKey> {
+        let keys = changes.into_iter().map(|it| (it.db, it.key.into_vec()));
+        keys.filter(|key| self.0.lock().queues.contains_key(key)).collect()
+    }
+
+    /// Returns the request on a key that arrived next after `last`.
+    pub(crate) fn next(&self, key: &DbKey, last: Option<ArrivalOrder>) -> Option<Arc<Waiter>> {
+        let (table, from) = (self.0.lock(), last.map_or(Unbounded, Excluded));
+        table.queues.get(key)?.range((from, Unbounded)).next().map(|(_, waiter)| Arc::clone(waiter))
+    }
+}

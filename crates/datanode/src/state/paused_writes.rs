@@ -1,0 +1,55 @@
+//! Slots whose writes wait, so that their migration can catch up.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+
+use annulet_ring::Slot;
+use parking_lot::Mutex;
+
+use super::node::Node;
+
+/// The slots with a [`WritePause`].
+#[derive(Debug, Default)]
+pub(crate) struct PausedWrites {
+    /// Whether `slots` has any, so that writes need not lock it.
+    has_any: AtomicBool,
+    slots: Mutex<Vec<Slot>>,
+}
+
+impl PausedWrites {
+    /// Returns whether writes to the slot have to wait for a [change](Node::changes).
+    #[inline]
+    pub(crate) fn contains(&self, slot: Slot) -> bool {
+        self.has_any.load(SeqCst) && self.update(|slots| slots.contains(&slot))
+    }
+
+    #[cold]
+    fn update<T>(&self, update: impl FnOnce(&mut Vec<Slot>) -> T) -> T {
+        let mut slots = self.slots.lock();
+        let result = update(&mut slots);
+        self.has_any.store(!slots.is_empty(), SeqCst);
+        result
+    }
+}
+
+/// Pauses the writes to a slot until it is dropped.
+pub(crate) struct WritePause<'n> {
+    node: &'n Node,
+    slot: Slot,
+}
+
+impl<'n> WritePause<'n> {
+    pub(crate) fn new(node: &'n Node, slot: Slot) -> Self {
+        node.paused_writes.update(|slots| slots.push(slot));
+        Self { node, slot }
+    }
+}
+
+impl Drop for WritePause<'_> {
+    fn drop(&mut self) {
+        self.node
+            .paused_writes
+            .update(|slots| slots.extract_if(.., |slot| *slot == self.slot).next());
+        self.node.changed();
+    }
+}

@@ -1,0 +1,243 @@
+//! What the node that runs a command tells the node that records it.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_commands::{Spec, TABLE, number};
+use annulet_resp::Args;
+use bytes::{Buf, BufMut, BytesMut};
+
+use super::slow_log::{SlowCall, SlowLog};
+
+/// Longest error code that is counted by its name, in bytes.
+const CODE_BYTES_MAX: usize = 32;
+/// Most entries for the slow log that one script or transaction reports.
+const SLOW_CALLS_MAX: usize = 1024;
+/// Number of distinct commands and error codes in a report above which new codes count as `ERR`.
+const COUNTS_MAX: usize = 1024;
+
+/// The time that calls have taken. Short commands are timed by samples.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Timing {
+    /// The estimated time of all `weight` calls.
+    pub(crate) nanos: u64,
+    /// The number of calls that the measurement stands for; 0: not timed.
+    pub(crate) weight: u64,
+}
+
+/// Everything about a command that has run, besides its reply.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct CallReport {
+    pub(crate) timing: Timing,
+    /// Whether the command was refused before it began.
+    pub(crate) is_rejected: bool,
+    /// The commands that a script or a transaction has called.
+    pub(crate) nested: Option<Box<NestedCalls>>,
+    /// Number of the last message that it has published for other nodes; 0 if none. Not sent to other nodes.
+    pub(crate) published: u64,
+}
+
+/// The result of a command that has run.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Completion {
+    pub(crate) reply: BytesMut,
+    pub(crate) report: CallReport,
+}
+
+/// The commands within one script or transaction.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct NestedCalls {
+    pub(crate) counts: Vec<CallCount>,
+    /// The latest entries for the slow log, oldest first.
+    pub(crate) slow: VecDeque<SlowCall>,
+}
+
+/// Calls of one command with one outcome.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct CallCount {
+    /// The command's [`number`].
+    pub(crate) number: usize,
+    /// The first word of the error reply; empty after a success.
+    pub(crate) error_code: String,
+    pub(crate) is_rejected: bool,
+    pub(crate) count: u64,
+    pub(crate) timing: Timing,
+}
+
+impl Completion {
+    /// Returns a reply of another node with its encoded report.
+    pub(crate) fn decode(reply: &[u8], report: &[u8]) -> Self {
+        Self { reply: reply.into(), report: CallReport::decode(report).unwrap_or_default() }
+    }
+}
+
+impl Timing {
+    /// Returns the time of one call in nanoseconds.
+    pub(crate) fn mean_nanos(self) -> u64 {
+        self.nanos / self.weight.max(1)
+    }
+}
+
+impl CallCount {
+    /// Describes one call by its encoded reply. `timing` is `None` if the call was rejected.
+    pub(crate) fn new(spec: &Spec, timing: Option<Timing>, reply: &[u8]) -> Self {
+        let code = reply.strip_prefix(b"-").map(|text| {
+            let word = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+            let is_code = (1..=CODE_BYTES_MAX).contains(&word.len())
+                && word.iter().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(it));
+            String::from_utf8_lossy(if is_code { word } else { b"ERR" }).into_owned()
+        });
+        Self {
+            number: number(spec),
+            error_code: code.unwrap_or_default(),
+            is_rejected: timing.is_none(),
+            count: 1,
+            timing: timing.unwrap_or_default(),
+        }
+    }
+}
+
+impl NestedCalls {
+    /// Adds a call. `timing` is `None` if the call was rejected.
+    pub(crate) fn add(
+        &mut self,
+        slow_log: &SlowLog,
+        spec: &Spec,
+        args: Args<'_>,
+        timing: Option<Timing>,
+        reply: &[u8],
+    ) {
+        let mut call = CallCount::new(spec, timing, reply);
+        if slow_log.wants(spec, call.timing) {
+            self.slow.push_back(SlowCall::new(args, call.timing));
+            if self.slow.len() > slow_log.len_max.load(Relaxed).min(SLOW_CALLS_MAX) {
+                self.slow.pop_front();
+            }
+        }
+        if self.counts.len() >= COUNTS_MAX && !call.error_code.is_empty() {
+            call.error_code = "ERR".to_owned();
+        }
+        let is_same = |it: &&mut CallCount| {
+            it.number == call.number
+                && it.is_rejected == call.is_rejected
+                && it.error_code == call.error_code
+        };
+        let Some(known) = self.counts.iter_mut().find(is_same) else {
+            return self.counts.push(call);
+        };
+        known.count += 1;
+        known.timing.nanos += call.timing.nanos;
+        known.timing.weight += call.timing.weight;
+    }
+}
+
+impl CallReport {
+    /// Returns the report of a command that was refused before it began.
+    pub(crate) fn rejected() -> Self {
+        Self { is_rejected: true, ..Self::default() }
+    }
+
+    /// Returns whether there is nothing to record but one call.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.timing.weight == 0 && !self.is_rejected && self.nested.is_none()
+    }
+
+    /// Adds the report of another part of the same request.
+    pub(crate) fn merge(&mut self, part: Self) {
+        self.timing.nanos = self.timing.nanos.saturating_add(part.timing.nanos);
+        self.timing.weight = self.timing.weight.max(part.timing.weight);
+        self.is_rejected |= part.is_rejected;
+        if let Some(part) = part.nested {
+            let nested = self.nested.get_or_insert_default();
+            nested.counts.extend(part.counts);
+            nested.slow.extend(part.slow);
+        }
+    }
+
+    /// Appends the report to the reply in `out`, for another node. docs/protocol.md has the format.
+    pub(crate) fn append_to(&self, out: &mut BytesMut) {
+        let start = out.len();
+        let put_numbers =
+            |out: &mut BytesMut, numbers: &[u64]| numbers.iter().for_each(|it| out.put_u64_le(*it));
+        // Names, codes and shortened arguments have fewer than 256 bytes.
+        let put_word = |out: &mut BytesMut, word: &[u8]| {
+            out.put_u8(word.len() as u8);
+            out.put_slice(word);
+        };
+        put_numbers(out, &[self.timing.nanos, self.timing.weight, self.is_rejected.into()]);
+        for it in self.nested.iter().flat_map(|nested| &nested.counts) {
+            put_word(out, TABLE[it.number].name.as_bytes());
+            put_word(out, it.error_code.as_bytes());
+            put_numbers(out, &[it.timing.nanos, it.timing.weight, it.is_rejected.into(), it.count]);
+        }
+        for it in self.nested.iter().flat_map(|nested| &nested.slow) {
+            put_word(out, b"");
+            put_numbers(out, &[it.micros, it.args.len() as u64]);
+            it.args.iter().for_each(|arg| put_word(out, arg));
+        }
+        out.put_u32_le((out.len() - start) as u32);
+    }
+
+    /// Splits the result of [`append_to`](Self::append_to) into reply and encoded report; `None` if it is malformed.
+    pub(crate) fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        let (bytes, length) = bytes.split_last_chunk()?;
+        Some(bytes.split_at(bytes.len().checked_sub(u32::from_le_bytes(*length) as usize)?))
+    }
+
+    /// Decodes a report; `None` if it is absent or malformed.
+    #[inline]
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        fn word<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+            let length = bytes.try_get_u8().ok()?;
+            bytes.split_off(..usize::from(length))
+        }
+        let integer = |bytes: &mut &[u8]| bytes.try_get_u64_le().ok();
+        let timing =
+            |bytes: &mut &[u8]| Some(Timing { nanos: integer(bytes)?, weight: integer(bytes)? });
+        let bytes = &mut bytes;
+        let mut report =
+            Self { timing: timing(bytes)?, is_rejected: integer(bytes)? > 0, ..Self::default() };
+        while let Some(name) = word(bytes) {
+            let nested = report.nested.get_or_insert_default();
+            if name.is_empty() {
+                let micros = integer(bytes)?;
+                let args = (0..integer(bytes)?).map(|_| word(bytes).map(<[u8]>::to_vec));
+                nested.slow.push_back(SlowCall { micros, args: args.collect::<Option<_>>()? });
+                continue;
+            }
+            nested.counts.push(CallCount {
+                number: number(annulet_commands::find(name)?),
+                error_code: String::from_utf8_lossy(word(bytes)?).into_owned(),
+                timing: timing(bytes)?,
+                is_rejected: integer(bytes)? > 0,
+                count: integer(bytes)?,
+            });
+        }
+        Some(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulet_resp::OwnedArgs;
+
+    use super::*;
+
+    #[test]
+    fn a_report_survives_encoding_and_no_prefix_of_it_panics() {
+        let args = OwnedArgs::from_iter(["GET", &"k".repeat(1000)]);
+        let spec = annulet_commands::find(b"get").unwrap();
+        let (timing, mut calls) = (Timing { nanos: 1 << 40, weight: 2 }, NestedCalls::default());
+        for (timing, reply) in [(Some(timing), "+OK"), (Some(timing), "+OK"), (None, "-OOM full")] {
+            calls.add(&SlowLog::default(), spec, args.as_args(), timing, reply.as_bytes());
+        }
+        assert_eq!((calls.counts.len(), calls.slow.len()), (2, 2));
+        let report = CallReport { timing, nested: Some(Box::new(calls)), ..CallReport::default() };
+        let mut out = BytesMut::from("+OK\r\n");
+        report.append_to(&mut out);
+        let (reply, encoded) = CallReport::split(&out).unwrap();
+        assert_eq!((reply, CallReport::decode(encoded)), (&b"+OK\r\n"[..], Some(report)));
+        (0..encoded.len()).for_each(|length| drop(CallReport::decode(&encoded[..length])));
+    }
+}
