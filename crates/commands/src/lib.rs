@@ -45,7 +45,8 @@ pub use dispatch::table::{TABLE, find, number, resolve, unsupported_reason};
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
 pub use families::scripting::{
-    KillOutcome, ScriptSource, is_kill_forced, is_script_flush, lua_bytes, no_script,
+    KillOutcome, ScriptSource, compile_script, is_kill_forced, is_script_flush, lua_bytes,
+    no_script,
 };
 pub use families::server::info::is_info_section_wanted;
 pub use families::transactions::{

@@ -35,16 +35,6 @@ pub fn preemption_point() {
     let _ = rustix::process::getpid();
 }
 
-/// Keeps this thread waiting for a moment, for something that another thread ends soon. `earlier` is the number of earlier calls
-/// for the same event: the first ones take less than a microsecond, the later ones some 50.
-pub fn spin_wait(earlier: u32) {
-    match earlier {
-        0..=5 => (0..1 << earlier).for_each(|_| std::hint::spin_loop()),
-        6..=15 => std::thread::yield_now(),
-        _ => std::thread::sleep(std::time::Duration::from_micros(50)),
-    }
-}
-
 /// Runs `work` like [`thread`], with a lower priority than threads that serve clients.
 ///
 /// # Errors

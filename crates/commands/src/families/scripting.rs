@@ -5,7 +5,7 @@ pub(crate) mod script;
 
 use crate::api::spec::Spec;
 
-pub use eval::{ScriptSource, engines_bytes as lua_bytes, no_script};
+pub use eval::{ScriptSource, compile_script, engines_bytes as lua_bytes, no_script};
 pub use script::is_flush as is_script_flush;
 pub use script::{KillOutcome, is_kill_forced};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulet_commands::{KillOutcome, ScriptSource, Sha1, Spec};
+use annulet_commands::{KillOutcome, ScriptSource, Sha1, Spec, compile_script};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
@@ -14,6 +14,8 @@ use crate::state::node::Node;
 
 /// How often SCRIPT KILL checks scripts that are not busy yet, in milliseconds.
 const KILL_POLL_MS: u64 = 10;
+/// Longest text that SCRIPT LOAD compiles on the worker, in bytes.
+const WORKER_TEXT_BYTES_MAX: usize = 8 * 1024;
 
 /// Keeps the script that a request runs in the cache of the client's node, where the owner of any key can fetch it.
 pub(super) fn cache(node: &Node, request: Request<'_>) {
@@ -64,16 +66,34 @@ pub(super) async fn run(
             let _scripts = scripts::fetch(node, sha1s).await;
             keyless::run_on_connection(shared, spec, args).await
         }
+        "script|load" => {
+            compile(node, args.at(2)).await?;
+            let sha1 = node.scripts.insert(args.at(2), true)?.sha1();
+            if let Some(cached) = node.scripts.find(sha1) {
+                scripts::broadcast(node, worker, &[b"STORE", &scripts::encode(&cached)]).await;
+            }
+            let mut out = BytesMut::new();
+            Reply::new(&mut out, Version::default()).bulk(sha1.to_string().as_bytes());
+            Ok(out)
+        }
         name => {
             let reply = keyless::run_on_connection(shared, spec, args).await?;
             if name == "script|flush" {
                 scripts::broadcast(node, worker, &[b"FLUSH"]).await;
-            } else if name == "script|load"
-                && let Some(cached) = node.scripts.find_text(args.at(2))
-            {
-                scripts::broadcast(node, worker, &[b"STORE", &scripts::encode(&cached)]).await;
             }
             Ok(reply)
         }
     }
+}
+
+/// Checks that a text is Lua. A long one is compiled on a background thread, until this future is dropped.
+async fn compile(node: &Node, text: &[u8]) -> Result<(), Error> {
+    if text.len() <= WORKER_TEXT_BYTES_MAX {
+        return compile_script(text, || false);
+    }
+    let permit = Arc::clone(&node.busy.checkout_threads).acquire_owned().await;
+    let ((_guard, cancellation), text) = (Cancellation::new(), text.to_vec());
+    let compiled =
+        task::blocking(move || (compile_script(&text, || cancellation.is_cancelled()), permit).0);
+    compiled.await.unwrap_or_else(|_| Err(Error::Other("ERR the node is shutting down".to_owned())))
 }

@@ -34,13 +34,14 @@ impl SlotStats {
         let serves = guard.companion().serves();
         let entries = guard.entries();
         let mut databases = [Database::default(); 2 * DATABASES as usize];
-        if !entries.is_empty() {
-            for (code, database) in databases.iter_mut().enumerate() {
-                if let Some(db) = Db::of_code(code as u8) {
-                    database.keys = entries.len(db) as u64;
-                    database.expires = entries.expires(db) as u64;
-                }
+        let mut left = entries.total_len() as u64;
+        for (db, database) in (0..).map_while(Db::of_code).zip(&mut databases) {
+            if left == 0 {
+                break;
             }
+            *database =
+                Database { keys: entries.len(db) as u64, expires: entries.expires(db) as u64 };
+            left -= database.keys;
         }
         Self {
             serves,

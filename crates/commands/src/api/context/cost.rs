@@ -78,6 +78,11 @@ impl Context<'_> {
         self.is_cost_limited = true;
     }
 
+    /// Returns whether [`limit_cost`](Self::limit_cost) was called.
+    pub(crate) fn is_cost_limited(&self) -> bool {
+        self.is_cost_limited
+    }
+
     /// Declares the cost of a command. Call it before the command changes anything.
     ///
     /// # Errors

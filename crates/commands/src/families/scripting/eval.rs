@@ -132,13 +132,21 @@ pub fn no_script() -> Error {
     Error::Other("NOSCRIPT No matching script. Please use EVAL.".to_owned())
 }
 
-/// Compiles a script, for SCRIPT LOAD.
+/// Compiles a script, for SCRIPT LOAD. Some long texts take minutes, so `is_cancelled` is asked meanwhile.
 ///
 /// # Errors
-/// When it is not Lua.
-pub(super) fn check(text: &[u8]) -> Outcome {
+/// When it is not Lua, or the compiler was cancelled.
+pub fn compile_script(text: &[u8], is_cancelled: impl Fn() -> bool) -> Outcome {
+    struct CompilerHost<F>(F);
+    impl<F: Fn() -> bool> Host for CompilerHost<F> {
+        fn call(&mut self, _: Args<'_>, _: &mut Reply<'_>) {}
+
+        fn must_stop(&mut self) -> Option<&'static str> {
+            self.0().then_some("cancelled")
+        }
+    }
     let script = Script::new(text)?;
-    with_engine(|engine| engine.check(&script))
+    with_engine(|engine| engine.compile(&script, &mut CompilerHost(is_cancelled)))
 }
 
 fn with_engine(act: impl FnOnce(&mut Engine) -> Outcome) -> Outcome {
@@ -278,6 +286,10 @@ impl Host for ScriptHost<'_, '_> {
             nested.abort(error);
         }
         self.must_stop()
+    }
+
+    fn refuses_slow_steps(&self) -> bool {
+        self.cx.is_cost_limited()
     }
 
     fn limit_exceeded(&mut self) {

@@ -35,7 +35,7 @@ pub(crate) const LOAD: Spec = Spec {
 
 /// Runs SCRIPT LOAD on this node.
 fn load(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    eval::check(args.at(2))?;
+    eval::compile_script(args.at(2), || false)?;
     let script = cx.server.scripts().insert(args.at(2), true)?;
     reply.bulk(script.sha1().to_string().as_bytes());
     Ok(())
