@@ -1,22 +1,19 @@
-//! The DataNode: holds keys in memory, serves and forwards commands, and hands slots over. It carries out what the pure
+//! The DataNode: holds keys in memory, serves and forwards commands, and migrates slots. It carries out what the pure
 //! crates decide.
 //!
-//! | part | what it does |
+//! Each layer imports only from those below it (`cargo xtask tidy`), and opens with an overview.
+//!
+//! | layer | what it does |
 //! |---|---|
-//! | `session` | one client connection: order of commands and replies, forwarding, splitting |
-//! | `execute` | runs a command under the locks of its slots, or returns why it cannot |
-//! | `long` | runs commands that take long on a thread of their own |
-//! | `link` | forwarded commands between nodes |
-//! | `handoff` | copies of slots between nodes |
-//! | `control` | the link to the NameNode: configuration in, heartbeats and commits out |
-//! | `settings` | what CONFIG SET can change, here and for the whole cluster |
-//! | `drain` | leaving, by telnet and by signal |
-//! | `housekeeping` | expiry and measurements, on a thread of its own |
-//! | `scripts` | keeps scripts known on every node |
-//! | `key_events` | keyspace notifications |
-//! | `slot_work` | a thread for control work that locks slots, so that heartbeats never wait for a lock |
-//! | `metrics` | the table behind INFO, `GET /metrics` and CONFIG RESETSTAT |
-//! | `lock_time` | how long slots are locked |
+//! | `server` | starts and stops a node, accepts connections, authenticates peers |
+//! | `session` | one client connection: dispatch, order of commands and replies, forwarding, splitting |
+//! | `info` | INFO, metrics, and what commands read of the server |
+//! | `tasks` | background work: the link to the NameNode, migrations, drain, housekeeping |
+//! | `peer` | requests between DataNodes |
+//! | `exec` | admits, runs and records a command |
+//! | `state` | the data that all threads of a node share |
+//! | `config` | the table of settings |
+//! | `util` | sockets, signals and counters that know nothing of a node |
 
 mod config;
 mod exec;

@@ -1,4 +1,19 @@
-//! The node link: one connection from each worker to each other node. Requests have ids, and answers come in any order.
+//! Requests between DataNodes. Each worker has one *peer link*, a TCP connection, to each other node.
+//!
+//! ```text
+//! session -> client ==== frames (wire, fragments) ===> server -> forwarded -> exec
+//!            in_flight <=== responses, in any order === deferred_replies
+//! ```
+//!
+//! A request has an id and a deadline. The owner answers at once for the commands that have run. Those that wait for a slot or are
+//! offloaded are answered later, and keepalives extend their deadline on both sides. Each end of a link lives on one worker, so its
+//! state needs no lock.
+//!
+//! Invariants
+//! - The requests of a frame run in order on each slot.
+//! - The receiver never forwards a request again: it answers `NotOwner`, and the sender routes anew.
+//! - A request that waits does not begin after its deadline.
+//! - The sender gets one final outcome: a reply, "did not run", or "may have run".
 
 mod client;
 mod deferred_replies;
@@ -14,7 +29,7 @@ pub(crate) mod server;
 pub(crate) mod wire;
 pub(crate) mod wire_blocking;
 
-pub(crate) use self::client::{Answer, Link, Links, ResponseHandler, open};
+pub(crate) use self::client::{LinkResponse, PeerLink, PeerLinks, ResponseHandler, open};
 pub(crate) use self::exchange::{PeerResponse, PendingResponse, exchange};
 #[cfg(test)]
 pub(crate) use self::forwarded::DeferReason;

@@ -1,9 +1,24 @@
-//! One client connection: read, run or queue, write; replies leave in request order.
+//! One client connection. It stays on one worker, so its state needs no lock.
+//!
+//! The loop in this file reads, runs a [`batch`] of requests, and writes. [`dispatch`] sends each request one of three ways:
+//!
+//! 1. **At once**: a command without keys, or one whose slots this node owns and can use now.
+//! 2. **Queued** by slot ([`order`]), while later requests on other slots go on. From there it runs here after all, is
+//!    [forwarded](forward) to the owner, [split] by owner, or [offloaded](offload).
+//! 3. **As a [barrier]**, a task during which no other request of the connection starts: [blocking] commands, [scan],
+//!    [`scatter_gather`], [watch], and a [transaction] that needs this node, too.
+//!
+//! Invariants
+//! - Replies leave in the order of their requests ([`replies`]).
+//! - The commands of one slot run in the order in which they were sent, however often its owner changes.
+//! - A write that may have run is never sent again: the client gets `-INDETERMINATE`.
+//! - Each request is recorded in the statistics once, when its reply is final.
 
 mod barrier;
 mod batch;
 mod blocking;
 mod chunked;
+mod connection_state;
 mod dispatch;
 mod forward;
 mod frame;
@@ -18,7 +33,6 @@ mod retry;
 mod scan;
 mod scatter_gather;
 mod scripts;
-mod shared;
 mod split;
 mod subscriptions;
 mod transaction;
@@ -40,7 +54,7 @@ use annulet_resp::{Error, Limits, Reply, RequestParser, Version};
 use bytes::BytesMut;
 
 use self::batch::WorkerBuffers;
-use self::shared::ConnectionState;
+use self::connection_state::ConnectionState;
 use self::subscriptions::Subscriptions;
 use self::transaction::TransactionQueue;
 use crate::state::clients::{BufferUsage, Client};
@@ -84,15 +98,15 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
     session.fd = tcp::descriptor(&stream);
     session.authenticated = node.config.requirepass.is_none();
     crate::state::stats::add(&node.stats.connections_received, 1);
-    let is_stranger = !stream.peer_addr().is_ok_and(|a| a.ip().to_canonical().is_loopback());
-    if is_stranger
+    let is_remote = !stream.peer_addr().is_ok_and(|a| a.ip().to_canonical().is_loopback());
+    if is_remote
         && node.is_protected.load(std::sync::atomic::Ordering::Relaxed)
         && session.authenticated
     {
-        return turn_away(&node, stream, &Error::ProtectedMode).await;
+        return refuse_connection(&node, stream, &Error::ProtectedMode).await;
     }
     let Some(record) = node.clients.admit(&session) else {
-        return turn_away(&node, stream, &Error::TooManyClients).await;
+        return refuse_connection(&node, stream, &Error::TooManyClients).await;
     };
     let id = session.id;
     let mut connection = Connection {
@@ -110,7 +124,7 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
         record,
         socket: Socket::new(stream),
         missing_bytes: 0,
-        tally: LocalCounters::default(),
+        counters: LocalCounters::default(),
         subscriptions: None,
         queue: None,
         blocked: false,
@@ -118,18 +132,18 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
         batches: 0,
         usage: BufferUsage::default(),
         has_written: false,
-        stranger_until_ms: None,
+        auth_deadline_ms: None,
         idle_timeout_s: 0,
     };
     connection.run().await;
     connection.shared.abandon();
-    connection.forget_transaction();
+    connection.discard_transaction();
     connection.end_subscriptions();
     node.clients.forget(id);
 }
 
 /// Replies with an error and closes the connection.
-async fn turn_away(node: &Node, stream: TcpStream, reason: &Error) {
+async fn refuse_connection(node: &Node, stream: TcpStream, reason: &Error) {
     crate::state::stats::add(&node.stats.rejected_connections, 1);
     let mut socket = Socket::new(stream);
     Reply::new(&mut socket.output, Version::Resp2).error(reason);
@@ -153,7 +167,7 @@ struct Connection {
     parser: RequestParser,
     /// Number of bytes that are missing of the request that is being received.
     missing_bytes: usize,
-    tally: LocalCounters,
+    counters: LocalCounters,
     /// Channels and patterns to which the client has subscribed.
     subscriptions: Option<Box<Subscriptions>>,
     /// Commands queued since MULTI.
@@ -169,7 +183,7 @@ struct Connection {
     /// The client has sent a write since it last had all of its replies.
     has_written: bool,
     /// When the connection is closed unless it has authenticated, in boot milliseconds.
-    stranger_until_ms: Option<u64>,
+    auth_deadline_ms: Option<u64>,
     /// The setting `timeout` as the connection last read it, in seconds.
     idle_timeout_s: u32,
 }
@@ -193,7 +207,7 @@ impl Connection {
             self.count();
             self.measure();
             if self.record.is_evicted() {
-                return self.say_goodbye().await;
+                return self.close_evicted().await;
             }
             match worked {
                 Ok(true) => {
@@ -222,7 +236,7 @@ impl Connection {
                 // A client that does not read its last replies is gone. So is, most likely, one that has closed its
                 // sending side while a command runs for long.
                 true => Some(LAST_REPLIES_TIMEOUT),
-                false => self.stranger_time_left().or_else(|| self.idle_timeout()),
+                false => self.auth_time_left().or_else(|| self.idle_timeout()),
             };
             let waited = match limit {
                 None => self.wait(read).await,
@@ -270,14 +284,14 @@ impl Connection {
     }
 
     /// Returns how long the connection may still stay without authentication; `None` for an authenticated one.
-    fn stranger_time_left(&mut self) -> Option<Duration> {
+    fn auth_time_left(&mut self) -> Option<Duration> {
         if self.session.authenticated {
-            self.stranger_until_ms = None;
+            self.auth_deadline_ms = None;
             return None;
         }
         let now_ms = clock::boot_millis();
         let until_ms =
-            *self.stranger_until_ms.get_or_insert(now_ms + self.shared.node.config.auth_timeout_ms);
+            *self.auth_deadline_ms.get_or_insert(now_ms + self.shared.node.config.auth_timeout_ms);
         Some(Duration::from_millis(until_ms.saturating_sub(now_ms)))
     }
 
@@ -383,7 +397,7 @@ impl Connection {
 
     /// Tells a client why its connection is closed to free memory, if possible: after a part of a reply the error would
     /// be read as its rest.
-    async fn say_goodbye(&mut self) {
+    async fn close_evicted(&mut self) {
         self.socket.input = BytesMut::new();
         if self.socket.unsent_bytes() > 0 || !self.shared.is_idle() {
             return;
@@ -428,16 +442,16 @@ impl Connection {
     fn count(&mut self) {
         let IoCounters { reads, input_bytes, writes, output_bytes } =
             std::mem::take(&mut self.socket.traffic);
-        let tally = &mut self.tally;
-        (tally.reads, tally.input_bytes) = (reads, input_bytes);
-        (tally.writes, tally.output_bytes) = (writes, output_bytes);
-        if *tally == LocalCounters::default() {
+        let counters = &mut self.counters;
+        (counters.reads, counters.input_bytes) = (reads, input_bytes);
+        (counters.writes, counters.output_bytes) = (writes, output_bytes);
+        if *counters == LocalCounters::default() {
             return;
         }
-        if self.tally.commands > 0 {
+        if self.counters.commands > 0 {
             self.update_record();
         }
-        self.shared.node.stats.add(self.shared.worker.index, &mut self.tally);
+        self.shared.node.stats.add(self.shared.worker.index, &mut self.counters);
     }
 
     /// Updates the fields that CLIENT LIST shows.

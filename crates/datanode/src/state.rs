@@ -1,4 +1,10 @@
-//! The layer `state`.
+//! The data that all threads of one node share, rooted in [`node::Node`]. Nothing here reads from a socket or runs a command.
+//!
+//! Several nodes may live in one process, so none of their state is `static`. Whatever waits for a slot, the topology or backpressure
+//! subscribes to `Node::changes` *before* it tries, and tries again after each change.
+//!
+//! Lock order: a blocked request or the evictor, then slots in ascending order, then any one registry (busy slots, blocked clients,
+//! pub/sub, clients). No such lock is held across an `await`.
 
 #[cfg(annulet_sim)]
 pub mod audit;

@@ -1,4 +1,13 @@
-//! The layer `tasks`.
+//! Background work of a node. Every task ends when the node stops.
+//!
+//! | task | thread | work |
+//! |---|---|---|
+//! | [`control`] | control | heartbeats and commits to the NameNode; applies its configurations on a job thread |
+//! | [`migration`] | migration threads, low priority | exports and imports slots, as the NameNode asks |
+//! | [`drain`] | control | asks for all slots to be migrated away, closes the clients, leaves the cluster |
+//! | [`housekeeping`] | its own | active expiry, defragmentation, measurements |
+//!
+//! Tasks use the entries of a slot through `Node::lock`, for a short step at a time. They skip a busy slot and return later.
 
 pub(crate) mod control;
 pub(crate) mod drain;

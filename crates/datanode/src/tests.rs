@@ -107,7 +107,7 @@ impl Member {
         drop(self.node.configure(&topology).expect("a configuration"));
     }
 
-    /// Gives the hand-over up, so that waiting commands run.
+    /// Gives the migration up, so that waiting commands run.
     fn thaw(&self) {
         assert!(self.node.slot_event(Slot::of_key(b"a"), SlotEvent::Cancel { attempt: ATTEMPT }));
     }
@@ -116,7 +116,7 @@ impl Member {
     fn crowd(&self, is_crowded: bool) {
         let most = WAITING_BYTES_MAX as usize;
         let (before, now) = if is_crowded { (0, most) } else { (most, 0) };
-        stats::follow(&self.node.stats.waiting_bytes, before, now);
+        stats::adjust(&self.node.stats.waiting_bytes, before, now);
     }
 
     /// Waits until this many commands wait, of clients and of the other node's frames.
@@ -310,7 +310,7 @@ async fn commands_wait_beyond_their_deadline_for_backpressure_and_for_a_namenode
         let pause = is_backpressure.then(|| WritePause::new(node, Slot::of_key(b"a")));
         match is_backpressure {
             true => member.thaw(),
-            false => drop(node.standing.send_replace(ControlLinkState::Linked)),
+            false => drop(node.control_link.send_replace(ControlLinkState::Linked)),
         }
         let mut client = Wire::to(&member.client).await;
         client.send(&[CLOSED, &request(&["DEL", "a", "b"]), CLOSED].concat()).await;

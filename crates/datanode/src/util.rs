@@ -1,4 +1,6 @@
-//! The layer `util`.
+//! Building blocks that know nothing of a node: buffered sockets, wake-ups, time slices, rates and histograms.
+//!
+//! Sockets, `Signal` and `TimeSlice` belong to one thread. Histograms, the rate limiter and the socket pool are shared.
 
 pub(crate) mod histogram;
 pub(crate) mod job_thread;

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use annulet_datanode::audit::{self, Ran};
+use annulet_datanode::audit::{self, ExecutedCommand};
 use annulet_ring::{Epoch, Slot};
 
 use crate::world::SimCluster;
@@ -104,11 +104,11 @@ pub(crate) fn list(writes: &[ExecutedWrite]) -> String {
 impl Checkers {
     /// Checks everything that has happened in one step of the simulation.
     pub(crate) fn step(&mut self, world: &SimCluster, now: Duration) {
-        for ran in audit::take_ran() {
+        for ran in audit::take_executed() {
             self.ownership.ran(world, &ran, &mut self.violations);
             self.note(&ran);
         }
-        for said in audit::take_said() {
+        for said in audit::take_migration_reports() {
             self.commits.record(said);
         }
         self.commits.observe(world, now, &mut self.violations);
@@ -119,7 +119,7 @@ impl Checkers {
         }
     }
 
-    fn note(&mut self, ran: &Ran) {
+    fn note(&mut self, ran: &ExecutedCommand) {
         let [command, key, word] = &ran.args;
         if command == b"INCR" {
             let key = String::from_utf8_lossy(key).into_owned();
@@ -128,7 +128,7 @@ impl Checkers {
         let host = ran.process.0;
         tracing::trace!(host, slot = %ran.slot, epoch = %ran.epoch, write = ran.write, ?ran.at, "ran");
         if ran.write && !word.is_empty() && word.len() <= WORD_BYTES_MAX {
-            let Ran { at, process, slot, epoch, .. } = *ran;
+            let ExecutedCommand { at, process, slot, epoch, .. } = *ran;
             let written = ExecutedWrite { at, process, slot, epoch };
             let word = String::from_utf8_lossy(word).into_owned();
             self.written.entry(word).or_default().push(written);

@@ -243,7 +243,7 @@ fn a_write_that_did_not_run_is_not_repeated_once_a_later_one_has_run() {
     let mut fixture = Fixture::new();
     let (first, second, third) = (fixture.write("1"), fixture.write("2"), fixture.write("3"));
     fixture.take(0);
-    fixture.answer(0, error("TRYAGAIN Slot 7 is being handed over; the command did not run"));
+    fixture.answer(0, error("TRYAGAIN Slot 7 is migrating; the command did not run"));
     fixture.answer(0, ok());
     check_error(first, "TRYAGAIN");
     fixture.answer(0, ok());

@@ -6,7 +6,7 @@ use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
 use super::call::{Call, NotRun};
-use super::locked_slots::{Guards, LockedSlots};
+use super::locked_slots::{LockedSlots, SlotGuards};
 use crate::state::busy_slots::busy_error;
 use crate::state::memory;
 use crate::state::node::{Node, SlotLock};
@@ -52,15 +52,15 @@ pub(super) fn admit<'n>(
 ) -> Result<LockedSlots<'n>, Refusal> {
     let may_grow = call.spec.flags.contains(Flags::DENY_OOM) || call.spec.runs_other_commands();
     let mut is_out_of_memory = false;
-    if may_grow && !memory::has_room(node, call.db, Some(call.args)) {
+    if may_grow && !memory::is_below_limit(node, call.db, Some(call.args)) {
         is_out_of_memory = evict(node, call, slots)?;
     }
     if node.channels.is_full() && may_publish(node, call) {
         return lock_all(node, call, slots).and(Err(UNAVAILABLE));
     }
     let guards = match *slots {
-        [slot] => Guards::One(lock(node, call, slot)?),
-        _ => Guards::Many(lock_all(node, call, slots)?),
+        [slot] => SlotGuards::One(lock(node, call, slot)?),
+        _ => SlotGuards::Many(lock_all(node, call, slots)?),
     };
     Ok(LockedSlots::new(node, guards, is_out_of_memory))
 }

@@ -8,9 +8,9 @@ use annulet_resp::Error;
 use annulet_ring::SlotSet;
 
 use super::admission::{Refusal, admit};
+use super::call::{Call, NotRun};
+use super::locked_slots::LockedSlots;
 use super::scan::COMPARED_BYTES_MAX;
-use crate::exec::call::{Call, NotRun};
-use crate::exec::locked_slots::LockedSlots;
 use crate::state::node::Node;
 use crate::util::lazy_free::free;
 use crate::util::time_slice::TimeSlice;

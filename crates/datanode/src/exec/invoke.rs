@@ -11,7 +11,7 @@ use crate::state::node::Node;
 use crate::state::stats::CallReport;
 
 /// Where a command runs, and what it leaves for the time after.
-pub(super) struct Environment<'a> {
+pub(super) struct CallEnvironment<'a> {
     pub(super) node: &'a Node,
     /// Whether the node is full and could evict nothing.
     pub(super) is_out_of_memory: bool,
@@ -21,7 +21,7 @@ pub(super) struct Environment<'a> {
     pub(super) changes: Vec<KeyChange>,
 }
 
-impl<'a> Environment<'a> {
+impl<'a> CallEnvironment<'a> {
     #[inline(always)]
     pub(super) fn new(node: &'a Node) -> Self {
         Self { node, is_out_of_memory: false, offloaded: None, changes: Vec::new() }
@@ -31,7 +31,7 @@ impl<'a> Environment<'a> {
 /// Runs a command, writes its reply, and publishes its messages and keyspace events.
 #[inline(always)]
 pub(super) fn invoke(
-    environment: &mut Environment<'_>,
+    environment: &mut CallEnvironment<'_>,
     call: &Call<'_>,
     mut context: Context<'_>,
     reply: &mut Reply<'_>,
@@ -81,7 +81,7 @@ pub(super) fn invoke(
 
 #[cold]
 fn publish_events(
-    environment: &mut Environment<'_>,
+    environment: &mut CallEnvironment<'_>,
     call: &Call<'_>,
     context: &mut Context<'_>,
     runs_again: bool,

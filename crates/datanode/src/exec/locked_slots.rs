@@ -8,7 +8,7 @@ use annulet_store::{KeyChange, OwnedEntries, SlotGuard};
 
 use super::blocking;
 use super::call::{Call, NotRun};
-use super::invoke::{Environment, invoke};
+use super::invoke::{CallEnvironment, invoke};
 use crate::state::busy_slots::OffloadedCall;
 use crate::state::node::{Node, SlotLock};
 use crate::state::stats::CallReport;
@@ -18,12 +18,12 @@ use crate::util::lazy_free;
 const LARGE_VALUE_BYTES_MIN: u64 = 128 * 1024;
 
 /// Lock guards in ascending order of their slots.
-pub(super) enum Guards<'n> {
+pub(super) enum SlotGuards<'n> {
     One(SlotLock<'n>),
     Many(Vec<SlotLock<'n>>),
 }
 
-impl<'n> Guards<'n> {
+impl<'n> SlotGuards<'n> {
     #[inline(always)]
     fn as_mut(&mut self) -> &mut [SlotLock<'n>] {
         match self {
@@ -45,14 +45,17 @@ impl<'n> Guards<'n> {
 
 /// Locked slots of this node. After any use of their entries, [`finish`](Self::finish) has to be called.
 pub(super) struct LockedSlots<'n> {
-    guards: Guards<'n>,
-    environment: Environment<'n>,
+    guards: SlotGuards<'n>,
+    environment: CallEnvironment<'n>,
 }
 
 impl<'n> LockedSlots<'n> {
     #[inline(always)]
-    pub(super) fn new(node: &'n Node, guards: Guards<'n>, is_out_of_memory: bool) -> Self {
-        Self { guards, environment: Environment { is_out_of_memory, ..Environment::new(node) } }
+    pub(super) fn new(node: &'n Node, guards: SlotGuards<'n>, is_out_of_memory: bool) -> Self {
+        Self {
+            guards,
+            environment: CallEnvironment { is_out_of_memory, ..CallEnvironment::new(node) },
+        }
     }
 
     /// Returns a context on the slots, for checks before or after the command.
@@ -91,7 +94,7 @@ impl<'n> LockedSlots<'n> {
         let before = crate::state::audit::sequences(self.guards.as_mut());
         let node = self.environment.node;
         let mut owned = node.busy.check_out(offloaded, self.guards.as_mut());
-        self.guards = Guards::Many(Vec::new());
+        self.guards = SlotGuards::Many(Vec::new());
 
         self.environment.offloaded = Some(offloaded);
         let context = Context::new(call.now, call.db, owned.iter_mut().map(OwnedEntries::entries));
@@ -107,7 +110,7 @@ impl<'n> LockedSlots<'n> {
             }
         }
         let is_awaited = node.busy.remove(offloaded);
-        self.guards = Guards::Many(guards);
+        self.guards = SlotGuards::Many(guards);
         #[cfg(annulet_sim)]
         self.audit(call, before);
         self.finish();
@@ -120,7 +123,7 @@ impl<'n> LockedSlots<'n> {
 
     /// Returns whether one of the command's keys has a large value.
     pub(super) fn has_large_value(&mut self, call: &Call<'_>) -> bool {
-        let Guards::One(guard) = &mut self.guards else { return false };
+        let SlotGuards::One(guard) = &mut self.guards else { return false };
         let mut entries = guard.entries();
         call.keys().any(|key| {
             let entry = entries.peek(call.now, call.db, key);
@@ -142,7 +145,8 @@ impl<'n> LockedSlots<'n> {
             let keys = call.keys().filter(|key| call.db.slot_of(key) == slot);
             snapshots.push(guard.snapshot(call.now, call.db, keys));
         }
-        let mut environment = Environment { offloaded, ..Environment::new(self.environment.node) };
+        let mut environment =
+            CallEnvironment { offloaded, ..CallEnvironment::new(self.environment.node) };
         self.finish();
         let context =
             Context::new(call.now, call.db, snapshots.iter_mut().map(OwnedEntries::entries));
@@ -182,7 +186,7 @@ impl<'n> LockedSlots<'n> {
 
     #[cold]
     fn unlock_observed(mut self) -> Vec<KeyChange> {
-        let Environment { node, mut changes, .. } = self.environment;
+        let CallEnvironment { node, mut changes, .. } = self.environment;
         let mut garbage = Vec::new();
         for guard in self.guards.as_mut() {
             let mut rest = guard.entries().take_changes();

@@ -11,7 +11,7 @@ use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
 
 use super::call::Call;
-use super::invoke::Environment;
+use super::invoke::CallEnvironment;
 use crate::state::busy_slots::OffloadedCall;
 use crate::state::lock_time::recent_cpu_micros;
 use crate::state::node::Node;
@@ -51,13 +51,13 @@ struct PendingOutput {
 /// Runs a script or a transaction. After an error it has had no effect.
 #[inline(never)]
 pub(super) fn run(
-    environment: &Environment<'_>,
+    environment: &CallEnvironment<'_>,
     call: &Call<'_>,
     context: &mut Context<'_>,
     reply: &mut Reply<'_>,
     report: &mut CallReport,
 ) -> Outcome {
-    let Environment { node, offloaded, is_out_of_memory, .. } = *environment;
+    let CallEnvironment { node, offloaded, is_out_of_memory, .. } = *environment;
     let supervisor = NodeSupervisor {
         node,
         offloaded,

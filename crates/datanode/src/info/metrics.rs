@@ -80,13 +80,13 @@ fn rows() -> impl Iterator<Item = &'static MetricRow> {
 /// Returns the text of INFO with the sections for which `is_wanted` returns true. Its arguments are the heading, and
 /// whether INFO without arguments shows the section.
 pub(crate) fn info(snapshot: &MetricsSnapshot, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
-    let forgotten = snapshot.node.stats.forgotten();
+    let baseline = snapshot.node.stats.baseline();
     let mut lines = InfoWriter::default();
     for section in SECTIONS.iter().filter(|it| is_wanted(it.heading, it.is_default)) {
         lines.heading(section.heading);
         for row in section.rows {
-            let forgotten = forgotten.get(row.name()).copied().unwrap_or_default();
-            row.write_line(snapshot, forgotten, &mut lines);
+            let baseline = baseline.get(row.name()).copied().unwrap_or_default();
+            row.write_line(snapshot, baseline, &mut lines);
         }
         (section.write_more)(snapshot, &mut lines);
     }
@@ -95,11 +95,11 @@ pub(crate) fn info(snapshot: &MetricsSnapshot, is_wanted: &dyn Fn(&str, bool) ->
 
 /// Returns the text of `GET /metrics`.
 fn exposition(snapshot: &MetricsSnapshot) -> String {
-    let forgotten = snapshot.node.stats.forgotten();
+    let baseline = snapshot.node.stats.baseline();
     let mut exposition = Exposition::default();
     for row in rows() {
-        let forgotten = forgotten.get(row.name()).copied().unwrap_or_default();
-        row.write_sample(snapshot, forgotten, &mut exposition);
+        let baseline = baseline.get(row.name()).copied().unwrap_or_default();
+        row.write_sample(snapshot, baseline, &mut exposition);
     }
     labels::write_samples(snapshot, &mut exposition);
     commands::write_samples(snapshot, &mut exposition);
@@ -109,7 +109,7 @@ fn exposition(snapshot: &MetricsSnapshot) -> String {
 /// Resets every counter of the table to zero, as CONFIG RESETSTAT does.
 pub(crate) fn reset(snapshot: &MetricsSnapshot) {
     let counted = rows().filter_map(|row| Some((row.name(), row.counted(snapshot)?)));
-    snapshot.node.stats.forget(counted.collect());
+    snapshot.node.stats.reset(counted.collect());
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The calling side of the node link.
+//! The calling side of the peer link.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -15,7 +15,7 @@ use bytes::{Buf, BytesMut};
 
 use super::fragments::{FrameAssembler, FrameWriter};
 use super::in_flight::InFlightRequests;
-use super::wire::{Gathered, Greeting, LIMITS, Purpose, ResultTable};
+use super::wire::{GatherResponse, LIMITS, LinkPurpose, PeerGreeting, ResultTable};
 use super::{reachability, wire};
 use crate::state::node::Node;
 use crate::state::workers::Worker;
@@ -37,11 +37,11 @@ const ANSWER_GRACE_MS: u64 = 250;
 const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The outcome of a request to another node.
-pub(crate) enum Answer<'a> {
+pub(crate) enum LinkResponse<'a> {
     /// The outcome of each forwarded request, and the replies of those that ran.
     Results(ResultTable<'a>, &'a [u8]),
     /// The slots on which a cluster-wide command ran, and its result.
-    Gathered(Gathered<'a>),
+    Gathered(GatherResponse<'a>),
     /// The request did not run: the link broke before it was sent.
     Unsent(&'a str),
     /// The request may have run: the link broke after it was sent, or no answer came in time.
@@ -51,7 +51,7 @@ pub(crate) enum Answer<'a> {
 /// Receives the answers to requests on a link.
 pub(crate) trait ResponseHandler {
     /// Takes an answer to the request with this `token`. Returns false if more answers are to come.
-    fn answered(&self, token: usize, answer: Answer<'_>) -> bool;
+    fn answered(&self, token: usize, answer: LinkResponse<'_>) -> bool;
 
     /// Notes that a part of the answer has extended the deadline.
     fn waits_until(&self, _token: usize, _deadline: u64) {}
@@ -64,16 +64,16 @@ pub(crate) trait ResponseHandler {
 
 /// A request that is not answered completely.
 struct InFlightRequest {
-    asker: Rc<dyn ResponseHandler>,
+    handler: Rc<dyn ResponseHandler>,
     token: usize,
     /// When to stop waiting, in boot milliseconds.
     deadline: u64,
     /// Each part of the answer extends the deadline to this long from then, in milliseconds.
-    patience_ms: u64,
+    timeout_ms: u64,
 }
 
 /// One connection to one other node, owned by one worker.
-pub(crate) struct Link {
+pub(crate) struct PeerLink {
     from: NodeRef,
     to: NodeRef,
     /// How long the peer may be silent while it owes a response: a connection can break without notice.
@@ -109,23 +109,23 @@ impl LinkState {
 
 /// The links of one worker.
 #[derive(Default)]
-pub(crate) struct Links(RefCell<Vec<Rc<Link>>>);
+pub(crate) struct PeerLinks(RefCell<Vec<Rc<PeerLink>>>);
 
-impl Links {
+impl PeerLinks {
     /// Returns the link to `member`, and opens one if there is none.
     pub(crate) fn to(
         &self,
         node: &Arc<Node>,
         worker: &Rc<Worker>,
         member: &MemberInfo,
-    ) -> Rc<Link> {
+    ) -> Rc<PeerLink> {
         let me = node.me();
         let mut links = self.0.borrow_mut();
         let found = links.iter().find(|link| link.joins(&me, &member.node) && !link.is_broken());
         if let Some(link) = found {
             return Rc::clone(link);
         }
-        let link = Rc::new(Link {
+        let link = Rc::new(PeerLink {
             from: me,
             to: member.node.clone(),
             timeout_ms: node.config.peer_timeout_ms,
@@ -137,7 +137,7 @@ impl Links {
         let (node, worker, member, running) =
             (Arc::clone(node), Rc::clone(worker), member.clone(), Rc::clone(&link));
         tokio::task::spawn_local(async move {
-            let reason = match reachability::open(&node, &member, Purpose::Link).await {
+            let reason = match reachability::open(&node, &member, LinkPurpose::Link).await {
                 Err(reason) => reason,
                 Ok(socket) => match running.run(&node, socket).await {
                     Ok(()) => format!("{} has left the cluster", member.node.id),
@@ -147,7 +147,7 @@ impl Links {
                     ),
                 },
             };
-            worker.local::<Links>().0.borrow_mut().retain(|link| !Rc::ptr_eq(link, &running));
+            worker.local::<PeerLinks>().0.borrow_mut().retain(|link| !Rc::ptr_eq(link, &running));
             running.fail(&reason);
         });
         link
@@ -155,13 +155,13 @@ impl Links {
 }
 
 /// Compares identity: each link is a connection of its own.
-impl PartialEq for Link {
+impl PartialEq for PeerLink {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)
     }
 }
 
-impl Link {
+impl PeerLink {
     fn joins(&self, from: &NodeRef, to: &NodeRef) -> bool {
         // Incarnations almost always differ where nodes do, and are cheap to compare.
         self.to.inc == to.inc && self.from.inc == from.inc && self.to == *to && self.from == *from
@@ -171,7 +171,7 @@ impl Link {
         self.state.borrow().broken.is_some()
     }
 
-    /// Sends a request. `encode` writes it with the id that it is given. `asker` gets the answers, the last one soon
+    /// Sends a request. `encode` writes it with the id that it is given. `handler` gets the answers, the last one soon
     /// after `deadline` (boot milliseconds) at the latest; a part of an answer extends the deadline by the time that
     /// was left at first.
     ///
@@ -179,7 +179,7 @@ impl Link {
     /// When the link takes no requests, with the reason for the client. Nothing was sent, and no answer comes.
     pub(crate) fn ask(
         &self,
-        (asker, token): (Rc<dyn ResponseHandler>, usize),
+        (handler, token): (Rc<dyn ResponseHandler>, usize),
         deadline: u64,
         encode: impl FnOnce(u64, &mut BytesMut),
     ) -> Result<(), String> {
@@ -194,9 +194,9 @@ impl Link {
         if state.pending.is_empty() {
             state.heard(now_ms);
         }
-        let patience_ms = deadline.saturating_sub(now_ms) + ANSWER_GRACE_MS;
+        let timeout_ms = deadline.saturating_sub(now_ms) + ANSWER_GRACE_MS;
         let deadline = deadline + ANSWER_GRACE_MS;
-        let id = state.pending.add(InFlightRequest { asker, token, deadline, patience_ms });
+        let id = state.pending.add(InFlightRequest { handler, token, deadline, timeout_ms });
         state.output.add(id, |out| encode(id, out));
         drop(state);
         self.wake.raise();
@@ -213,13 +213,13 @@ impl Link {
         drop(state);
         self.wake.raise();
         if is_unsent {
-            self.answer(id, Answer::Unsent("it was cancelled"));
+            self.answer(id, LinkResponse::Unsent("it was cancelled"));
         }
     }
 
     async fn run(&self, node: &Node, mut socket: Socket) -> Result<(), String> {
         let mut parser = RequestParser::new(LIMITS);
-        let mut pieces = FrameAssembler::default();
+        let mut fragments = FrameAssembler::default();
         let mut missing = 0;
         let mut reads = 0;
         // Created once per link: they cost more than one turn of the loop.
@@ -235,7 +235,7 @@ impl Link {
                 () = self.wake.raised(), if !more => {}
                 turn = socket.turn(true, missing) => {
                     let turn = turn.map_err(|error| error.to_string())?;
-                    missing = self.take_answers(&mut socket.input, &mut parser, Some(&mut pieces))?;
+                    missing = self.take_answers(&mut socket.input, &mut parser, Some(&mut fragments))?;
                     if turn == IoOutcome::Closed {
                         return Err("it closed the connection".to_owned());
                     }
@@ -282,7 +282,7 @@ impl Link {
         &self,
         input: &mut BytesMut,
         parser: &mut RequestParser,
-        mut pieces: Option<&mut FrameAssembler>,
+        mut fragments: Option<&mut FrameAssembler>,
     ) -> Result<usize, String> {
         loop {
             match parser.parse(input).map_err(|error| error.to_string())? {
@@ -290,9 +290,8 @@ impl Link {
                 Progress::Request { length, .. } => {
                     let (frame, behind) = input.split_at(length);
                     let args = parser.args(frame);
-                    if let (b"PART" | b"DROP", Some(pieces)) = (args.name(), &mut pieces) {
-                        let whole =
-                            pieces.take(args).ok_or("it sent an unexpected piece of a frame")?;
+                    if let (b"PART" | b"DROP", Some(fragments)) = (args.name(), &mut fragments) {
+                        let whole = fragments.take(args).ok_or("unexpected frame fragment")?;
                         input.advance(length);
                         self.state.borrow_mut().receiving_until_ms =
                             clock::boot_millis() + self.timeout_ms;
@@ -305,8 +304,8 @@ impl Link {
                         continue;
                     }
                     match self.take_answer(args, behind).ok_or("it sent an unexpected frame")? {
-                        Taken::Missing(bytes) => return Ok(bytes),
-                        Taken::Whole { behind } => input.advance(length + behind),
+                        ParseProgress::Missing(bytes) => return Ok(bytes),
+                        ParseProgress::Whole { behind } => input.advance(length + behind),
                     }
                 }
             }
@@ -314,47 +313,47 @@ impl Link {
     }
 
     /// Gives a frame, with the replies that follow it, to the sender of the request. `None`: it is not an answer.
-    fn take_answer(&self, args: Args<'_>, behind: &[u8]) -> Option<Taken> {
+    fn take_answer(&self, args: Args<'_>, behind: &[u8]) -> Option<ParseProgress> {
         match args.name() {
             b"RES" => {
                 let (id, table) = ResultTable::decode(args)?;
                 let bytes = table.replies_bytes();
                 let Some(replies) = behind.get(..bytes) else {
-                    return Some(Taken::Missing(bytes - behind.len()));
+                    return Some(ParseProgress::Missing(bytes - behind.len()));
                 };
-                self.answer(id, Answer::Results(table, replies));
-                Some(Taken::Whole { behind: bytes })
+                self.answer(id, LinkResponse::Results(table, replies));
+                Some(ParseProgress::Whole { behind: bytes })
             }
-            b"ALIVE" => Some(Taken::Whole { behind: 0 }),
+            b"ALIVE" => Some(ParseProgress::Whole { behind: 0 }),
             b"GATHERED" => {
-                let gathered = Gathered::decode(args)?;
-                self.answer(gathered.id, Answer::Gathered(gathered));
-                Some(Taken::Whole { behind: 0 })
+                let gathered = GatherResponse::decode(args)?;
+                self.answer(gathered.id, LinkResponse::Gathered(gathered));
+                Some(ParseProgress::Whole { behind: 0 })
             }
             _ => None,
         }
     }
 
-    fn answer(&self, id: u64, answer: Answer<'_>) {
-        let asked = match self.state.borrow_mut().pending.get_mut(id) {
-            Some(asked) => (Rc::clone(&asked.asker), asked.token),
+    fn answer(&self, id: u64, answer: LinkResponse<'_>) {
+        let in_flight = match self.state.borrow_mut().pending.get_mut(id) {
+            Some(in_flight) => (Rc::clone(&in_flight.handler), in_flight.token),
             // The deadline had passed before this answer came.
             None => return,
         };
-        let ended = asked.0.answered(asked.1, answer);
+        let ended = in_flight.0.answered(in_flight.1, answer);
         let mut state = self.state.borrow_mut();
         if ended {
             state.pending.remove(id);
         } else if let Some(waiting) = state.pending.get_mut(id) {
-            waiting.deadline = clock::boot_millis() + waiting.patience_ms;
-            asked.0.waits_until(asked.1, waiting.deadline - ANSWER_GRACE_MS);
+            waiting.deadline = clock::boot_millis() + waiting.timeout_ms;
+            in_flight.0.waits_until(in_flight.1, waiting.deadline - ANSWER_GRACE_MS);
         }
     }
 
     /// Ends requests whose deadline has passed, and those whose answer is not needed any more.
     fn sweep(&self) {
         let now = clock::boot_millis();
-        let left = self.state.borrow().pending.ids(|asked| asked.asker.has_left());
+        let left = self.state.borrow().pending.ids(|in_flight| in_flight.handler.has_left());
         for id in left {
             let mut state = self.state.borrow_mut();
             state.pending.remove(id);
@@ -366,17 +365,20 @@ impl Link {
         if now < self.state.borrow().receiving_until_ms {
             return;
         }
-        let late = self.state.borrow().pending.ids(|asked| asked.deadline <= now);
+        let late = self.state.borrow().pending.ids(|in_flight| in_flight.deadline <= now);
         for id in late {
-            let (asked, unsent) = {
+            let (in_flight, unsent) = {
                 let mut state = self.state.borrow_mut();
                 (state.pending.remove(id), state.output.cancel(id))
             };
-            if let Some(asked) = asked {
+            if let Some(in_flight) = in_flight {
                 let reason = format!("{} does not answer", self.to.id);
-                let answer =
-                    if unsent { Answer::Unsent(&reason) } else { Answer::Unknown(&reason) };
-                asked.asker.answered(asked.token, answer);
+                let answer = if unsent {
+                    LinkResponse::Unsent(&reason)
+                } else {
+                    LinkResponse::Unknown(&reason)
+                };
+                in_flight.handler.answered(in_flight.token, answer);
             }
         }
     }
@@ -411,20 +413,20 @@ impl Link {
             )
         };
         for id in ids {
-            let asked = self.state.borrow_mut().pending.remove(id);
-            if let Some(asked) = asked {
+            let in_flight = self.state.borrow_mut().pending.remove(id);
+            if let Some(in_flight) = in_flight {
                 let answer = match id >= unsent || output.cancel(id) {
-                    true => Answer::Unsent(reason),
-                    false => Answer::Unknown(reason),
+                    true => LinkResponse::Unsent(reason),
+                    false => LinkResponse::Unknown(reason),
                 };
-                asked.asker.answered(asked.token, answer);
+                in_flight.handler.answered(in_flight.token, answer);
             }
         }
     }
 }
 
 /// The outcome of looking for an answer in the input.
-enum Taken {
+enum ParseProgress {
     /// The number of bytes of the replies that have not arrived.
     Missing(usize),
     /// The answer is complete, with `behind` bytes of replies after the frame.
@@ -438,7 +440,7 @@ enum Taken {
 pub(crate) async fn open(
     node: &Node,
     member: &MemberInfo,
-    purpose: Purpose,
+    purpose: LinkPurpose,
 ) -> Result<Socket, String> {
     let cluster_id = node.cluster_id().ok_or("this node has not joined a cluster yet")?.clone();
     let stream = tcp::connect(&member.addresses.peer, OPEN_TIMEOUT)
@@ -446,7 +448,8 @@ pub(crate) async fn open(
         .map_err(|error| error.to_string())?;
     tcp::limit_unsent(&stream).map_err(|error| error.to_string())?;
     let mut socket = Socket::new(stream);
-    let greeting = Greeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.me(), purpose };
+    let greeting =
+        PeerGreeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.me(), purpose };
     if let Some(secret) = &node.secret {
         let mut caller = ClientHandshake::new(secret.clone(), greeting.identity());
         write_request(&mut socket.output, caller.challenge().map(str::as_bytes));
@@ -474,7 +477,7 @@ pub(super) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, String>
             return Ok(frame);
         }
         if socket.turn(true, 0).await.map_err(|error| error.to_string())? == IoOutcome::Closed {
-            return Err("it closed the connection instead of greeting".to_owned());
+            return Err("it closed the connection during the handshake".to_owned());
         }
     }
 }
@@ -489,12 +492,12 @@ fn check_answer(args: Args<'_>, expected: &NodeRef) -> Result<(), String> {
             match wire::node_ref(args.at(2), args.at(3)) {
                 Some(found) if found == *expected => Ok(()),
                 Some(found) => Err(format!("{found} answered instead of {expected}")),
-                None => Err("its greeting is not understood".to_owned()),
+                None => Err("malformed handshake".to_owned()),
             }
         }
         (Some(b"PEER"), Some(b"refused")) => {
             Err(format!("it refused: {}", String::from_utf8_lossy(args.get(2).unwrap_or_default())))
         }
-        _ => Err("its greeting is not understood".to_owned()),
+        _ => Err("malformed handshake".to_owned()),
     }
 }

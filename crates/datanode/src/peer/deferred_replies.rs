@@ -1,4 +1,4 @@
-//! Answers on a node link that come later than their frame, because they wait for a slot or for room in the output.
+//! Answers on a peer link that come later than their frame, because they wait for a slot or for room in the output.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -34,8 +34,8 @@ pub(super) fn fills_link(node: &Node, bytes: usize) -> bool {
     }
 }
 
-/// How long the sender of a request that takes long waits on after each answer at least, in milliseconds. It allows somewhat more.
-const PATIENCE_MS_MIN: u64 = 100;
+/// How long the sender of a request that is offloaded waits on after each answer at least, in milliseconds. It allows somewhat more.
+const TIMEOUT_MS_MIN: u64 = 100;
 
 /// Late answers that have not been moved to the socket.
 #[derive(Default)]
@@ -49,9 +49,9 @@ pub(super) struct DeferredReplies {
     /// Whether a frame waits for room in the output.
     wants_room: Cell<bool>,
     /// Notified when there is room, or when the connection has ended.
-    relief: Notify,
+    room_freed: Notify,
     /// Running cluster-wide and blocking commands by the caller's ids.
-    at_work: RefCell<BTreeMap<u64, CancelGuard>>,
+    cancel_guards: RefCell<BTreeMap<u64, CancelGuard>>,
     /// The node that has opened the link.
     caller: Option<NodeRef>,
     /// The connection has ended: waiting requests do not run any more.
@@ -76,8 +76,8 @@ impl DeferredReplies {
     /// Notes that the connection has ended.
     pub(super) fn close(&self) {
         self.closed.set(true);
-        self.at_work.borrow_mut().clear();
-        self.relief.notify_waiters();
+        self.cancel_guards.borrow_mut().clear();
+        self.room_freed.notify_waiters();
     }
 
     /// Notes the number of bytes in the connection's output.
@@ -85,22 +85,22 @@ impl DeferredReplies {
         self.unsent_bytes.set(unsent_bytes);
         if self.wants_room.get() && self.has_room() {
             self.wants_room.set(false);
-            self.relief.notify_waiters();
+            self.room_freed.notify_waiters();
         }
     }
 
     /// Sends an empty answer, so that the sender of a frame waits on. Returns until when, in boot milliseconds.
-    fn send_keepalive(&self, frame: FrameHeader, patience_ms: u64) -> u64 {
+    fn send_keepalive(&self, frame: FrameHeader, timeout_ms: u64) -> u64 {
         self.ready.borrow_mut().add(frame.id, |out| frame.answer_none(out));
         self.wake.raise();
-        clock::boot_millis() + patience_ms
+        clock::boot_millis() + timeout_ms
     }
 
     /// Waits until there is room in the output.
     async fn room(&self) {
         while !self.has_room() && !self.closed.get() {
             self.wants_room.set(true);
-            self.relief.notified().await;
+            self.room_freed.notified().await;
         }
     }
 
@@ -112,7 +112,7 @@ impl DeferredReplies {
         frame: FrameHeader,
         (last, answer): (u64, BytesMut),
     ) {
-        let interval = Duration::from_millis(PATIENCE_MS_MIN);
+        let interval = Duration::from_millis(TIMEOUT_MS_MIN);
         while tokio::time::timeout(interval, node.channels.arrived(last)).await.is_err() {
             self.send_keepalive(frame, 0);
         }
@@ -121,13 +121,13 @@ impl DeferredReplies {
 
     /// Ends the cluster-wide command with this id, if it is running: its answer is not needed any more.
     pub(super) fn drop_request(&self, id: u64) {
-        self.at_work.borrow_mut().remove(&id);
+        self.cancel_guards.borrow_mut().remove(&id);
     }
 
     /// Returns the cancellation of request `id`: by a DROP, or by the end of the connection.
     pub(super) fn dropped(&self, id: u64) -> Cancellation {
         let (wanted, dropped) = Cancellation::new();
-        self.at_work.borrow_mut().insert(id, wanted);
+        self.cancel_guards.borrow_mut().insert(id, wanted);
         dropped
     }
 
@@ -162,7 +162,7 @@ impl DeferredReplies {
     /// Waits until the connection has ended.
     async fn closed(&self) {
         while !self.closed.get() {
-            self.relief.notified().await;
+            self.room_freed.notified().await;
         }
     }
 }
@@ -182,18 +182,18 @@ where
 }
 
 /// Runs requests that wait for a slot as soon as possible, and answers whenever some have finished.
-pub(super) async fn run_rest(
+pub(super) async fn run_pending(
     node: &Arc<Node>,
     frame: FrameHeader,
-    mut rest: PendingRequests,
+    mut pending: PendingRequests,
     mut deadline: u64,
     deferred: &DeferredReplies,
 ) {
     // Subscribed before the next try, so that no change is missed.
     let mut changes = node.changes();
-    let patience_ms = deadline.saturating_sub(clock::boot_millis()).max(PATIENCE_MS_MIN);
+    let timeout_ms = deadline.saturating_sub(clock::boot_millis()).max(TIMEOUT_MS_MIN);
     stats::add(&node.stats.waiting, 1);
-    let mut bytes = rest.bytes();
+    let mut bytes = pending.bytes();
     loop {
         changes.mark_unchanged();
         if deferred.closed.get() {
@@ -204,68 +204,67 @@ pub(super) async fn run_rest(
             if room.await.is_ok() && clock::boot_millis() < deadline {
                 continue;
             }
-            deferred.ready.borrow_mut().add(frame.id, |out| frame.give_up(&rest, out));
+            deferred.ready.borrow_mut().add(frame.id, |out| frame.give_up(&pending, out));
             break;
         }
-        if rest.takes_long() {
-            run_long(node, frame, &mut rest, &mut deadline, patience_ms, deferred).await;
+        if pending.needs_offload() {
+            run_offloaded(node, frame, &mut pending, &mut deadline, timeout_ms, deferred).await;
             if deferred.closed.get() {
                 break;
             }
         }
         let before = deferred.ready.borrow().len();
         let held;
-        (rest, held) = deferred.ready.borrow_mut().add(frame.id, |out| {
+        (pending, held) = deferred.ready.borrow_mut().add(frame.id, |out| {
             let start = out.len();
-            let rest = frame.run_rest(node, rest, out);
-            let held = rest.hold_answer(out, start);
-            (rest, held)
+            let pending = frame.run_pending(node, pending, out);
+            let held = pending.hold_answer(out, start);
+            (pending, held)
         });
         if let Some(held) = held {
             deferred.add_held(node, frame, held).await;
         }
-        stats::follow(&node.stats.waiting_bytes, bytes, rest.bytes());
-        bytes = rest.bytes();
+        stats::adjust(&node.stats.waiting_bytes, bytes, pending.bytes());
+        bytes = pending.bytes();
         if deferred.ready.borrow().len() > before {
             deferred.wake.raise();
         }
-        if rest.is_empty() {
+        if pending.is_empty() {
             break;
         }
-        if rest.takes_long() {
+        if pending.needs_offload() {
             // Its slot is open, so no change is to come that would end a wait.
             tokio::task::yield_now().await;
             continue;
         }
         // Asked before the wait, since the slot may reopen just at the deadline.
-        let may_extend_deadline = rest.may_extend_deadline(node);
-        notify::for_change(&mut changes, deadline.min(clock::boot_millis() + patience_ms / 4))
-            .await;
+        let may_extend_deadline = pending.may_extend_deadline(node);
+        notify::for_change(&mut changes, deadline.min(clock::boot_millis() + timeout_ms / 4)).await;
         let now = clock::boot_millis();
         // Early enough that the sender has time left to ask a new owner.
-        if now + patience_ms / 2 >= deadline && may_extend_deadline {
-            deadline = deferred.send_keepalive(frame, patience_ms);
+        if now + timeout_ms / 2 >= deadline && may_extend_deadline {
+            deadline = deferred.send_keepalive(frame, timeout_ms);
         } else if now >= deadline {
-            deferred.ready.borrow_mut().add(frame.id, |out| frame.give_up(&rest, out));
+            deferred.ready.borrow_mut().add(frame.id, |out| frame.give_up(&pending, out));
             break;
         }
     }
-    stats::follow(&node.stats.waiting_bytes, bytes, 0);
+    stats::adjust(&node.stats.waiting_bytes, bytes, 0);
     node.stats.waiting.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// Runs the first request that takes long, and answers it. Meanwhile the sender gets empty answers, so that it waits on.
-/// Each answer extends the deadline by `patience_ms`, here and at the sender.
-async fn run_long(
+/// Runs the first request that is offloaded, and answers it. Meanwhile the sender gets empty answers, so that it waits on.
+/// Each answer extends the deadline by `timeout_ms`, here and at the sender.
+async fn run_offloaded(
     node: &Arc<Node>,
     frame: FrameHeader,
-    rest: &mut PendingRequests,
+    pending: &mut PendingRequests,
     deadline: &mut u64,
-    patience_ms: u64,
+    timeout_ms: u64,
     deferred: &DeferredReplies,
 ) {
     let until = Cell::new(*deadline);
-    let mut work = pin!(frame.run_long(node, rest, || until.get()));
+    let mut work = pin!(frame.run_offloaded(node, pending, || until.get()));
     loop {
         tokio::select! {
             biased;
@@ -278,13 +277,13 @@ async fn run_long(
                     Some((index, reply)) => frame.answer_one(*index, reply, out),
                     None => frame.answer_none(out),
                 };
-                *deadline = clock::boot_millis() + patience_ms;
+                *deadline = clock::boot_millis() + timeout_ms;
                 deferred.ready.borrow_mut().add(frame.id, answer);
                 deferred.wake.raise();
                 return;
             }
             () = tokio::time::sleep(notify::until(*deadline) / 2) => {
-                *deadline = deferred.send_keepalive(frame, patience_ms);
+                *deadline = deferred.send_keepalive(frame, timeout_ms);
                 until.set(*deadline);
             }
         }
@@ -313,7 +312,7 @@ mod tests {
         assert!(other.as_mut().poll(&mut context).is_pending());
         deferred.close();
         assert_eq!(other.as_mut().poll(&mut context), Poll::Ready(None));
-        assert!(deferred.at_work.borrow().is_empty());
+        assert!(deferred.cancel_guards.borrow().is_empty());
     }
 
     #[test]

@@ -7,8 +7,8 @@ use annulet_ring::SlotSet;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
-use super::client::{Answer, Link, ResponseHandler};
-use super::wire::{ForwardResult, NO_ROOM};
+use super::client::{LinkResponse, PeerLink, ResponseHandler};
+use super::wire::{ForwardResult, OVERLOADED};
 use crate::state::stats::Completion;
 
 /// The answer of another node to a request.
@@ -17,7 +17,7 @@ pub(crate) enum PeerResponse {
     /// The reply to the request that was forwarded.
     Reply(Completion),
     /// The request did not run where it was sent.
-    NotHere,
+    NotOwner,
     /// The slots on which a cluster-wide command ran, and its results there.
     Gathered(Vec<(SlotSet, Vec<u8>)>),
     /// The request did not run.
@@ -36,26 +36,26 @@ pub(crate) struct PendingResponse(oneshot::Receiver<PeerResponse>);
 
 impl PendingResponse {
     /// Waits for the outcome, which comes soon after the deadline at the latest.
-    pub(crate) async fn word(self) -> PeerResponse {
+    pub(crate) async fn response(self) -> PeerResponse {
         match self.0.await {
-            Ok(word) => word,
+            Ok(response) => response,
             Err(_) => PeerResponse::Unknown("the link ended".to_owned(), Vec::new()),
         }
     }
 }
 
-/// Sends one request; see [`Link::ask`].
+/// Sends one request; see [`PeerLink::ask`].
 pub(crate) fn exchange(
-    link: &Link,
+    link: &PeerLink,
     deadline: u64,
     encode: impl FnOnce(u64, &mut BytesMut),
 ) -> PendingResponse {
     let (sender, receiver) = oneshot::channel();
     let exchange =
         Rc::new(Exchange { parts: RefCell::default(), done: RefCell::new(Some(sender)) });
-    let asker = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
-    if let Err(reason) = link.ask((asker, 0), deadline, encode) {
-        exchange.answered(0, Answer::Unsent(&reason));
+    let handler = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
+    if let Err(reason) = link.ask((handler, 0), deadline, encode) {
+        exchange.answered(0, LinkResponse::Unsent(&reason));
     }
     PendingResponse(receiver)
 }
@@ -65,20 +65,19 @@ impl ResponseHandler for Exchange {
         self.done.borrow().as_ref().is_some_and(oneshot::Sender::is_closed)
     }
 
-    fn answered(&self, _: usize, answer: Answer<'_>) -> bool {
+    fn answered(&self, _: usize, answer: LinkResponse<'_>) -> bool {
         let parts = || std::mem::take(&mut *self.parts.borrow_mut());
-        let word = match answer {
-            Answer::Results(table, replies) => match table.verdicts(replies).next() {
+        let response = match answer {
+            LinkResponse::Results(table, replies) => match table.results(replies).next() {
                 Some(ForwardResult::Reply { reply, report }) => {
                     PeerResponse::Reply(Completion::decode(reply, report))
                 }
-                Some(ForwardResult::Later) => return false,
-                Some(ForwardResult::NoRoom) => PeerResponse::Unsent(NO_ROOM.to_owned()),
-                Some(ForwardResult::NotHere | ForwardResult::Again | ForwardResult::Bad) | None => {
-                    PeerResponse::NotHere
-                }
+                Some(ForwardResult::Deferred) => return false,
+                Some(ForwardResult::Overloaded) => PeerResponse::Unsent(OVERLOADED.to_owned()),
+                Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
+                | None => PeerResponse::NotOwner,
             },
-            Answer::Gathered(part) => {
+            LinkResponse::Gathered(part) => {
                 // An empty part only says that the other node still works on the request.
                 if part.last || !part.result.is_empty() {
                     self.parts.borrow_mut().push((part.slots, part.result.to_vec()));
@@ -88,12 +87,12 @@ impl ResponseHandler for Exchange {
                 }
                 PeerResponse::Gathered(parts())
             }
-            Answer::Unsent(reason) => PeerResponse::Unsent(reason.to_owned()),
-            Answer::Unknown(reason) => PeerResponse::Unknown(reason.to_owned(), parts()),
+            LinkResponse::Unsent(reason) => PeerResponse::Unsent(reason.to_owned()),
+            LinkResponse::Unknown(reason) => PeerResponse::Unknown(reason.to_owned(), parts()),
         };
         if let Some(done) = self.done.borrow_mut().take() {
             // Fails only if the caller has stopped waiting.
-            let _ = done.send(word);
+            let _ = done.send(response);
         }
         true
     }

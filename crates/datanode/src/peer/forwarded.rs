@@ -16,11 +16,12 @@ use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::deferred_replies::fills_link;
-use super::wire::{Forward, LIMITS, ResultCell, Results};
+use super::scripts::fetch_and_offload;
+use super::wire::{
+    FRAME_COMMANDS_MAX, ForwardRequest, LIMITS, ResultCell, ResultWriter, parse_request,
+};
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
-use crate::peer::scripts::fetch_and_offload;
-use crate::peer::wire::{FRAME_COMMANDS_MAX, parse_request};
 use crate::state::node::Node;
 use crate::state::stats::Completion;
 
@@ -42,7 +43,7 @@ pub(crate) enum DeferReason {
     /// This node is not the owner.
     NotOwner,
     /// The request would have to wait, and there is no room for it.
-    NoRoom,
+    Overloaded,
     /// The replies or the time for one answer are used up.
     Full,
 }
@@ -57,14 +58,14 @@ impl StalledSlots {
     /// that waits: a later one must not wait here, or it would run first.
     pub(crate) fn before(&self, slots: &[Slot]) -> Option<DeferReason> {
         let stops = self.0.iter().filter(|(slot, _)| slots.contains(slot));
-        stops.map(|(_, hindrance)| *hindrance).max_by_key(|hindrance| {
-            !matches!(hindrance, DeferReason::Unavailable | DeferReason::NeedsOffload)
+        stops.map(|(_, reason)| *reason).max_by_key(|reason| {
+            !matches!(reason, DeferReason::Unavailable | DeferReason::NeedsOffload)
         })
     }
 
     /// Blocks these slots for the rest of the frame.
-    pub(crate) fn add(&mut self, slots: &[Slot], hindrance: DeferReason) {
-        self.0.extend(slots.iter().map(|slot| (*slot, hindrance)));
+    pub(crate) fn add(&mut self, slots: &[Slot], reason: DeferReason) {
+        self.0.extend(slots.iter().map(|slot| (*slot, reason)));
     }
 }
 
@@ -73,12 +74,12 @@ impl StalledSlots {
 pub(super) struct PendingRequests {
     requests: Vec<u8>,
     indices: Vec<u32>,
-    /// The first request that takes long: its bytes in `requests`, and its place in `indices`.
-    long: Option<(Range<usize>, usize)>,
+    /// The first request that is offloaded: its bytes in `requests`, and its place in `indices`.
+    offloaded: Option<(Range<usize>, usize)>,
     /// Number of the last message that those which have run now have published; 0 if none.
     published: u64,
     /// The slots on which the requests wait.
-    stopped: StalledSlots,
+    stalled: StalledSlots,
 }
 
 impl PendingRequests {
@@ -98,12 +99,12 @@ impl PendingRequests {
 
     /// Returns whether a request waits for a slot that [will reopen](Node::will_reopen).
     pub(super) fn may_extend_deadline(&self, node: &Node) -> bool {
-        self.stopped.0.iter().any(|(slot, _)| node.will_reopen(*slot))
+        self.stalled.0.iter().any(|(slot, _)| node.will_reopen(*slot))
     }
 
-    /// Returns whether a request takes long, for [`FrameHeader::run_long`].
-    pub(super) fn takes_long(&self) -> bool {
-        self.long.is_some()
+    /// Returns whether a request takes long, for [`FrameHeader::run_offloaded`].
+    pub(super) fn needs_offload(&self) -> bool {
+        self.offloaded.is_some()
     }
 }
 
@@ -139,8 +140,8 @@ pub(super) struct FrameHeader {
 }
 
 impl FrameHeader {
-    pub(super) fn new(forward: &Forward<'_>) -> Self {
-        let Forward { id, db, version, topology, count, .. } = *forward;
+    pub(super) fn new(forward: &ForwardRequest<'_>) -> Self {
+        let ForwardRequest { id, db, version, topology, count, .. } = *forward;
         Self { id, count, db, version, topology }
     }
 
@@ -157,31 +158,32 @@ impl FrameHeader {
     }
 
     /// Tries waiting requests again. Appends nothing when none of them has finished.
-    pub(super) fn run_rest(
+    pub(super) fn run_pending(
         &self,
         node: &Node,
-        rest: PendingRequests,
+        pending: PendingRequests,
         out: &mut BytesMut,
     ) -> PendingRequests {
         let start = out.len();
-        let before = rest.indices.len();
-        let rest = self.answer(node, &rest.requests, rest.indices.iter().copied(), true, out);
-        if rest.indices.len() == before {
+        let before = pending.indices.len();
+        let pending =
+            self.answer(node, &pending.requests, pending.indices.iter().copied(), true, out);
+        if pending.indices.len() == before {
             out.truncate(start);
         }
-        rest
+        pending
     }
 
-    /// Runs the first request that takes long on another thread, if there is one. Returns its reply and its position in the
-    /// frame; `None` if it has not run, and is still in `rest`.
-    pub(super) async fn run_long(
+    /// Runs the first request that is offloaded on another thread, if there is one. Returns its reply and its position in the
+    /// frame; `None` if it has not run, and is still in `pending`.
+    pub(super) async fn run_offloaded(
         &self,
         node: &Arc<Node>,
-        rest: &mut PendingRequests,
+        pending: &mut PendingRequests,
         deadline: impl FnOnce() -> u64,
     ) -> Option<(u32, Completion)> {
-        let (bytes, place) = rest.long.take()?;
-        let args = parse_request(&rest.requests[bytes.clone()])?;
+        let (bytes, place) = pending.offloaded.take()?;
+        let args = parse_request(&pending.requests[bytes.clone()])?;
         let head = RequestHead {
             spec: resolve(args.as_args(), self.db)?,
             db: self.db,
@@ -190,26 +192,26 @@ impl FrameHeader {
         let slots = slots_of(head.spec, head.db, args.as_args());
         let done =
             fetch_and_offload(node, OwnedCall::new(head, args), slots, deadline).await.ok()?;
-        rest.requests.drain(bytes);
-        Some((rest.indices.remove(place), done))
+        pending.requests.drain(bytes);
+        Some((pending.indices.remove(place), done))
     }
 
     /// Answers one request.
     pub(super) fn answer_one(&self, index: u32, done: &Completion, out: &mut BytesMut) {
-        let (results, start) = (Results::begin(out, self.id, self.count), out.len());
+        let (results, start) = (ResultWriter::begin(out, self.id, self.count), out.len());
         out.extend_from_slice(&done.reply);
         results.complete(out, index, start, &done.report);
     }
 
     /// Answers that no further request has ended, after which the sender waits on.
     pub(super) fn answer_none(&self, out: &mut BytesMut) {
-        Results::begin(out, self.id, self.count);
+        ResultWriter::begin(out, self.id, self.count);
     }
 
     /// Answers for requests that still wait that their time is over.
-    pub(super) fn give_up(&self, rest: &PendingRequests, out: &mut BytesMut) {
-        let results = Results::begin(out, self.id, self.count);
-        rest.indices.iter().for_each(|&index| results.set(out, index, ResultCell::NotHere));
+    pub(super) fn give_up(&self, pending: &PendingRequests, out: &mut BytesMut) {
+        let results = ResultWriter::begin(out, self.id, self.count);
+        pending.indices.iter().for_each(|&index| results.set(out, index, ResultCell::NotOwner));
     }
 
     /// Runs `requests`, which have the positions `indices` in the frame.
@@ -221,9 +223,9 @@ impl FrameHeader {
         may_wait: bool,
         out: &mut BytesMut,
     ) -> PendingRequests {
-        let (results, first) = (Results::begin(out, self.id, self.count), out.len());
+        let (results, first) = (ResultWriter::begin(out, self.id, self.count), out.len());
         let began_micros = clock::unix_micros();
-        let (mut is_over, mut untimed_bytes, mut rest) = (false, 0, PendingRequests::default());
+        let (mut is_over, mut untimed_bytes, mut pending) = (false, 0, PendingRequests::default());
         let mut parsed = PARSED.take();
         parsed.read(node, self.db, requests);
         for ((at, request), index) in parsed.requests.iter().enumerate().zip(&mut indices) {
@@ -242,13 +244,13 @@ impl FrameHeader {
                 _ => slots_of(spec, self.db, args),
             };
             is_over |= start - first >= REPLIES_BYTES_MAX || fills_link(node, start - first);
-            let reason = match rest.stopped.before(&slots) {
+            let reason = match pending.stalled.before(&slots) {
                 Some(reason) => reason,
                 None if is_over => DeferReason::Full,
                 None => match run::execute_buffered(node, &call, &slots, out, self.version) {
                     Ok(report) => {
                         results.complete(out, index, start, &report);
-                        rest.published = rest.published.max(report.published);
+                        pending.published = pending.published.max(report.published);
                         untimed_bytes += out.len() - start + request.bytes.len();
                         if !spec.is_short() || untimed_bytes >= LONG_BYTES_MIN {
                             untimed_bytes = 0;
@@ -261,31 +263,33 @@ impl FrameHeader {
                     Err(NotRun::NotOwner) if node.view().version() >= self.topology => {
                         DeferReason::NotOwner
                     }
-                    Err(_) if !may_wait => DeferReason::NoRoom,
+                    Err(_) if !may_wait => DeferReason::Overloaded,
                     Err(NotRun::NeedsOffload) => DeferReason::NeedsOffload,
                     Err(NotRun::NotOwner | NotRun::Unavailable) => DeferReason::Unavailable,
                 },
             };
-            rest.stopped.add(&slots, reason);
+            pending.stalled.add(&slots, reason);
             match reason {
                 DeferReason::Unavailable | DeferReason::NeedsOffload => {
-                    let start = rest.requests.len();
-                    rest.requests.extend_from_slice(&requests[request.bytes.clone()]);
+                    let start = pending.requests.len();
+                    pending.requests.extend_from_slice(&requests[request.bytes.clone()]);
                     if reason == DeferReason::NeedsOffload {
-                        rest.long.get_or_insert((start..rest.requests.len(), rest.indices.len()));
+                        pending
+                            .offloaded
+                            .get_or_insert((start..pending.requests.len(), pending.indices.len()));
                     }
-                    rest.indices.push(index);
+                    pending.indices.push(index);
                 }
-                DeferReason::NotOwner => results.set(out, index, ResultCell::NotHere),
-                DeferReason::NoRoom => results.set(out, index, ResultCell::NoRoom),
+                DeferReason::NotOwner => results.set(out, index, ResultCell::NotOwner),
+                DeferReason::Overloaded => results.set(out, index, ResultCell::Overloaded),
                 DeferReason::Full => results.set(out, index, ResultCell::Again),
             }
         }
         // The slots of a malformed request are not known, so that no later one may run.
-        indices.for_each(|index| results.set(out, index, ResultCell::Bad));
+        indices.for_each(|index| results.set(out, index, ResultCell::Malformed));
         parsed.batch.clear();
         PARSED.set(parsed);
-        rest
+        pending
     }
 }
 

@@ -1,7 +1,7 @@
-//! Sends frames over a node link. Long frames are cut into pieces that alternate with short frames, so that no request
+//! Sends frames over a peer link. Long frames are cut into fragments that alternate with short frames, so that no request
 //! and no answer waits for a large value.
 //!
-//! A piece is a frame `PART id left bytes`: `left` is the number of bytes that follow in later pieces. `DROP id` says
+//! A piece is a frame `PART id left bytes`: `left` is the number of bytes that follow in later fragments. `DROP id` says
 //! that the answer to a request is not needed any more, whether all of it has arrived or not.
 
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 const LONG_FRAMES_MAX: usize = 4;
 /// Pieces that are written before other tasks of the worker get their turn.
 const PIECES_PER_TURN: usize = 8;
-/// The longest frame that arrives in pieces, with the replies behind it.
+/// The longest frame that arrives in fragments, with the replies behind it.
 const LONG_FRAME_BYTES_MAX: usize = 2 * LIMITS.request_bytes_max;
 
 /// The unsent frames of one side of a link.
@@ -115,9 +115,9 @@ impl FrameWriter {
         let Some(mut long) = self.long.pop_front() else { return };
         let piece = long.bytes.len().min(PIECE_BYTES);
         let left = long.bytes.len() - piece;
-        let (mut id, mut rest) = ([0; DIGITS_MAX], [0; DIGITS_MAX]);
-        let (id, rest) = (decimal(&mut id, long.id), decimal(&mut rest, left as u64));
-        write_request(output, [b"PART", id, rest, &long.bytes[..piece]]);
+        let (mut id, mut pending) = ([0; DIGITS_MAX], [0; DIGITS_MAX]);
+        let (id, pending) = (decimal(&mut id, long.id), decimal(&mut pending, left as u64));
+        write_request(output, [b"PART", id, pending, &long.bytes[..piece]]);
         self.long_bytes -= piece;
         if left > 0 {
             long.bytes.advance(piece);

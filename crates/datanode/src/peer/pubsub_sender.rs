@@ -8,7 +8,7 @@ use std::time::Duration;
 use annulet_net::{Backoff, clock};
 use annulet_ring::NodeRef;
 
-use super::{Links, PeerResponse, exchange};
+use super::{PeerLinks, PeerResponse, exchange};
 use crate::state::node::Node;
 use crate::state::pubsub::batch::{Acknowledgement, MessageBatch};
 use crate::state::pubsub::peer::{IDLE_MS, Peer};
@@ -117,12 +117,12 @@ impl BatchSender {
         self.from.as_ref().filter(|from| **from == self.node.me())?;
         let view = self.node.view();
         let member = view.member(&self.to.id).filter(|member| member.node == self.to)?;
-        let link = self.worker.local::<Links>().to(&self.node, &self.worker, member);
+        let link = self.worker.local::<PeerLinks>().to(&self.node, &self.worker, member);
         let deadline = clock::boot_millis() + ATTEMPT_MS;
-        match exchange(&link, deadline, |id, out| batch.encode(id, out)).word().await {
+        match exchange(&link, deadline, |id, out| batch.encode(id, out)).response().await {
             PeerResponse::Gathered(parts) => Acknowledgement::decode(&parts.first()?.1),
             PeerResponse::Reply(_)
-            | PeerResponse::NotHere
+            | PeerResponse::NotOwner
             | PeerResponse::Unsent(_)
             | PeerResponse::Unknown(..) => None,
         }

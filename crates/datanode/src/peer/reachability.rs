@@ -7,7 +7,7 @@ use annulet_cluster::message::MemberInfo;
 use annulet_ring::NodeRef;
 
 use super::client;
-use super::wire::Purpose;
+use super::wire::LinkPurpose;
 use crate::state::node::Node;
 
 /// Time between two attempts to connect to an unreachable node.
@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn open(
     node: &Node,
     member: &MemberInfo,
-    purpose: Purpose,
+    purpose: LinkPurpose,
 ) -> Result<crate::util::socket::Socket, String> {
     let timeout = client::OPEN_TIMEOUT;
     let opened = tokio::time::timeout(timeout, client::open(node, member, purpose)).await;
@@ -50,7 +50,7 @@ pub(crate) async fn retry(node: Arc<Node>) {
             for lost in nodes {
                 let view = node.view();
                 match view.members().iter().find(|member| member.node == lost) {
-                    Some(member) => drop(open(&node, member, Purpose::Link).await),
+                    Some(member) => drop(open(&node, member, LinkPurpose::Link).await),
                     None => drop(node.unreachable.nodes.lock().remove(&lost)),
                 }
             }

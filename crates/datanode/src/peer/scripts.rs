@@ -18,7 +18,7 @@ use annulet_resp::{Args, write_request};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::{Links, PeerResponse, PendingResponse, exchange};
+use super::{PeerLinks, PeerResponse, PendingResponse, exchange};
 use crate::exec::call::{NotRun, OwnedCall, Slots};
 use crate::exec::offload;
 use crate::state::node::Node;
@@ -188,12 +188,12 @@ fn send(
     words: &[&[u8]],
 ) -> PendingResponse {
     let deadline = clock::boot_millis() + node.config.forward_timeout_ms;
-    exchange(&worker.local::<Links>().to(node, worker, peer), deadline, |id, out| {
+    exchange(&worker.local::<PeerLinks>().to(node, worker, peer), deadline, |id, out| {
         write_request(out, [&[b"SCRIPTS", id.to_string().as_bytes()], words].concat());
     })
 }
 
 async fn receive(request: PendingResponse) -> Option<PartialResult> {
-    let PeerResponse::Gathered(parts) = request.word().await else { return None };
+    let PeerResponse::Gathered(parts) = request.response().await else { return None };
     PartialResult::decode(&parts.first()?.1)
 }

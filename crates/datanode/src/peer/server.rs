@@ -1,4 +1,4 @@
-//! The answering side of the node link: runs forwarded commands and parts of cluster-wide commands.
+//! The answering side of the peer link: runs forwarded commands and parts of cluster-wide commands.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -11,21 +11,22 @@ use annulet_resp::{Args, OwnedArgs, Progress, Reply, RequestParser, Version};
 use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::Db;
 use bytes::Buf;
+use tracing::Instrument;
 
-use super::deferred_replies::{DeferredReplies, fills_link, run_rest, spawn};
+use super::deferred_replies::{DeferredReplies, fills_link, run_pending, spawn};
 use super::forwarded::FrameHeader;
 use super::fragments::FrameAssembler;
 use super::probe::answer_probe;
 use super::scripts;
-use super::wire::{Forward, GatherRequest, Gathered, LIMITS, ScanRequest};
-use super::wire_blocking::BlockRequest;
+use super::wire::{
+    ForwardRequest, GatherRequest, GatherResponse, LIMITS, ResultWriter, ScanRequest, parse_request,
+};
+use super::wire_blocking::{BlockRequest, encode_outcome};
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS};
 use crate::exec::call::{RequestHead, slots_of};
 use crate::exec::gather::gather_local;
 use crate::exec::scan::scan_local;
 use crate::exec::{blocking, gather};
-use crate::peer::wire::{Results, parse_request};
-use crate::peer::wire_blocking::encode_outcome;
 use crate::state::blocked_clients::BlockedRequest;
 use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
@@ -48,11 +49,12 @@ const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
 
 /// Serves the link of another node until it ends.
 pub(crate) async fn serve_link(node: &Arc<Node>, socket: Socket, caller: NodeRef) {
+    let span = tracing::debug_span!("peer_link", peer = %caller.id);
     let deferred = Rc::new(DeferredReplies::new(caller));
-    let ended = answer_link(node, socket, &deferred).await;
+    let ended = answer_link(node, socket, &deferred).instrument(span.clone()).await;
     deferred.close();
     if let Err(reason) = ended {
-        tracing::debug!(%reason, "a link from another node ended");
+        tracing::debug!(parent: &span, %reason, "a link from another node ended");
     }
 }
 
@@ -64,11 +66,11 @@ async fn answer_link(
     let mut parser = RequestParser::new(LIMITS);
     let mut stop = node.stop.subscribe();
     let mut stopped = pin!(stop.wait_for(|stop| *stop));
-    let (mut missing, mut pieces) = (None, FrameAssembler::default());
+    let (mut missing, mut fragments) = (None, FrameAssembler::default());
     loop {
         let full = is_full(node, &socket, deferred);
         if !full {
-            missing = take_requests(node, &mut socket, (&mut parser, &mut pieces), deferred)?;
+            missing = take_requests(node, &mut socket, (&mut parser, &mut fragments), deferred)?;
         }
         time_slice::turn().await;
         let has_more =
@@ -104,7 +106,7 @@ fn is_full(node: &Node, socket: &Socket, deferred: &DeferredReplies) -> bool {
 fn take_requests(
     node: &Arc<Node>,
     socket: &mut Socket,
-    (parser, pieces): (&mut RequestParser, &mut FrameAssembler),
+    (parser, fragments): (&mut RequestParser, &mut FrameAssembler),
     deferred: &Rc<DeferredReplies>,
 ) -> Result<Option<usize>, String> {
     let began_micros = clock::unix_micros();
@@ -121,9 +123,9 @@ fn take_requests(
                         if let Some(id) = number(args.get(1).unwrap_or_default()) {
                             deferred.drop_request(id);
                         }
-                        pieces.take(args).map(drop)
+                        fragments.take(args).map(drop)
                     }
-                    b"PART" => pieces.take(args).and_then(|whole| match whole {
+                    b"PART" => fragments.take(args).and_then(|whole| match whole {
                         Some(whole) => take_whole(node, &whole, deferred),
                         None => Some(()),
                     }),
@@ -137,7 +139,7 @@ fn take_requests(
     Ok(None)
 }
 
-/// Decodes and runs a request that has come in pieces.
+/// Decodes and runs a request that has come in fragments.
 fn take_whole(node: &Arc<Node>, whole: &[u8], deferred: &Rc<DeferredReplies>) -> Option<()> {
     let mut parser = RequestParser::new(LIMITS);
     match parser.parse(whole) {
@@ -151,27 +153,27 @@ fn take_whole(node: &Arc<Node>, whole: &[u8], deferred: &Rc<DeferredReplies>) ->
 fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
     match args.name() {
         b"FWD" => {
-            let forward = Forward::decode(args)?;
+            let forward = ForwardRequest::decode(args)?;
             stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
             let frame = FrameHeader::new(&forward);
             let may_wait = node.has_room_to_wait() && deferred.frames.get() < WAITING_FRAMES_MAX;
-            let (rest, held) = deferred.ready.borrow_mut().add(forward.id, |out| {
+            let (pending, held) = deferred.ready.borrow_mut().add(forward.id, |out| {
                 let start = out.len();
-                let rest = frame.run(node, forward.requests, may_wait, out);
-                let held = rest.hold_answer(out, start);
-                (rest, held)
+                let pending = frame.run(node, forward.requests, may_wait, out);
+                let held = pending.hold_answer(out, start);
+                (pending, held)
             });
             if let Some(held) = held {
                 let node = Arc::clone(node);
                 spawn(deferred, async move |deferred| deferred.add_held(&node, frame, held).await);
             }
-            if !rest.is_empty() {
+            if !pending.is_empty() {
                 // Counted before the next frame is read.
-                stats::follow(&node.stats.waiting_bytes, 0, rest.bytes());
+                stats::adjust(&node.stats.waiting_bytes, 0, pending.bytes());
                 let deadline = clock::boot_millis() + forward.budget_ms;
                 let node = Arc::clone(node);
                 spawn(deferred, async move |deferred| {
-                    run_rest(&node, frame, rest, deadline, deferred).await;
+                    run_pending(&node, frame, pending, deadline, deferred).await;
                 });
             }
         }
@@ -243,7 +245,7 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
                     waited = &mut wait => return waited,
                     () = tokio::time::sleep(keepalive.min(CHECK_INTERVAL)) => {
                         // An empty part of the answer, after which the sender waits on.
-                        let part = Gathered { id, last: false, slots: SlotSet::new(), result: b"" };
+                        let part = GatherResponse { id, last: false, slots: SlotSet::new(), result: b"" };
                         deferred.ready.borrow_mut().add(id, |out| part.encode(out));
                         deferred.wake.raise();
                     }
@@ -287,7 +289,7 @@ fn gather(
         let answer = |part: gather::PartialGather, last| {
             let mut result = Vec::new();
             part.gather.encode(&mut result);
-            let answer = Gathered { id, last, slots: part.done, result: &result };
+            let answer = GatherResponse { id, last, slots: part.done, result: &result };
             deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
             deferred.wake.raise();
         };
@@ -296,7 +298,7 @@ fn gather(
         // A flush whose answer is not needed any more stops.
         let work = gather_local(&node, &call, &slots, progress);
         match deferred.while_wanted(id, work).await {
-            Some(Ok(rest)) => answer(rest, true),
+            Some(Ok(pending)) => answer(pending, true),
             Some(Err(_)) => answer_busy(id, deferred),
             None => {}
         }
@@ -314,7 +316,7 @@ fn count_databases(node: &Node, id: u64, deferred: &DeferredReplies) -> Option<(
 /// Answers a GATHER or a SCAN that has met a busy script: with the error, as if it were a forwarded request.
 fn answer_busy(id: u64, deferred: &DeferredReplies) {
     deferred.ready.borrow_mut().add(id, |out| {
-        let (results, start) = (Results::begin(out, id, 1), out.len());
+        let (results, start) = (ResultWriter::begin(out, id, 1), out.len());
         Reply::new(out, Version::Resp2).error(&busy_error());
         results.complete(out, 0, start, &CallReport::default());
     });
@@ -322,6 +324,6 @@ fn answer_busy(id: u64, deferred: &DeferredReplies) {
 
 /// Sends the whole result of a request.
 fn respond(id: u64, result: &[u8], deferred: &DeferredReplies) {
-    let answer = Gathered { id, last: true, slots: SlotSet::new(), result };
+    let answer = GatherResponse { id, last: true, slots: SlotSet::new(), result };
     deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
 }

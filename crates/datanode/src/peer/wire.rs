@@ -1,4 +1,4 @@
-//! The frames of the node link. docs/protocol.md shows each with an example.
+//! The frames of the peer link. docs/protocol.md shows each with an example.
 //!
 //! | frame | from | meaning |
 //! |---|---|---|
@@ -35,32 +35,32 @@ pub(crate) const LIMITS: Limits = Limits {
 
 /// The purpose of a connection between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum LinkPurpose {
     /// Forwarded commands.
     Link,
     /// Copies of slots.
-    Handoff,
+    Migration,
 }
 
-impl Purpose {
+impl LinkPurpose {
     pub(crate) const fn as_bytes(self) -> &'static [u8] {
         match self {
             Self::Link => b"link",
-            Self::Handoff => b"handoff",
+            Self::Migration => b"handoff",
         }
     }
 }
 
 /// The opening frame of a connection between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Greeting {
+pub(crate) struct PeerGreeting {
     pub(crate) protocol: u32,
     pub(crate) cluster_id: ClusterId,
     pub(crate) node: NodeRef,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: LinkPurpose,
 }
 
-impl Greeting {
+impl PeerGreeting {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let (protocol, inc) = (self.protocol.to_string(), self.node.inc.to_string());
         let args: [&[u8]; 6] = [
@@ -79,8 +79,8 @@ impl Greeting {
             return None;
         }
         let purpose = match args.at(5) {
-            b"link" => Purpose::Link,
-            b"handoff" => Purpose::Handoff,
+            b"link" => LinkPurpose::Link,
+            b"handoff" => LinkPurpose::Migration,
             _ => return None,
         };
         let cluster_id = text(args.at(2))?.to_owned();
@@ -128,7 +128,7 @@ pub(crate) const FRAME_COMMANDS_MAX: usize = 256;
 
 /// Requests for the owner of their slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Forward<'a> {
+pub(crate) struct ForwardRequest<'a> {
     pub(crate) id: u64,
     pub(crate) db: Db,
     pub(crate) version: Version,
@@ -142,7 +142,7 @@ pub(crate) struct Forward<'a> {
     pub(crate) requests: &'a [u8],
 }
 
-impl<'a> Forward<'a> {
+impl<'a> ForwardRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut numbers = [[0; DIGITS_MAX]; 5];
         let [id, db, budget, topology, count] = &mut numbers;
@@ -182,38 +182,38 @@ pub(crate) enum ForwardResult<'a> {
     /// The command ran; these are its reply and its encoded [`CallReport`], which may be empty.
     Reply { reply: &'a [u8], report: &'a [u8] },
     /// The command still waits, or an earlier answer has stated its outcome.
-    Later,
+    Deferred,
     /// The command did not run: the receiver does not own its slot, or the slot stayed closed for too long.
-    NotHere,
+    NotOwner,
     /// The command did not run: the replies before it fill the answer. It can be sent again at once.
     Again,
     /// The command did not run: it would have to wait, and there is no room for it.
-    NoRoom,
+    Overloaded,
     /// The command did not run: it cannot be parsed.
-    Bad,
+    Malformed,
 }
 
-/// The reason that clients are given for [`ForwardResult::NoRoom`].
-pub(crate) const NO_ROOM: &str = "too many commands wait there";
+/// The reason that clients are given for [`ForwardResult::Overloaded`].
+pub(crate) const OVERLOADED: &str = "too many commands wait there";
 
 /// Size of an element of the table in an answer: the length of a reply, or one of the codes.
 const CELL_BYTES: usize = 4;
 /// Added to the length of a reply that is followed by a report. A reply is shorter than that.
 const HAS_REPORT: i32 = 1 << 30;
-const LATER: i32 = 0;
-const NOT_HERE: i32 = -1;
+const DEFERRED: i32 = 0;
+const NOT_OWNER: i32 = -1;
 const AGAIN: i32 = -2;
 const BAD: i32 = -3;
-const NO_ROOM_HERE: i32 = -4;
+const OVERLOADED_CODE: i32 = -4;
 
 /// An answer that is being written: its table comes before the replies and is filled in as they are appended.
 #[derive(Debug)]
-pub(crate) struct Results {
+pub(crate) struct ResultWriter {
     /// Offset of the table in the output.
     table: usize,
 }
 
-impl Results {
+impl ResultWriter {
     /// Begins the answer to `count` requests. The replies are appended to `out` in the order of the requests.
     pub(crate) fn begin(out: &mut BytesMut, id: u64, count: u32) -> Self {
         let (mut digits, mut length) = ([0; DIGITS_MAX], [0; DIGITS_MAX]);
@@ -224,7 +224,7 @@ impl Results {
         out.extend_from_slice(b"\r\n");
         write_bulk_header(out, bytes, &mut length);
         let table = out.len();
-        out.resize(table + bytes, LATER as u8);
+        out.resize(table + bytes, DEFERRED as u8);
         out.extend_from_slice(b"\r\n");
         Self { table }
     }
@@ -246,14 +246,14 @@ impl Results {
     }
 
     /// Sets the outcome of a request. The caller has appended its reply, if there is one.
-    pub(crate) fn set(&self, out: &mut BytesMut, index: u32, verdict: ResultCell) {
-        let cell = match verdict {
+    pub(crate) fn set(&self, out: &mut BytesMut, index: u32, result: ResultCell) {
+        let cell = match result {
             ResultCell::Reply { length } => length as i32,
             ResultCell::ReplyWithReport { length } => length as i32 | HAS_REPORT,
-            ResultCell::NotHere => NOT_HERE,
+            ResultCell::NotOwner => NOT_OWNER,
             ResultCell::Again => AGAIN,
-            ResultCell::NoRoom => NO_ROOM_HERE,
-            ResultCell::Bad => BAD,
+            ResultCell::Overloaded => OVERLOADED_CODE,
+            ResultCell::Malformed => BAD,
         };
         let start = self.table + index as usize * CELL_BYTES;
         out[start..start + CELL_BYTES].copy_from_slice(&cell.to_le_bytes());
@@ -265,10 +265,10 @@ impl Results {
 pub(crate) enum ResultCell {
     Reply { length: usize },
     ReplyWithReport { length: usize },
-    NotHere,
+    NotOwner,
     Again,
-    NoRoom,
-    Bad,
+    Overloaded,
+    Malformed,
 }
 
 /// An answer that has arrived: the frame's table, and the replies after the frame.
@@ -292,12 +292,12 @@ impl<'a> ResultTable<'a> {
     }
 
     /// Returns the outcome of each request, in order. `replies` has at least [`Self::replies_bytes`] bytes.
-    pub(crate) fn verdicts(self, mut replies: &'a [u8]) -> impl Iterator<Item = ForwardResult<'a>> {
+    pub(crate) fn results(self, mut replies: &'a [u8]) -> impl Iterator<Item = ForwardResult<'a>> {
         self.cells().map(move |cell| match cell {
-            LATER => ForwardResult::Later,
-            NOT_HERE => ForwardResult::NotHere,
+            DEFERRED => ForwardResult::Deferred,
+            NOT_OWNER => ForwardResult::NotOwner,
             AGAIN => ForwardResult::Again,
-            NO_ROOM_HERE => ForwardResult::NoRoom,
+            OVERLOADED_CODE => ForwardResult::Overloaded,
             cell => {
                 let bytes = usize::try_from(cell & !HAS_REPORT)
                     .ok()
@@ -305,7 +305,7 @@ impl<'a> ResultTable<'a> {
                 let parts = bytes.and_then(|it| {
                     if cell & HAS_REPORT == 0 { Some((it, &[][..])) } else { CallReport::split(it) }
                 });
-                parts.map_or(ForwardResult::Bad, |(reply, report)| ForwardResult::Reply {
+                parts.map_or(ForwardResult::Malformed, |(reply, report)| ForwardResult::Reply {
                     reply,
                     report,
                 })
@@ -378,7 +378,7 @@ impl<'a> ScanRequest<'a> {
 
 /// The answer to a cluster-wide command or a scan, or a part of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Gathered<'a> {
+pub(crate) struct GatherResponse<'a> {
     pub(crate) id: u64,
     /// Whether this frame is the last part of the answer.
     pub(crate) last: bool,
@@ -388,7 +388,7 @@ pub(crate) struct Gathered<'a> {
     pub(crate) result: &'a [u8],
 }
 
-impl<'a> Gathered<'a> {
+impl<'a> GatherResponse<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut digits = [0; DIGITS_MAX];
         let slots = self.slots.to_string();

@@ -1,12 +1,11 @@
-//! The frames of the node link for blocking commands.
+//! The frames of the peer link for blocking commands.
 
 use annulet_resp::{Args, Version};
 use annulet_store::Db;
 use bytes::{BufMut, BytesMut};
 
-use super::wire::{DIGITS_MAX, decimal};
+use super::wire::{DIGITS_MAX, decimal, parse_request};
 use crate::exec::blocking::WaitOutcome;
-use crate::peer::wire::parse_request;
 use crate::state::blocked_clients::ArrivalOrder;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::parse::number;
@@ -86,10 +85,10 @@ pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> BytesMut {
 /// Decodes the result of [`encode_outcome`].
 pub(crate) fn decode_outcome(bytes: &[u8]) -> Option<WaitOutcome> {
     match bytes.split_first()? {
-        (b'=', rest) => CallReport::split(rest)
+        (b'=', pending) => CallReport::split(pending)
             .map(|(reply, report)| WaitOutcome::Reply(Completion::decode(reply, report))),
         (b'-', _) => Some(WaitOutcome::NotRun),
-        (b'+', rest) => parse_request(rest).map(WaitOutcome::Again),
+        (b'+', pending) => parse_request(pending).map(WaitOutcome::Again),
         _ => None,
     }
 }

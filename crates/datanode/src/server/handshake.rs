@@ -1,7 +1,7 @@
 //! The peer port, up to the point where a caller has proved its identity and named its purpose.
 //!
 //! This runs on the control runtime, so that probes are answered and nodes are accepted while every worker is busy.
-//! Then the connection moves to a worker or to a thread for hand-offs.
+//! Then the connection moves to a worker or to a thread for migrations.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use bytes::{Buf, BytesMut};
 use super::start::next_connection;
 use crate::peer::probe::answer_probe;
 use crate::peer::server::serve_link;
-use crate::peer::wire::{Greeting, Purpose};
+use crate::peer::wire::{LinkPurpose, PeerGreeting};
 use crate::state::node::Node;
 use crate::tasks::migration;
 use crate::util::socket::{IoOutcome, Socket};
@@ -88,12 +88,12 @@ async fn serve(node: Arc<Node>, stream: TcpStream, caller: IpAddr, permit: Permi
     }
 }
 
-/// Gives a connection of another node to a worker or to a thread for hand-offs.
-async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: Greeting) -> Result<(), String> {
+/// Gives a connection of another node to a worker or to a thread for migrations.
+async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: PeerGreeting) -> Result<(), String> {
     let inbound = InboundGuard::new(node);
     match greeting.purpose {
-        Purpose::Handoff => migration::target::start(node, socket).await,
-        Purpose::Link => {
+        LinkPurpose::Migration => migration::target::start(node, socket).await,
+        LinkPurpose::Link => {
             let socket = socket.park().map_err(|error| error.to_string())?;
             let serve = move |_| async move {
                 // Fails only if the connection has broken on its way to the worker.
@@ -129,11 +129,11 @@ async fn greet(
     stream: TcpStream,
     caller: IpAddr,
     permit: Permit,
-) -> Result<Option<(Socket, Greeting)>, HandshakeEnd> {
+) -> Result<Option<(Socket, PeerGreeting)>, HandshakeEnd> {
     let mut stop = node.stop.subscribe();
     tokio::select! {
         greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, Socket::new(stream))) => {
-            greeting.map_err(|_| format!("it did not say who it is within {GREETING_TIMEOUT:?}"))?
+            greeting.map_err(|_| format!("no handshake within {GREETING_TIMEOUT:?}"))?
         }
         () = permit.revoked() => {
             REVOKED.log(|suppressed| tracing::warn!(%caller, suppressed, "more than {UNAUTHENTICATED_MAX} unauthenticated connections to the peer port; closed the oldest"));
@@ -146,7 +146,7 @@ async fn greet(
 async fn greeting(
     node: &Node,
     mut socket: Socket,
-) -> Result<Option<(Socket, Greeting)>, HandshakeEnd> {
+) -> Result<Option<(Socket, PeerGreeting)>, HandshakeEnd> {
     let mut parser = RequestParser::new(GREETING_LIMITS);
     let mut handshake = ServerHandshake::new(node.secret.clone());
     let mut frames = 0;
@@ -197,7 +197,7 @@ fn answer(
     handshake: &mut ServerHandshake,
     args: Args<'_>,
     out: &mut BytesMut,
-) -> Result<Option<Greeting>, String> {
+) -> Result<Option<PeerGreeting>, String> {
     if let Some(heard) = handshake.handle_frame(args, out) {
         return heard.map(|()| None);
     }
@@ -205,7 +205,7 @@ fn answer(
         answer_probe(node, out);
         return Ok(None);
     }
-    let greeting = Greeting::decode(args);
+    let greeting = PeerGreeting::decode(args);
     let objection = match &greeting {
         Some(greeting) => greeting.objection(node.cluster_id(), handshake),
         None => Some(

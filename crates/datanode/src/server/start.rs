@@ -91,7 +91,7 @@ impl std::fmt::Debug for DataNode {
 
 impl DataNode {
     /// Takes the node's ports and starts to register. The peer port opens at once, so that the NameNode's probes find
-    /// this incarnation and the first copies wait instead of failing. Client ports open when the node is registered and
+    /// this incarnation and the initial exports wait instead of failing. Client ports open when the node is registered and
     /// every slot of the cluster is served; see [`Self::opened`]. Must be called inside the control runtime.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ impl DataNode {
         let (control, queue) = mpsc::channel(CONTROL_QUEUE_MESSAGES_MAX);
         let node = Arc::new(Node::new((config, secret), resolved, workers, control));
         handshake::listen(&node, peer);
-        let standing = node.standing.subscribe();
+        let control_link = node.control_link.subscribe();
         let (opened, opened_seen) = watch::channel(None);
         if let Some(port) = metrics {
             let pages = metrics::pages(&node, opened_seen.clone());
@@ -128,7 +128,7 @@ impl DataNode {
         let evicting = Arc::clone(&node);
         task::thread("annulet-evictor", move || memory::run_background_eviction(evicting))?;
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));
-        tokio::spawn(open(Arc::clone(&node), clients, drain, standing, opened));
+        tokio::spawn(open(Arc::clone(&node), clients, drain, control_link, opened));
         let (ended, ended_seen) = watch::channel(false);
         tokio::spawn(shutdown::run(Arc::clone(&node), ended));
         Ok(Self { node, opened: opened_seen, ended: ended_seen })
@@ -150,7 +150,7 @@ impl DataNode {
         match outcome {
             Ok(Some(Ok(()))) => Ok(()),
             Ok(Some(Err(reason)))
-                if matches!(*self.node.standing.borrow(), ControlLinkState::Refused(_)) =>
+                if matches!(*self.node.control_link.borrow(), ControlLinkState::Refused(_)) =>
             {
                 Err(StartError::Refused { namenode: self.node.config.namenode.clone(), reason })
             }
@@ -248,13 +248,13 @@ async fn open(
     node: Arc<Node>,
     clients: Vec<ClientPort>,
     drain: Option<TcpListener>,
-    mut standing: watch::Receiver<ControlLinkState>,
+    mut control_link: watch::Receiver<ControlLinkState>,
     opened: watch::Sender<Option<Result<(), String>>>,
 ) {
-    let registered = standing
-        .wait_for(|standing| *standing != ControlLinkState::New)
+    let registered = control_link
+        .wait_for(|control_link| *control_link != ControlLinkState::New)
         .await
-        .map(|standing| standing.clone());
+        .map(|control_link| control_link.clone());
     if let Ok(ControlLinkState::Refused(reason)) = registered {
         opened.send_replace(Some(Err(reason)));
         return;

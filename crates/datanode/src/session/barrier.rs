@@ -8,8 +8,8 @@ use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply};
 use bytes::BytesMut;
 
+use super::connection_state::{ConnectionState, Request, is_rejection};
 use super::replies::ReplyIndex;
-use super::shared::{ConnectionState, Request, is_rejection};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::RequestHead;
 use crate::state::stats::{CallReport, Timing};
@@ -19,7 +19,7 @@ pub(super) struct BarrierCommand {
     pub(super) head: RequestHead,
     pub(super) args: OwnedArgs,
     /// The index of the command's reply, which is the next one to be sent.
-    pub(super) place: ReplyIndex,
+    pub(super) reply_index: ReplyIndex,
     /// The reports of the command's parts. Without a time in it, that of the whole command counts.
     pub(super) report: RefCell<CallReport>,
 }
@@ -31,11 +31,15 @@ where
     F: AsyncFnOnce(&Rc<ConnectionState>, &BarrierCommand, &mut BytesMut) -> Result<(), Error>
         + 'static,
 {
-    let (head, place) = (request.head(), shared.replies.borrow_mut().reserve());
-    let command =
-        BarrierCommand { head, args: request.args.to_owned(), place, report: RefCell::default() };
-    shared.everywhere.set(true);
-    shared.set_aside(command.args.held_bytes());
+    let (head, reply_index) = (request.head(), shared.replies.borrow_mut().reserve());
+    let command = BarrierCommand {
+        head,
+        args: request.args.to_owned(),
+        reply_index,
+        report: RefCell::default(),
+    };
+    shared.in_barrier.set(true);
+    shared.set_barrier_bytes(command.args.held_bytes());
     shared.count();
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
@@ -65,9 +69,9 @@ where
             report.timing = Timing { nanos, weight: 1 };
         }
         shared.record(head.spec, RequestArgs::Parsed(command.args.as_args()), &report, &out);
-        shared.replies.borrow_mut().fill(place, &out);
-        shared.everywhere.set(false);
-        shared.set_aside(0);
+        shared.replies.borrow_mut().fill(reply_index, &out);
+        shared.in_barrier.set(false);
+        shared.set_barrier_bytes(0);
         shared.count();
         shared.wake.raise();
     });

@@ -18,7 +18,7 @@ use annulet_store::KeyHash;
 use bytes::{Buf, BytesMut};
 
 use super::Connection;
-use super::shared::Request;
+use super::connection_state::Request;
 use crate::exec::run;
 use crate::state::node::Node;
 use crate::util::socket::BufferPool;
@@ -89,7 +89,7 @@ pub(super) enum BatchFlow {
 impl Connection {
     /// Runs up to one batch of requests from the input. True: there may be more in it.
     pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
-        if self.session.closing || self.session.slowed_down || self.is_held() {
+        if self.session.closing || self.session.slowed_down || self.is_paused() {
             if let Some(callback) = self.shared.callback.take() {
                 callback(self);
             }
@@ -107,7 +107,7 @@ impl Connection {
         let authenticated = self.session.authenticated;
         for (index, request) in buffers.requests.iter().enumerate() {
             // For the first request this was checked by the caller.
-            if index > 0 && (self.session.closing || self.is_held()) {
+            if index > 0 && (self.session.closing || self.is_paused()) {
                 break;
             }
             let args = buffers.batch.args(index, &input);
@@ -138,7 +138,7 @@ impl Connection {
         buffers.requests.clear();
         input.advance(used_bytes);
         if ran > 0 {
-            self.tally.commands += ran as u64;
+            self.counters.commands += ran as u64;
             self.session.active_at_micros = now_micros;
         }
         let more = if all_ran { self.after_batch(end, &mut input) } else { is_over };
@@ -152,8 +152,8 @@ impl Connection {
 
     /// Whether the next request has to wait, or there is no room for its reply.
     #[inline(always)]
-    fn is_held(&mut self) -> bool {
-        if self.shared.everywhere.get() {
+    fn is_paused(&mut self) -> bool {
+        if self.shared.in_barrier.get() {
             self.blocked = true;
         }
         self.full = !self.has_room();
@@ -199,9 +199,9 @@ impl Connection {
             BatchEnd::Batch => return !self.session.closing,
             BatchEnd::Input { missing_bytes } => self.missing_bytes = missing_bytes,
             BatchEnd::Error(_) if self.session.closing => {}
-            BatchEnd::Error(ProtocolError::Foreign(foreign)) => self.turn_away(foreign),
+            BatchEnd::Error(ProtocolError::Foreign(foreign)) => self.refuse_connection(foreign),
             BatchEnd::Error(error) => {
-                let error = self.told(error, input);
+                let error = self.protocol_error_reply(error, input);
                 self.reject(None, &error);
                 self.session.closing = true;
             }
@@ -257,7 +257,7 @@ impl Connection {
 
     /// Returns the error that the client gets. The limits before authentication are mentioned only if the client has
     /// not authenticated.
-    fn told(&self, error: ProtocolError, input: &[u8]) -> Error {
+    fn protocol_error_reply(&self, error: ProtocolError, input: &[u8]) -> Error {
         let is_good_otherwise = !self.session.authenticated
             && RequestParser::new(Limits::default()).parse(input).is_ok();
         let what = match error {
@@ -273,7 +273,9 @@ impl Connection {
     fn reject_invalid(&mut self, args: Args<'_>) -> BatchFlow {
         // Resolved again to get the text of the error.
         match annulet_commands::resolve(args) {
-            _ if annulet_resp::is_http(args.name()) => self.turn_away(ForeignProtocol::Http),
+            _ if annulet_resp::is_http(args.name()) => {
+                self.refuse_connection(ForeignProtocol::Http)
+            }
             Err(error @ Error::WrongArity { command }) => {
                 self.reject(annulet_commands::find(command.as_bytes()), &error)
             }
@@ -284,7 +286,7 @@ impl Connection {
     }
 
     /// Closes the connection of a client that speaks another protocol. It gets no reply.
-    fn turn_away(&mut self, protocol: ForeignProtocol) {
+    fn refuse_connection(&mut self, protocol: ForeignProtocol) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         if let Some(suppressed) = LOG.check() {
             tracing::warn!(client = %self.session.remote, suppressed, "closed a connection to a client port: {protocol}");

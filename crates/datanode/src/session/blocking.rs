@@ -10,14 +10,14 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
-use super::shared::{ConnectionState, Request};
+use super::connection_state::{ConnectionState, Request};
+use super::retry::{Retry, WaitReason};
 use super::{barrier, forward};
 use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
 use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::wire_blocking::{BlockRequest, decode_outcome};
-use crate::peer::{Link, PeerResponse, exchange};
-use crate::session::retry::{Retry, WaitReason};
+use crate::peer::{PeerLink, PeerResponse, exchange};
 use crate::state::blocked_clients::{ArrivalOrder, BlockedRequest};
 use crate::util::notify::Cancellation;
 
@@ -28,7 +28,7 @@ const WAITING_KEY_BYTES: usize = 512;
 
 /// A blocking command that waits at another node.
 pub(super) struct RemoteWait {
-    pub(super) link: Rc<Link>,
+    pub(super) link: Rc<PeerLink>,
     /// The id of the request on the link.
     pub(super) id: u64,
 }
@@ -50,7 +50,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         shared.is_blocked.set(false);
         ended
     });
-    shared.set_more_aside(keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
+    shared.add_barrier_bytes(keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
 }
 
 /// Runs the command until it has a reply or is cancelled: at least once, however short its timeout is.
@@ -111,7 +111,7 @@ async fn run(
                 (has_run, is_failing, args) = (true, false, pinned);
                 if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
                     // The slot has migrated; this node may learn the new owner later than the old one did.
-                    Retry::new(&shared.node).wait(slot, &WaitReason::Closed).await?;
+                    Retry::new(&shared.node).wait(slot, &WaitReason::Unavailable).await?;
                 }
             }
             WaitOutcome::NotRun => {
@@ -174,21 +174,21 @@ async fn ask(
             .encode(out);
     });
     shared.remote_wait.set(Some(Box::new(RemoteWait { link: route.owner, id: request_id })));
-    let mut word = pin!(answer.word());
-    let word = tokio::select! {
+    let mut response = pin!(answer.response());
+    let response = tokio::select! {
         biased;
-        word = &mut word => word,
+        response = &mut response => response,
         () = cancellation.cancelled() => {
             // The owner answers at once: it may have taken an element meanwhile.
             shared.cancel_wait();
-            word.await
+            response.await
         }
     };
-    if let (Some(wait), PeerResponse::Unknown(..)) = (shared.remote_wait.take(), &word) {
+    if let (Some(wait), PeerResponse::Unknown(..)) = (shared.remote_wait.take(), &response) {
         // The owner is late, and must take no element when it goes on.
         wait.link.end_wait(wait.id);
     }
-    match word {
+    match response {
         PeerResponse::Gathered(parts) => {
             let result = parts.first().and_then(|(_, result)| decode_outcome(result));
             Ok(result.unwrap_or(WaitOutcome::NotRun))
@@ -198,7 +198,7 @@ async fn ask(
         }
         PeerResponse::Unsent(_)
         | PeerResponse::Unknown(..)
-        | PeerResponse::NotHere
+        | PeerResponse::NotOwner
         | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
     }
 }

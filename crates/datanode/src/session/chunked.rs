@@ -9,11 +9,11 @@ use annulet_commands::{MergePolicy, Mode, Run};
 use annulet_resp::{Error, Reply};
 use bytes::BytesMut;
 
+use super::barrier::BarrierCommand;
+use super::connection_state::{ConnectionState, Request};
 use super::merge::MergedReply;
-use super::shared::{ConnectionState, Request};
 use super::split::SplitRequest;
 use super::{barrier, forward, split};
-use crate::session::barrier::BarrierCommand;
 use crate::util::time_slice::TimeSlice;
 
 /// Commands with up to this many keys run under the locks of all their slots at once.
@@ -105,7 +105,7 @@ async fn read(
             }
         }
         next = end;
-        is_sent |= shared.send_part(command.place, out).await;
+        is_sent |= shared.send_part(command.reply_index, out).await;
         pause.step().await;
     }
     Ok(())

@@ -6,7 +6,7 @@ use annulet_ring::Slot;
 use annulet_store::UnixMillis;
 
 use super::batch::BatchFlow;
-use super::shared::Request;
+use super::connection_state::Request;
 use super::{
     Connection, blocking, chunked, info, scan, scatter_gather, scripts, transaction, transfer,
 };
@@ -162,13 +162,13 @@ impl Connection {
     /// Replies with an error instead of running a request. A transaction that it would join or run is discarded.
     #[cold]
     pub(super) fn reject(&mut self, spec: Option<&Spec>, error: &Error) {
-        self.spoil_queue();
+        self.abort_queue();
         let mut error = error.clone();
         if spec.is_some_and(|spec| matches!(spec.run, Run::Transaction(Transaction::Exec))) {
-            self.forget_transaction();
+            self.discard_transaction();
             error = exec_abort(&error);
         }
-        let out = super::shared::encode(&error);
+        let out = super::connection_state::encode(&error);
         match spec {
             Some(spec) => {
                 self.shared.record(spec, RequestArgs::Encoded(&[]), &CallReport::rejected(), &out)

@@ -12,17 +12,17 @@ use annulet_resp::{Error, Progress, RequestParser};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::connection_state::ConnectionState;
 use super::frame::Route;
-use super::order::{Attempt, Command, Executor, FrameId, Settled};
+use super::order::{AttemptOutcome, Executor, FrameId, FrameOutcome, PendingCommand};
 use super::retry::WaitReason;
-use super::shared::ConnectionState;
 use super::{offload, split};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::NotRun;
 use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
-use crate::peer::wire::{Forward, ForwardResult, LIMITS, NO_ROOM};
-use crate::peer::{Answer, Link, Links, ResponseHandler};
+use crate::peer::wire::{ForwardRequest, ForwardResult, LIMITS, OVERLOADED};
+use crate::peer::{LinkResponse, PeerLink, PeerLinks, ResponseHandler};
 use crate::state::node::Node;
 use crate::state::stats;
 use crate::state::stats::CallReport;
@@ -34,10 +34,14 @@ const RETRY_PAUSE_MS: u64 = 20;
 const REDIRECT_PATIENCE_MS: u64 = 100;
 
 /// Returns the link to the owner of a slot, if it is another node that can be reached.
-pub(super) fn route(shared: &ConnectionState, view: &View, slot: Slot) -> Option<Route<Rc<Link>>> {
+pub(super) fn route(
+    shared: &ConnectionState,
+    view: &View,
+    slot: Slot,
+) -> Option<Route<Rc<PeerLink>>> {
     let node = &shared.node;
     let member = view.owner_member(slot).filter(|member| member.node != node.me())?;
-    let owner = shared.worker.local::<Links>().to(node, &shared.worker, member);
+    let owner = shared.worker.local::<PeerLinks>().to(node, &shared.worker, member);
     Some(Route { owner, topology: view.version() })
 }
 
@@ -46,7 +50,7 @@ pub(super) fn route(shared: &ConnectionState, view: &View, slot: Slot) -> Option
 pub(super) struct RouteCache {
     view: Option<Arc<View>>,
     /// A slot of each owner, and the link to that owner.
-    links: Vec<(Slot, Rc<Link>)>,
+    links: Vec<(Slot, Rc<PeerLink>)>,
 }
 
 impl RouteCache {
@@ -55,7 +59,7 @@ impl RouteCache {
         &mut self,
         shared: &ConnectionState,
         slot: Slot,
-    ) -> Option<Route<Rc<Link>>> {
+    ) -> Option<Route<Rc<PeerLink>>> {
         let view = self.view.get_or_insert_with(|| shared.node.view());
         let owner = |slot| view.owner(slot).map(std::ptr::from_ref);
         if let Some((_, link)) = self.links.iter().find(|(known, _)| owner(*known) == owner(slot)) {
@@ -99,7 +103,7 @@ fn change(node: &Node) -> u64 {
     *node.changes().borrow()
 }
 
-/// Retries blocked lanes after each change, and after a pause.
+/// Retries blocked slot queues after each change, and after a pause.
 async fn retry(shared: Rc<ConnectionState>) {
     let mut changes = shared.node.changes();
     let mut tried_ms = clock::boot_millis();
@@ -123,14 +127,14 @@ async fn retry(shared: Rc<ConnectionState>) {
     shared.retrying.set(false);
 }
 
-/// Returns when a blocked lane is to be retried even without a change, in boot milliseconds, but not before `soon`.
+/// Returns when a blocked slot queue is to be retried even without a change, in boot milliseconds, but not before `soon`.
 fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     let order = shared.order.borrow();
-    let tries = order.obstacles().map(|(obstacle, deadline)| match obstacle {
+    let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
         // In time to renew the deadline.
-        WaitReason::Closed => deadline.min(soon + shared.node.config.forward_timeout_ms / 4),
+        WaitReason::Unavailable => deadline.min(soon + shared.node.config.forward_timeout_ms / 4),
         WaitReason::NoOwner => deadline,
-        WaitReason::Promised => patience(shared, deadline),
+        WaitReason::AwaitingCommit => patience(shared, deadline),
         WaitReason::Unreachable(_) => deadline.min(soon),
     });
     tries.min()
@@ -144,54 +148,54 @@ fn patience(shared: &ConnectionState, deadline: u64) -> u64 {
 /// Runs waiting commands on this node.
 struct LocalExecutor<'a> {
     shared: &'a Rc<ConnectionState>,
-    started: Vec<Rc<Command>>,
+    started: Vec<Rc<PendingCommand>>,
 }
 
-impl Executor<Rc<Link>> for LocalExecutor<'_> {
+impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
     fn attempt(
         &mut self,
         slot: Slot,
-        command: &Command,
+        command: &PendingCommand,
         last: Option<&WaitReason>,
-    ) -> Attempt<Rc<Link>> {
+    ) -> AttemptOutcome<Rc<PeerLink>> {
         let (shared, now) = (self.shared, clock::boot_millis());
         let node = &shared.node;
         if shared.is_abandoned() {
             // Dropped like the unread input of the connection: what it popped would be lost, and what it wrote might overwrite a
             // later write of the same client on a new connection.
-            shared.replies.borrow_mut().fill(command.place, &[]);
-            return Attempt::Settled;
+            shared.replies.borrow_mut().fill(command.reply_index, &[]);
+            return AttemptOutcome::Settled;
         }
-        if !shared.has_room_at(command.place) && node.view().owner(slot) == Some(&node.me()) {
+        if !shared.has_room_at(command.reply_index) && node.view().owner(slot) == Some(&node.me()) {
             // Backpressure: tried again after a pause, for as long as the client needs.
             command.deadline.set(now + node.config.forward_timeout_ms);
-            return Attempt::Blocked(WaitReason::Unreachable(
+            return AttemptOutcome::Blocked(WaitReason::Unreachable(
                 "earlier replies are unread".to_owned(),
             ));
         }
         let deadline = command.deadline.get();
         let is_late = now >= deadline;
-        let obstacle = match (run_here(shared, slot, command), shared.mode) {
-            (Ok(()), _) => return Attempt::Settled,
-            (Err(NotRun::NeedsOffload), _) => return Attempt::NeedsOffload,
-            (Err(NotRun::Unavailable), _) => WaitReason::Closed,
+        let wait_reason = match (run_local(shared, slot, command), shared.mode) {
+            (Ok(()), _) => return AttemptOutcome::Settled,
+            (Err(NotRun::NeedsOffload), _) => return AttemptOutcome::NeedsOffload,
+            (Err(NotRun::Unavailable), _) => WaitReason::Unavailable,
             // The owner has redirected the client here, and this node has not received that configuration yet.
             (Err(NotRun::NotOwner), Mode::Cluster)
                 if is_about_to_be_ours(shared, slot) && now < patience(shared, deadline) =>
             {
-                WaitReason::Promised
+                WaitReason::AwaitingCommit
             }
             (Err(NotRun::NotOwner), Mode::Cluster) => match address(shared, slot) {
                 Some(address) => {
                     let error = Error::Moved { slot: slot.get(), address };
-                    shared.fail(command.place, command.head.spec, &error);
-                    return Attempt::Settled;
+                    shared.fail(command.reply_index, command.head.spec, &error);
+                    return AttemptOutcome::Settled;
                 }
                 None => WaitReason::NoOwner,
             },
             (Err(NotRun::NotOwner), Mode::Standalone | Mode::Unsharded) => {
                 match route(shared, &shared.node.view(), slot) {
-                    Some(route) if !is_late => return Attempt::NotOwner(route),
+                    Some(route) if !is_late => return AttemptOutcome::NotOwner(route),
                     Some(_) => last.cloned().unwrap_or_else(|| overdue(shared, slot)),
                     None => WaitReason::NoOwner,
                 }
@@ -202,17 +206,17 @@ impl Executor<Rc<Link>> for LocalExecutor<'_> {
         let is_due = now + timeout_ms / 2 >= deadline;
         // The slot may have reopened since the command was tried.
         let is_passing = || shared.node.will_reopen(slot) || shared.node.is_open(slot);
-        if is_due && obstacle == WaitReason::Closed && is_passing() {
+        if is_due && wait_reason == WaitReason::Unavailable && is_passing() {
             command.deadline.set(now + timeout_ms);
         }
         if now < command.deadline.get() {
-            return Attempt::Blocked(obstacle);
+            return AttemptOutcome::Blocked(wait_reason);
         }
-        shared.fail(command.place, command.head.spec, &obstacle.error(slot));
-        Attempt::Settled
+        shared.fail(command.reply_index, command.head.spec, &wait_reason.error(slot));
+        AttemptOutcome::Settled
     }
 
-    fn start(&mut self, command: Rc<Command>) {
+    fn start(&mut self, command: Rc<PendingCommand>) {
         self.started.push(command);
     }
 }
@@ -233,14 +237,14 @@ fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
     WaitReason::Unreachable(reason.unwrap_or_else(silent))
 }
 
-/// Whether this node holds a complete copy of the slot that the NameNode has not confirmed yet.
+/// Whether this node holds a complete export of the slot that the NameNode has not confirmed yet.
 fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
     let guard = shared.node.keyspace().lock(slot);
     matches!(guard.companion().state(), SlotState::Importing { sealed: true, .. })
 }
 
 /// Runs a waiting command on this node if possible, and stores its reply.
-fn run_here(shared: &ConnectionState, slot: Slot, command: &Command) -> Result<(), NotRun> {
+fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> Result<(), NotRun> {
     let (mut parser, mut out) = (RequestParser::new(LIMITS), BytesMut::new());
     let Ok(Progress::Request { .. }) = parser.parse(&command.request) else {
         debug_assert!(false, "only requests that were understood wait");
@@ -260,9 +264,9 @@ pub(super) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
         let order = shared.order.borrow();
         let Some(frame) = order.frame(id) else { return };
         stats::add(&shared.node.stats.forwarded, frame.commands.len() as u64);
-        let asker = Rc::clone(shared) as Rc<dyn ResponseHandler>;
-        frame.owner.ask((asker, id), frame.deadline, |id, out| {
-            Forward {
+        let handler = Rc::clone(shared) as Rc<dyn ResponseHandler>;
+        frame.owner.ask((handler, id), frame.deadline, |id, out| {
+            ForwardRequest {
                 id,
                 db: frame.db,
                 version: frame.version,
@@ -281,19 +285,19 @@ pub(super) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
 }
 
 impl ResponseHandler for ConnectionState {
-    fn answered(&self, id: usize, answer: Answer<'_>) -> bool {
+    fn answered(&self, id: usize, answer: LinkResponse<'_>) -> bool {
         match answer {
-            Answer::Results(table, replies) => {
+            LinkResponse::Results(table, replies) => {
                 if !replies.is_empty() {
                     // The owner makes progress: the rest of a pipeline that it slows down must not time out.
                     let deadline = clock::boot_millis() + self.node.config.forward_timeout_ms;
                     self.waits_until(id, deadline);
                 }
-                self.settle(id, table.verdicts(replies));
+                self.settle(id, table.results(replies));
             }
-            Answer::Unsent(reason) => self.send_back(id, reason),
-            Answer::Unknown(reason) => self.give_up(id, reason),
-            Answer::Gathered(_) => self.give_up(id, "it answered something else"),
+            LinkResponse::Unsent(reason) => self.send_back(id, reason),
+            LinkResponse::Unknown(reason) => self.give_up(id, reason),
+            LinkResponse::Gathered(_) => self.give_up(id, "unexpected response"),
         }
         self.wake.raise();
         self.count();
@@ -306,20 +310,20 @@ impl ResponseHandler for ConnectionState {
 }
 
 impl ConnectionState {
-    /// Notes for [`retry`] the number of changes at which lanes were tried.
+    /// Notes for [`retry`] the number of changes at which slot queues were tried.
     fn tried_at(&self, change: u64) {
         self.tried.set(self.tried.get().min(change));
     }
 
     /// Stores the replies of an answer, and puts back the commands that did not run.
-    fn settle<'a>(&self, id: FrameId, verdicts: impl Iterator<Item = ForwardResult<'a>>) {
+    fn settle<'a>(&self, id: FrameId, results: impl Iterator<Item = ForwardResult<'a>>) {
         let (mut order, mut replies) = (self.order.borrow_mut(), self.replies.borrow_mut());
-        for (index, verdict) in verdicts.enumerate() {
-            if let ForwardResult::Later = verdict {
+        for (index, result) in results.enumerate() {
+            if let ForwardResult::Deferred = result {
                 continue;
             }
             let Some(sent) = order.unsettled(id, index) else { continue };
-            let settled = match verdict {
+            let settled = match result {
                 ForwardResult::Reply { reply, report } => {
                     let request = order
                         .frame(id)
@@ -331,32 +335,32 @@ impl ConnectionState {
                         &CallReport::decode(report).unwrap_or_default(),
                         reply,
                     );
-                    replies.fill(sent.place, reply);
-                    Settled::Answered
+                    replies.fill(sent.reply_index, reply);
+                    FrameOutcome::Answered
                 }
-                ForwardResult::Later | ForwardResult::Again => Settled::Again,
-                ForwardResult::NotHere => {
+                ForwardResult::Deferred | ForwardResult::Again => FrameOutcome::Again,
+                ForwardResult::NotOwner => {
                     // The number first, then the view: a change in between leads to one more try.
                     self.tried_at(change(&self.node));
                     match order.frame(id).map(|frame| frame.topology) {
                         Some(topology) if topology == self.node.view().version() => {
-                            Settled::Blocked(WaitReason::Closed)
+                            FrameOutcome::Blocked(WaitReason::Unavailable)
                         }
-                        Some(_) | None => Settled::Again,
+                        Some(_) | None => FrameOutcome::Again,
                     }
                 }
-                ForwardResult::NoRoom | ForwardResult::Bad => {
+                ForwardResult::Overloaded | ForwardResult::Malformed => {
                     self.tried_at(change(&self.node));
-                    let reason = match verdict {
-                        ForwardResult::NoRoom => {
+                    let reason = match result {
+                        ForwardResult::Overloaded => {
                             // Backpressure: the owner is up, and the commands that wait there end.
                             let timeout_ms = self.node.config.forward_timeout_ms;
                             order.extend_frame(id, clock::boot_millis() + timeout_ms);
-                            NO_ROOM
+                            OVERLOADED
                         }
                         _ => "it does not know the command",
                     };
-                    Settled::Blocked(WaitReason::Unreachable(reason.to_owned()))
+                    FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned()))
                 }
             };
             order.settle(id, index, settled);
@@ -368,7 +372,11 @@ impl ConnectionState {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();
         for (index, _) in order.all_unsettled(id) {
-            order.settle(id, index, Settled::Blocked(WaitReason::Unreachable(reason.to_owned())));
+            order.settle(
+                id,
+                index,
+                FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned())),
+            );
         }
     }
 
@@ -378,10 +386,10 @@ impl ConnectionState {
         let mut order = self.order.borrow_mut();
         for (index, sent, again) in order.all_unknown(id) {
             let settled = match again {
-                true => Settled::Blocked(WaitReason::Unreachable(reason.to_owned())),
+                true => FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned())),
                 false => {
-                    self.fail(sent.place, sent.spec, &unknown(sent.spec, reason));
-                    Settled::Answered
+                    self.fail(sent.reply_index, sent.spec, &unknown(sent.spec, reason));
+                    FrameOutcome::Answered
                 }
             };
             order.settle(id, index, settled);

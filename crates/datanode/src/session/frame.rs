@@ -27,17 +27,17 @@ pub(crate) struct Route<O> {
 /// A command in a frame; its request ends at offset `end`.
 #[derive(Clone, Copy)]
 pub(crate) struct SentCommand {
-    pub(crate) place: ReplyIndex,
+    pub(crate) reply_index: ReplyIndex,
     pub(crate) spec: &'static Spec,
     pub(crate) slot: Slot,
     pub(crate) end: usize,
-    /// The command is answered, or back in its lane.
+    /// The command is answered, or back in its slot queue.
     pub(crate) settled: bool,
 }
 
 /// Commands with the same owner, database and protocol version. Their requests are kept until all are settled, since
 /// those that do not run are sent again.
-pub(crate) struct Frame<O> {
+pub(crate) struct ForwardFrame<O> {
     pub(crate) owner: O,
     pub(crate) db: Db,
     pub(crate) version: Version,
@@ -54,7 +54,7 @@ pub(crate) struct Frame<O> {
     pub(crate) sent: bool,
 }
 
-impl<O> Frame<O> {
+impl<O> ForwardFrame<O> {
     pub(crate) fn new(route: Route<O>, head: RequestHead, deadline: u64) -> Self {
         Self {
             owner: route.owner,
@@ -82,13 +82,13 @@ impl<O> Frame<O> {
     pub(crate) fn add(
         &mut self,
         slot: Slot,
-        (place, head): (ReplyIndex, RequestHead),
+        (reply_index, head): (ReplyIndex, RequestHead),
         write: impl FnOnce(&mut BytesMut),
     ) -> usize {
         let start = self.requests.len();
         write(&mut self.requests);
         let end = self.requests.len();
-        self.commands.push(SentCommand { place, spec: head.spec, slot, end, settled: false });
+        self.commands.push(SentCommand { reply_index, spec: head.spec, slot, end, settled: false });
         self.unsettled += 1;
         end - start
     }

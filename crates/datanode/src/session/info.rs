@@ -9,8 +9,8 @@ use annulet_resp::Reply;
 use annulet_ring::{Slot, SlotSet};
 
 use super::barrier;
+use super::connection_state::{ConnectionState, Request};
 use super::owners::by_owner;
-use super::shared::{ConnectionState, Request};
 use crate::info::metrics;
 use crate::info::metrics::{KEYSPACE, MetricsSnapshot};
 use crate::info::server_view::host_and_port;
@@ -57,7 +57,7 @@ async fn count(shared: &ConnectionState) -> UnshardedCounts {
         counts.count_local(&shared.node);
         let owners = by_owner::<SlotSet, Slot>(shared, counts.missing_slots().map(|it| (it, it)));
         let mut answers = Vec::new();
-        for (route, slots) in owners.there {
+        for (route, slots) in owners.remote {
             answers.push(exchange(&route.owner, link_deadline, |id, out| {
                 GatherRequest { id, db, slots, request: REQUEST }.encode(out);
             }));
@@ -66,7 +66,7 @@ async fn count(shared: &ConnectionState) -> UnshardedCounts {
             let left = Duration::from_millis(until_ms.saturating_sub(clock::boot_millis()));
             // An answer that has arrived is taken also after the timeout.
             if let Ok(PeerResponse::Gathered(parts)) =
-                tokio::time::timeout(left, answer.word()).await
+                tokio::time::timeout(left, answer.response()).await
             {
                 parts.iter().for_each(|(_, part)| counts.merge_encoded(part));
             }

@@ -5,7 +5,7 @@ use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
-use super::shared::{ConnectionState, Request};
+use super::connection_state::{ConnectionState, Request};
 use super::{Connection, barrier, scripts, transaction};
 use crate::info::server_view::{FollowUp, ServerView};
 use crate::state::settings::change_cluster;
@@ -15,7 +15,7 @@ impl Connection {
     pub(super) fn session_command(&mut self, request: Request<'_>) {
         let Request { spec, args, now_micros, .. } = request;
         if transaction::runs_at_once(spec) {
-            self.forget_transaction();
+            self.discard_transaction();
             self.end_subscriptions();
         }
         let unblocks = matches!(spec.name, "client|kill" | "client|unblock")

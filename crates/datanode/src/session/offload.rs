@@ -4,14 +4,14 @@ use std::rc::Rc;
 
 use annulet_net::clock;
 
-use super::order::Command;
-use super::shared::ConnectionState;
+use super::connection_state::ConnectionState;
+use super::order::PendingCommand;
 use crate::exec::call::OwnedCall;
 use crate::peer::scripts;
 use crate::peer::wire::parse_request;
 
 /// Runs a command that is the first in the queue of its slot, or has no slot, and sets its reply.
-pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<Command>) {
+pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
         let mut has_run = run(&shared, &command).await;
@@ -32,7 +32,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<Command>) {
 }
 
 /// Returns false if the command has not run.
-async fn run(shared: &ConnectionState, command: &Command) -> bool {
+async fn run(shared: &ConnectionState, command: &PendingCommand) -> bool {
     let work = async {
         // One at a time, so that one connection neither takes all threads nor doubles all its requests in memory.
         let _permit = shared.offload_permit().acquire().await;

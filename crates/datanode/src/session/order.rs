@@ -1,13 +1,13 @@
 //! Keeps commands of one connection that cannot run at once in order, per slot.
 //!
-//! A slot with such commands has a *lane*. Its commands are in one frame on its way to an owner, or wait in the lane
+//! A slot with such commands has a *slot queue*. Its commands are in one frame on its way to an owner, or wait in the slot queue
 //! behind those. These are the rules of decision 0011 for the sending side:
 //!
 //! - the commands of a slot are in one frame at a time. A new command may join a frame that is still being filled;
-//!   after that it waits in the lane, even if this node owns the slot by then;
-//! - a command that did not run goes back into its lane, in the order of its request. The lane continues when none of
+//!   after that it waits in the slot queue, even if this node owns the slot by then;
+//! - a command that did not run goes back into its slot queue, in the order of its request. The slot queue continues when none of
 //!   its commands is in a frame any more;
-//! - a command on several slots starts when it is the first in all of its lanes, and holds them until it has ended.
+//! - a command on several slots starts when it is the first in all of its slot queues, and holds them until it has ended.
 //!
 //! A command has at least as much time as the one before it on its slot: that one may take long.
 //!
@@ -26,20 +26,20 @@ use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use self::slot_queue::{SlotHasher, SlotQueue};
-use super::frame::{Frame, Route, SentCommand};
+use super::frame::{ForwardFrame, Route, SentCommand};
 use super::replies::ReplyIndex;
 use super::retry::WaitReason;
 use crate::exec::call::{RequestHead, Slots};
 
 /// The largest number of frames of one connection that are under way. Further commands fill the next ones.
 const FRAMES_IN_FLIGHT_MAX: usize = 16;
-/// Number of lanes, the queues of commands on a slot, for which an idle connection keeps memory.
-const KEPT_LANES_MAX: usize = 28;
+/// Number of slot queues, the queues of commands on a slot, for which an idle connection keeps memory.
+const KEPT_QUEUES_MAX: usize = 28;
 
-/// A command that waits in the lanes of its slots.
-pub(crate) struct Command {
-    /// The place of the command's reply; also the command's rank within a lane.
-    pub(crate) place: ReplyIndex,
+/// A command that waits in the slot queues of its slots.
+pub(crate) struct PendingCommand {
+    /// The place of the command's reply; also the command's rank within a slot queue.
+    pub(crate) reply_index: ReplyIndex,
     pub(crate) head: RequestHead,
     pub(crate) slots: Slots,
     /// The encoded request.
@@ -48,8 +48,8 @@ pub(crate) struct Command {
     pub(crate) deadline: Cell<u64>,
 }
 
-/// The outcome of trying the first command of a lane.
-pub(crate) enum Attempt<O> {
+/// The outcome of trying the first command of a slot queue.
+pub(crate) enum AttemptOutcome<O> {
     /// The command has been answered.
     Settled,
     /// The command takes long: it has to be started, as one on several slots.
@@ -63,14 +63,19 @@ pub(crate) enum Attempt<O> {
 /// Runs the commands that are ready.
 pub(crate) trait Executor<O> {
     /// Runs a command on this node if possible, or returns its owner. `last` is why it could not run before.
-    fn attempt(&mut self, slot: Slot, command: &Command, last: Option<&WaitReason>) -> Attempt<O>;
+    fn attempt(
+        &mut self,
+        slot: Slot,
+        command: &PendingCommand,
+        last: Option<&WaitReason>,
+    ) -> AttemptOutcome<O>;
 
-    /// Starts a command on several slots, or one that takes long; [`CommandOrder::release`] ends it.
-    fn start(&mut self, command: Rc<Command>);
+    /// Starts a command on several slots, or one that is offloaded; [`CommandOrder::release`] ends it.
+    fn start(&mut self, command: Rc<PendingCommand>);
 }
 
 /// The outcome of a command in a frame.
-pub(crate) enum Settled {
+pub(crate) enum FrameOutcome {
     /// The command has been answered.
     Answered,
     /// The command did not run, and can be tried again at once.
@@ -84,20 +89,20 @@ pub(crate) type FrameId = usize;
 
 #[derive(Debug)]
 enum QueueState {
-    /// The lane has sent no command: its first one may be tried.
-    Nobody,
-    /// A frame contains the first `commands` of the lane.
+    /// The slot queue has sent no command: its first one may be tried.
+    Ready,
+    /// A frame contains the first `commands` of the slot queue.
     Frame { id: FrameId, commands: usize },
-    /// A command on several slots, or one that takes long.
+    /// A command on several slots, or one that is offloaded.
     Command,
     /// The first command cannot run now, for this reason.
     Blocked(WaitReason),
 }
 
-/// All lanes and frames of one connection.
+/// All slot queues and frames of one connection.
 pub(crate) struct CommandOrder<O> {
-    lanes: HashMap<Slot, SlotQueue, BuildHasherDefault<SlotHasher>>,
-    frames: Vec<Option<Frame<O>>>,
+    slot_queues: HashMap<Slot, SlotQueue, BuildHasherDefault<SlotHasher>>,
+    frames: Vec<Option<ForwardFrame<O>>>,
     /// Frames that are still being filled, oldest first.
     open: VecDeque<FrameId>,
     in_flight: usize,
@@ -105,7 +110,7 @@ pub(crate) struct CommandOrder<O> {
     ready: VecDeque<Slot>,
     /// Lanes whose first command cannot run now.
     blocked: Vec<Slot>,
-    /// Whether a lane was blocked since the last call of [`Self::take_newly_blocked`].
+    /// Whether a slot queue was blocked since the last call of [`Self::take_newly_blocked`].
     newly_blocked: bool,
     len: usize,
     bytes: usize,
@@ -114,7 +119,7 @@ pub(crate) struct CommandOrder<O> {
 impl<O> Default for CommandOrder<O> {
     fn default() -> Self {
         Self {
-            lanes: HashMap::default(),
+            slot_queues: HashMap::default(),
             frames: Vec::new(),
             open: VecDeque::new(),
             in_flight: 0,
@@ -145,27 +150,28 @@ impl<O: PartialEq> CommandOrder<O> {
 
     /// Whether an earlier command on one of the slots is not finished.
     pub(crate) fn is_busy(&self, slots: &[Slot]) -> bool {
-        !self.lanes.is_empty() && slots.iter().any(|slot| self.lanes.contains_key(slot))
+        !self.slot_queues.is_empty() && slots.iter().any(|slot| self.slot_queues.contains_key(slot))
     }
 
     /// Adds a command on one slot to a frame that is being filled, if that keeps the order: no command waits in the
-    /// lane, and those under way are in that frame. `route` finds the owner of a slot without a lane, and the command's
-    /// deadline. False: the command has to wait in its lane.
+    /// slot queue, and those under way are in that frame. `route` finds the owner of a slot without a slot queue, and the command's
+    /// deadline. False: the command has to wait in its slot queue.
     pub(crate) fn join(
         &mut self,
         slot: Slot,
-        (place, head, length): (ReplyIndex, RequestHead, usize),
+        (reply_index, head, length): (ReplyIndex, RequestHead, usize),
         route: impl FnOnce() -> Option<(Route<O>, u64)>,
         write: impl FnOnce(&mut BytesMut),
     ) -> bool {
-        let id = match self.lanes.get_mut(&slot) {
+        let id = match self.slot_queues.get_mut(&slot) {
             None => {
                 let Some((route, deadline)) = route() else { return false };
                 let id = self.open_frame(route, (head, length), deadline);
-                self.lanes.insert(slot, SlotQueue::held(QueueState::Frame { id, commands: 1 }));
+                self.slot_queues
+                    .insert(slot, SlotQueue::held(QueueState::Frame { id, commands: 1 }));
                 id
             }
-            Some(SlotQueue { holder: QueueState::Frame { id, commands }, queue, .. })
+            Some(SlotQueue { state: QueueState::Frame { id, commands }, queue, .. })
                 if queue.is_empty()
                     && self.frames[*id].as_ref().is_some_and(|frame| frame.takes(head, length)) =>
             {
@@ -176,53 +182,53 @@ impl<O: PartialEq> CommandOrder<O> {
         };
         if let Some(frame) = &mut self.frames[id] {
             self.len += 1;
-            self.bytes += frame.add(slot, (place, head), write);
+            self.bytes += frame.add(slot, (reply_index, head), write);
         }
         true
     }
 
-    /// Adds a command behind all earlier ones in its lanes. One without slots has to be started by the caller.
-    pub(crate) fn wait(&mut self, command: Command) -> Rc<Command> {
+    /// Adds a command behind all earlier ones in its slot queues. One without slots has to be started by the caller.
+    pub(crate) fn wait(&mut self, command: PendingCommand) -> Rc<PendingCommand> {
         self.len += 1;
         self.bytes += command.request.len();
         let command = Rc::new(command);
         for slot in &command.slots {
-            let lane = self.lanes.entry(*slot).or_insert_with(|| {
+            let slot_queue = self.slot_queues.entry(*slot).or_insert_with(|| {
                 self.ready.push_back(*slot);
-                SlotQueue::held(QueueState::Nobody)
+                SlotQueue::held(QueueState::Ready)
             });
-            lane.queue.push_back(Rc::clone(&command));
+            slot_queue.queue.push_back(Rc::clone(&command));
         }
         command
     }
 
     /// Frees the memory that many commands took. Must be called only when there are none.
     pub(crate) fn rest(&mut self) {
-        if self.len == 0 && self.lanes.capacity() > KEPT_LANES_MAX {
+        if self.len == 0 && self.slot_queues.capacity() > KEPT_QUEUES_MAX {
             *self = Self::default();
         }
     }
 
-    /// Whether the first command of a lane may be tried.
+    /// Whether the first command of a slot queue may be tried.
     pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
     /// Tries all commands that are ready: runs them, starts them, or adds them to a frame.
-    pub(crate) fn advance(&mut self, ground: &mut impl Executor<O>) {
+    pub(crate) fn advance(&mut self, executor: &mut impl Executor<O>) {
         while let Some(slot) = self.ready.pop_front() {
-            while self.try_first(slot, ground) {}
+            while self.try_first(slot, executor) {}
         }
     }
 
-    /// Tries the first command of a lane. True: it was answered, and the next one may be tried.
-    fn try_first(&mut self, slot: Slot, ground: &mut impl Executor<O>) -> bool {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return false };
-        if !matches!(lane.holder, QueueState::Nobody) {
+    /// Tries the first command of a slot queue. True: it was answered, and the next one may be tried.
+    fn try_first(&mut self, slot: Slot, executor: &mut impl Executor<O>) -> bool {
+        let Some(slot_queue) = self.slot_queues.get_mut(&slot) else { return false };
+        if !matches!(slot_queue.state, QueueState::Ready) {
             return false;
         }
-        let Some(command) = lane.queue.front().cloned() else {
-            self.lanes.remove(&slot);
+        let Some(command) = slot_queue.queue.front().cloned() else {
+            self.slot_queues.remove(&slot);
             return false;
         };
         if command.slots.len() > 1 {
@@ -230,32 +236,32 @@ impl<O: PartialEq> CommandOrder<O> {
                 for slot in &command.slots {
                     self.hold(*slot, QueueState::Command);
                 }
-                ground.start(command);
+                executor.start(command);
             }
             return false;
         }
         let deadline = command.deadline.get();
-        match ground.attempt(slot, &command, lane.last.as_ref()) {
-            Attempt::Settled => {
-                lane.queue.pop_front();
-                lane.last = None;
+        match executor.attempt(slot, &command, slot_queue.last.as_ref()) {
+            AttemptOutcome::Settled => {
+                slot_queue.queue.pop_front();
+                slot_queue.last = None;
                 self.forget(&command);
                 true
             }
-            Attempt::NeedsOffload => {
-                lane.holder = QueueState::Command;
-                ground.start(command);
+            AttemptOutcome::NeedsOffload => {
+                slot_queue.state = QueueState::Command;
+                executor.start(command);
                 false
             }
-            Attempt::Blocked(obstacle) => {
+            AttemptOutcome::Blocked(wait_reason) => {
                 if command.deadline.get() > deadline {
-                    lane.extend(command.deadline.get());
+                    slot_queue.extend(command.deadline.get());
                 }
-                lane.holder = QueueState::Blocked(obstacle);
+                slot_queue.state = QueueState::Blocked(wait_reason);
                 self.block(slot);
                 false
             }
-            Attempt::NotOwner(route) => {
+            AttemptOutcome::NotOwner(route) => {
                 let id = self.open_frame(route, (command.head, command.request.len()), deadline);
                 self.load(slot, id);
                 false
@@ -263,20 +269,20 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    fn is_first(&self, slot: Slot, command: &Rc<Command>) -> bool {
-        self.lanes.get(&slot).is_some_and(|lane| {
-            matches!(lane.holder, QueueState::Nobody)
-                && lane.queue.front().is_some_and(|first| Rc::ptr_eq(first, command))
+    fn is_first(&self, slot: Slot, command: &Rc<PendingCommand>) -> bool {
+        self.slot_queues.get(&slot).is_some_and(|slot_queue| {
+            matches!(slot_queue.state, QueueState::Ready)
+                && slot_queue.queue.front().is_some_and(|first| Rc::ptr_eq(first, command))
         })
     }
 
-    fn hold(&mut self, slot: Slot, holder: QueueState) {
-        if let Some(lane) = self.lanes.get_mut(&slot) {
-            lane.holder = holder;
+    fn hold(&mut self, slot: Slot, state: QueueState) {
+        if let Some(slot_queue) = self.slot_queues.get_mut(&slot) {
+            slot_queue.state = state;
         }
     }
 
-    fn forget(&mut self, command: &Command) {
+    fn forget(&mut self, command: &PendingCommand) {
         self.len -= 1;
         self.bytes -= command.request.len();
     }
@@ -301,31 +307,33 @@ impl<O: PartialEq> CommandOrder<O> {
             self.frames.push(None);
             self.frames.len() - 1
         });
-        self.frames[id] = Some(Frame::new(route, head, deadline));
+        self.frames[id] = Some(ForwardFrame::new(route, head, deadline));
         self.open.push_back(id);
         id
     }
 
-    /// Moves commands from the front of a lane into a frame, as many as fit.
+    /// Moves commands from the front of a slot queue into a frame, as many as fit.
     fn load(&mut self, slot: Slot, id: FrameId) {
-        let (Some(lane), Some(frame)) = (self.lanes.get_mut(&slot), &mut self.frames[id]) else {
+        let (Some(slot_queue), Some(frame)) =
+            (self.slot_queues.get_mut(&slot), &mut self.frames[id])
+        else {
             return;
         };
         let mut commands = 0;
-        while let Some(command) = lane.queue.pop_front_if(|next| {
+        while let Some(command) = slot_queue.queue.pop_front_if(|next| {
             next.slots.len() == 1 && frame.takes(next.head, next.request.len())
         }) {
             frame.deadline = frame.deadline.min(command.deadline.get());
             let write = |out: &mut BytesMut| out.extend_from_slice(&command.request);
-            frame.add(slot, (command.place, command.head), write);
+            frame.add(slot, (command.reply_index, command.head), write);
             commands += 1;
         }
-        lane.last = None;
-        lane.holder = QueueState::Frame { id, commands };
+        slot_queue.last = None;
+        slot_queue.state = QueueState::Frame { id, commands };
     }
 
     /// Returns the next frame to be sent, if there is one. The caller sends it.
-    pub(crate) fn depart(&mut self) -> Option<FrameId> {
+    pub(crate) fn next_to_send(&mut self) -> Option<FrameId> {
         if self.in_flight >= FRAMES_IN_FLIGHT_MAX {
             return None;
         }
@@ -336,7 +344,7 @@ impl<O: PartialEq> CommandOrder<O> {
     }
 
     /// Returns a frame that is not settled.
-    pub(crate) fn frame(&self, id: FrameId) -> Option<&Frame<O>> {
+    pub(crate) fn frame(&self, id: FrameId) -> Option<&ForwardFrame<O>> {
         self.frames.get(id)?.as_ref()
     }
 
@@ -372,51 +380,51 @@ impl<O: PartialEq> CommandOrder<O> {
     }
 
     /// Gives a command that was started more time, and those behind it.
-    pub(crate) fn extend(&mut self, command: &Command, deadline: u64) {
+    pub(crate) fn extend(&mut self, command: &PendingCommand, deadline: u64) {
         for slot in &command.slots {
-            if let Some(lane) = self.lanes.get_mut(slot) {
-                lane.extend(deadline);
+            if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
+                slot_queue.extend(deadline);
             }
         }
     }
 
     /// Sets the outcome of one command of a frame. Only the first outcome counts.
-    pub(crate) fn settle(&mut self, id: FrameId, index: usize, settled: Settled) {
+    pub(crate) fn settle(&mut self, id: FrameId, index: usize, settled: FrameOutcome) {
         let Some(frame) = self.frames.get_mut(id).and_then(Option::as_mut) else { return };
         let deadline = frame.deadline;
         let Some(sent) = frame.commands.get_mut(index).filter(|sent| !sent.settled) else { return };
         sent.settled = true;
         frame.unsettled -= 1;
         let sent = *sent;
-        let Some(lane) = self.lanes.get_mut(&sent.slot) else { return };
-        let QueueState::Frame { commands, .. } = &mut lane.holder else { return };
+        let Some(slot_queue) = self.slot_queues.get_mut(&sent.slot) else { return };
+        let QueueState::Frame { commands, .. } = &mut slot_queue.state else { return };
         *commands -= 1;
         let is_free = *commands == 0;
-        let obstacle = match settled {
-            Settled::Answered => {
+        let wait_reason = match settled {
+            FrameOutcome::Answered => {
                 self.len -= 1;
                 self.bytes -= frame.request(index).len();
                 None
             }
-            Settled::Again | Settled::Blocked(_) => {
+            FrameOutcome::Again | FrameOutcome::Blocked(_) => {
                 let head = RequestHead { spec: sent.spec, db: frame.db, version: frame.version };
-                let (place, slots) = (sent.place, SmallVec::from_slice(&[sent.slot]));
+                let (reply_index, slots) = (sent.reply_index, SmallVec::from_slice(&[sent.slot]));
                 let request = frame.request(index).to_vec();
-                let at = lane.queue.partition_point(|other| other.place < place);
+                let at = slot_queue.queue.partition_point(|other| other.reply_index < reply_index);
                 let deadline = Cell::new(deadline);
-                let command = Command { place, head, slots, request, deadline };
-                lane.queue.insert(at, Rc::new(command));
+                let command = PendingCommand { reply_index, head, slots, request, deadline };
+                slot_queue.queue.insert(at, Rc::new(command));
                 match settled {
-                    Settled::Blocked(obstacle) => Some(obstacle),
-                    Settled::Again | Settled::Answered => None,
+                    FrameOutcome::Blocked(wait_reason) => Some(wait_reason),
+                    FrameOutcome::Again | FrameOutcome::Answered => None,
                 }
             }
         };
-        if obstacle.is_some() {
-            lane.last = obstacle;
+        if wait_reason.is_some() {
+            slot_queue.last = wait_reason;
         }
         if is_free {
-            lane.extend(deadline);
+            slot_queue.extend(deadline);
             self.free(sent.slot);
         }
         if self.frames[id].as_ref().is_some_and(|frame| frame.unsettled == 0) {
@@ -425,16 +433,16 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Lets a lane continue, none of whose commands is in a frame any more.
+    /// Lets a slot queue continue, none of whose commands is in a frame any more.
     fn free(&mut self, slot: Slot) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
-        if lane.queue.is_empty() {
-            self.lanes.remove(&slot);
-        } else if let Some(obstacle) = lane.last.clone() {
-            lane.holder = QueueState::Blocked(obstacle);
+        let Some(slot_queue) = self.slot_queues.get_mut(&slot) else { return };
+        if slot_queue.queue.is_empty() {
+            self.slot_queues.remove(&slot);
+        } else if let Some(wait_reason) = slot_queue.last.clone() {
+            slot_queue.state = QueueState::Blocked(wait_reason);
             self.block(slot);
         } else {
-            lane.holder = QueueState::Nobody;
+            slot_queue.state = QueueState::Ready;
             self.ready.push_back(slot);
         }
     }
@@ -445,47 +453,47 @@ impl<O: PartialEq> CommandOrder<O> {
     }
 
     /// Lets a command be tried again that was started and has not run.
-    pub(crate) fn put_back(&mut self, command: &Command) {
+    pub(crate) fn put_back(&mut self, command: &PendingCommand) {
         for slot in &command.slots {
-            self.hold(*slot, QueueState::Nobody);
+            self.hold(*slot, QueueState::Ready);
             self.free(*slot);
         }
     }
 
     /// Ends a command that was started.
-    pub(crate) fn release(&mut self, command: &Command) {
+    pub(crate) fn release(&mut self, command: &PendingCommand) {
         self.forget(command);
         for slot in &command.slots {
-            if let Some(lane) = self.lanes.get_mut(slot) {
-                lane.queue.pop_front();
+            if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
+                slot_queue.queue.pop_front();
             }
-            self.hold(*slot, QueueState::Nobody);
+            self.hold(*slot, QueueState::Ready);
             self.free(*slot);
         }
     }
 
-    /// Returns why each blocked lane cannot continue, with the deadline of its first command.
-    pub(crate) fn obstacles(&self) -> impl Iterator<Item = (&WaitReason, u64)> {
+    /// Returns why each blocked slot queue cannot continue, with the deadline of its first command.
+    pub(crate) fn wait_reasons(&self) -> impl Iterator<Item = (&WaitReason, u64)> {
         self.blocked.iter().filter_map(|slot| {
-            let lane = self.lanes.get(slot)?;
-            let QueueState::Blocked(obstacle) = &lane.holder else { return None };
-            Some((obstacle, lane.queue.front()?.deadline.get()))
+            let slot_queue = self.slot_queues.get(slot)?;
+            let QueueState::Blocked(wait_reason) = &slot_queue.state else { return None };
+            Some((wait_reason, slot_queue.queue.front()?.deadline.get()))
         })
     }
 
-    /// Returns whether a lane was blocked since the last call.
+    /// Returns whether a slot queue was blocked since the last call.
     pub(crate) fn take_newly_blocked(&mut self) -> bool {
         std::mem::take(&mut self.newly_blocked)
     }
 
-    /// Marks all blocked lanes as ready.
+    /// Marks all blocked slot queues as ready.
     pub(crate) fn unblock(&mut self) {
         for slot in std::mem::take(&mut self.blocked) {
-            if let Some(lane) = self.lanes.get_mut(&slot)
-                && let QueueState::Blocked(obstacle) =
-                    std::mem::replace(&mut lane.holder, QueueState::Nobody)
+            if let Some(slot_queue) = self.slot_queues.get_mut(&slot)
+                && let QueueState::Blocked(wait_reason) =
+                    std::mem::replace(&mut slot_queue.state, QueueState::Ready)
             {
-                lane.last = Some(obstacle);
+                slot_queue.last = Some(wait_reason);
                 self.ready.push_back(slot);
             }
         }

@@ -4,16 +4,16 @@ use std::rc::Rc;
 
 use annulet_ring::{NodeRef, Slot};
 
+use super::connection_state::ConnectionState;
 use super::forward;
 use super::frame::Route;
-use super::shared::ConnectionState;
-use crate::peer::Link;
+use crate::peer::PeerLink;
 
 /// Items of this node, of other nodes, and those whose owner is unknown or out of reach.
 pub(super) struct OwnerGroups<C> {
-    pub(super) here: C,
-    pub(super) there: Vec<(Route<Rc<Link>>, C)>,
-    pub(super) nowhere: C,
+    pub(super) local: C,
+    pub(super) remote: Vec<(Route<Rc<PeerLink>>, C)>,
+    pub(super) unreachable: C,
 }
 
 /// Groups items by the owners of their slots.
@@ -22,30 +22,31 @@ pub(super) fn by_owner<C: Default + Extend<I>, I>(
     items: impl Iterator<Item = (Slot, I)>,
 ) -> OwnerGroups<C> {
     let (view, me) = (shared.node.view(), shared.node.me());
-    let mut owners = OwnerGroups { here: C::default(), there: Vec::new(), nowhere: C::default() };
-    // For each owner its index in `there`; `None` is one that cannot be reached.
+    let mut owners =
+        OwnerGroups { local: C::default(), remote: Vec::new(), unreachable: C::default() };
+    // For each owner its index in `remote`; `None` is one that cannot be reached.
     let mut known: Vec<(&NodeRef, Option<usize>)> = Vec::new();
     for (slot, item) in items {
         let Some(owner) = view.owner(slot) else {
-            owners.nowhere.extend([item]);
+            owners.unreachable.extend([item]);
             continue;
         };
         if *owner == me {
-            owners.here.extend([item]);
+            owners.local.extend([item]);
             continue;
         }
         let found = known.iter().find(|(other, _)| std::ptr::eq(*other, owner));
-        let place = found.map(|(_, place)| *place).unwrap_or_else(|| {
-            let place = forward::route(shared, &view, slot).map(|route| {
-                owners.there.push((route, C::default()));
-                owners.there.len() - 1
+        let reply_index = found.map(|(_, reply_index)| *reply_index).unwrap_or_else(|| {
+            let reply_index = forward::route(shared, &view, slot).map(|route| {
+                owners.remote.push((route, C::default()));
+                owners.remote.len() - 1
             });
-            known.push((owner, place));
-            place
+            known.push((owner, reply_index));
+            reply_index
         });
-        match place {
-            Some(place) => owners.there[place].1.extend([item]),
-            None => owners.nowhere.extend([item]),
+        match reply_index {
+            Some(reply_index) => owners.remote[reply_index].1.extend([item]),
+            None => owners.unreachable.extend([item]),
         }
     }
     owners

@@ -73,9 +73,9 @@ impl ReplyQueue {
         self.front.len()
     }
 
-    /// Returns whether no earlier reply is missing before the one at `place`.
-    pub(crate) fn is_next(&self, place: ReplyIndex) -> bool {
-        place.0 == self.left
+    /// Returns whether no earlier reply is missing before the one at `reply_index`.
+    pub(crate) fn is_next(&self, reply_index: ReplyIndex) -> bool {
+        reply_index.0 == self.left
     }
 
     /// Appends a ready reply.
@@ -113,8 +113,9 @@ impl ReplyQueue {
     }
 
     /// Sets the reply of a reserved place.
-    pub(crate) fn fill(&mut self, place: ReplyIndex, reply: &[u8]) {
-        let index = place.0.checked_sub(self.left).and_then(|index| usize::try_from(index).ok());
+    pub(crate) fn fill(&mut self, reply_index: ReplyIndex, reply: &[u8]) {
+        let index =
+            reply_index.0.checked_sub(self.left).and_then(|index| usize::try_from(index).ok());
         let segment = index.and_then(|index| self.segments.get_mut(index));
         let segment = segment.filter(|segment| !matches!(segment, Segment::Ready { .. }));
         debug_assert!(segment.is_some(), "a place is filled once");
@@ -132,10 +133,10 @@ impl ReplyQueue {
         }
     }
 
-    /// Appends a part of the reply at `place`, which must be the first in the queue; [`fill`](Self::fill) adds the
+    /// Appends a part of the reply at `reply_index`, which must be the first in the queue; [`fill`](Self::fill) adds the
     /// rest.
-    pub(crate) fn extend(&mut self, place: ReplyIndex, part: &[u8]) {
-        debug_assert_eq!(place.0, self.left, "nothing waits in front of it");
+    pub(crate) fn extend(&mut self, reply_index: ReplyIndex, part: &[u8]) {
+        debug_assert_eq!(reply_index.0, self.left, "nothing waits in front of it");
         if self.segments.front() == Some(&Segment::Waiting) {
             self.front.extend_from_slice(part);
         }
@@ -309,9 +310,9 @@ mod tests {
         let mut replies = ReplyQueue::default();
         let quietly = |replies: &mut ReplyQueue, add: fn(&mut ReplyQueue) -> Option<ReplyIndex>| {
             let mark = replies.mark();
-            let place = add(replies);
+            let reply_index = add(replies);
             replies.silence(mark);
-            place
+            reply_index
         };
         replies.push(b"1");
         quietly(&mut replies, |replies| {

@@ -4,7 +4,7 @@ use annulet_net::{Backoff, clock};
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
-use crate::peer::wire::NO_ROOM;
+use crate::peer::wire::OVERLOADED;
 use crate::state::node::Node;
 use crate::util::notify;
 
@@ -12,9 +12,9 @@ use crate::util::notify;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WaitReason {
     /// The slot is frozen or in doubt, here or at its owner, or it is moving to another owner.
-    Closed,
+    Unavailable,
     /// A cluster client was redirected here, and this node owns the slot once the NameNode has confirmed it.
-    Promised,
+    AwaitingCommit,
     /// No member owns the slot.
     NoOwner,
     /// The owner cannot be reached.
@@ -25,7 +25,7 @@ impl WaitReason {
     /// The error for the client when the deadline has passed. The command did not run.
     pub(crate) fn error(&self, slot: Slot) -> Error {
         match self {
-            Self::Closed | Self::Promised => Error::TryAgain {
+            Self::Unavailable | Self::AwaitingCommit => Error::TryAgain {
                 reason: format!("Slot {slot} is migrating; the command did not run"),
             },
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
@@ -80,13 +80,13 @@ impl<'a> Retry<'a> {
             return Ok(());
         }
         let ends_by_itself = match reason {
-            WaitReason::Closed if will_reopen => true,
-            WaitReason::Closed => {
+            WaitReason::Unavailable if will_reopen => true,
+            WaitReason::Unavailable => {
                 self.remote_renewals += 1;
                 self.remote_renewals <= REMOTE_RENEWALS_MAX && self.node.has_namenode()
             }
-            WaitReason::Unreachable(reason) => reason == NO_ROOM,
-            WaitReason::Promised | WaitReason::NoOwner => false,
+            WaitReason::Unreachable(reason) => reason == OVERLOADED,
+            WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         self.renew();
         if ends_by_itself { Ok(()) } else { Err(reason.error(slot)) }

@@ -13,14 +13,13 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
-use super::retry::WaitReason;
-use super::shared::{ConnectionState, Request};
+use super::connection_state::{ConnectionState, Request};
+use super::retry::{Retry, WaitReason};
 use super::{barrier, forward};
 use crate::exec::call::NotRun;
 use crate::exec::scan::scan_local;
 use crate::peer::wire::ScanRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::session::retry::Retry;
 use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
 
@@ -47,11 +46,11 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
     while let Some(cursor) = scanned.next
         && !scan.is_done(&scanned)
     {
-        let obstacle = match shared.mode {
+        let wait_reason = match shared.mode {
             Mode::Standalone | Mode::Unsharded => {
-                go_on(shared, command, &scan, last, &mut scanned).await?
+                scan_at_owner(shared, command, &scan, last, &mut scanned).await?
             }
-            Mode::Cluster => go_on_for_one(shared, command, &scan, &mut scanned).await?,
+            Mode::Cluster => scan_for_cluster_client(shared, command, &scan, &mut scanned).await?,
         };
         if scanned.next.is_some_and(|next| next.slot() > last) {
             scanned.next = None;
@@ -62,26 +61,26 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
         if scan.cursor != Some(cursor) {
             break;
         }
-        retry.wait(cursor.slot(), &obstacle).await?;
+        retry.wait(cursor.slot(), &wait_reason).await?;
     }
     Ok(scanned)
 }
 
 /// Continues through slots of the node that owns the cursor's slot, up to slot `last`. Returns the reason if it could
 /// not scan anything.
-async fn go_on(
+async fn scan_at_owner(
     shared: &ConnectionState,
     command: &BarrierCommand,
     scan: &ScanArgs<'_>,
     last: Slot,
     scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
-    let Some(cursor) = scanned.next else { return Ok(WaitReason::Closed) };
+    let Some(cursor) = scanned.next else { return Ok(WaitReason::Unavailable) };
     let view = shared.node.view();
     if view.owner(cursor.slot()) == Some(&shared.node.me()) {
         scan_local(&shared.node, &command.head.call(command.args.as_args()), scan, last, scanned)
             .await?;
-        return Ok(WaitReason::Closed);
+        return Ok(WaitReason::Unavailable);
     }
     let Some(route) = forward::route(shared, &view, cursor.slot()) else {
         return Ok(WaitReason::NoOwner);
@@ -92,11 +91,11 @@ async fn go_on(
     let answer = exchange(&route.owner, deadline, |id, out| {
         ScanRequest { id, db: command.head.db, last, request: &request }.encode(out);
     });
-    match answer.word().await {
+    match answer.response().await {
         PeerResponse::Gathered(parts) => {
             let part = parts.first().and_then(|(_, result)| ScanPage::decode(result));
             match part.is_some_and(|part| scanned.advance(&part)) {
-                true => Ok(WaitReason::Closed),
+                true => Ok(WaitReason::Unavailable),
                 false => Err(Error::Other("ERR unexpected reply from another node".to_owned())),
             }
         }
@@ -104,13 +103,13 @@ async fn go_on(
             Ok(WaitReason::Unreachable(reason))
         }
         PeerResponse::Reply(_) => Err(busy_error()),
-        PeerResponse::NotHere => Ok(WaitReason::Closed),
+        PeerResponse::NotOwner => Ok(WaitReason::Unavailable),
     }
 }
 
 /// Continues for a cluster client, which scans each node itself: through the slots of this node, and at their new
-/// owners through those that this node has given away within the last hour.
-async fn go_on_for_one(
+/// owners through those that this node has migrated away within the last hour.
+async fn scan_for_cluster_client(
     shared: &ConnectionState,
     command: &BarrierCommand,
     scan: &ScanArgs<'_>,
@@ -120,17 +119,17 @@ async fn go_on_for_one(
     while scan_local(node, &call, scan, Slot::LAST, scanned).await? == Some(NotRun::NotOwner)
         && let Some(cursor) = scanned.next
     {
-        if let Some(last) = end_of_given_away(node, cursor.slot()) {
-            return go_on(shared, command, scan, last, scanned).await;
+        if let Some(last) = end_of_migrated(node, cursor.slot()) {
+            return scan_at_owner(shared, command, scan, last, scanned).await;
         }
         scanned.next = cursor.next_slot();
     }
-    Ok(WaitReason::Closed)
+    Ok(WaitReason::Unavailable)
 }
 
-/// Returns the last of the consecutive slots from `first` on that this node has given away lately; `None` if `first` is
+/// Returns the last of the consecutive slots from `first` on that this node has migrated away lately; `None` if `first` is
 /// not one.
-fn end_of_given_away(node: &Node, first: Slot) -> Option<Slot> {
+fn end_of_migrated(node: &Node, first: Slot) -> Option<Slot> {
     let now_ms = clock::boot_millis();
     let slots = (first.get()..).map_while(Slot::new);
     slots.take_while(|&slot| node.migration.recently_migrated.lately(slot, now_ms)).last()

@@ -1,4 +1,4 @@
-//! Runs a command on all slots of the cluster: on each exactly once, also if slots move meanwhile.
+//! Runs a command on all slots of the cluster: on each exactly once, also if slots migrate meanwhile.
 
 use std::rc::Rc;
 
@@ -10,14 +10,14 @@ use annulet_store::Db;
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
+use super::connection_state::{ConnectionState, Request};
 use super::owners::{OwnerGroups, by_owner};
-use super::shared::{ConnectionState, Request};
+use super::retry::{Retry, WaitReason};
 use super::{barrier, forward};
 use crate::exec::call::RequestHead;
 use crate::exec::gather::gather_local;
 use crate::peer::wire::GatherRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::session::retry::{Retry, WaitReason};
 use crate::state::busy_slots::busy_error;
 use crate::util::time_slice::TimeSlice;
 
@@ -58,7 +58,7 @@ async fn list(
     for (index, item) in gather.items().enumerate() {
         Reply::new(out, version).bulk(item);
         if index % ITEMS_PER_STEP == ITEMS_PER_STEP - 1 {
-            shared.send_part(command.place, out).await;
+            shared.send_part(command.reply_index, out).await;
             pause.step().await;
         }
     }
@@ -71,7 +71,7 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Parti
     let mut rounds = GatherProgress { todo: slots_of(&command.head), total: PartialResult::new() };
     let mut retry = Retry::new(&shared.node);
     loop {
-        let (left, mut reason) = (rounds.todo.len(), WaitReason::Closed);
+        let (left, mut reason) = (rounds.todo.len(), WaitReason::Unavailable);
         if shared.mode == Mode::Cluster {
             // Cluster clients ask every node themselves.
             rounds.todo = gather(shared, command, &rounds.todo.clone(), &mut rounds).await?;
@@ -105,24 +105,24 @@ async fn round(
     command: &BarrierCommand,
     rounds: &mut GatherProgress,
 ) -> Result<bool, Error> {
-    let OwnerGroups { here, there, nowhere } =
+    let OwnerGroups { local, remote, unreachable } =
         by_owner::<SlotSet, Slot>(shared, rounds.todo.iter().map(|slot| (slot, slot)));
     let mut request = BytesMut::new();
     write_request(&mut request, command.args.as_args().iter());
     // Each part of an answer extends the time by as much again.
     let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     let mut asked = Vec::new();
-    for (route, slots) in there {
+    for (route, slots) in remote {
         let answer = exchange(&route.owner, deadline, |id, out| {
             GatherRequest { id, db: command.head.db, slots: slots.clone(), request: &request }
                 .encode(out);
         });
         asked.push((answer, slots));
     }
-    let mut all_in_reach = nowhere.is_empty();
-    let mut failure = gather(shared, command, &here, rounds).await.err();
+    let mut all_in_reach = unreachable.is_empty();
+    let mut failure = gather(shared, command, &local, rounds).await.err();
     for (answer, slots) in asked {
-        match answer.word().await {
+        match answer.response().await {
             PeerResponse::Gathered(parts) => take(parts, &slots, rounds)?,
             // A node that did not answer may still run the command; a retry would hide that from the client.
             PeerResponse::Unknown(reason, _) if command.head.spec.is_write() => {
@@ -135,7 +135,7 @@ async fn round(
             }
             PeerResponse::Unsent(_) => all_in_reach = false,
             PeerResponse::Reply(_) => failure = Some(busy(&command.head)),
-            PeerResponse::NotHere => {}
+            PeerResponse::NotOwner => {}
         }
     }
     // All other parts have ended: later requests of the client run after them.
@@ -169,7 +169,7 @@ async fn gather(
     let mut closed = SlotSet::new();
     let mut take = |part: crate::exec::gather::PartialGather| {
         rounds.total.absorb(part.gather);
-        shared.set_aside(rounds.total.items_bytes());
+        shared.set_barrier_bytes(rounds.total.items_bytes());
         rounds.todo.difference_with(&part.done);
         closed.union_with(&part.closed);
     };

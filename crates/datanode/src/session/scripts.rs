@@ -1,16 +1,18 @@
 //! Requests of a client that concern the script caches of all nodes: see [`crate::peer::scripts`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_commands::{KillOutcome, ScriptSource, Sha1, Spec, compile_script};
-use annulet_net::clock;
+use annulet_net::{clock, task};
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
+use super::connection_state::{ConnectionState, Request};
 use super::keyless;
-use super::shared::{ConnectionState, Request};
 use crate::peer::scripts;
 use crate::state::node::Node;
+use crate::util::notify::Cancellation;
 
 /// How often SCRIPT KILL checks scripts that are not busy yet, in milliseconds.
 const KILL_POLL_MS: u64 = 10;
@@ -27,7 +29,7 @@ pub(super) fn cache(node: &Node, request: Request<'_>) {
     }
 }
 
-/// Runs a subcommand of SCRIPT on the whole cluster, as part of the command that runs exclusively. Returns its reply.
+/// Runs a subcommand of SCRIPT on the whole cluster, as part of the barrier command. Returns its reply.
 pub(super) async fn run(
     shared: &ConnectionState,
     spec: &'static Spec,

@@ -13,28 +13,26 @@ use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::connection_state::{ConnectionState, is_rejection};
 use super::forward;
 use super::frame::Route;
 use super::merge::MergedReply;
-use super::order::Command;
+use super::order::PendingCommand;
 use super::owners::{OwnerGroups, by_owner};
-use super::retry::WaitReason;
-use super::shared::ConnectionState;
+use super::retry::{Retry, WaitReason};
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
 use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
-use crate::peer::wire::{Forward, LIMITS};
-use crate::peer::{Link, PeerResponse, PendingResponse, exchange};
-use crate::session::retry::Retry;
-use crate::session::shared::is_rejection;
+use crate::peer::wire::{ForwardRequest, LIMITS};
+use crate::peer::{PeerLink, PeerResponse, PendingResponse, exchange};
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 
 /// Indices among the keys of the command.
 type KeyIndices = Vec<usize>;
 
-/// Runs a command that holds all its lanes, and sets its reply.
-pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<Command>) {
+/// Runs a command that holds all its slot queues, and sets its reply.
+pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
         let mut parser = RequestParser::new(LIMITS);
@@ -52,7 +50,7 @@ pub(super) struct SplitRequest<'a> {
     pub(super) args: Args<'a>,
 }
 
-async fn run(shared: &ConnectionState, command: &Command, args: Args<'_>) {
+async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>) {
     let (split, report) = (SplitRequest { head: command.head, args }, RefCell::default());
     let mut retry = Retry::new(&shared.node);
     retry.deadline = command.deadline.get();
@@ -62,7 +60,7 @@ async fn run(shared: &ConnectionState, command: &Command, args: Args<'_>) {
         Ok(merged) => merged.write(&mut Reply::new(&mut out, command.head.version)),
         Err(error) => {
             report.is_rejected |= is_rejection(&error);
-            return shared.answer(command, &report, &super::shared::encode(&error));
+            return shared.answer(command, &report, &super::connection_state::encode(&error));
         }
     }
     shared.answer(command, &report, &out);
@@ -93,7 +91,7 @@ async fn run_parts_until(
     let mut merged = MergedReply::new(&split.head.spec.run, keys.clone());
     let mut todo: KeyIndices = keys.clone().collect();
     loop {
-        let SplitAttempt { left, obstacle, replies } =
+        let SplitAttempt { left, wait_reason, replies } =
             round(shared, split, &todo, retry.deadline).await?;
         todo = left;
         // The error reply of an owner, such as `-OOM`.
@@ -109,7 +107,7 @@ async fn run_parts_until(
         let Some(&first) = todo.first() else { return Ok(merged) };
         let outcome = match refusal {
             Some(error) => Err(error),
-            None => retry.wait(split.slot(first), &obstacle).await,
+            None => retry.wait(split.slot(first), &wait_reason).await,
         };
         outcome.map_err(|error| split.failure(keys.end - todo.len(), error))?;
     }
@@ -119,7 +117,7 @@ async fn run_parts_until(
 struct SplitAttempt {
     /// The keys for which the command has not run.
     left: KeyIndices,
-    obstacle: WaitReason,
+    wait_reason: WaitReason,
     replies: Vec<(KeyIndices, Completion)>,
 }
 
@@ -132,43 +130,43 @@ async fn round(
 ) -> Result<SplitAttempt, Error> {
     let spec = split.head.spec;
     let keys = todo.iter().map(|&key| (split.slot(key), key));
-    let OwnerGroups { here, there, nowhere: mut left } =
+    let OwnerGroups { local, remote, unreachable: mut left } =
         by_owner::<KeyIndices, usize>(shared, keys);
-    let mut obstacle = WaitReason::NoOwner;
+    let mut wait_reason = WaitReason::NoOwner;
     let (mut sent, mut replies) = (Vec::new(), Vec::new());
-    for (route, keys) in there {
+    for (route, keys) in remote {
         sent.push((send(shared, route, split.head, deadline, split.part(&keys).as_args()), keys));
     }
-    if !here.is_empty() {
-        match run_here(shared, split.head, split.part(&here)).await {
-            Some(reply) => replies.push((here, reply)),
+    if !local.is_empty() {
+        match run_local(shared, split.head, split.part(&local)).await {
+            Some(reply) => replies.push((local, reply)),
             None => {
-                left.extend(here);
-                obstacle = WaitReason::Closed;
+                left.extend(local);
+                wait_reason = WaitReason::Unavailable;
             }
         }
     }
     for (answer, keys) in sent {
-        match answer.word().await {
+        match answer.response().await {
             PeerResponse::Reply(reply) => replies.push((keys, reply)),
-            PeerResponse::NotHere | PeerResponse::Gathered(..) => {
+            PeerResponse::NotOwner | PeerResponse::Gathered(..) => {
                 left.extend(keys);
-                obstacle = WaitReason::Closed;
+                wait_reason = WaitReason::Unavailable;
             }
             PeerResponse::Unknown(reason, _) if spec.is_write() => {
                 return Err(forward::unknown(spec, &reason));
             }
             PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
                 left.extend(keys);
-                obstacle = WaitReason::Unreachable(reason);
+                wait_reason = WaitReason::Unreachable(reason);
             }
         }
     }
-    Ok(SplitAttempt { left, obstacle, replies })
+    Ok(SplitAttempt { left, wait_reason, replies })
 }
 
 /// Runs a command on this node, offloaded if necessary. `None` if it has not run.
-pub(super) async fn run_here(
+pub(super) async fn run_local(
     shared: &ConnectionState,
     head: RequestHead,
     args: OwnedArgs,
@@ -193,7 +191,7 @@ pub(super) async fn run_here(
 /// Sends a command to the owner of its slots.
 pub(super) fn send(
     shared: &ConnectionState,
-    route: Route<Rc<Link>>,
+    route: Route<Rc<PeerLink>>,
     head: RequestHead,
     deadline: u64,
     args: Args<'_>,
@@ -202,7 +200,7 @@ pub(super) fn send(
     write_request(&mut request, args.iter());
     stats::add(&shared.node.stats.forwarded, 1);
     exchange(&route.owner, deadline, |id, out| {
-        Forward {
+        ForwardRequest {
             id,
             db: head.db,
             version: head.version,

@@ -11,7 +11,7 @@ use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
 use super::batch::BatchFlow;
-use super::shared::{ConnectionState, Request};
+use super::connection_state::{ConnectionState, Request};
 use super::{Connection, barrier};
 use crate::exec::call::slots_of;
 use crate::state::clients::Client;
@@ -356,11 +356,11 @@ fn write_change(
 /// Runs no further request of the connection until `wait` has ended.
 fn pause(shared: &Rc<ConnectionState>, wait: impl AsyncFnOnce(&Channels) + 'static) {
     let shared = Rc::clone(shared);
-    shared.everywhere.set(true);
+    shared.in_barrier.set(true);
     shared.count();
     tokio::task::spawn_local(async move {
         wait(&shared.node.channels).await;
-        shared.everywhere.set(false);
+        shared.in_barrier.set(false);
         shared.count();
         shared.wake.raise();
     });

@@ -18,11 +18,11 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::batch::BatchFlow;
+use super::connection_state::{ConnectionState, Request};
 use super::merge::MergedReply;
-use super::shared::{ConnectionState, Request};
 use super::split::SplitRequest;
 use super::transaction_split::SplitCommand;
-use super::watch::Registration;
+use super::watch::WatchRegistration;
 use super::{Connection, barrier, chunked, keyless, scripts, split, watch};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, slots_of};
@@ -46,7 +46,7 @@ pub(super) struct TransactionQueue {
     /// Memory of the commands, in bytes.
     bytes: usize,
     /// Whether a command was refused, so that EXEC fails.
-    is_spoiled: bool,
+    is_aborted: bool,
     /// The texts of the scripts that the queued commands add to the cache.
     new_scripts: BTreeMap<Sha1, Vec<u8>>,
     /// Whether SCRIPT FLUSH is among the commands.
@@ -69,7 +69,7 @@ impl QueuedCommand {
     fn memory_bytes(&self) -> usize {
         let apart = match self {
             Self::Keys { key, request } => key.as_ref().map_or(0, Vec::len) + request.capacity(),
-            Self::Split(cut) => cut.memory_bytes(),
+            Self::Split(split) => split.memory_bytes(),
             Self::Session(_, args) => args.held_bytes(),
         };
         size_of::<Self>() + apart
@@ -123,10 +123,10 @@ impl TransactionQueue {
     }
 
     /// Moves the watchers and the commands on keys into the request that their owners run.
-    fn take_request(&mut self, node: &Node, watched: &[Registration]) -> OwnedArgs {
+    fn take_request(&mut self, node: &Node, watched: &[WatchRegistration]) -> OwnedArgs {
         let keys = self.commands.iter().filter_map(|queued| match queued {
             QueuedCommand::Keys { key, .. } => key.as_ref(),
-            QueuedCommand::Split(cut) => cut.requests.first().map(|(key, _)| key),
+            QueuedCommand::Split(split) => split.requests.first().map(|(key, _)| key),
             QueuedCommand::Session(..) => None,
         });
         let first_key = keys.chain(watched.iter().map(|it| &it.key)).next();
@@ -148,8 +148,8 @@ impl TransactionQueue {
                     };
                     add(key, TransactionPart::Request(&std::mem::take(request)));
                 }
-                QueuedCommand::Split(cut) => {
-                    for (index, (key, part)) in cut.requests.drain(..).enumerate() {
+                QueuedCommand::Split(split) => {
+                    for (index, (key, part)) in split.requests.drain(..).enumerate() {
                         add(
                             &key,
                             if index == 0 {
@@ -180,7 +180,7 @@ impl TransactionQueue {
         for queued in self.commands {
             match queued {
                 QueuedCommand::Keys { .. } => reply.raw(&replies.next().unwrap_or_default()),
-                QueuedCommand::Split(cut) => cut.replies.merge(&mut replies, reply),
+                QueuedCommand::Split(split) => split.replies.merge(&mut replies, reply),
                 QueuedCommand::Session(spec, args) => {
                     let (args, calls) = (args.as_args(), &shared.node.stats.calls);
                     let began = calls.start_timer(spec, args);
@@ -195,14 +195,15 @@ impl TransactionQueue {
                         }
                         _ => keyless::run(shared, spec, args).await,
                     };
-                    let bytes = outcome.unwrap_or_else(|error| super::shared::encode(&error));
+                    let bytes =
+                        outcome.unwrap_or_else(|error| super::connection_state::encode(&error));
                     let report = CallReport {
                         timing: calls.stop_timer(spec, args, began),
                         ..CallReport::default()
                     };
                     shared.record(spec, RequestArgs::Parsed(args), &report, &bytes);
                     keyless_bytes += bytes.len();
-                    shared.set_more_aside(bytes.len());
+                    shared.add_barrier_bytes(bytes.len());
                     reply.raw(&bytes);
                 }
             }
@@ -227,12 +228,12 @@ impl Connection {
         step: Transaction,
         request: Request<'_>,
     ) -> BatchFlow {
-        let is_spoiled = self.queue.as_ref().is_some_and(|queue| queue.is_spoiled);
+        let is_aborted = self.queue.as_ref().is_some_and(|queue| queue.is_aborted);
         match (step, self.queue.is_some()) {
             (Transaction::Exec, true) if !self.shared.is_idle() && self.is_exec_exclusive() => {
                 return BatchFlow::Hold;
             }
-            (Transaction::Exec, true) if !is_spoiled => self.exec(node, request),
+            (Transaction::Exec, true) if !is_aborted => self.exec(node, request),
             (Transaction::Watch, false) if !self.shared.is_idle() => return BatchFlow::Hold,
             (Transaction::Watch, false) => watch::spawn(&self.shared, request),
             (Transaction::Unwatch, true) => self.enqueue(request),
@@ -243,7 +244,7 @@ impl Connection {
                     (Transaction::Multi, true) => return fail("ERR MULTI calls can not be nested"),
                     (Transaction::Exec, false) => return fail("ERR EXEC without MULTI"),
                     (Transaction::Exec, true) => {
-                        it.forget_transaction();
+                        it.discard_transaction();
                         return fail("EXECABORT Transaction discarded because of previous errors.");
                     }
                     (Transaction::Discard, false) => return fail("ERR DISCARD without MULTI"),
@@ -251,7 +252,7 @@ impl Connection {
                         return fail("ERR WATCH inside MULTI is not allowed");
                     }
                     (Transaction::Discard, true) | (Transaction::Unwatch, _) => {
-                        it.forget_transaction()
+                        it.discard_transaction()
                     }
                 }
                 reply.ok();
@@ -262,7 +263,7 @@ impl Connection {
     }
 
     /// Drops the queue and the watched keys.
-    pub(super) fn forget_transaction(&mut self) {
+    pub(super) fn discard_transaction(&mut self) {
         self.queue = None;
         watch::release(&self.shared, watch::take(&self.shared));
     }
@@ -274,9 +275,9 @@ impl Connection {
     }
 
     /// Notes that a request was refused: a transaction that is being queued will not run.
-    pub(super) fn spoil_queue(&mut self) {
+    pub(super) fn abort_queue(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.is_spoiled = true;
+            queue.is_aborted = true;
         }
     }
 
@@ -284,7 +285,7 @@ impl Connection {
     pub(super) fn enqueue(&mut self, request: Request<'_>) {
         let Some(queue) = &mut self.queue else { return };
         let queued = match request.spec.group {
-            Group::Scripting if !queue.is_spoiled => queue.queued_script(&self.shared, request),
+            Group::Scripting if !queue.is_aborted => queue.queued_script(&self.shared, request),
             _ => queued(request, self.shared.mode),
         };
         let queued = match queued {
@@ -320,7 +321,7 @@ impl Connection {
             return self.keys_command(node, &request, &slots);
         }
         barrier::spawn(&self.shared, request, async move |shared, command, out| {
-            shared.set_more_aside(queue.bytes);
+            shared.add_barrier_bytes(queue.bytes);
             let head = RequestHead { spec: &PARTS, ..command.head };
             match run_at_owners(shared, head, args, &watched, &command.report).await {
                 Ok(MergedReply::Aborted) => Reply::new(out, head.version).null_array(),
@@ -344,7 +345,7 @@ async fn run_at_owners(
     shared: &Rc<ConnectionState>,
     head: RequestHead,
     args: OwnedArgs,
-    watched: &[Registration],
+    watched: &[WatchRegistration],
     report: &RefCell<CallReport>,
 ) -> Result<MergedReply, Error> {
     let args = args.as_args();
@@ -406,8 +407,8 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     let slots = slots_of(spec, db, args);
     if slots.len() > 1 {
         // Cluster clients have to send each command to the owner of all its keys.
-        let cut = if mode == Mode::Cluster { None } else { SplitCommand::of(request) };
-        return cut.map(QueuedCommand::Split).ok_or(Error::CrossSlot);
+        let split = if mode == Mode::Cluster { None } else { SplitCommand::of(request) };
+        return split.map(QueuedCommand::Split).ok_or(Error::CrossSlot);
     }
     let key = spec.keys.first(args).map(|at| args.at(at).to_vec());
     if key.is_none() && !db.is_unsharded() && spec.group != Group::Scripting {

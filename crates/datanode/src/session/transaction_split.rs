@@ -8,8 +8,8 @@ use annulet_resp::{Reply, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::connection_state::Request;
 use super::merge::MergedReply;
-use super::shared::Request;
 use super::split::SplitRequest;
 use crate::exec::call::RequestHead;
 

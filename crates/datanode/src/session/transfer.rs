@@ -13,14 +13,13 @@ use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
-use super::retry::WaitReason;
-use super::shared::{ConnectionState, Request};
+use super::connection_state::{ConnectionState, Request};
+use super::retry::{Retry, WaitReason};
 use super::split::SplitRequest;
-use super::watch::Registration;
+use super::watch::WatchRegistration;
 use super::{barrier, forward, split, watch};
 use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::PeerResponse;
-use crate::session::retry::Retry;
 
 /// How often a key is moved anew because it has changed meanwhile.
 const TRIES_MAX: usize = 100;
@@ -34,18 +33,20 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             let view = shared.node.view();
             let owner = view.owner(slots[0]);
             if slots.iter().any(|slot| view.owner(*slot) != owner) {
-                return run_apart(shared, command, out).await;
+                return run_across_nodes(shared, command, out).await;
             }
             let reason = match forward::route(shared, &view, slots[0]) {
                 None if owner != Some(&shared.node.me()) => WaitReason::NoOwner,
-                None => match split::run_here(shared, head, command.args.clone()).await {
+                None => match split::run_local(shared, head, command.args.clone()).await {
                     Some(done) => break done,
-                    None => WaitReason::Closed,
+                    None => WaitReason::Unavailable,
                 },
                 Some(route) => {
-                    match split::send(shared, route, head, retry.deadline, args).word().await {
+                    match split::send(shared, route, head, retry.deadline, args).response().await {
                         PeerResponse::Reply(done) => break done,
-                        PeerResponse::NotHere | PeerResponse::Gathered(_) => WaitReason::Closed,
+                        PeerResponse::NotOwner | PeerResponse::Gathered(_) => {
+                            WaitReason::Unavailable
+                        }
                         PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
                         PeerResponse::Unknown(reason, _) => {
                             return Err(forward::unknown(head.spec, &reason));
@@ -63,7 +64,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
 }
 
 /// Runs the command between two nodes.
-async fn run_apart(
+async fn run_across_nodes(
     shared: &Rc<ConnectionState>,
     command: &BarrierCommand,
     out: &mut BytesMut,
@@ -78,7 +79,8 @@ async fn run_apart(
             true => {
                 let watcher = WatchToken { is_strict: true, ..watch::new_watcher(&shared.node) };
                 let moved = move_key(&shared, transfer, head.db, &watcher.encode()).await;
-                let registration = |db| Registration { db, key: transfer.key.to_vec(), watcher };
+                let registration =
+                    |db| WatchRegistration { db, key: transfer.key.to_vec(), watcher };
                 watch::release(&shared, [head.db, transfer.target].map(registration).into());
                 moved
             }
@@ -162,6 +164,6 @@ async fn ask(
     let [answer] =
         split::run_parts(shared, &split, 0..1, &RefCell::default()).await?.into_strings();
     // The value, and its request to the other node.
-    shared.set_aside(2 * answer.len());
+    shared.set_barrier_bytes(2 * answer.len());
     Ok(answer)
 }

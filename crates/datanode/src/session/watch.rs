@@ -13,7 +13,7 @@ use annulet_net::{clock, random};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, WatchToken};
 
-use super::shared::{ConnectionState, Request};
+use super::connection_state::{ConnectionState, Request};
 use super::split::SplitRequest;
 use super::{barrier, chunked, split};
 use crate::exec::call::RequestHead;
@@ -27,7 +27,7 @@ const OVERHEAD_BYTES: usize = 256;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A watcher that may be registered at the owner of a key.
-pub(super) struct Registration {
+pub(super) struct WatchRegistration {
     pub(super) db: Db,
     pub(super) key: Vec<u8>,
     pub(super) watcher: WatchToken,
@@ -77,7 +77,7 @@ async fn watch(
         // A new watcher for each try: a request of unknown outcome may still arrive, after the key has changed.
         let watcher = new_watcher(&shared.node);
         let registrations: Vec<_> =
-            keys.iter().map(|key| Registration { db, key: key.to_vec(), watcher }).collect();
+            keys.iter().map(|key| WatchRegistration { db, key: key.to_vec(), watcher }).collect();
         let outcome = send(shared, &WATCH_KEYS, &registrations).await;
         if matches!(outcome, Err(Error::Indeterminate { .. })) && clock::boot_millis() < deadline {
             release(shared, registrations);
@@ -89,10 +89,10 @@ async fn watch(
         }
         // Also after an error: a pipelined EXEC then finds no watcher and aborts, instead of running unguarded.
         let mut watched = shared.watched.borrow_mut();
-        stats::follow(&shared.node.stats.watching_clients, watched.is_some().into(), 1);
-        stats::follow(&shared.node.stats.watched_keys, 0, registrations.len());
+        stats::adjust(&shared.node.stats.watching_clients, watched.is_some().into(), 1);
+        stats::adjust(&shared.node.stats.watched_keys, 0, registrations.len());
         let watched = watched.get_or_insert_default();
-        for Registration { db, key, watcher } in registrations {
+        for WatchRegistration { db, key, watcher } in registrations {
             watched.bytes += OVERHEAD_BYTES + 2 * key.len();
             watched.watchers.insert((db, key), watcher);
         }
@@ -101,19 +101,19 @@ async fn watch(
 }
 
 /// Takes the watched keys of a connection. The caller sends them with a transaction, or [releases](release) them.
-pub(super) fn take(shared: &ConnectionState) -> Vec<Registration> {
+pub(super) fn take(shared: &ConnectionState) -> Vec<WatchRegistration> {
     let Some(watched) = shared.watched.take() else { return Vec::new() };
-    stats::follow(&shared.node.stats.watching_clients, 1, 0);
-    stats::follow(&shared.node.stats.watched_keys, watched.watchers.len(), 0);
+    stats::adjust(&shared.node.stats.watching_clients, 1, 0);
+    stats::adjust(&shared.node.stats.watched_keys, watched.watchers.len(), 0);
     watched
         .watchers
         .into_iter()
-        .map(|((db, key), watcher)| Registration { db, key, watcher })
+        .map(|((db, key), watcher)| WatchRegistration { db, key, watcher })
         .collect()
 }
 
 /// Removes watchers at the owners of their keys, in the background. No later request uses them, so none has to wait.
-pub(super) fn release(shared: &Rc<ConnectionState>, registrations: Vec<Registration>) {
+pub(super) fn release(shared: &Rc<ConnectionState>, registrations: Vec<WatchRegistration>) {
     if registrations.is_empty() {
         return;
     }
@@ -135,11 +135,11 @@ pub(super) fn release(shared: &Rc<ConnectionState>, registrations: Vec<Registrat
 async fn send(
     shared: &ConnectionState,
     spec: &'static Spec,
-    registrations: &[Registration],
+    registrations: &[WatchRegistration],
 ) -> Result<(), Error> {
     let Some(first) = registrations.first() else { return Ok(()) };
     let mut args = OwnedArgs::from_iter([spec.name]);
-    for Registration { key, watcher, .. } in registrations {
+    for WatchRegistration { key, watcher, .. } in registrations {
         args.push(key);
         args.push(&watcher.encode());
     }

@@ -16,13 +16,13 @@ use super::node::Node;
 use super::stats;
 
 thread_local! {
-    static RAN: RefCell<Vec<Ran>> = const { RefCell::new(Vec::new()) };
-    static SAID: RefCell<Vec<Said>> = const { RefCell::new(Vec::new()) };
+    static RAN: RefCell<Vec<ExecutedCommand>> = const { RefCell::new(Vec::new()) };
+    static SAID: RefCell<Vec<MigrationReport>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A command that a node let run on one of its slots.
 #[derive(Debug, Clone)]
-pub struct Ran {
+pub struct ExecutedCommand {
     /// Virtual time.
     pub at: Duration,
     /// Number and start of the simulated host: one process.
@@ -42,7 +42,7 @@ pub struct Ran {
 }
 
 /// Takes the commands that have run on this thread's nodes since the last call.
-pub fn take_ran() -> Vec<Ran> {
+pub fn take_executed() -> Vec<ExecutedCommand> {
     RAN.take()
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn ran(
     args: Args<'_>,
 ) {
     let arg = |index| args.get(index).unwrap_or_default().to_vec();
-    let ran = Ran {
+    let ran = ExecutedCommand {
         at: sim::elapsed(),
         process: (sim::host(), sim::boot_number()),
         node: node.me(),
@@ -73,9 +73,9 @@ pub(crate) fn ran(
     RAN.with_borrow_mut(|all| all.push(ran));
 }
 
-/// What each side of a hand-off reports when a batch is complete.
+/// What each side of a migration reports when a batch is complete.
 #[derive(Debug, Clone)]
-pub enum Said {
+pub enum MigrationReport {
     /// The source has sent all of it.
     Sent {
         /// The attempt.
@@ -94,20 +94,20 @@ pub enum Said {
     },
 }
 
-/// Takes the reports of hand-offs on this thread's nodes since the last call.
-pub fn take_said() -> Vec<Said> {
+/// Takes the reports of migrations on this thread's nodes since the last call.
+pub fn take_migration_reports() -> Vec<MigrationReport> {
     SAID.take()
 }
 
 /// Notes that a source has sent a whole batch.
 pub(crate) fn sent(attempt: AttemptId, digest: u64) {
-    SAID.with_borrow_mut(|all| all.push(Said::Sent { attempt, digest }));
+    SAID.with_borrow_mut(|all| all.push(MigrationReport::Sent { attempt, digest }));
 }
 
 /// Notes that a target holds a whole batch.
 pub(crate) fn ready(promise: &ImportReceipt, slots: &[Slot]) {
     let process = (sim::host(), sim::boot_number());
-    let said = Said::Ready { promise: promise.clone(), process, slots: slots.to_vec() };
+    let said = MigrationReport::Ready { promise: promise.clone(), process, slots: slots.to_vec() };
     SAID.with_borrow_mut(|all| all.push(said));
 }
 

@@ -246,17 +246,17 @@ impl Clients {
                 return;
             }
             if buffers.is_unauthenticated && !is_unauthenticated {
-                stats::follow(&self.unauthenticated.bytes, buffers.bytes, 0);
+                stats::adjust(&self.unauthenticated.bytes, buffers.bytes, 0);
                 *buffers = ClientBuffers::default();
             }
             let account = self.account(buffers.is_unauthenticated);
             let protected_bytes = self.bytes_to_protect(&buffers, usage);
             has_grown = protected_bytes >= buffers.protected_bytes + LARGE_GROWTH_BYTES;
-            stats::follow(&self.protected_bytes, buffers.protected_bytes, protected_bytes);
+            stats::adjust(&self.protected_bytes, buffers.protected_bytes, protected_bytes);
             buffers.protected_bytes = protected_bytes;
             buffers.answers_writes = usage.answers_writes;
             let bytes = usage.bytes - protected_bytes;
-            stats::follow(&account.bytes, buffers.bytes, bytes);
+            stats::adjust(&account.bytes, buffers.bytes, bytes);
             if bytes >= buffers.bytes + LARGE_GROWTH_BYTES {
                 self.large_request.notify_one();
             }
@@ -349,8 +349,8 @@ impl Clients {
 
     /// Removes the buffers of a connection from the totals; returns their bytes.
     fn release(&self, buffers: &mut ClientBuffers) -> usize {
-        stats::follow(&self.account(buffers.is_unauthenticated).bytes, buffers.bytes, 0);
-        stats::follow(&self.protected_bytes, buffers.protected_bytes, 0);
+        stats::adjust(&self.account(buffers.is_unauthenticated).bytes, buffers.bytes, 0);
+        stats::adjust(&self.protected_bytes, buffers.protected_bytes, 0);
         std::mem::take(&mut buffers.bytes) + std::mem::take(&mut buffers.protected_bytes)
     }
 

@@ -61,7 +61,7 @@ mod tests {
         assert!(longest >= 2000);
         measured(&stats, || work(10));
         assert_eq!(get(&stats.lock_micros_max), longest);
-        stats.forget(Default::default());
+        stats.reset(Default::default());
         assert_eq!(get(&stats.lock_micros_max), 0);
     }
 }

@@ -212,7 +212,7 @@ fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
 
 /// Returns whether a command that needs memory in `db` may run without evicting.
 #[inline]
-pub(crate) fn has_room(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
+pub(crate) fn is_below_limit(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
     let max = node.memory.max();
     max == 0
         || counted_bytes(node) <= max - max / RESERVE_SHARE - max / REQUEST_SHARE

@@ -20,13 +20,15 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use super::busy_slots::BusySlots;
+use super::blocked_clients::BlockedClients;
+use super::busy_slots::{BusySlots, busy_error};
 use super::clients::Clients;
 use super::key_events::KeyEvents;
 use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use super::memory::MemoryLimit;
 use super::memory::capacity::Capacity;
 use super::migration::MigrationState;
+use super::paused_writes::PausedWrites;
 use super::pubsub::Channels;
 use super::settings::PendingConfigChanges;
 use super::stats::Stats;
@@ -34,9 +36,6 @@ use super::unreachable_peers::UnreachablePeers;
 use super::workers::Workers;
 use super::{clients, settings, stats};
 use crate::config::{Config, ResolvedAddresses};
-use crate::state::blocked_clients::BlockedClients;
-use crate::state::busy_slots::busy_error;
-use crate::state::paused_writes::PausedWrites;
 
 /// Capacity of the queue of the control link. Senders wait when it is full.
 pub(crate) const CONTROL_QUEUE_MESSAGES_MAX: usize = 256;
@@ -92,7 +91,7 @@ pub(crate) struct Node {
     /// Set once, when the node stops: all tasks end.
     pub(crate) stop: watch::Sender<bool>,
     /// The state of the link to the NameNode.
-    pub(crate) standing: watch::Sender<ControlLinkState>,
+    pub(crate) control_link: watch::Sender<ControlLinkState>,
     /// The number of connections that other nodes have opened to this one.
     pub(crate) peers_inbound: AtomicUsize,
     /// Other nodes that this one cannot reach.
@@ -169,7 +168,7 @@ impl Node {
             drain: watch::Sender::new(DrainState::default()),
             client_ports: watch::Sender::default(),
             stop: watch::Sender::new(false),
-            standing: watch::Sender::new(ControlLinkState::New),
+            control_link: watch::Sender::new(ControlLinkState::New),
             peers_inbound: AtomicUsize::new(0),
             unreachable: UnreachablePeers::default(),
             drain_sessions: AtomicUsize::new(0),
@@ -304,7 +303,7 @@ impl Node {
                         SlotEffect::DropData => dropped.push(self.detach(&mut guard)),
                         SlotEffect::ImportLost => {
                             stats::add(&self.stats.migration_slots_lost, 1);
-                            tracing::error!(%slot, attempt = ?change.attempt, "this node owns a slot by an attempt whose copy it does not hold: the slot starts empty, its keys are lost");
+                            tracing::error!(%slot, attempt = ?change.attempt, "this node owns a slot by a migration that it has not received: the slot starts empty, its keys are lost");
                         }
                         SlotEffect::StartLog | SlotEffect::Wake | SlotEffect::Refuse => {}
                     }
@@ -366,7 +365,7 @@ impl Node {
 
     /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
     pub(crate) fn has_namenode(&self) -> bool {
-        *self.standing.borrow() == ControlLinkState::Linked
+        *self.control_link.borrow() == ControlLinkState::Linked
     }
 
     /// Returns whether a slot is unavailable for a reason that ends by itself: a slow command, backpressure, or a commit that

@@ -1,4 +1,4 @@
-//! The slots that this node has given away lately.
+//! The slots that this node has migrated away lately.
 //!
 //! A cluster client scans the nodes one after another. It would miss a slot that moves meanwhile from a node that it
 //! has yet to scan to one that it has scanned. So the cluster port of a node also scans slots that the node has given
@@ -11,7 +11,7 @@ use annulet_ring::{SLOT_COUNT, Slot};
 /// How long a slot can still be scanned at the node that has given it away, in milliseconds.
 pub(crate) const GIVEN_AWAY_SHOWN_MS: u64 = 60 * 60 * 1000;
 
-/// The time at which each slot was given away.
+/// The time at which each slot was migrated away.
 pub(crate) struct RecentlyMigrated {
     /// Seconds since the boot, plus one; 0: never.
     at: Box<[AtomicU32]>,

@@ -17,12 +17,12 @@ pub(crate) struct SlotStats {
     /// Number of keys that have expired since the start, removed by commands or in the background.
     pub(crate) expired: u64,
     /// The contents of all databases of both kinds, by their codes.
-    databases: [Database; 2 * DATABASES as usize],
+    databases: [KeyCounts; 2 * DATABASES as usize],
 }
 
 /// The contents of one database.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Database {
+pub(crate) struct KeyCounts {
     pub(crate) keys: u64,
     /// Keys that have a deadline.
     pub(crate) expires: u64,
@@ -33,14 +33,14 @@ impl SlotStats {
     pub(crate) fn of(guard: &mut SlotGuard<'_, SlotRole>) -> Self {
         let serves = guard.companion().serves();
         let entries = guard.entries();
-        let mut databases = [Database::default(); 2 * DATABASES as usize];
+        let mut databases = [KeyCounts::default(); 2 * DATABASES as usize];
         let mut left = entries.total_len() as u64;
         for (db, database) in (0..).map_while(Db::of_code).zip(&mut databases) {
             if left == 0 {
                 break;
             }
             *database =
-                Database { keys: entries.len(db) as u64, expires: entries.expires(db) as u64 };
+                KeyCounts { keys: entries.len(db) as u64, expires: entries.expires(db) as u64 };
             left -= database.keys;
         }
         Self {
@@ -53,7 +53,7 @@ impl SlotStats {
     }
 
     /// Returns the contents of a database in the slot.
-    pub(crate) fn database(&self, db: Db) -> Database {
+    pub(crate) fn database(&self, db: Db) -> KeyCounts {
         self.databases[usize::from(db.code())]
     }
 }

@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::message::DatabaseLoad;
 
-pub(crate) use self::calls::{Calls, CommandFigures, set_worker};
+pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::errors::ErrorCounts;
 pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, Timing};
@@ -32,14 +32,14 @@ pub(crate) type CounterBaseline = HashMap<&'static str, u64>;
 /// Everything that a node has counted since its start.
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
-    workers: Box<[CacheLine]>,
-    pub(crate) calls: Calls,
+    workers: Box<[WorkerCounters]>,
+    pub(crate) calls: CommandCounters,
     /// Error replies.
     pub(crate) errors: ErrorCounts,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: LatencySpikes,
     /// The values of the counters at the last CONFIG RESETSTAT. The counters themselves only rise.
-    forgotten: Mutex<CounterBaseline>,
+    baseline: Mutex<CounterBaseline>,
     pub(crate) connections_received: AtomicU64,
     pub(crate) rejected_connections: AtomicU64,
     hits: AtomicU64,
@@ -63,7 +63,7 @@ pub(crate) struct Stats {
     pub(crate) migration_slots_lost: AtomicU64,
     pub(crate) bytes_sent: AtomicU64,
     pub(crate) bytes_received: AtomicU64,
-    /// How long slots were closed while they were handed over, in microseconds.
+    /// How long slots were closed while they were migrated, in microseconds.
     pub(crate) freezes: Histogram,
     /// The longest CPU time for which a slot was locked, in microseconds: see `lock_time`.
     pub(crate) lock_micros_max: AtomicU64,
@@ -87,7 +87,7 @@ pub(crate) struct Stats {
 /// The counters that one worker writes and other threads read. Two cache lines, since processors fetch lines in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct CacheLine {
+struct WorkerCounters {
     commands: AtomicU64,
     input_bytes: AtomicU64,
     output_bytes: AtomicU64,
@@ -113,8 +113,8 @@ impl Stats {
     /// Creates counters for a node with this many workers.
     pub(crate) fn new(workers: usize) -> Self {
         Self {
-            workers: (0..workers).map(|_| CacheLine::default()).collect(),
-            calls: Calls::new(workers),
+            workers: (0..workers).map(|_| WorkerCounters::default()).collect(),
+            calls: CommandCounters::new(workers),
             ..Self::default()
         }
     }
@@ -156,20 +156,20 @@ impl Stats {
     }
 
     /// Returns the values of the counters at the last CONFIG RESETSTAT.
-    pub(crate) fn forgotten(&self) -> MutexGuard<'_, CounterBaseline> {
-        self.forgotten.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn baseline(&self) -> MutexGuard<'_, CounterBaseline> {
+        self.baseline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resets the figures: counters to `counted`, the longest lock to zero.
-    pub(crate) fn forget(&self, counted: CounterBaseline) {
-        *self.forgotten() = counted;
+    pub(crate) fn reset(&self, counted: CounterBaseline) {
+        *self.baseline() = counted;
         self.calls.reset();
         self.errors.reset();
         self.lock_micros_max.store(0, Relaxed);
     }
 }
 
-impl CacheLine {
+impl WorkerCounters {
     const fn counters(&self) -> [&AtomicU64; 7] {
         let Self { commands, input_bytes, output_bytes, reads, writes, hits, misses } = self;
         [commands, input_bytes, output_bytes, reads, writes, hits, misses]
@@ -190,7 +190,7 @@ impl Stats {
     }
 
     /// Computes the rates of commands and slots from the counts `before`, which are `elapsed_ms` old.
-    pub(crate) fn measure(&self, before: &mut Counted, elapsed_ms: u64) {
+    pub(crate) fn measure(&self, before: &mut RateBaseline, elapsed_ms: u64) {
         let tally = self.tally();
         let counts = [
             (tally.commands, &self.commands_per_second),
@@ -218,7 +218,7 @@ impl Stats {
 
 /// The counts at the last call of [`Stats::measure`].
 #[derive(Debug, Default)]
-pub(crate) struct Counted([u64; 7]);
+pub(crate) struct RateBaseline([u64; 7]);
 
 /// Adds to a counter.
 pub(crate) fn add(counter: &AtomicU64, count: u64) {
@@ -226,7 +226,7 @@ pub(crate) fn add(counter: &AtomicU64, count: u64) {
 }
 
 /// Changes a sum when one of its parts has changed from `before` to `now`.
-pub(crate) fn follow(sum: &AtomicU64, before: usize, now: usize) {
+pub(crate) fn adjust(sum: &AtomicU64, before: usize, now: usize) {
     match now.cmp(&before) {
         Ordering::Greater => drop(sum.fetch_add((now - before) as u64, Relaxed)),
         Ordering::Less => drop(sum.fetch_sub((before - now) as u64, Relaxed)),
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn what_comes_and_what_goes_have_rates_of_their_own() {
         let stats = Stats::new(1);
-        let mut before = Counted::default();
+        let mut before = RateBaseline::default();
         add(&stats.keys_sent, 10);
         stats.measure(&mut before, 1000);
         add(&stats.keys_sent, 50);

@@ -6,7 +6,7 @@ use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db};
 
 use super::node::Node;
-use super::slot_stats::Database;
+use super::slot_stats::KeyCounts;
 use super::stats;
 use crate::config::eviction_policy::EvictionPolicy;
 
@@ -15,10 +15,10 @@ const FULL_PERCENT: u64 = 90;
 
 /// The key counts of the unsharded databases by number; `None` for a database that has not been counted.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct UnshardedCounts(pub(crate) [Option<Database>; DATABASES as usize]);
+pub(crate) struct UnshardedCounts(pub(crate) [Option<KeyCounts>; DATABASES as usize]);
 
 impl UnshardedCounts {
-    /// Counts the databases that this node serves. Does not wait for long commands.
+    /// Counts the databases that this node serves. Does not wait for slow commands.
     pub(crate) fn count_local(&mut self, node: &Node) {
         for (db, counts) in databases().zip(&mut self.0) {
             let figures = db.slot().map(|slot| node.slot_stats(slot)).filter(|it| it.serves);
@@ -42,7 +42,7 @@ impl UnshardedCounts {
         for row in bytes.as_chunks().0.as_chunks::<3>().0 {
             let [db, keys, expires] = row.map(u64::from_le_bytes);
             if let Some(counts) = self.0.get_mut(db as usize) {
-                *counts = Some(Database { keys, expires });
+                *counts = Some(KeyCounts { keys, expires });
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The threads that serve clients, and those that move slots: one single-threaded runtime each, which keeps a
-//! connection for its whole life. Threads that move slots have a lower priority.
+//! The threads that serve clients, and those that migrate slots: one single-threaded runtime each, which keeps a
+//! connection for its whole life. Threads that migrate slots have a lower priority.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -22,7 +22,7 @@ const TASKS_QUEUED_MAX: usize = 1024;
 /// A worker that has taken no task from its queue for this long gets no more while others take theirs.
 const BEHIND_MS: u64 = 20;
 
-/// Number of threads that move slots: one of them sends or receives more than a million small keys a second.
+/// Number of threads that migrate slots: one of them sends or receives more than a million small keys a second.
 const MOVERS: usize = 2;
 
 type Task = Box<dyn FnOnce(Rc<Worker>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
@@ -105,7 +105,7 @@ impl Workers {
         TaskQueue::spawn(&self.serving, serve).await;
     }
 
-    /// Runs the sending or receiving side of a hand-off on the mover with the fewest tasks.
+    /// Runs the sending or receiving side of a migration on the mover with the fewest tasks.
     pub(crate) async fn spawn_moving<T>(&self, work: impl FnOnce() -> T + Send + 'static)
     where
         T: Future<Output = ()> + 'static,

@@ -59,7 +59,7 @@ pub(crate) async fn run(
     mut queue: mpsc::Receiver<ToNameNode>,
     job_thread: JobThread,
 ) {
-    let standing = &node.standing;
+    let control_link = &node.control_link;
     let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
     let mut command_rate = RateMeter::new(RATE_WINDOW_MS, 0, clock::boot_millis());
     let mut stop = node.stop.subscribe();
@@ -70,7 +70,7 @@ pub(crate) async fn run(
             node: &node,
             job_thread: &job_thread,
             queue,
-            standing,
+            control_link,
             backoff,
             command_rate,
         };
@@ -79,7 +79,7 @@ pub(crate) async fn run(
             _ = stop.wait_for(|stop| *stop) => return,
         };
         node.config_changes.link_lost();
-        let joined = *standing.borrow() != ControlLinkState::New;
+        let joined = *control_link.borrow() != ControlLinkState::New;
         let reason = match ended {
             DisconnectReason::Left => return,
             DisconnectReason::Rejoin => {
@@ -91,13 +91,13 @@ pub(crate) async fn run(
                 continue;
             }
             DisconnectReason::Refused(reason) if !joined => {
-                standing.send_replace(ControlLinkState::Refused(reason));
+                control_link.send_replace(ControlLinkState::Refused(reason));
                 return;
             }
             DisconnectReason::Refused(reason) | DisconnectReason::Broken(reason) => reason,
         };
         if joined {
-            standing.send_replace(ControlLinkState::Away);
+            control_link.send_replace(ControlLinkState::Away);
             // Commands stop waiting without a deadline for slots in doubt.
             node.changed();
         }
@@ -116,7 +116,7 @@ struct ControlLink<'a> {
     node: &'a Arc<Node>,
     job_thread: &'a JobThread,
     queue: &'a mut mpsc::Receiver<ToNameNode>,
-    standing: &'a watch::Sender<ControlLinkState>,
+    control_link: &'a watch::Sender<ControlLinkState>,
     backoff: &'a mut Backoff,
     command_rate: &'a mut RateMeter,
 }
@@ -132,7 +132,7 @@ impl ControlLink<'_> {
             Ok((reader, writer, heartbeat)) => {
                 tracing::info!(namenode = %self.node.config.namenode, node = %self.node.me(), "registered with the NameNode");
                 self.backoff.reset();
-                self.standing.send_replace(ControlLinkState::Linked);
+                self.control_link.send_replace(ControlLinkState::Linked);
                 self.serve(reader, writer, heartbeat).await
             }
             Err(ended) => ended,

@@ -132,7 +132,7 @@ async fn drain(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
 /// Asks for the drain and shows its progress, to the last line.
 async fn report_progress(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
     let mut state = node.drain.subscribe();
-    if *node.standing.borrow() != ControlLinkState::Linked {
+    if *node.control_link.borrow() != ControlLinkState::Linked {
         let namenode = &node.config.namenode;
         let reason = "and only it can place this node's slots; try again when it is back";
         write_line(stream, &format!("refused: the NameNode at {namenode} is down, {reason}"))

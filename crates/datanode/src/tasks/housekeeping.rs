@@ -1,4 +1,4 @@
-//! Periodic work of a node: removing expired keys, packing memory after a hand-over, measuring the load.
+//! Periodic work of a node: removing expired keys, defragmenting memory after a migration, measuring the load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,26 +12,26 @@ use annulet_store::{Detached, UnixMillis};
 use crate::state::lifecycle::DrainState;
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
-use crate::state::stats::Counted;
+use crate::state::stats::RateBaseline;
 use crate::state::{memory, stats, unsharded_counts};
 use crate::util::lazy_free::free_here;
 
 /// How often expired keys are removed.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Buckets of a slot's table that are examined under one lock.
-const PLACES_PER_LOCK_MAX: usize = 256;
+const BUCKETS_PER_LOCK_MAX: usize = 256;
 /// How long the search for expired keys may take in one interval, in milliseconds.
 const EXPIRY_MS_MAX: u64 = 25;
 /// Slots that are examined between two pauses for other work.
 const SLOTS_PER_TURN_MAX: usize = 256;
-/// Old allocations that are freed together while entries are packed; see `Entries::pack`.
-const PACKED_ENTRIES_MAX: usize = 8192;
-/// Entries are packed when at least one was handed over for every ten that are left.
-const PACK_RATIO: u64 = 10;
-/// Packing has helped if it has freed this part of the resident memory.
-const PACKING_HELPS_SHARE: u64 = 100;
-/// Upper bound for the duration of packing, in milliseconds.
-const PACKING_MS_MAX: u64 = 3_600_000;
+/// Old allocations that are freed together while entries are defragmented; see `Entries::defrag`.
+const DEFRAG_ENTRIES_MAX: usize = 8192;
+/// Entries are defragmented when at least one was migrated for every ten that are left.
+const DEFRAG_RATIO: u64 = 10;
+/// Defragmentation has helped if it has freed this part of the resident memory.
+const DEFRAG_HELPS_SHARE: u64 = 100;
+/// Upper bound for the duration of defragmenting, in milliseconds.
+const DEFRAG_MS_MAX: u64 = 3_600_000;
 /// Rounds of expiry between two counts of the keys on an idle node. Each count locks all slots.
 const IDLE_ROUNDS_PER_MEASUREMENT: u32 = 50;
 /// Rounds of expiry between two measurements.
@@ -48,7 +48,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut round, mut counted, mut measured_at) = (0, Counted::default(), clock::boot_millis());
+    let (mut round, mut counted, mut measured_at) =
+        (0, RateBaseline::default(), clock::boot_millis());
     let mut last_activity = None;
     let mut expire_next = Slot::FIRST;
     let mut version = node.view().version();
@@ -63,7 +64,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             last_activity = None;
         }
         round += 1;
-        // While slots move, the numbers of keys change fast, and `annulet status` and the drain port show them.
+        // While slots migrate, the numbers of keys change fast, and `annulet status` and the drain port show them.
         let is_leaving = !matches!(*node.drain.borrow(), DrainState::Staying);
         let latest = node.view().version();
         if is_leaving || latest != version {
@@ -81,7 +82,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 measure(&node);
             }
             node.clients.keep_to_limit();
-            pack_if_worth_it(&node);
+            defrag_if_due(&node);
             remove_orphaned_watchers(&node, &mut last_seen_ms, now);
         }
     }
@@ -97,7 +98,7 @@ fn activity(node: &Node) -> [u64; 4] {
 /// limit is reached. Returns the slot to begin with next time.
 async fn expire(node: &Node, first: Slot) -> Slot {
     let (now, started) = (UnixMillis(clock::unix_millis()), clock::boot_millis());
-    let mut rounds = Rounds { from: Some(first), found: true };
+    let mut rounds = ExpiryCursor { from: Some(first), found: true };
     let mut looked_at = 0;
     while let Some(slot) = rounds.next(|from| node.keyspace().due(now, from)) {
         rounds.found |= expire_slot(node, slot, now);
@@ -113,14 +114,14 @@ async fn expire(node: &Node, first: Slot) -> Slot {
 }
 
 /// Iterates over the slots with expired entries, in rounds, until one round has found none that may be changed.
-struct Rounds {
+struct ExpiryCursor {
     /// The slot to continue from; `None` after the last one.
     from: Option<Slot>,
     /// Whether this round has found a slot.
     found: bool,
 }
 
-impl Rounds {
+impl ExpiryCursor {
     fn next(&mut self, due: impl Fn(Slot) -> Option<Slot>) -> Option<Slot> {
         let mut next = self.from.and_then(&due);
         if next.is_none() && std::mem::take(&mut self.found) {
@@ -142,7 +143,7 @@ fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
         let may_write = guard.companion().may_write();
         if may_write {
             node.key_events.expire(&mut guard.entries(), |entries| {
-                entries.expire_due(now, PLACES_PER_LOCK_MAX);
+                entries.expire_due(now, BUCKETS_PER_LOCK_MAX);
             });
         }
         may_write
@@ -171,45 +172,43 @@ fn measure(node: &Node) {
     node.stats.used_bytes_peak.fetch_max(memory::used_bytes(node), Relaxed);
 }
 
-/// Gives memory back to the system after hand-overs, when no more slots are moving, and after evictions that have left
+/// Gives memory back to the system after migrations, when no more slots are moving, and after evictions that have left
 /// room in many pages.
-fn pack_if_worth_it(node: &Arc<Node>) {
+fn defrag_if_due(node: &Arc<Node>) {
     let (dropped, left) =
         (stats::get(&node.migration.entries_dropped), stats::get(&node.stats.keys));
-    let is_sparse = dropped > 0 && dropped * PACK_RATIO >= left;
+    let is_sparse = dropped > 0 && dropped * DEFRAG_RATIO >= left;
     if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !memory::is_defrag_due(node) {
         return;
     }
     node.migration.entries_dropped.store(0, Relaxed);
     // Prevents a second run while this one is under way.
-    node.memory.resident.record_defrag(clock::boot_millis(), PACKING_MS_MAX, true);
+    node.memory.resident.record_defrag(clock::boot_millis(), DEFRAG_MS_MAX, true);
     let node = Arc::clone(node);
     // On a thread that serves no clients: it takes long.
     task::blocking(move || {
         let (before, started_ms) = (process::resident_bytes(), clock::boot_millis());
-        let entries = pack(&node);
+        let entries = defrag(&node);
         process::release_free_memory();
         let (after, now_ms) = (process::resident_bytes(), clock::boot_millis());
         let freed = before.saturating_sub(after);
-        let has_helped = freed >= before / PACKING_HELPS_SHARE;
+        let has_helped = freed >= before / DEFRAG_HELPS_SHARE;
         node.memory.resident.record_defrag(now_ms, now_ms - started_ms, has_helped);
         if has_helped {
             let freed_mb = freed / 1_000_000;
-            tracing::info!(
-                "packed {entries} keys, which freed {freed_mb} MB: others had moved away or were evicted"
-            );
+            tracing::info!("defragmented {entries} keys, which freed {freed_mb} MB");
         }
     });
 }
 
-fn pack(node: &Arc<Node>) -> usize {
+fn defrag(node: &Arc<Node>) -> usize {
     let mut total = 0;
     let mut from = Some((Slot::FIRST, 0));
     while let Some(next) = from {
         // A new thread for each batch: the allocator keeps what a thread has freed for that thread, and would use it
         // for the next entries, wherever in memory it is. It is given back when the thread ends.
         let packing = Arc::clone(node);
-        let packed = task::on_new_thread("annulet-pack", move || pack_batch(&packing, next));
+        let packed = task::on_new_thread("annulet-pack", move || defrag_batch(&packing, next));
         let Some((entries, next)) = packed else { break };
         total += entries;
         from = next;
@@ -217,26 +216,26 @@ fn pack(node: &Arc<Node>) -> usize {
     total
 }
 
-/// Packs entries until enough old allocations wait to be freed. Returns their number, and the slot and bucket to
+/// Defragments entries until enough old allocations wait to be freed. Returns their number, and the slot and bucket to
 /// continue from.
-fn pack_batch(node: &Node, (first, place): (Slot, usize)) -> (usize, Option<(Slot, usize)>) {
+fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(Slot, usize)>) {
     let mut old: Vec<Detached> = Vec::new();
-    let (mut entries, mut place) = (0, place);
+    let (mut entries, mut bucket) = (0, bucket);
     for slot in Slot::all().skip(first.index()) {
         loop {
-            if entries >= PACKED_ENTRIES_MAX {
+            if entries >= DEFRAG_ENTRIES_MAX {
                 free_here(old);
-                return (entries, Some((slot, place)));
+                return (entries, Some((slot, bucket)));
             }
             let (detached, next) = measured(&node.stats, || {
                 node.lock(slot)
-                    .map(|mut guard| guard.entries().defrag(place, PLACES_PER_LOCK_MAX))
+                    .map(|mut guard| guard.entries().defrag(bucket, BUCKETS_PER_LOCK_MAX))
                     .unwrap_or_default()
             });
             entries += detached.len();
             old.push(detached);
             task::preemption_point();
-            place = next.unwrap_or(0);
+            bucket = next.unwrap_or(0);
             if next.is_none() {
                 break;
             }
@@ -252,7 +251,7 @@ mod tests {
 
     /// The slots that are examined when these stay due, as in a slot that another node owns.
     fn looks(due: &[u16], first: u16) -> Vec<u16> {
-        let mut rounds = Rounds { from: Slot::new(first), found: true };
+        let mut rounds = ExpiryCursor { from: Slot::new(first), found: true };
         let due = |from: Slot| due.iter().copied().filter_map(Slot::new).find(|&slot| slot >= from);
         std::iter::from_fn(|| rounds.next(due)).map(Slot::get).take(10).collect()
     }

@@ -1,11 +1,11 @@
-//! Moves slots from one node to another: a copy of each slot and all changes to it meanwhile, as one stream.
+//! Moves slots from one node to another: an export of each slot and all changes to it meanwhile, as one stream.
 //!
 //! A connection carries one batch at a time and is reused for the next.
 //!
 //! | frame | from | meaning |
 //! |---|---|---|
 //! | `SCRIPT text` | source | a script that clients may name by its SHA1 |
-//! | `LEARN attempt now-ms overcommit (epoch:slots sizes)...` | source | a copy of these slots begins |
+//! | `LEARN attempt now-ms overcommit (epoch:slots sizes)...` | source | an export of these slots begins |
 //! | `LEARNING` or `REFUSED cause reason` | target | the target is ready for the copy, or refuses it |
 //! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |
 //! | `MARK number` | source | asks the target to confirm everything up to here |

@@ -1,10 +1,10 @@
-//! Tests of long frames on a node link, as another node sends and receives them.
+//! Tests of long frames on a peer link, as another node sends and receives them.
 
 use super::*;
 
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Cuts a long frame into the pieces in which it is sent.
+/// Cuts a long frame into the fragments in which it is sent.
 fn cut(id: u64, frame: &[u8]) -> Vec<Vec<u8>> {
     let mut left = frame.len();
     let pieces = frame.chunks(PIECE_BYTES).map(|piece| {

@@ -140,7 +140,7 @@ async fn the_slot_of_a_large_value_is_not_locked_while_the_value_is_read() {
         client.send(&command("SADD", std::iter::once(&"b".to_owned()).chain(names))).await;
         client.receives(format!(":{}\r\n", names.len()).as_bytes()).await;
     }
-    member.node.stats.forget(Default::default());
+    member.node.stats.reset(Default::default());
     client.send(&request(&["SINTER", "b"])).await;
     client.receives(format!("*{MEMBERS}\r\n").as_bytes()).await;
     let locked_micros = stats::get(&member.node.stats.lock_micros_max);

@@ -63,7 +63,8 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
 /// Writes values of 10 kB, as much as twice the limit. Returns how many were refused.
 fn overfill(node: &Node, db: Db) -> usize {
     let is_refused = |number: &u64| {
-        let has_room = memory::has_room(node, db, None) || memory::evict_to_fit(node, db, None);
+        let has_room =
+            memory::is_below_limit(node, db, None) || memory::evict_to_fit(node, db, None);
         if has_room {
             let key = number.to_string().into_bytes();
             let mut guard = node.keyspace().lock(db.slot_of(&key));
@@ -186,7 +187,7 @@ async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_wri
     put(Db::default(), b"b", LIMIT / 4);
     (0..50).for_each(|key| put(db, &[key], LIMIT / 64));
     let busy = crate::exec::locked_slots::occupy(node, &[db.slot_of(b"")], true);
-    assert!(!memory::has_room(node, db, None) && memory::evict_to_fit(node, db, None));
+    assert!(!memory::is_below_limit(node, db, None) && memory::evict_to_fit(node, db, None));
     assert_eq!(stats::get(&node.memory.evicted), 0);
     drop(busy);
     (50..90).for_each(|key| put(db, &[key], LIMIT / 64));

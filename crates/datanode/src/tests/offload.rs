@@ -47,7 +47,7 @@ async fn add_sets(member: &Member, names: [&str; 2]) {
 async fn others_are_served_while_large_sets_are_combined_and_the_clients_own_commands_wait() {
     let member = with_sets().await;
     let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
-    member.node.stats.forget(Default::default());
+    member.node.stats.reset(Default::default());
     let turns = take_all_threads(&member).await;
     let count = request(&["SCARD", "{b}all"]);
     slow.send(&[request(&UNION), count.clone(), request(&["GET", "a"])].concat()).await;
@@ -216,7 +216,7 @@ async fn very_many_members_are_changed_while_no_thread_waits_for_their_slot() {
     };
     let (all, half) = (format!(":{MEMBERS}\r\n"), format!(":{}\r\n", MEMBERS / 2));
     let middle = (MEMBERS / 2).to_string();
-    member.node.stats.forget(Default::default());
+    member.node.stats.reset(Default::default());
     for (command, reply) in [
         (with_names(&["SADD", "{b}set"], &[]), &*all),
         (with_names(&["SREM", "{b}set", "x"], &[]), &all),
@@ -370,7 +370,7 @@ async fn a_large_payload_is_restored_while_its_slot_is_unlocked() {
     let mut payload = vec![0; length + 2];
     client.0.read_exact(&mut payload).await.expect("a payload");
     payload.truncate(length);
-    member.node.stats.forget(Default::default());
+    member.node.stats.reset(Default::default());
     let restore = |option: &[&[u8]]| {
         let words = [&[b"RESTORE", &b"{b}new"[..], b"0", &payload][..], option].concat();
         let words = words

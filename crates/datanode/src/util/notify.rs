@@ -11,7 +11,7 @@ use tokio::sync::watch;
 /// Waits for a change. False: `deadline` (boot time in milliseconds) has passed, or the node has stopped.
 pub(crate) async fn for_change(changes: &mut watch::Receiver<u64>, deadline: u64) -> bool {
     match tokio::time::timeout(until(deadline), changes.changed()).await {
-        // While slots move there are changes all the time: check the deadline after each.
+        // While slots migrate there are changes all the time: check the deadline after each.
         Ok(changed) => changed.is_ok() && clock::boot_millis() < deadline,
         Err(_) => false,
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::migration::ImportReceipt;
-use annulet_datanode::audit::Said;
+use annulet_datanode::audit::MigrationReport;
 use annulet_ring::{NodeRef, Slot};
 
 use super::Violations;
@@ -29,10 +29,10 @@ struct ReadyTarget {
 }
 
 impl CommitChecker {
-    pub(super) fn record(&mut self, said: Said) {
+    pub(super) fn record(&mut self, said: MigrationReport) {
         match said {
-            Said::Sent { attempt, digest } => drop(self.sent.insert(attempt, digest)),
-            Said::Ready { promise, process, slots } => {
+            MigrationReport::Sent { attempt, digest } => drop(self.sent.insert(attempt, digest)),
+            MigrationReport::Ready { promise, process, slots } => {
                 self.ready.insert(promise.attempt, ReadyTarget { promise, process, slots });
             }
         }

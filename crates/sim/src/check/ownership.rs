@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulet_datanode::audit::Ran;
+use annulet_datanode::audit::ExecutedCommand;
 use annulet_ring::{Epoch, Incarnation, NodeRef, Slot};
 
 use super::Violations;
@@ -60,7 +60,12 @@ impl OwnershipChecker {
     }
 
     /// Checks I1 and R5 for a command that ran.
-    pub(super) fn ran(&mut self, world: &SimCluster, ran: &Ran, violations: &mut Violations) {
+    pub(super) fn ran(
+        &mut self,
+        world: &SimCluster,
+        ran: &ExecutedCommand,
+        violations: &mut Violations,
+    ) {
         let content = world.disk.content();
         let decided = content.decided.get(&ran.slot).and_then(|all| all.get(&ran.epoch));
         if decided.is_none_or(|decided| decided.owner.as_ref() != Some(&ran.node)) {

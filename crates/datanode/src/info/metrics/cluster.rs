@@ -133,7 +133,7 @@ pub(super) const ANNULET: &[MetricRow] = &[
 ];
 
 fn is_linked(snapshot: &MetricsSnapshot) -> bool {
-    *snapshot.node.standing.borrow() == ControlLinkState::Linked
+    *snapshot.node.control_link.borrow() == ControlLinkState::Linked
 }
 
 fn migration_log_bytes(snapshot: &MetricsSnapshot) -> u64 {

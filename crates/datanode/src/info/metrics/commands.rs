@@ -5,10 +5,10 @@ use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
 use super::MetricsSnapshot;
 use crate::state::node::Node;
-use crate::state::stats::CommandFigures;
+use crate::state::stats::CommandStats;
 
 /// Reads one metric of a command.
-type CommandMetric = fn(&CommandFigures<'_>) -> f64;
+type CommandMetric = fn(&CommandStats<'_>) -> f64;
 
 /// The percentiles that INFO shows.
 const PERCENTILES: [(&str, f64); 3] = [("p50", 50.0), ("p99", 99.0), ("p99.9", 99.9)];

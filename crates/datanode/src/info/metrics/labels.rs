@@ -5,17 +5,17 @@ use annulet_net::process;
 use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
 use super::MetricsSnapshot;
-use crate::state::slot_stats::Database;
+use crate::state::slot_stats::KeyCounts;
 
 /// Appends one line for each database of the client's keyspace that holds keys.
 pub(super) fn write_databases(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
-    for (name, Database { keys, expires }) in databases(snapshot, snapshot.mode) {
+    for (name, KeyCounts { keys, expires }) in databases(snapshot, snapshot.mode) {
         lines.line(&name, format_args!("keys={keys},expires={expires},avg_ttl=0"));
     }
 }
 
 /// Returns the databases of a port that have keys, with their names in INFO. This node's own come first.
-fn databases(snapshot: &MetricsSnapshot, mode: Mode) -> impl Iterator<Item = (String, Database)> {
+fn databases(snapshot: &MetricsSnapshot, mode: Mode) -> impl Iterator<Item = (String, KeyCounts)> {
     let databases = match mode {
         Mode::Standalone | Mode::Cluster => snapshot.slots().sharded,
         Mode::Unsharded => snapshot.unsharded().0.map(Option::unwrap_or_default),
@@ -33,7 +33,7 @@ fn databases(snapshot: &MetricsSnapshot, mode: Mode) -> impl Iterator<Item = (St
 /// Appends all metrics with labels.
 pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
     write_instance(snapshot, exposition);
-    let mut write_keys = |name, help, count: fn(Database) -> u64| {
+    let mut write_keys = |name, help, count: fn(KeyCounts) -> u64| {
         exposition.family(name, Kind::Gauge, help);
         for (mode, keyspace) in [(Mode::Standalone, "sharded"), (Mode::Unsharded, "unsharded")] {
             for (db, database) in databases(snapshot, mode) {

@@ -11,7 +11,7 @@ use annulet_store::{DATABASES, Db};
 
 use crate::state::memory;
 use crate::state::node::Node;
-use crate::state::slot_stats::Database;
+use crate::state::slot_stats::KeyCounts;
 use crate::state::stats::LocalCounters;
 use crate::state::unsharded_counts::UnshardedCounts;
 
@@ -38,7 +38,7 @@ pub(super) struct SlotTotals {
     /// Number of keys that have expired since the start, removed by commands or in the background.
     pub(super) expired: u64,
     /// The node's part of each sharded database.
-    pub(super) sharded: [Database; DATABASES as usize],
+    pub(super) sharded: [KeyCounts; DATABASES as usize],
     /// The unsharded databases that the node serves.
     pub(super) unsharded: UnshardedCounts,
 }
@@ -120,7 +120,7 @@ impl SlotTotals {
                 continue;
             }
             for (db, database) in Db::default().siblings().zip(&mut sums.sharded) {
-                let Database { keys, expires } = snapshot.database(db);
+                let KeyCounts { keys, expires } = snapshot.database(db);
                 database.keys += keys;
                 database.expires += expires;
             }

@@ -1,4 +1,4 @@
-//! Frames of the node link are decoded as they were encoded, and garbled ones are refused.
+//! Frames of the peer link are decoded as they were encoded, and garbled ones are refused.
 
 use annulet_net::secret::{NO_PROOF, Secret};
 use annulet_resp::{OwnedArgs, Progress, RequestParser};
@@ -16,7 +16,7 @@ fn reparsed(bytes: &[u8]) -> OwnedArgs {
 #[test]
 fn every_frame_reads_as_it_was_written() {
     let mut out = BytesMut::new();
-    let forward = Forward {
+    let forward = ForwardRequest {
         id: u64::MAX,
         db: Db::new(15).expect("a database"),
         version: Version::Resp3,
@@ -26,7 +26,7 @@ fn every_frame_reads_as_it_was_written() {
         requests: b"*1\r\n$4\r\nPING\r\n",
     };
     forward.encode(&mut out);
-    assert_eq!(Forward::decode(reparsed(&out).as_args()), Some(forward));
+    assert_eq!(ForwardRequest::decode(reparsed(&out).as_args()), Some(forward));
 
     let mut out = BytesMut::new();
     let slots = "0-99,16383".parse().expect("slots");
@@ -41,20 +41,20 @@ fn every_frame_reads_as_it_was_written() {
 
     let mut out = BytesMut::new();
     let slots = "7".parse().expect("slots");
-    let gathered = Gathered { id: 1, last: false, slots, result: b"x" };
+    let gathered = GatherResponse { id: 1, last: false, slots, result: b"x" };
     gathered.encode(&mut out);
-    assert_eq!(Gathered::decode(reparsed(&out).as_args()), Some(gathered));
+    assert_eq!(GatherResponse::decode(reparsed(&out).as_args()), Some(gathered));
 
     let mut out = BytesMut::new();
     let node = NodeRef { id: NodeId::new("a:1").expect("an id"), inc: Incarnation(7) };
-    let greeting = Greeting {
+    let greeting = PeerGreeting {
         protocol: PROTOCOL_VERSION,
         cluster_id: "c".to_owned(),
         node,
-        purpose: Purpose::Handoff,
+        purpose: LinkPurpose::Migration,
     };
     greeting.encode(&mut out);
-    assert_eq!(Greeting::decode(reparsed(&out).as_args()), Some(greeting.clone()));
+    assert_eq!(PeerGreeting::decode(reparsed(&out).as_args()), Some(greeting.clone()));
     let objection = |ours: &str, secret: Option<Secret>| {
         greeting
             .objection(Some(&ours.to_owned()), &ServerHandshake::new(secret))
@@ -69,14 +69,14 @@ fn every_frame_reads_as_it_was_written() {
 #[test]
 fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     let mut out = BytesMut::from("before");
-    let results = Results::begin(&mut out, 12, 6);
+    let results = ResultWriter::begin(&mut out, 12, 6);
     for (index, reply) in [(0, "+OK\r\n"), (3, "$-1\r\n")] {
         out.extend_from_slice(reply.as_bytes());
         results.set(&mut out, index, ResultCell::Reply { length: reply.len() });
     }
-    results.set(&mut out, 1, ResultCell::NotHere);
-    results.set(&mut out, 4, ResultCell::Bad);
-    results.set(&mut out, 5, ResultCell::NoRoom);
+    results.set(&mut out, 1, ResultCell::NotOwner);
+    results.set(&mut out, 4, ResultCell::Malformed);
+    results.set(&mut out, 5, ResultCell::Overloaded);
     let bytes = &out["before".len()..];
     let mut parser = RequestParser::new(LIMITS);
     let Ok(Progress::Request { length, .. }) = parser.parse(bytes) else {
@@ -85,14 +85,14 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     let (id, table) = ResultTable::decode(parser.args(bytes)).expect("an answer");
     assert_eq!((id, table.replies_bytes()), (12, bytes.len() - length));
     assert_eq!(
-        table.verdicts(&bytes[length..]).collect::<Vec<_>>(),
+        table.results(&bytes[length..]).collect::<Vec<_>>(),
         [
             ForwardResult::Reply { reply: b"+OK\r\n", report: b"" },
-            ForwardResult::NotHere,
-            ForwardResult::Later,
+            ForwardResult::NotOwner,
+            ForwardResult::Deferred,
             ForwardResult::Reply { reply: b"$-1\r\n", report: b"" },
-            ForwardResult::Bad,
-            ForwardResult::NoRoom,
+            ForwardResult::Malformed,
+            ForwardResult::Overloaded,
         ]
     );
 }
@@ -108,6 +108,6 @@ fn a_frame_with_a_wrong_field_is_refused() {
     ];
     for args in wrong {
         let args: OwnedArgs = args.iter().copied().collect();
-        assert_eq!(Forward::decode(args.as_args()), None);
+        assert_eq!(ForwardRequest::decode(args.as_args()), None);
     }
 }

@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 use std::hash::Hasher;
 use std::rc::Rc;
 
-use super::{Command, QueueState, WaitReason};
+use super::{PendingCommand, QueueState, WaitReason};
 
-/// The lane of a slot.
+/// The slot queue of a slot.
 pub(super) struct SlotQueue {
-    pub(super) holder: QueueState,
+    pub(super) state: QueueState,
     /// Commands in the order of their places.
-    pub(super) queue: VecDeque<Rc<Command>>,
+    pub(super) queue: VecDeque<Rc<PendingCommand>>,
     /// Why a command that came back could not run.
     pub(super) last: Option<WaitReason>,
 }
 
 impl SlotQueue {
-    pub(super) fn held(holder: QueueState) -> Self {
-        Self { holder, queue: VecDeque::new(), last: None }
+    pub(super) fn held(state: QueueState) -> Self {
+        Self { state, queue: VecDeque::new(), last: None }
     }
 
     /// Gives all waiting commands at least this deadline.

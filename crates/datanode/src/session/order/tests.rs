@@ -35,11 +35,16 @@ fn head(name: &str) -> RequestHead {
 struct Remote;
 
 impl Executor<u8> for Remote {
-    fn attempt(&mut self, _: Slot, _: &Command, _: Option<&WaitReason>) -> Attempt<u8> {
-        Attempt::NotOwner(Route { owner: 1, topology: 1 })
+    fn attempt(
+        &mut self,
+        _: Slot,
+        _: &PendingCommand,
+        _: Option<&WaitReason>,
+    ) -> AttemptOutcome<u8> {
+        AttemptOutcome::NotOwner(Route { owner: 1, topology: 1 })
     }
 
-    fn start(&mut self, _: Rc<Command>) {}
+    fn start(&mut self, _: Rc<PendingCommand>) {}
 }
 
 struct Connection {
@@ -53,24 +58,24 @@ impl Connection {
     }
 
     fn queue(&mut self, numbers: &[u16], request: &str) -> ReplyIndex {
-        let (place, head) = (self.replies.reserve(), head("set"));
+        let (reply_index, head) = (self.replies.reserve(), head("set"));
         if let [number] = *numbers {
             let route = || Some((Route { owner: 1, topology: 1 }, 10));
             let write = |out: &mut BytesMut| out.extend_from_slice(request.as_bytes());
-            if self.order.join(slot(number), (place, head, 1), route, write) {
-                return place;
+            if self.order.join(slot(number), (reply_index, head, 1), route, write) {
+                return reply_index;
             }
         }
         let request = request.as_bytes().to_vec();
         let (slots, deadline) = (slots(numbers), Cell::new(10));
-        self.order.wait(Command { place, head, slots, request, deadline });
-        place
+        self.order.wait(PendingCommand { reply_index, head, slots, request, deadline });
+        reply_index
     }
 
     /// Returns the requests of the next frame to be sent.
-    fn depart(&mut self) -> Option<(FrameId, String)> {
+    fn next_to_send(&mut self) -> Option<(FrameId, String)> {
         self.order.advance(&mut Remote);
-        let id = self.order.depart()?;
+        let id = self.order.next_to_send()?;
         let requests = &self.order.frame(id)?.requests;
         Some((id, String::from_utf8_lossy(requests).into_owned()))
     }
@@ -82,15 +87,15 @@ fn commands_of_one_batch_travel_together_and_later_ones_on_their_slots_wait() {
     for (number, request) in [(1, "a"), (2, "b"), (1, "c")] {
         connection.queue(&[number], request);
     }
-    let (first, requests) = connection.depart().expect("a frame");
+    let (first, requests) = connection.next_to_send().expect("a frame");
     assert_eq!(requests, "abc");
     connection.queue(&[1], "d");
     connection.queue(&[3], "e");
-    assert_eq!(connection.depart().map(|(_, requests)| requests), Some("e".to_owned()));
-    connection.order.settle(first, 0, Settled::Answered);
-    assert_eq!(connection.depart(), None, "c is still under way");
-    connection.order.settle(first, 2, Settled::Answered);
-    assert_eq!(connection.depart().map(|(_, requests)| requests), Some("d".to_owned()));
+    assert_eq!(connection.next_to_send().map(|(_, requests)| requests), Some("e".to_owned()));
+    connection.order.settle(first, 0, FrameOutcome::Answered);
+    assert_eq!(connection.next_to_send(), None, "c is still under way");
+    connection.order.settle(first, 2, FrameOutcome::Answered);
+    assert_eq!(connection.next_to_send().map(|(_, requests)| requests), Some("d".to_owned()));
     assert_eq!((connection.order.len(), connection.order.bytes()), (3, 3));
 }
 
@@ -99,14 +104,14 @@ fn what_did_not_run_goes_before_what_came_later() {
     let mut connection = Connection::new();
     connection.queue(&[1], "a");
     connection.queue(&[1], "b");
-    let (first, _) = connection.depart().expect("a frame");
+    let (first, _) = connection.next_to_send().expect("a frame");
     connection.queue(&[1], "c");
-    connection.order.settle(first, 1, Settled::Again);
-    connection.order.settle(first, 0, Settled::Blocked(WaitReason::Closed));
-    assert_eq!(connection.depart(), None, "something is in the way");
+    connection.order.settle(first, 1, FrameOutcome::Again);
+    connection.order.settle(first, 0, FrameOutcome::Blocked(WaitReason::Unavailable));
+    assert_eq!(connection.next_to_send(), None, "something is in the way");
     assert!(connection.order.take_newly_blocked());
     connection.order.unblock();
-    assert_eq!(connection.depart().map(|(_, requests)| requests), Some("abc".to_owned()));
+    assert_eq!(connection.next_to_send().map(|(_, requests)| requests), Some("abc".to_owned()));
 }
 
 #[test]
@@ -115,28 +120,33 @@ fn a_command_on_two_slots_waits_for_both_and_holds_both() {
     connection.queue(&[1], "a");
     connection.queue(&[1, 2], "both");
     connection.queue(&[2], "behind");
-    let (first, requests) = connection.depart().expect("a frame");
+    let (first, requests) = connection.next_to_send().expect("a frame");
     assert_eq!(requests, "a");
-    assert_eq!(connection.depart(), None);
-    connection.order.settle(first, 0, Settled::Answered);
+    assert_eq!(connection.next_to_send(), None);
+    connection.order.settle(first, 0, FrameOutcome::Answered);
     let mut starter = Starter(None);
     connection.order.advance(&mut starter);
     let both = starter.0.expect("both slots are free");
     assert_eq!(both.request, b"both");
-    assert_eq!(connection.depart(), None, "it holds both");
+    assert_eq!(connection.next_to_send(), None, "it holds both");
     connection.order.release(&both);
-    assert_eq!(connection.depart().map(|(_, requests)| requests), Some("behind".to_owned()));
+    assert_eq!(connection.next_to_send().map(|(_, requests)| requests), Some("behind".to_owned()));
     assert!(!connection.order.is_busy(&slots(&[1])) && connection.order.is_busy(&slots(&[1, 2])));
 }
 
-struct Starter(Option<Rc<Command>>);
+struct Starter(Option<Rc<PendingCommand>>);
 
 impl Executor<u8> for Starter {
-    fn attempt(&mut self, _: Slot, _: &Command, _: Option<&WaitReason>) -> Attempt<u8> {
-        Attempt::Blocked(WaitReason::Closed)
+    fn attempt(
+        &mut self,
+        _: Slot,
+        _: &PendingCommand,
+        _: Option<&WaitReason>,
+    ) -> AttemptOutcome<u8> {
+        AttemptOutcome::Blocked(WaitReason::Unavailable)
     }
 
-    fn start(&mut self, command: Rc<Command>) {
+    fn start(&mut self, command: Rc<PendingCommand>) {
         self.0 = Some(command);
     }
 }
@@ -147,26 +157,26 @@ fn only_so_many_frames_are_on_their_way_and_the_next_one_fills_meanwhile() {
     let mut frames = Vec::new();
     for number in 0..FRAMES_IN_FLIGHT_MAX as u16 {
         connection.queue(&[number], "x");
-        frames.extend(connection.depart());
+        frames.extend(connection.next_to_send());
     }
     assert_eq!(frames.len(), FRAMES_IN_FLIGHT_MAX);
     for number in 100..103 {
         connection.queue(&[number], "y");
-        assert_eq!(connection.depart(), None);
+        assert_eq!(connection.next_to_send(), None);
     }
-    connection.order.settle(frames[0].0, 0, Settled::Answered);
-    assert_eq!(connection.depart().map(|(_, requests)| requests), Some("yyy".to_owned()));
+    connection.order.settle(frames[0].0, 0, FrameOutcome::Answered);
+    assert_eq!(connection.next_to_send().map(|(_, requests)| requests), Some("yyy".to_owned()));
 }
 
 #[test]
 fn a_command_has_as_much_time_as_the_one_before_it_on_its_slot() {
     let mut connection = Connection::new();
     connection.queue(&[1], "long");
-    let (first, _) = connection.depart().expect("a frame");
+    let (first, _) = connection.next_to_send().expect("a frame");
     connection.queue(&[1], "behind");
     connection.order.extend_frame(first, 50);
-    connection.order.settle(first, 0, Settled::Again);
-    let (again, requests) = connection.depart().expect("a frame");
+    connection.order.settle(first, 0, FrameOutcome::Again);
+    let (again, requests) = connection.next_to_send().expect("a frame");
     let deadline = connection.order.frame(again).expect("a frame").deadline;
     assert_eq!((&*requests, deadline), ("longbehind", 50));
 }
@@ -176,11 +186,11 @@ fn once_a_write_may_have_run_nothing_else_on_its_slot_is_sent_again() {
     let mut connection = Connection::new();
     let names = ["get", "set", "get", "get"];
     for (name, number) in names.into_iter().zip([1, 1, 1, 2]) {
-        let place = connection.replies.reserve();
+        let reply_index = connection.replies.reserve();
         let route = || Some((Route { owner: 1, topology: 1 }, 10));
-        assert!(connection.order.join(slot(number), (place, head(name), 1), route, |_| {}));
+        assert!(connection.order.join(slot(number), (reply_index, head(name), 1), route, |_| {}));
     }
-    let (id, _) = connection.depart().expect("a frame");
+    let (id, _) = connection.next_to_send().expect("a frame");
     let again: Vec<bool> =
         connection.order.all_unknown(id).into_iter().map(|(_, _, again)| again).collect();
     assert_eq!(again, [false, false, false, true], "a read before it might see what it wrote");
@@ -190,15 +200,15 @@ fn once_a_write_may_have_run_nothing_else_on_its_slot_is_sent_again() {
 fn a_frame_takes_no_request_that_would_make_it_too_long() {
     let mut connection = Connection::new();
     for (number, length) in [(1, 1000), (2, 1 << 30), (3, 1000)] {
-        let place = connection.replies.reserve();
+        let reply_index = connection.replies.reserve();
         let route = || Some((Route { owner: 1, topology: 1 }, 10));
         let write = |out: &mut BytesMut| out.extend_from_slice(number.to_string().as_bytes());
         let joined =
-            connection.order.join(slot(number), (place, head("set"), length), route, write);
+            connection.order.join(slot(number), (reply_index, head("set"), length), route, write);
         assert!(joined, "in a frame of its own if need be");
     }
     let frames: Vec<String> =
-        std::iter::from_fn(|| connection.depart()).map(|(_, requests)| requests).collect();
+        std::iter::from_fn(|| connection.next_to_send()).map(|(_, requests)| requests).collect();
     assert_eq!(
         frames,
         ["1", "23"],

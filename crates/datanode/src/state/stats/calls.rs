@@ -40,26 +40,26 @@ pub(super) fn worker() -> usize {
 
 /// The calls of every command, by its [number](annulet_commands::number).
 #[derive(Debug, Default)]
-pub(crate) struct Calls {
+pub(crate) struct CommandCounters {
     /// The counters of each worker for each command.
-    lines: Box<[CacheLine]>,
-    commands: Box<[Command]>,
+    lines: Box<[WorkerCalls]>,
+    commands: Box<[CommandTotals]>,
     measures_all: AtomicBool,
     /// The number of calls of each command at the last CONFIG RESETSTAT.
-    forgotten: Mutex<Box<[u64]>>,
+    baseline: Mutex<Box<[u64]>>,
 }
 
 /// The calls of one command by one worker, which is the only writer.
 #[derive(Debug, Default)]
-struct CacheLine {
+struct WorkerCalls {
     count: AtomicU64,
-    /// An encoded [`Interval`]. Another thread may set it to 0, so that the next call is measured.
+    /// An encoded [`SampleInterval`]. Another thread may set it to 0, so that the next call is measured.
     interval: AtomicU64,
 }
 
 /// The distance from one measured call to the next, encoded in 64 bits.
 #[derive(Debug, Default, Clone, Copy)]
-struct Interval {
+struct SampleInterval {
     /// Number of calls until the next measured one. In the lowest 32 bits.
     left: u64,
     /// The initial value of `left`.
@@ -70,7 +70,7 @@ struct Interval {
 
 /// Counters of one command for all workers, which change rarely.
 #[derive(Debug, Default)]
-struct Command {
+struct CommandTotals {
     rejected: AtomicU64,
     failed: AtomicU64,
     /// Total duration of all calls in nanoseconds, extrapolated from the measured ones.
@@ -81,7 +81,7 @@ struct Command {
 
 /// Statistics of one command.
 #[derive(Debug)]
-pub(crate) struct CommandFigures<'a> {
+pub(crate) struct CommandStats<'a> {
     pub(crate) name: &'static str,
     pub(crate) calls: u64,
     pub(crate) micros: u64,
@@ -93,14 +93,14 @@ pub(crate) struct CommandFigures<'a> {
     pub(crate) latencies: Option<&'a Histogram>,
 }
 
-impl Calls {
+impl CommandCounters {
     /// Creates counters for this many workers.
     pub(super) fn new(workers: usize) -> Self {
         Self {
-            lines: (0..workers * TABLE.len()).map(|_| CacheLine::default()).collect(),
-            commands: TABLE.iter().map(|_| Command::default()).collect(),
+            lines: (0..workers * TABLE.len()).map(|_| WorkerCalls::default()).collect(),
+            commands: TABLE.iter().map(|_| CommandTotals::default()).collect(),
             measures_all: AtomicBool::new(false),
-            forgotten: Mutex::new(TABLE.iter().map(|_| 0).collect()),
+            baseline: Mutex::new(TABLE.iter().map(|_| 0).collect()),
         }
     }
 
@@ -128,10 +128,10 @@ impl Calls {
     }
 
     #[cold]
-    fn measure(&self, sampled: Option<&CacheLine>, began: u64) -> Timing {
+    fn measure(&self, sampled: Option<&WorkerCalls>, began: u64) -> Timing {
         let (now_nanos, mut weight) = (clock::monotonic_nanos(), 1);
         if let Some(line) = sampled {
-            let interval = Interval::from_bits(line.interval.load(Relaxed));
+            let interval = SampleInterval::from_bits(line.interval.load(Relaxed));
             weight += interval.length;
             // The last digits of the clock serve as a random number.
             let next = interval.next(self.measures_all.load(Relaxed), now_nanos);
@@ -142,7 +142,7 @@ impl Calls {
 
     /// Returns this worker's counters for a call that cannot be slow; `None` if the call is always timed.
     #[inline(always)]
-    fn sampled_line(&self, spec: &Spec, args: Args<'_>) -> Option<&CacheLine> {
+    fn sampled_line(&self, spec: &Spec, args: Args<'_>) -> Option<&WorkerCalls> {
         let is_short = spec.is_short() && args.len() <= SAMPLED_ARGUMENTS_MAX && !args.has_shared();
         self.line(annulet_commands::number(spec)).filter(|_| is_short)
     }
@@ -181,13 +181,13 @@ impl Calls {
     }
 
     /// Returns the commands that were called or refused since the last reset.
-    pub(crate) fn figures(&self) -> Vec<CommandFigures<'_>> {
-        let forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
-        let counts = self.counts().zip(forgotten.iter());
+    pub(crate) fn figures(&self) -> Vec<CommandStats<'_>> {
+        let baseline = self.baseline.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.counts().zip(baseline.iter());
         let commands = self.commands.iter().zip(TABLE).zip(counts);
-        let figures = commands.map(|((command, spec), (count, forgotten))| CommandFigures {
+        let figures = commands.map(|((command, spec), (count, baseline))| CommandStats {
             name: spec.name,
-            calls: count - forgotten,
+            calls: count - baseline,
             micros: command.nanos.load(Relaxed) / 1000,
             rejected: command.rejected.load(Relaxed),
             failed: command.failed.load(Relaxed),
@@ -198,9 +198,9 @@ impl Calls {
 
     /// Resets all statistics.
     pub(super) fn reset(&self) {
-        let mut forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
-        *forgotten = self.counts().collect();
-        for Command { rejected, failed, nanos, latencies } in &self.commands {
+        let mut baseline = self.baseline.lock().unwrap_or_else(PoisonError::into_inner);
+        *baseline = self.counts().collect();
+        for CommandTotals { rejected, failed, nanos, latencies } in &self.commands {
             [rejected, failed, nanos].iter().for_each(|counter| counter.store(0, Relaxed));
             latencies.get().inspect(|latencies| latencies.clear());
         }
@@ -221,12 +221,12 @@ impl Calls {
     }
 
     #[inline]
-    fn line(&self, number: usize) -> Option<&CacheLine> {
+    fn line(&self, number: usize) -> Option<&WorkerCalls> {
         self.lines.get(worker() * TABLE.len() + number)
     }
 }
 
-impl Interval {
+impl SampleInterval {
     const LENGTH_SHIFT: u32 = 32;
     const MEASURED_SHIFT: u32 = 48;
 
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     /// Counts `times` calls of a command; returns how many were measured.
-    fn call(calls: &Calls, times: u64) -> u64 {
+    fn call(calls: &CommandCounters, times: u64) -> u64 {
         let is_measured = |_: &u64| {
             let (spec, args) =
                 (annulet_commands::find(b"get").unwrap(), annulet_resp::OwnedArgs::default());
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn all_calls_are_counted_and_those_that_are_measured_stand_for_the_others() {
         set_worker(1);
-        let calls = Calls::new(2);
+        let calls = CommandCounters::new(2);
         assert_eq!(call(&calls, MEASURED_FIRST), MEASURED_FIRST);
         let measured = call(&calls, 100_000);
         assert!((1_000..3_100).contains(&measured), "{measured}");
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn after_a_reset_the_next_calls_are_measured_again() {
         set_worker(0);
-        let calls = Calls::new(1);
+        let calls = CommandCounters::new(1);
         call(&calls, 1_000);
         calls.reset();
         assert!(calls.figures().is_empty());
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn every_call_is_measured_where_that_is_wanted() {
         set_worker(0);
-        let calls = Calls::new(1);
+        let calls = CommandCounters::new(1);
         call(&calls, 1_000);
         calls.measure_all(true);
         assert_eq!(call(&calls, 1_000), 1_000);

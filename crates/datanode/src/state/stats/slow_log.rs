@@ -21,11 +21,11 @@ pub(crate) struct SlowLog {
     pub(crate) micros_min: AtomicU64,
     /// The largest number of entries.
     pub(crate) len_max: AtomicUsize,
-    entries: Mutex<Entries>,
+    entries: Mutex<SlowLogEntries>,
 }
 
 #[derive(Debug, Default)]
-struct Entries {
+struct SlowLogEntries {
     /// The number of entries added so far, which is the id of the next one.
     issued: u64,
     /// Entries, latest first.

@@ -82,5 +82,5 @@ impl<'a> Backpressure<'a> {
 /// Returns the reason for giving the batch up.
 pub(super) fn note_overrun(node: &Node, slot: Slot) -> String {
     node.migration.overrun_slots.lock().insert(slot);
-    format!("slot {slot} changes faster than it can be copied")
+    format!("slot {slot} changes faster than it can be migrated")
 }

@@ -1,4 +1,4 @@
-//! Sends the slots of a batch: a copy of each slot, its changes, and the end.
+//! Sends the slots of a batch: an export of each slot, its changes, and the end.
 
 use annulet_cluster::message::{AttemptId, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
@@ -8,7 +8,7 @@ use annulet_store::{Digest, ExportProgress, UnixMillis};
 use bytes::BytesMut;
 
 use super::backpressure::note_overrun;
-use super::frames::{Data, Fin, Learn, Offer, encode_mark, encode_watched};
+use super::frames::{DataFrame, FinFrame, LearnFrame, SlotOffer, encode_mark, encode_watched};
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
 use crate::state::slot_stats::SlotStats;
@@ -32,7 +32,7 @@ pub(super) struct BatchExport<'a> {
     next: usize,
     /// Bytes of effects sent in this round.
     round_bytes: u64,
-    data: Data,
+    data: DataFrame,
 }
 
 /// One slot that is being sent.
@@ -51,7 +51,7 @@ struct ExportedSlot {
 
 impl<'a> BatchExport<'a> {
     pub(super) fn new(node: &'a Node, attempt: AttemptId, slots: &SlotSet) -> Self {
-        let leaving = |slot| ExportedSlot {
+        let exported = |slot| ExportedSlot {
             slot,
             epoch: node.keyspace().lock(slot).companion().epoch(),
             digest: Digest::default(),
@@ -60,24 +60,24 @@ impl<'a> BatchExport<'a> {
             has_begun: false,
             bytes: 0,
         };
-        let mut slots: Vec<ExportedSlot> = slots.iter().map(leaving).collect();
-        slots.sort_by_key(|leaving| (leaving.epoch, leaving.slot));
-        Self { node, attempt, slots, next: 0, round_bytes: 0, data: Data::default() }
+        let mut slots: Vec<ExportedSlot> = slots.iter().map(exported).collect();
+        slots.sort_by_key(|exported| (exported.epoch, exported.slot));
+        Self { node, attempt, slots, next: 0, round_bytes: 0, data: DataFrame::default() }
     }
 
     /// Returns the frame that offers the slots to the target.
-    pub(super) fn learn(&self, overcommit_bytes: u64) -> Learn {
-        let offers = self.slots.iter().map(|leaving| {
-            let SlotStats { keys, bytes, .. } = self.node.slot_stats(leaving.slot);
-            Offer { slot: leaving.slot, epoch: leaving.epoch, keys, bytes }
+    pub(super) fn learn(&self, overcommit_bytes: u64) -> LearnFrame {
+        let offers = self.slots.iter().map(|exported| {
+            let SlotStats { keys, bytes, .. } = self.node.slot_stats(exported.slot);
+            SlotOffer { slot: exported.slot, epoch: exported.epoch, keys, bytes }
         });
-        Learn { attempt: self.attempt, now: now(), overcommit_bytes, offers: offers.collect() }
+        LearnFrame { attempt: self.attempt, now: now(), overcommit_bytes, offers: offers.collect() }
     }
 
-    /// Begins the copy of every slot.
+    /// Begins the export of every slot.
     pub(super) fn start(&self, target: &NodeRef) -> Result<(), String> {
-        for leaving in &self.slots {
-            let (slot, epoch) = (leaving.slot, leaving.epoch);
+        for exported in &self.slots {
+            let (slot, epoch) = (exported.slot, exported.epoch);
             let event =
                 SlotEvent::StartExport { attempt: self.attempt, target: target.clone(), epoch };
             if !self.node.slot_event(slot, event) {
@@ -106,28 +106,28 @@ impl<'a> BatchExport<'a> {
 
     /// Writes the next DATA frame of the round. True: it was the last one.
     pub(super) fn write_data(&mut self, out: &mut BytesMut) -> Result<bool, String> {
-        while let Some(leaving) = self.slots.get_mut(self.next) {
+        while let Some(exported) = self.slots.get_mut(self.next) {
             let room = DATA_BYTES_MAX.saturating_sub(self.data.len());
             if room == 0 {
                 break;
             }
             let before = self.data.len();
-            let (attempt, slot, data) = (self.attempt, leaving.slot, &mut self.data);
+            let (attempt, slot, data) = (self.attempt, exported.slot, &mut self.data);
             let progress = measured(&self.node.stats, || {
                 let Some(mut guard) = self.node.lock(slot) else { return Ok(ExportProgress::More) };
                 check(guard.companion().state(), attempt, slot)?;
-                if !std::mem::replace(&mut leaving.has_begun, true)
+                if !std::mem::replace(&mut exported.has_begun, true)
                     && !guard.entries().is_exporting()
                 {
                     // The slot was busy when its migration began.
                     guard.entries().start_export();
                 }
-                data.part(slot, &mut leaving.digest, |out| guard.entries().export_chunk(room, out))
+                data.part(slot, &mut exported.digest, |out| guard.entries().export_chunk(room, out))
                     .map_err(|_| note_overrun(self.node, slot))
             })?;
             task::preemption_point();
             let bytes = (self.data.len() - before) as u64;
-            leaving.bytes += bytes;
+            exported.bytes += bytes;
             self.round_bytes += bytes;
             match progress {
                 ExportProgress::UpToDate => self.next += 1,
@@ -153,14 +153,14 @@ impl<'a> BatchExport<'a> {
         let unsent = |slot| {
             self.node.lock(slot).map_or(u32::MAX.into(), |mut guard| guard.entries().unsent_bytes())
         };
-        self.slots.iter().map(|leaving| unsent(leaving.slot)).sum()
+        self.slots.iter().map(|exported| unsent(exported.slot)).sum()
     }
 
     /// Freezes every slot, and writes its last changes and its FIN. Returns the digest of the batch.
     pub(super) fn freeze(&mut self, out: &mut BytesMut) -> Result<u64, String> {
         let mut batch = Digest::default();
-        for leaving in &mut self.slots {
-            let slot = leaving.slot;
+        for exported in &mut self.slots {
+            let slot = exported.slot;
             let mut guard = self.node.lock(slot).ok_or_else(|| busy(slot))?;
             check(guard.companion().state(), self.attempt, slot)?;
             if guard.entries().unsent_bytes() > FREEZE_BYTES_MAX {
@@ -169,10 +169,10 @@ impl<'a> BatchExport<'a> {
             guard
                 .companion_mut()
                 .step(SlotEvent::Freeze { attempt: self.attempt }, &mut Vec::new());
-            leaving.frozen_at = clock::unix_micros();
+            exported.frozen_at = clock::unix_micros();
             let mut entries = guard.entries();
             self.data
-                .part(slot, &mut leaving.digest, |out| {
+                .part(slot, &mut exported.digest, |out| {
                     loop {
                         let progress = entries.export_chunk(usize::MAX, out);
                         if progress != Ok(ExportProgress::More) {
@@ -182,17 +182,17 @@ impl<'a> BatchExport<'a> {
                 })
                 .map_err(|_| note_overrun(self.node, slot))?;
             entries.complete_export();
-            leaving.keys = entries.total_len() as u64;
+            exported.keys = entries.total_len() as u64;
             let sequence = entries.sequence();
             let mut watched = Vec::new();
             entries.export_watchers(&mut watched);
             drop(guard);
             self.data.send(now(), out);
             if !watched.is_empty() {
-                leaving.digest.update(&watched);
+                exported.digest.update(&watched);
                 encode_watched(slot, &watched, out);
             }
-            let fin = Fin { slot, keys: leaving.keys, sequence, digest: leaving.digest };
+            let fin = FinFrame { slot, keys: exported.keys, sequence, digest: exported.digest };
             fin.encode(out);
             fin.add_to(&mut batch);
         }
@@ -213,17 +213,17 @@ impl<'a> BatchExport<'a> {
 
     /// Calls `act` for each slot. Returns whether all calls returned true.
     fn each(&self, mut act: impl FnMut(Slot) -> bool) -> bool {
-        self.slots.iter().fold(true, |all, leaving| act(leaving.slot) & all)
+        self.slots.iter().fold(true, |all, exported| act(exported.slot) & all)
     }
 
     /// Returns the slots that are in doubt, with their epochs.
     pub(super) fn doubts(&self) -> Vec<SlotsAtEpoch> {
-        let doubts = self.slots.iter().filter_map(|leaving| {
-            let guard = self.node.keyspace().lock(leaving.slot);
+        let doubts = self.slots.iter().filter_map(|exported| {
+            let guard = self.node.keyspace().lock(exported.slot);
             let role = guard.companion();
             match role.state() {
                 SlotState::InDoubt { attempt, .. } if *attempt == self.attempt => {
-                    Some((leaving.slot, role.epoch()))
+                    Some((exported.slot, role.epoch()))
                 }
                 _ => None,
             }
@@ -238,20 +238,20 @@ impl<'a> BatchExport<'a> {
 
     /// Returns all slots with their epochs at the beginning of the batch.
     pub(super) fn groups(&self) -> Vec<SlotsAtEpoch> {
-        let slots = self.slots.iter().map(|leaving| (leaving.slot, leaving.epoch));
+        let slots = self.slots.iter().map(|exported| (exported.slot, exported.epoch));
         grouped(&slots.collect::<Vec<_>>())
     }
 
     /// Returns the number of keys and bytes that were sent.
     pub(super) fn sent(&self) -> (u64, u64) {
         let sum = |of: fn(&ExportedSlot) -> u64| self.slots.iter().map(of).sum();
-        (sum(|leaving| leaving.keys), sum(|leaving| leaving.bytes))
+        (sum(|exported| exported.keys), sum(|exported| exported.bytes))
     }
 
     /// Returns for each slot how long it has been frozen, in microseconds.
     pub(super) fn frozen_micros(&self) -> impl Iterator<Item = u64> {
         let now = clock::unix_micros();
-        self.slots.iter().map(move |leaving| now.saturating_sub(leaving.frozen_at))
+        self.slots.iter().map(move |exported| now.saturating_sub(exported.frozen_at))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Encodes and decodes the frames of a hand-off. Their meaning is documented in the [module](super).
+//! Encodes and decodes the frames of a migration. Their meaning is documented in the [module](super).
 
 use annulet_cluster::message::{AbortCause, AttemptId};
 use annulet_cluster::migration::ImportReceipt;
@@ -12,7 +12,7 @@ use crate::util::parse::number;
 
 /// Size of a slot that is about to be copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Offer {
+pub(super) struct SlotOffer {
     pub(super) slot: Slot,
     pub(super) epoch: Epoch,
     pub(super) keys: u64,
@@ -22,19 +22,19 @@ pub(super) struct Offer {
 
 /// `LEARN attempt now-ms overcommit (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Learn {
+pub(super) struct LearnFrame {
     pub(super) attempt: AttemptId,
     pub(super) now: UnixMillis,
     /// Bytes by which the target may exceed its memory limit.
     pub(super) overcommit_bytes: u64,
     /// Slots grouped by epoch, in ascending order within each group.
-    pub(super) offers: Vec<Offer>,
+    pub(super) offers: Vec<SlotOffer>,
 }
 
 /// Bytes of a slot's size in LEARN: number of keys and bytes.
 const SIZE_BYTES: usize = 2 * size_of::<u64>();
 
-impl Learn {
+impl LearnFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let mut args = vec![
             b"LEARN".to_vec(),
@@ -63,7 +63,7 @@ impl Learn {
             }
             for (slot, size) in slots.iter().zip(sizes) {
                 let (keys, bytes) = (u64_at(size, 0)?, u64_at(size, 8)?);
-                offers.push(Offer { slot, epoch, keys, bytes });
+                offers.push(SlotOffer { slot, epoch, keys, bytes });
             }
         }
         let now = UnixMillis(number(args.get(2)?)?);
@@ -78,16 +78,16 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 
 /// `DATA now-ms (slot effects)...`, while it is built. Its buffer is reused for the next one.
 #[derive(Debug, Default)]
-pub(super) struct Data {
+pub(super) struct DataFrame {
     effects: Vec<u8>,
     /// The slots, and the offset at which the effects of each end.
     parts: Vec<(Slot, usize)>,
 }
 
 /// Effects by slot.
-pub(super) type Parts<'a> = Vec<(Slot, &'a [u8])>;
+pub(super) type DataParts<'a> = Vec<(Slot, &'a [u8])>;
 
-impl Data {
+impl DataFrame {
     /// The number of bytes of effects.
     pub(super) fn len(&self) -> usize {
         self.effects.len()
@@ -127,7 +127,7 @@ impl Data {
     }
 
     /// Decodes a DATA frame: the sender's clock, and the effects of each slot.
-    pub(super) fn decode(args: Args<'_>) -> Option<(UnixMillis, Parts<'_>)> {
+    pub(super) fn decode(args: Args<'_>) -> Option<(UnixMillis, DataParts<'_>)> {
         let now = UnixMillis(number(args.get(1)?)?);
         let part = |at| Some((decode_slot(args.at(at))?, args.get(at + 1)?));
         Some((now, (2..args.len()).step_by(2).map(part).collect::<Option<_>>()?))
@@ -150,7 +150,7 @@ const SEQUENCE_MAX: u64 = u64::MAX / 2;
 
 /// `FIN slot keys sequence digest`
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fin {
+pub(super) struct FinFrame {
     pub(super) slot: Slot,
     pub(super) keys: u64,
     /// The number of the slot's latest effect, that is the latest change of its entries.
@@ -158,7 +158,7 @@ pub(super) struct Fin {
     pub(super) digest: Digest,
 }
 
-impl Fin {
+impl FinFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let [slot, keys, sequence, digest] = self.words().map(|word| word.to_string());
         let words = ["FIN", &slot, &keys, &sequence, &digest];
@@ -204,17 +204,17 @@ pub(super) enum TargetResponse {
     Learning,
     Marked(u64),
     Ready(ImportReceipt),
-    Refused(Refusal),
+    Refused(ImportRefusal),
 }
 
 /// `REFUSED cause reason`
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct ImportRefusal {
     pub(super) cause: AbortCause,
     pub(super) reason: String,
 }
 
-impl Refusal {
+impl ImportRefusal {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let cause: &[u8] = match self.cause {
             AbortCause::Other => b"trouble",
@@ -224,7 +224,7 @@ impl Refusal {
     }
 }
 
-impl From<String> for Refusal {
+impl From<String> for ImportRefusal {
     fn from(reason: String) -> Self {
         Self { cause: AbortCause::Other, reason }
     }
@@ -247,7 +247,7 @@ impl TargetResponse {
                     _ => return None,
                 };
                 let reason = String::from_utf8_lossy(args.at(2)).into_owned();
-                Some(Self::Refused(Refusal { cause, reason }))
+                Some(Self::Refused(ImportRefusal { cause, reason }))
             }
             _ => None,
         }

@@ -10,25 +10,25 @@ use tokio::sync::MutexGuard;
 use crate::state::node::Node;
 use crate::state::stats;
 
-/// The longest time for which first copies pause for closed slots, in milliseconds.
+/// The longest time for which initial exports pause for closed slots, in milliseconds.
 pub(super) const STAND_BACK_MS_MAX: u64 = 100;
 
 /// Permission to freeze the slots of a batch and commit them, until it is dropped.
-pub(super) struct Turn<'a> {
+pub(super) struct FreezePermit<'a> {
     node: &'a Node,
     _alone: MutexGuard<'a, ()>,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> FreezePermit<'a> {
     async fn wait(node: &'a Node, slots: usize) -> Self {
         let alone = node.migration.freeze_lock.lock().await;
         node.migration.slots_in_doubt.store(slots as u64, Relaxed);
         Self { node, _alone: alone }
     }
 
-    /// Pauses first copies from now on, so that the processors are free for the closed slots. Does nothing on an idle
+    /// Pauses initial exports from now on, so that the processors are free for the closed slots. Does nothing on an idle
     /// node, where no client waits for them.
-    fn hold_copies(&self) {
+    fn pause_other_exports(&self) {
         if stats::get(&self.node.stats.pace) > BUSY_COMMANDS_PER_SECOND {
             let until_ms = clock::boot_millis() + STAND_BACK_MS_MAX;
             self.node.migration.exports_paused_until_ms.store(until_ms, Relaxed);
@@ -36,7 +36,7 @@ impl<'a> Turn<'a> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for FreezePermit<'_> {
     fn drop(&mut self) {
         self.node.migration.slots_in_doubt.store(0, Relaxed);
         self.node.migration.exports_paused_until_ms.store(0, Relaxed);
@@ -45,17 +45,17 @@ impl Drop for Turn<'_> {
 
 /// A batch's place in the line for its turn.
 #[derive(Default)]
-pub(super) enum Admission<'a> {
+pub(super) enum FreezeTicket<'a> {
     #[default]
     NotAsked,
-    Waiting(Pin<Box<dyn Future<Output = Turn<'a>> + Send + 'a>>),
-    Granted(Turn<'a>),
+    Waiting(Pin<Box<dyn Future<Output = FreezePermit<'a>> + Send + 'a>>),
+    Granted(FreezePermit<'a>),
 }
 
-impl<'a> Admission<'a> {
+impl<'a> FreezeTicket<'a> {
     /// Joins the line with a batch of `slots` slots.
     pub(super) fn ask(&mut self, node: &'a Node, slots: usize) {
-        *self = Self::Waiting(Box::pin(Turn::wait(node, slots)));
+        *self = Self::Waiting(Box::pin(FreezePermit::wait(node, slots)));
     }
 
     /// Leaves the line, or gives the turn to the next batch.
@@ -63,10 +63,10 @@ impl<'a> Admission<'a> {
         *self = Self::NotAsked;
     }
 
-    /// Pauses first copies, since the slots of the batch are about to be closed.
-    pub(super) fn hold_copies(&self) {
+    /// Pauses initial exports, since the slots of the batch are about to be closed.
+    pub(super) fn pause_other_exports(&self) {
         if let Self::Granted(turn) = self {
-            turn.hold_copies();
+            turn.pause_other_exports();
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::AbortCause;
 
-use super::frames::Refusal;
+use super::frames::ImportRefusal;
 use crate::state::memory::capacity::Capacity;
 use crate::state::node::Node;
 
@@ -15,7 +15,7 @@ use crate::state::node::Node;
 const GROWTH_SHARE: u64 = 256;
 
 /// The memory that one batch has reserved. Dropping it releases what is left.
-pub(super) struct Reservation<'a> {
+pub(super) struct MemoryReservation<'a> {
     node: &'a Node,
     /// Bytes by which the node may exceed its limit for this batch.
     overcommit_bytes: u64,
@@ -25,12 +25,16 @@ pub(super) struct Reservation<'a> {
     memory_bytes: u64,
 }
 
-impl<'a> Reservation<'a> {
+impl<'a> MemoryReservation<'a> {
     /// Reserves `bytes`.
     ///
     /// # Errors
     /// When they do not fit beside the unevictable keys and the other reservations.
-    pub(super) fn new(node: &'a Node, bytes: u64, overcommit_bytes: u64) -> Result<Self, Refusal> {
+    pub(super) fn new(
+        node: &'a Node,
+        bytes: u64,
+        overcommit_bytes: u64,
+    ) -> Result<Self, ImportRefusal> {
         let mut reservation = Self { node, overcommit_bytes, granted_bytes: 0, memory_bytes: 0 };
         if bytes > 0 {
             reservation.reserve(bytes, 0)?;
@@ -53,10 +57,10 @@ impl<'a> Reservation<'a> {
     ///
     /// # Errors
     /// When the node has no room for what has arrived.
-    pub(super) fn cover_arrivals(&mut self) -> Result<(), Refusal> {
+    pub(super) fn cover_arrivals(&mut self) -> Result<(), ImportRefusal> {
         if Capacity::is_system_exhausted(self.node) {
             let reason = "it has no memory for more: its machine or container is full".to_owned();
-            return Err(Refusal { cause: AbortCause::TargetFull, reason });
+            return Err(ImportRefusal { cause: AbortCause::TargetFull, reason });
         }
         if self.memory_bytes <= self.granted_bytes {
             return Ok(());
@@ -76,7 +80,7 @@ impl<'a> Reservation<'a> {
     }
 
     /// Reserves `needed` bytes, and as many of `spare` further ones as fit.
-    fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), Refusal> {
+    fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), ImportRefusal> {
         let capacity = Capacity::of(self.node);
         let (limit, used) = (capacity.limit_bytes(self.overcommit_bytes), capacity.used_bytes());
         let mut granted = 0;
@@ -86,7 +90,7 @@ impl<'a> Reservation<'a> {
             granted = needed + spare.min(left);
             Some(reserved + granted)
         });
-        outcome.map_err(|reserved| Refusal {
+        outcome.map_err(|reserved| ImportRefusal {
             cause: AbortCause::TargetFull,
             reason: format!(
                 "it has no memory for {} bytes: keys that cannot be evicted take {used} of {limit}, and {reserved} are reserved for other migrations",
@@ -98,7 +102,7 @@ impl<'a> Reservation<'a> {
     }
 }
 
-impl Drop for Reservation<'_> {
+impl Drop for MemoryReservation<'_> {
     fn drop(&mut self) {
         self.release();
     }

@@ -1,4 +1,4 @@
-//! The sending side of a hand-off. [`MigrationSource`] decides what to do and when; this module does it.
+//! The sending side of a migration. [`MigrationSource`] decides what to do and when; this module does it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,12 +12,13 @@ use annulet_net::clock;
 use annulet_resp::{Progress, RequestParser, write_request};
 use annulet_ring::{NodeRef, SlotSet};
 use bytes::Buf;
+use tracing::Instrument;
 
 use super::backpressure::Backpressure;
 use super::export::BatchExport;
-use super::frames::{Refusal, TargetResponse};
-use super::freeze_queue::Admission;
-use crate::peer::wire::{LIMITS, Purpose};
+use super::frames::{ImportRefusal, TargetResponse};
+use super::freeze_queue::FreezeTicket;
+use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::peer::{open, scripts};
 use crate::state::lifecycle::ControlLinkState;
 use crate::state::node::Node;
@@ -28,8 +29,8 @@ use crate::util::socket::{IoOutcome, Socket};
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 /// How long a reused connection may take to answer before a new one is opened.
 const IDLE_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a paused first copy checks whether it may continue.
-const STAND_BACK_MS: u64 = 1;
+/// How often a paused initial export checks whether it may continue.
+const PAUSE_POLL_MS: u64 = 1;
 /// How often backpressure is adjusted while the target takes nothing.
 const BACKPRESSURE_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a busy slot is checked.
@@ -48,7 +49,12 @@ pub(crate) fn start(
 ) {
     let (workers, node) = (Arc::clone(&node.workers), Arc::clone(node));
     tokio::spawn(async move {
-        workers.spawn_moving(move || run(node, attempt, target, slots, overcommit_bytes)).await;
+        let span = tracing::info_span!("migration", %attempt);
+        workers
+            .spawn_moving(move || {
+                run(node, attempt, target, slots, overcommit_bytes).instrument(span)
+            })
+            .await;
     });
 }
 
@@ -64,37 +70,39 @@ async fn run(
         return;
     }
     node.migration.slots_leaving.fetch_add(slots.len() as u64, Relaxed);
-    let outgoing = BatchExport::new(&node, attempt, &slots);
+    let export = BatchExport::new(&node, attempt, &slots);
     let backpressure = Backpressure::new(&node, &slots);
-    let stream = Stream {
+    let stream = MigrationStream {
         node: &node,
         target,
         overcommit_bytes,
-        outgoing,
+        export,
         backpressure,
         socket: None,
-        task: Task::Nothing,
+        task: StreamWork::Nothing,
     };
-    Source { stream, slots: slots.len(), attempt, admission: Admission::default() }.run().await;
+    SourceTask { stream, slots: slots.len(), attempt, freeze_ticket: FreezeTicket::default() }
+        .run()
+        .await;
     node.migration.slots_leaving.fetch_sub(slots.len() as u64, Relaxed);
     node.migration.attempts.lock().remove(&attempt);
 }
 
-struct Source<'a> {
-    stream: Stream<'a>,
+struct SourceTask<'a> {
+    stream: MigrationStream<'a>,
     attempt: AttemptId,
     slots: usize,
-    admission: Admission<'a>,
+    freeze_ticket: FreezeTicket<'a>,
 }
 
-impl Source<'_> {
+impl SourceTask<'_> {
     async fn run(&mut self) {
         let node = self.stream.node;
         let mut effects = Vec::new();
         let target = self.stream.target.clone();
         let mut batch =
             MigrationSource::new(self.attempt, target, clock::boot_millis(), &mut effects);
-        let (mut standing, mut changes) = (node.standing.subscribe(), node.changes());
+        let (mut control_link, mut changes) = (node.control_link.subscribe(), node.changes());
         let mut stop = node.stop.subscribe();
         loop {
             for effect in std::mem::take(&mut effects) {
@@ -115,23 +123,23 @@ impl Source<'_> {
                 | MigrationPhase::Preparing => false,
             };
             changes.mark_unchanged();
-            let event = if is_in_doubt && self.stream.outgoing.doubts().is_empty() {
-                MigrationEvent::Decided { committed: self.stream.outgoing.is_gone() }
+            let event = if is_in_doubt && self.stream.export.doubts().is_empty() {
+                MigrationEvent::Decided { committed: self.stream.export.is_gone() }
             } else {
                 tokio::select! {
                     event = self.stream.work() => event,
-                    () = self.admission.granted() => MigrationEvent::Admitted,
+                    () = self.freeze_ticket.granted() => MigrationEvent::Admitted,
                     () = until(batch.wake_ms()) => MigrationEvent::Tick,
                     _ = changes.changed(), if is_in_doubt => continue,
                     // Also if the link is back already: the NameNode cancels moves whose slots are not in doubt.
-                    _ = standing.changed(), if !is_in_doubt => {
+                    _ = control_link.changed(), if !is_in_doubt => {
                         failed("the link to the NameNode was lost".to_owned())
                     }
                     _ = stop.wait_for(|stop| *stop) => return,
                 }
             };
             batch.step(clock::boot_millis(), event, &mut effects);
-            debug_assert!(self.admission.is_granted() || !is_in_doubt, "in doubt out of turn");
+            debug_assert!(self.freeze_ticket.is_granted() || !is_in_doubt, "in doubt out of turn");
         }
     }
 
@@ -139,19 +147,19 @@ impl Source<'_> {
     async fn perform(&mut self, effect: MigrationEffect) -> Option<MigrationEvent> {
         let (node, stream) = (self.stream.node, &mut self.stream);
         match effect {
-            MigrationEffect::Connect => stream.task = Task::Connect,
+            MigrationEffect::Connect => stream.task = StreamWork::Connect,
             MigrationEffect::Export => {
                 stream.backpressure.adjust(0);
-                if let Err(reason) = stream.outgoing.start(&stream.target) {
+                if let Err(reason) = stream.export.start(&stream.target) {
                     return Some(failed(reason));
                 }
                 stream.begin(None);
             }
             MigrationEffect::SendChanges { mark } => stream.begin(Some(mark)),
-            MigrationEffect::Admit => self.admission.ask(node, self.slots),
-            MigrationEffect::Withdraw => self.admission.withdraw(),
+            MigrationEffect::Admit => self.freeze_ticket.ask(node, self.slots),
+            MigrationEffect::Withdraw => self.freeze_ticket.withdraw(),
             MigrationEffect::Freeze => {
-                self.admission.hold_copies();
+                self.freeze_ticket.pause_other_exports();
                 let frozen = stream.freeze();
                 #[cfg(annulet_sim)]
                 if let MigrationEvent::Finished { digest } = frozen {
@@ -160,35 +168,35 @@ impl Source<'_> {
                 return Some(frozen);
             }
             MigrationEffect::PrepareCommit => {
-                return Some(MigrationEvent::Prepared { all: stream.outgoing.ask() });
+                return Some(MigrationEvent::Prepared { all: stream.export.ask() });
             }
             MigrationEffect::Commit => {
-                let (target, slots) = (stream.target.clone(), stream.outgoing.groups());
+                let (target, slots) = (stream.target.clone(), stream.export.groups());
                 // The control link sends it as soon as it is up; the node holds the receiver.
                 let commit = ToNameNode::Commit { attempt: self.attempt, target, slots };
                 let _ = node.control.send(commit).await;
             }
             MigrationEffect::Query => {
                 // Without a link the question would only be queued; each new link begins with it anyway.
-                let slots = stream.outgoing.doubts();
-                if *node.standing.borrow() == ControlLinkState::Linked && !slots.is_empty() {
+                let slots = stream.export.doubts();
+                if *node.control_link.borrow() == ControlLinkState::Linked && !slots.is_empty() {
                     let _ =
                         node.control.try_send(ToNameNode::Query { attempt: self.attempt, slots });
                 }
             }
-            MigrationEffect::Abort { reason, cause } => self.give_up(reason, cause).await,
+            MigrationEffect::Abort { reason, cause } => self.abort(reason, cause).await,
             MigrationEffect::End { committed } => self.end(committed),
         }
         None
     }
 
-    async fn give_up(&mut self, reason: String, cause: AbortCause) {
+    async fn abort(&mut self, reason: String, cause: AbortCause) {
         let (node, stream) = (self.stream.node, &mut self.stream);
-        stream.outgoing.cancel();
+        stream.export.cancel();
         stream.backpressure.release();
-        self.admission.withdraw();
+        self.freeze_ticket.withdraw();
         stats::add(&node.stats.migrations_aborted, 1);
-        tracing::info!(attempt = %self.attempt, %reason, "gave up handing {} slots over to {}; this node keeps them", self.slots, stream.target);
+        tracing::info!(%reason, "aborted the migration of {} slots to {}; this node keeps them", self.slots, stream.target);
         let _ = node.control.send(ToNameNode::Abort { attempt: self.attempt, reason, cause }).await;
         if let Some(socket) = &mut stream.socket {
             write_request(&mut socket.output, [b"CANCEL".as_slice()]);
@@ -202,15 +210,19 @@ impl Source<'_> {
         let (node, stream) = (self.stream.node, &mut self.stream);
         if !committed {
             stats::add(&node.stats.migrations_aborted, 1);
-            tracing::info!(attempt = %self.attempt, "the NameNode refused to commit the hand-over of {} slots to {}; this node keeps them", self.slots, stream.target);
+            tracing::info!(
+                "the NameNode refused to commit the migration of {} slots to {}; this node keeps them",
+                self.slots,
+                stream.target
+            );
             return;
         }
-        let (keys, bytes) = stream.outgoing.sent();
+        let (keys, bytes) = stream.export.sent();
         stats::add(&node.stats.slots_sent, self.slots as u64);
         stats::add(&node.stats.keys_sent, keys);
         stats::add(&node.stats.bytes_sent, bytes);
-        stream.outgoing.frozen_micros().for_each(|micros| node.stats.freezes.record(micros));
-        tracing::debug!(attempt = %self.attempt, keys, bytes, "handed {} slots over to {}", self.slots, stream.target);
+        stream.export.frozen_micros().for_each(|micros| node.stats.freezes.record(micros));
+        tracing::debug!(keys, bytes, "migrated {} slots to {}", self.slots, stream.target);
         if let Some(socket) = stream.socket.take() {
             node.migration.sockets.put(stream.target.clone(), socket);
         }
@@ -219,7 +231,7 @@ impl Source<'_> {
 
 /// The current work of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Task {
+enum StreamWork {
     /// Waiting for the target.
     Nothing,
     Connect,
@@ -228,30 +240,30 @@ enum Task {
 }
 
 /// The connection to the target and the data for it.
-struct Stream<'a> {
+struct MigrationStream<'a> {
     node: &'a Node,
     target: NodeRef,
     /// Bytes by which the target may exceed its memory limit.
     overcommit_bytes: u64,
-    outgoing: BatchExport<'a>,
+    export: BatchExport<'a>,
     backpressure: Backpressure<'a>,
     /// The connection; `None` before it is established and after it has broken.
     socket: Option<Socket>,
-    task: Task,
+    task: StreamWork,
 }
 
-impl Stream<'_> {
+impl MigrationStream<'_> {
     fn begin(&mut self, mark: Option<u64>) {
-        self.outgoing.begin_round();
-        self.task = Task::Send(mark);
+        self.export.begin_round();
+        self.task = StreamWork::Send(mark);
     }
 
     fn freeze(&mut self) -> MigrationEvent {
-        self.task = Task::Nothing;
+        self.task = StreamWork::Nothing;
         let Some(socket) = &mut self.socket else {
             return failed("there is no connection".to_owned());
         };
-        match self.outgoing.freeze(&mut socket.output) {
+        match self.export.freeze(&mut socket.output) {
             Ok(digest) => MigrationEvent::Finished { digest },
             Err(reason) => failed(reason),
         }
@@ -259,17 +271,17 @@ impl Stream<'_> {
 
     /// Works until there is an event. Cancel safe, except that connecting begins again.
     async fn work(&mut self) -> MigrationEvent {
-        if self.task == Task::Connect {
+        if self.task == StreamWork::Connect {
             self.socket = None;
             let connected = self.connect().await;
-            self.task = Task::Nothing;
+            self.task = StreamWork::Nothing;
             return connected.unwrap_or_else(failed);
         }
         if self.socket.is_none() {
             // The failure was reported already.
             std::future::pending::<()>().await;
         }
-        match self.go_on().await {
+        match self.send_and_receive().await {
             Ok(event) => event,
             Err(reason) => {
                 self.socket = None;
@@ -280,46 +292,48 @@ impl Stream<'_> {
 
     /// # Errors
     /// When the connection is broken or the target has refused.
-    async fn go_on(&mut self) -> Result<MigrationEvent, String> {
+    async fn send_and_receive(&mut self) -> Result<MigrationEvent, String> {
         let Some(socket) = &mut self.socket else {
             return Err("there is no connection".to_owned());
         };
         loop {
             if let Some(answer) = take_answer(socket)? {
-                return Ok(event(answer, &self.outgoing));
+                return Ok(event(answer, &self.export));
             }
-            self.backpressure.adjust(self.outgoing.sent().1);
-            if matches!(self.task, Task::Send(_)) && self.outgoing.is_next_busy()? {
+            self.backpressure.adjust(self.export.sent().1);
+            if matches!(self.task, StreamWork::Send(_)) && self.export.is_next_busy()? {
                 tokio::time::sleep(BUSY_POLL_INTERVAL).await;
                 // The target is not to blame for the pause.
                 return Ok(MigrationEvent::Progress);
             }
-            // Only first copies are slowed down, while no write waits for them. Slowed changes might never be complete.
+            // Only initial exports are slowed down, while no write waits for them. Slowed changes might never be complete.
             let wait_ms = match self.task {
-                Task::Send(None) if !self.backpressure.is_applied() => copy_wait_ms(self.node),
-                Task::Send(_) | Task::Connect | Task::Nothing => 0,
+                StreamWork::Send(None) if !self.backpressure.is_applied() => {
+                    export_wait_ms(self.node)
+                }
+                StreamWork::Send(_) | StreamWork::Connect | StreamWork::Nothing => 0,
             };
-            if let Task::Send(mark) = self.task
+            if let StreamWork::Send(mark) = self.task
                 && socket.unsent_bytes() < OUTPUT_BYTES_MAX
                 && wait_ms == 0
             {
                 let before = socket.output.len();
-                let written = self.outgoing.write_data(&mut socket.output);
+                let written = self.export.write_data(&mut socket.output);
                 let bytes = (socket.output.len() - before) as u64;
                 self.node.migration.rate_limiter.take(bytes, clock::boot_millis());
                 match written {
                     Ok(false) => {}
                     Ok(true) => {
-                        self.task = Task::Nothing;
+                        self.task = StreamWork::Nothing;
                         let Some(mark) = mark else { return Ok(MigrationEvent::Exported) };
-                        self.outgoing.write_mark(mark, &mut socket.output);
+                        self.export.write_mark(mark, &mut socket.output);
                     }
                     Err(reason) => return Ok(failed(reason)),
                 }
             }
             let unsent = socket.unsent_bytes();
             socket.write_ready().map_err(|error| error.to_string())?;
-            let has_more = matches!(self.task, Task::Send(_))
+            let has_more = matches!(self.task, StreamWork::Send(_))
                 && socket.unsent_bytes() < OUTPUT_BYTES_MAX
                 && wait_ms == 0;
             let turn = tokio::select! {
@@ -350,7 +364,7 @@ impl Stream<'_> {
         let view = self.node.view();
         let member = view.members().iter().find(|member| member.node == self.target);
         let member = member.ok_or("the target is not a member (any more)")?;
-        let socket = open(self.node, member, Purpose::Handoff).await?;
+        let socket = open(self.node, member, LinkPurpose::Migration).await?;
         self.learn(socket).await
     }
 
@@ -363,11 +377,11 @@ impl Stream<'_> {
             write_request(&mut socket.output, [b"SCRIPT", &scripts::encode(&cached)[..]]);
             sequence = cached.sequence;
         }
-        self.outgoing.learn(self.overcommit_bytes).encode(&mut socket.output);
+        self.export.learn(self.overcommit_bytes).encode(&mut socket.output);
         loop {
             if let Some(answer) = take_answer(socket)? {
                 sent.lock().insert(self.target.clone(), sequence);
-                return Ok(event(answer, &self.outgoing));
+                return Ok(event(answer, &self.export));
             }
             if socket.turn(true, 0).await.map_err(|error| error.to_string())? == IoOutcome::Closed {
                 return Err("the target closed the connection".to_owned());
@@ -376,11 +390,11 @@ impl Stream<'_> {
     }
 }
 
-/// Returns how long a first copy has to wait, because of the rate limit or of closed slots.
-fn copy_wait_ms(node: &Node) -> u64 {
+/// Returns how long an initial export has to wait, because of the rate limit or of closed slots.
+fn export_wait_ms(node: &Node) -> u64 {
     let now_ms = clock::boot_millis();
     match now_ms < stats::get(&node.migration.exports_paused_until_ms) {
-        true => STAND_BACK_MS,
+        true => PAUSE_POLL_MS,
         false => node.migration.rate_limiter.wait_ms(now_ms),
     }
 }
@@ -401,16 +415,16 @@ fn take_answer(socket: &mut Socket) -> Result<Option<TargetResponse>, String> {
     }
 }
 
-fn event(answer: TargetResponse, outgoing: &BatchExport<'_>) -> MigrationEvent {
+fn event(answer: TargetResponse, export: &BatchExport<'_>) -> MigrationEvent {
     match answer {
         TargetResponse::Learning => MigrationEvent::Accepted,
         TargetResponse::Marked(mark) => MigrationEvent::Marked {
             mark,
-            sent_bytes: outgoing.round_bytes(),
-            left_bytes: outgoing.unsent_bytes(),
+            sent_bytes: export.round_bytes(),
+            left_bytes: export.unsent_bytes(),
         },
         TargetResponse::Ready(promise) => MigrationEvent::Ready(promise),
-        TargetResponse::Refused(Refusal { cause, reason }) => {
+        TargetResponse::Refused(ImportRefusal { cause, reason }) => {
             MigrationEvent::Failed { reason: format!("the target refused: {reason}"), cause }
         }
     }

@@ -1,4 +1,4 @@
-//! The receiving side of a hand-off: applies what arrives, compares it with the source, and becomes the owner when the
+//! The receiving side of a migration: applies what arrives, compares it with the source, and becomes the owner when the
 //! NameNode says so.
 
 use std::collections::BTreeMap;
@@ -17,8 +17,10 @@ use annulet_store::{ClockShift, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
-use super::frames::{Data, Fin, Learn, Refusal, decode_watched, encode_mark, encode_ready};
-use super::reservation::Reservation;
+use super::frames::{
+    DataFrame, FinFrame, ImportRefusal, LearnFrame, decode_watched, encode_mark, encode_ready,
+};
+use super::reservation::MemoryReservation;
 use super::sender_clock::SenderClock;
 use crate::peer::wire::LIMITS;
 use crate::state::lock_time::measured;
@@ -38,7 +40,7 @@ const ENTRY_BYTES_MIN: u64 = 16;
 /// The largest number of keys for which a table is allocated in advance: the number in LEARN is not verified.
 const EXPECTED_KEYS_MAX: u64 = 1 << 20;
 
-/// Serves a connection that brings copies of slots, on a thread for hand-offs, until it ends.
+/// Serves a connection that brings copies of slots, on a thread for migrations, until it ends.
 pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), String> {
     let socket = socket.park().map_err(|error| error.to_string())?;
     let (ended, end) = oneshot::channel();
@@ -56,20 +58,20 @@ pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), String
 }
 
 async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), String> {
-    let mut learner = Learner { node, batch: None, clock: SenderClock::default() };
+    let mut learner = Importer { node, batch: None, clock: SenderClock::default() };
     let ended = learner.serve(&mut socket).await;
     learner.forget_unpromised();
     ended
 }
 
-struct Learner<'a> {
+struct Importer<'a> {
     node: &'a Node,
-    batch: Option<Batch<'a>>,
+    batch: Option<BatchImport<'a>>,
     clock: SenderClock,
 }
 
 /// The slots that are being received.
-struct Batch<'a> {
+struct BatchImport<'a> {
     attempt: AttemptId,
     /// Slots without FIN, with the digest of their DATA so far.
     open: BTreeMap<Slot, Digest>,
@@ -77,12 +79,12 @@ struct Batch<'a> {
     keys: u64,
     /// Bytes of effects that have arrived.
     bytes: u64,
-    reservation: Reservation<'a>,
+    reservation: MemoryReservation<'a>,
     /// Digest of all FINs.
     digest: Digest,
 }
 
-impl Learner<'_> {
+impl Importer<'_> {
     async fn serve(&mut self, socket: &mut Socket) -> Result<(), String> {
         let mut parser = RequestParser::new(LIMITS);
         let mut stop = self.node.stop.subscribe();
@@ -125,7 +127,7 @@ impl Learner<'_> {
         self.batch.as_ref().is_some_and(|batch| !batch.open.is_empty())
     }
 
-    fn take(&mut self, args: Args<'_>, out: &mut BytesMut) -> Result<(), Refusal> {
+    fn take(&mut self, args: Args<'_>, out: &mut BytesMut) -> Result<(), ImportRefusal> {
         let garbled =
             || format!("the frame {:?} is not understood", String::from_utf8_lossy(args.name()));
         match args.name() {
@@ -135,11 +137,11 @@ impl Learner<'_> {
                 drop(crate::peer::scripts::store(self.node, args.at(1)))
             }
             b"LEARN" => {
-                self.learn(&Learn::decode(args).ok_or_else(garbled)?)?;
+                self.learn(&LearnFrame::decode(args).ok_or_else(garbled)?)?;
                 write_request(out, [b"LEARNING".as_slice()]);
             }
             b"DATA" => {
-                let (sender_now, parts) = Data::decode(args).ok_or_else(garbled)?;
+                let (sender_now, parts) = DataFrame::decode(args).ok_or_else(garbled)?;
                 let shift = self.clock.heard(sender_now, now());
                 for (slot, effects) in parts {
                     self.data(slot, effects, shift)?;
@@ -156,7 +158,7 @@ impl Learner<'_> {
                 self.watched(slot, changes)?;
             }
             b"FIN" => {
-                if let Some(promise) = self.fin(Fin::decode(args).ok_or_else(garbled)?)? {
+                if let Some(promise) = self.fin(FinFrame::decode(args).ok_or_else(garbled)?)? {
                     encode_ready(&promise, out);
                 }
             }
@@ -166,7 +168,7 @@ impl Learner<'_> {
         Ok(())
     }
 
-    fn learn(&mut self, learn: &Learn) -> Result<(), Refusal> {
+    fn learn(&mut self, learn: &LearnFrame) -> Result<(), ImportRefusal> {
         self.forget_unpromised();
         self.clock = SenderClock::default();
         self.clock.heard(learn.now, now());
@@ -174,8 +176,8 @@ impl Learner<'_> {
         let capacity = Capacity::of(self.node);
         let kept = learn.offers.iter().filter(|offer| capacity.may_keep(offer.slot));
         let bytes = kept.map(|offer| offer.bytes).fold(0, u64::saturating_add);
-        let reservation = Reservation::new(self.node, bytes, learn.overcommit_bytes)?;
-        let batch = self.batch.insert(Batch {
+        let reservation = MemoryReservation::new(self.node, bytes, learn.overcommit_bytes)?;
+        let batch = self.batch.insert(BatchImport {
             attempt,
             open: BTreeMap::new(),
             sealed: Vec::new(),
@@ -194,7 +196,7 @@ impl Learner<'_> {
         }
         self.node.migration.slots_arriving.fetch_add(batch.open.len() as u64, Relaxed);
         if let Some(slot) = refused {
-            return Err(format!("slot {slot} is not to be learned here now").into());
+            return Err(format!("slot {slot} cannot be imported now").into());
         }
         for offer in &learn.offers {
             // Limited by the reserved memory, since the source's number is not verified.
@@ -212,16 +214,16 @@ impl Learner<'_> {
         Ok(())
     }
 
-    fn data(&mut self, slot: Slot, effects: &[u8], shift: ClockShift) -> Result<(), Refusal> {
+    fn data(&mut self, slot: Slot, effects: &[u8], shift: ClockShift) -> Result<(), ImportRefusal> {
         let batch = self.batch.as_mut().ok_or_else(|| "DATA without LEARN".to_owned())?;
         batch.bytes += effects.len() as u64;
         let Some(digest) = batch.open.get_mut(&slot) else {
-            return Err("DATA for a slot that is not being learned".to_owned().into());
+            return Err("DATA for a slot that is not being imported".to_owned().into());
         };
         digest.update(effects);
         let (before, after) = measured(&self.node.stats, || -> Result<_, String> {
             let mut guard = self.node.keyspace().lock(slot);
-            check_learner(guard.companion().state(), batch.attempt, slot)?;
+            check_importing(guard.companion().state(), batch.attempt, slot)?;
             let mut entries = guard.entries();
             let before = entries.used_bytes();
             entries.apply(effects, shift).map_err(|error| format!("slot {slot}: {error}"))?;
@@ -232,10 +234,10 @@ impl Learner<'_> {
     }
 
     /// Evicts keys for what has arrived, as a write would: the background eviction may be slower than the source.
-    fn evict_to_fit(&mut self) -> Result<(), Refusal> {
+    fn evict_to_fit(&mut self) -> Result<(), ImportRefusal> {
         for db in [Mode::Standalone, Mode::Unsharded].map(Mode::first_db) {
             // If nothing can be evicted, the reservation decides.
-            if !memory::has_room(self.node, db, None) {
+            if !memory::is_below_limit(self.node, db, None) {
                 memory::evict_to_fit(self.node, db, None);
             }
         }
@@ -246,9 +248,9 @@ impl Learner<'_> {
     fn watched(&mut self, slot: Slot, changes: &[u8]) -> Result<(), String> {
         let batch = self.batch.as_mut().ok_or("WATCHED without LEARN")?;
         let digest = batch.open.get_mut(&slot);
-        digest.ok_or("WATCHED for a slot that is not being learned")?.update(changes);
+        digest.ok_or("WATCHED for a slot that is not being imported")?.update(changes);
         let mut guard = self.node.keyspace().lock(slot);
-        check_learner(guard.companion().state(), batch.attempt, slot)?;
+        check_importing(guard.companion().state(), batch.attempt, slot)?;
         guard
             .entries()
             .import_watchers(changes)
@@ -256,11 +258,11 @@ impl Learner<'_> {
     }
 
     /// Compares a slot with its FIN. Returns the promise for READY when it was the last slot of the batch.
-    fn fin(&mut self, fin: Fin) -> Result<Option<ImportReceipt>, String> {
+    fn fin(&mut self, fin: FinFrame) -> Result<Option<ImportReceipt>, String> {
         let (batch, slot) = (self.batch.as_mut().ok_or("FIN without LEARN")?, fin.slot);
-        let learned = *batch.open.get(&slot).ok_or("FIN for a slot that is not being learned")?;
+        let learned = *batch.open.get(&slot).ok_or("FIN for a slot that is not being imported")?;
         if learned != fin.digest {
-            return Err(format!("slot {slot}: what arrived is not what was sent"));
+            return Err(format!("slot {slot}: checksum mismatch"));
         }
         {
             let mut guard = self.node.keyspace().lock(slot);
@@ -320,7 +322,7 @@ impl Learner<'_> {
     }
 }
 
-impl Batch<'_> {
+impl BatchImport<'_> {
     /// Notes that the memory of a slot has changed from `before` to `after` bytes.
     fn grow(&mut self, node: &Node, slot: Slot, before: u64, after: u64) {
         if Capacity::of(node).may_keep(slot) {
@@ -330,7 +332,7 @@ impl Batch<'_> {
 }
 
 /// Returns an error unless the slot is being received by this attempt.
-fn check_learner(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), String> {
+fn check_importing(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), String> {
     match state {
         SlotState::Importing { attempt, sealed: false } if *attempt == expected => Ok(()),
         _ => Err(format!("slot {slot} has changed its state meanwhile")),

@@ -1,4 +1,4 @@
-//! Tests of both sides of a hand-off over real sockets. The test plays the NameNode.
+//! Tests of both sides of a migration over real sockets. The test plays the NameNode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use annulet_store::{Db, Digest, Effect, UnixMillis};
 use bytes::Buf;
 use tokio::sync::mpsc;
 
-use super::frames::{Fin, Learn, Offer, encode_ready};
+use super::frames::{FinFrame, LearnFrame, SlotOffer, encode_ready};
 use crate::config::Config;
-use crate::peer::wire::{LIMITS, Purpose};
+use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::state::lifecycle::ControlLinkState;
 use crate::state::node::Node;
 use crate::state::workers::Workers;
@@ -50,7 +50,7 @@ impl Member {
         let workers = Workers::start(1).expect("a thread");
         let node = Arc::new(Node::new((config, None), resolved, workers, control));
         node.join("c".repeat(32), 7);
-        node.standing.send_replace(ControlLinkState::Linked);
+        node.control_link.send_replace(ControlLinkState::Linked);
         let state = MemberState::Active;
         let info = MemberInfo { node: node.me(), addresses, state, weight: 100, pid: 1 };
         (Member { node, said, info }, peer)
@@ -158,7 +158,7 @@ impl Hand {
     /// Connects to a member as a source does.
     async fn call(caller: &Member, member: &Member) -> Hand {
         Hand(
-            crate::peer::open(&caller.node, &member.info, Purpose::Handoff)
+            crate::peer::open(&caller.node, &member.info, LinkPurpose::Migration)
                 .await
                 .expect("a greeting"),
         )

@@ -14,7 +14,7 @@ const SLOTS: u16 = 3;
 #[derive(Debug, Clone)]
 pub(super) enum Event {
     /// The client sends a command.
-    Command { slot: u16, write: bool },
+    PendingCommand { slot: u16, write: bool },
     /// The client sends a command on two slots.
     Both { slot: u16 },
     /// The connection's loop ends a batch.
@@ -32,7 +32,7 @@ pub(super) enum Event {
     /// A node tries its waiting commands again.
     Retry { node: usize },
     /// The next answer of a node arrives.
-    Answer { node: usize },
+    LinkResponse { node: usize },
     /// The link to a node breaks; frames that it has not received may run or not.
     Break { node: usize, runs: bool },
     /// The limit for waiting commands is reached at a node, or no longer.
@@ -104,7 +104,7 @@ struct World {
     replied: BTreeMap<usize, Option<usize>>,
     /// Writes that may have run or not.
     unknown: Vec<usize>,
-    started: Vec<Rc<Command>>,
+    started: Vec<Rc<PendingCommand>>,
 }
 
 enum Access {
@@ -150,7 +150,7 @@ impl World {
         for (index, number) in frame.commands {
             let known = self.commands[number];
             let slots = slots(&[known.slot]);
-            let closed = if may_wait { DeferReason::Unavailable } else { DeferReason::NoRoom };
+            let closed = if may_wait { DeferReason::Unavailable } else { DeferReason::Overloaded };
             let hindrance = stopped.before(&slots).or_else(|| match self.access(node, known) {
                 Access::Run => None,
                 Access::Wait => Some(closed),
@@ -174,7 +174,12 @@ impl World {
 }
 
 impl Executor<usize> for World {
-    fn attempt(&mut self, slot: Slot, command: &Command, _: Option<&WaitReason>) -> Attempt<usize> {
+    fn attempt(
+        &mut self,
+        slot: Slot,
+        command: &PendingCommand,
+        _: Option<&WaitReason>,
+    ) -> AttemptOutcome<usize> {
         let number = number(&command.request);
         let known = self.commands[number];
         assert_eq!(known.slot, slot.get());
@@ -182,17 +187,17 @@ impl Executor<usize> for World {
             Access::Run => {
                 let execution = self.run(number);
                 self.reply(number, Some(execution));
-                Attempt::Settled
+                AttemptOutcome::Settled
             }
-            Access::Wait => Attempt::Blocked(WaitReason::Closed),
-            Access::NotOwner => Attempt::NotOwner(Route {
+            Access::Wait => AttemptOutcome::Blocked(WaitReason::Unavailable),
+            Access::NotOwner => AttemptOutcome::NotOwner(Route {
                 owner: self.owner(0, known.slot),
                 topology: self.heard[0] as u64,
             }),
         }
     }
 
-    fn start(&mut self, command: Rc<Command>) {
+    fn start(&mut self, command: Rc<PendingCommand>) {
         self.started.push(command);
     }
 }
@@ -274,15 +279,21 @@ impl Model {
             let execution = self.world.run(number);
             return self.world.reply(number, Some(execution));
         }
-        let (place, head) = (self.replies.reserve(), head(if write { "set" } else { "get" }));
-        self.places.insert(place, number);
+        let (reply_index, head) = (self.replies.reserve(), head(if write { "set" } else { "get" }));
+        self.places.insert(reply_index, number);
         let (owner, topology) = (self.world.owner(0, known.slot), self.world.heard[0] as u64);
         let route = || (owner != 0).then_some((Route { owner, topology }, 0));
         let write = |out: &mut BytesMut| out.extend_from_slice(&number.to_le_bytes());
-        if !self.order.join(slot(known.slot), (place, head, 1), route, write) {
+        if !self.order.join(slot(known.slot), (reply_index, head, 1), route, write) {
             let request = number.to_le_bytes().to_vec();
             let slots = slots(&[known.slot]);
-            self.order.wait(Command { place, head, slots, request, deadline: Cell::default() });
+            self.order.wait(PendingCommand {
+                reply_index,
+                head,
+                slots,
+                request,
+                deadline: Cell::default(),
+            });
         }
     }
 
@@ -294,10 +305,10 @@ impl Model {
             self.world.commands.push(Known { slot, write: true });
         }
         let number = self.world.commands.len() - 2;
-        let (place, head) = (self.replies.reserve(), head("set"));
+        let (reply_index, head) = (self.replies.reserve(), head("set"));
         let request = number.to_le_bytes().to_vec();
-        self.order.wait(Command {
-            place,
+        self.order.wait(PendingCommand {
+            reply_index,
             head,
             slots: slots(&numbers),
             request,
@@ -318,7 +329,7 @@ impl Model {
 
     fn batch(&mut self) {
         self.order.advance(&mut self.world);
-        while let Some(id) = self.order.depart() {
+        while let Some(id) = self.order.next_to_send() {
             let frame = self.order.frame(id).expect("it leaves");
             let (topology, owner) = (frame.topology as usize, frame.owner);
             let numbers = (0..frame.commands.len()).map(|index| number(frame.request(index)));
@@ -356,10 +367,10 @@ impl Model {
             let Some(sent) = self.order.unsettled(id, index) else { panic!("settled once") };
             let settled = match verdict {
                 Some(execution) => {
-                    self.world.reply(self.places[&sent.place], Some(execution));
-                    Settled::Answered
+                    self.world.reply(self.places[&sent.reply_index], Some(execution));
+                    FrameOutcome::Answered
                 }
-                None => Settled::Blocked(WaitReason::Closed),
+                None => FrameOutcome::Blocked(WaitReason::Unavailable),
             };
             self.order.settle(id, index, settled);
         }
@@ -377,13 +388,13 @@ impl Model {
         }
         for id in lost {
             for (index, sent, again) in self.order.all_unknown(id) {
-                let number = self.places[&sent.place];
+                let number = self.places[&sent.reply_index];
                 let settled = match again {
-                    true => Settled::Blocked(WaitReason::Unreachable(String::new())),
+                    true => FrameOutcome::Blocked(WaitReason::Unreachable(String::new())),
                     false => {
                         self.world.reply(number, None);
                         self.world.unknown.push(number);
-                        Settled::Answered
+                        FrameOutcome::Answered
                     }
                 };
                 self.order.settle(id, index, settled);

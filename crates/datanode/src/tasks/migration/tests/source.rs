@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_cluster::coordinator::BUSY_COMMANDS_PER_SECOND;
 
 use super::*;
-use crate::tasks::migration::freeze_queue::{Admission, STAND_BACK_MS_MAX};
+use crate::tasks::migration::freeze_queue::{FreezeTicket, STAND_BACK_MS_MAX};
 
 struct World {
     source: Member,
@@ -65,7 +65,7 @@ async fn closed_slots_make_copies_of_a_busy_node_stand_back_until_their_turn_is_
         [(BUSY_COMMANDS_PER_SECOND, false), (BUSY_COMMANDS_PER_SECOND + 1, true)]
     {
         node.stats.pace.store(pace, Relaxed);
-        let mut turn = Admission::default();
+        let mut turn = FreezeTicket::default();
         turn.ask(node, 7);
         turn.granted().await;
         assert_eq!(crate::state::stats::get(&node.migration.slots_in_doubt), 7);
@@ -75,7 +75,7 @@ async fn closed_slots_make_copies_of_a_busy_node_stand_back_until_their_turn_is_
             "they are open yet"
         );
         let before_ms = clock::boot_millis();
-        turn.hold_copies();
+        turn.pause_other_exports();
         let until_ms = crate::state::stats::get(&node.migration.exports_paused_until_ms);
         let allowed_ms = before_ms..=clock::boot_millis() + STAND_BACK_MS_MAX;
         assert_eq!(allowed_ms.contains(&until_ms), stand_back, "{until_ms} is not {allowed_ms:?}");
@@ -127,7 +127,7 @@ async fn nothing_freezes_before_the_target_has_marked_what_was_sent() {
     world.source.put("{a}since", b"value");
     hand.send(&["MARKED", "1"]).await;
     hand.until("DATA").await;
-    let fin = Fin::decode(hand.until("FIN").await.as_args()).expect("FIN");
+    let fin = FinFrame::decode(hand.until("FIN").await.as_args()).expect("FIN");
     assert_eq!((fin.keys, fin.sequence), (101, 101));
     assert!(!world.source.node.keyspace().lock(Slot::of_key(b"{a}")).companion().may_write());
     let promise = annulet_cluster::migration::ImportReceipt {
@@ -147,16 +147,16 @@ async fn a_batch_is_given_up_with_the_link_to_the_namenode() {
     world.start(ATTEMPT);
     let mut hand = world.called().await;
     hand.until("LEARN").await;
-    world.source.node.standing.send_replace(ControlLinkState::Away);
+    world.source.node.control_link.send_replace(ControlLinkState::Away);
     assert!(world.source.gives_up().await.contains("NameNode"));
     world.is_cancelled(&mut hand).await;
-    world.source.node.standing.send_replace(ControlLinkState::Linked);
+    world.source.node.control_link.send_replace(ControlLinkState::Linked);
     world.start(NEXT);
     let mut hand = world.called().await;
     hand.until("LEARN").await;
     hand.send(&["LEARNING"]).await;
     hand.until("MARK").await;
-    world.source.node.standing.send_replace(ControlLinkState::Away);
+    world.source.node.control_link.send_replace(ControlLinkState::Away);
     assert!(world.source.gives_up().await.contains("NameNode"));
     world.is_cancelled(&mut hand).await;
 }
@@ -170,7 +170,7 @@ async fn an_idle_connection_that_is_dead_is_replaced() {
     world.source.node.migration.sockets.put(world.target.node.me(), Socket::new(stream));
     world.start(ATTEMPT);
     let mut hand = world.called().await;
-    let learn = Learn::decode(hand.until("LEARN").await.as_args()).expect("LEARN");
+    let learn = LearnFrame::decode(hand.until("LEARN").await.as_args()).expect("LEARN");
     let offer = learn.offers[0];
     assert_eq!((offer.slot, offer.epoch, offer.keys), (Slot::of_key(b"{a}"), Epoch(1), 100));
     assert!(offer.bytes > 1_000);
@@ -214,7 +214,7 @@ async fn a_log_that_overflows_ends_the_batch_and_a_drain_pauses_writes_for_the_n
     world.is_cancelled(&mut hand).await;
     assert_eq!(world.source.node.keyspace().log_bytes(), 0);
 
-    world.source.node.drain.send_if_modified(|state| state.leaving(false, 0));
+    world.source.node.drain.send_if_modified(|state| state.exported(false, 0));
     world.start(NEXT);
     let mut hand = world.called().await;
     hand.until("LEARN").await;

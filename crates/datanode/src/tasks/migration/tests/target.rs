@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn offer(key: &str, epoch: u64) -> Offer {
-    Offer { slot: Slot::of_key(key.as_bytes()), epoch: Epoch(epoch), keys: 1, bytes: 100 }
+fn offer(key: &str, epoch: u64) -> SlotOffer {
+    SlotOffer { slot: Slot::of_key(key.as_bytes()), epoch: Epoch(epoch), keys: 1, bytes: 100 }
 }
 
 fn now() -> u64 {
@@ -21,8 +21,8 @@ fn put<'a>(key: &'a str, value: &'a [u8], expires_at: Option<UnixMillis>) -> Eff
 }
 
 impl Hand {
-    async fn learn(&mut self, attempt: AttemptId, now: u64, offers: Vec<Offer>) {
-        Learn { attempt, now: UnixMillis(now), overcommit_bytes: 0, offers }
+    async fn learn(&mut self, attempt: AttemptId, now: u64, offers: Vec<SlotOffer>) {
+        LearnFrame { attempt, now: UnixMillis(now), overcommit_bytes: 0, offers }
             .encode(&mut self.0.output);
         self.flush().await;
     }
@@ -72,7 +72,7 @@ async fn a_batch_is_refused_once_and_the_next_one_is_taken() {
     decide(&[&source, &target], &slots_of(&["{b}"]), (2, &target, None));
     hand.learn(ATTEMPT, now(), vec![offer("{a}", 1), offer("{b}", 2)]).await;
     let slot = Slot::of_key(b"{b}");
-    let reason = format!("slot {slot} is not to be learned here now");
+    let reason = format!("slot {slot} cannot be imported now");
     hand.answer_is(&["REFUSED", "trouble", &reason]).await;
     hand.data(now(), Slot::of_key(b"{a}"), &effects(&[put("{a}", b"late", None)])).await;
     hand.send(&["MARK", "1"]).await;
@@ -100,7 +100,7 @@ async fn what_does_not_agree_with_its_fin_is_refused() {
         hand.learn(attempt, now(), vec![offer("{a}", 1)]).await;
         hand.answer_is(&["LEARNING"]).await;
         hand.data(now(), slot, &stream).await;
-        let fin = Fin { slot, keys, sequence: 0, digest };
+        let fin = FinFrame { slot, keys, sequence: 0, digest };
         fin.encode(&mut hand.0.output);
         hand.flush().await;
         let answer = hand.next().await.expect("an answer");
@@ -136,7 +136,7 @@ async fn a_source_that_is_gone_before_all_is_promised_leaves_nothing_behind() {
     let mut digest = Digest::default();
     digest.update(&stream);
     hand.data(now(), slot, &stream).await;
-    Fin { slot, keys: 1, sequence: 1, digest }.encode(&mut hand.0.output);
+    FinFrame { slot, keys: 1, sequence: 1, digest }.encode(&mut hand.0.output);
     hand.flush().await;
     let is_sealed = || matches!(target.state(slot), SlotState::Importing { sealed: true, .. });
     until("the first of two slots is complete", is_sealed).await;
@@ -179,7 +179,7 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
     let (source, target) = (Member::serving(1, Config::default()), Member::serving(2, config()));
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
     let mut hand = Hand::call(&source, &target).await;
-    let large = |bytes| Offer { keys: 1_000, bytes, ..offer("{a}", 1) };
+    let large = |bytes| SlotOffer { keys: 1_000, bytes, ..offer("{a}", 1) };
     hand.learn(ATTEMPT, now(), vec![large(1_000_001)]).await;
     let refused = hand.next().await.expect("an answer");
     let words: Vec<_> = refused.as_args().iter().take(2).collect();
@@ -204,14 +204,18 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
 async fn what_a_source_declares_takes_no_memory() {
     let (_source, target, mut hand) = pair().await;
     let slot = Slot::of_key(b"{a}");
-    hand.learn(ATTEMPT, now(), vec![Offer { keys: u64::MAX, bytes: 1 << 30, ..offer("{a}", 1) }])
-        .await;
+    hand.learn(
+        ATTEMPT,
+        now(),
+        vec![SlotOffer { keys: u64::MAX, bytes: 1 << 30, ..offer("{a}", 1) }],
+    )
+    .await;
     hand.answer_is(&["LEARNING"]).await;
     let table = target.node.keyspace().lock(slot).entries().used_bytes();
     assert!(table < 32 << 20, "{table} bytes of table for keys that may never come");
     let both = vec![
-        Offer { bytes: u64::MAX, ..offer("{a}", 1) },
-        Offer { bytes: u64::MAX, ..offer("{b}", 1) },
+        SlotOffer { bytes: u64::MAX, ..offer("{a}", 1) },
+        SlotOffer { bytes: u64::MAX, ..offer("{b}", 1) },
     ];
     hand.learn(NEXT, now(), both).await;
     let refused = hand.next().await.expect("an answer");
@@ -225,7 +229,7 @@ async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
     let mut hand = Hand::call(&source, &target).await;
     let slots: Vec<Slot> = Db::all().filter_map(Db::slot).take(2).collect();
-    let large = |slot, bytes| Offer { slot, bytes, ..offer("{a}", 1) };
+    let large = |slot, bytes| SlotOffer { slot, bytes, ..offer("{a}", 1) };
     hand.learn(ATTEMPT, now(), vec![large(Slot::of_key(b"{a}"), 2_000_000)]).await;
     hand.answer_is(&["LEARNING"]).await;
     hand.learn(ATTEMPT, now(), vec![large(slots[0], 2_000_000)]).await;

@@ -14,15 +14,15 @@ use bytes::BytesMut;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::blocking::RemoteWait;
-use super::order::{Command, CommandOrder};
+use super::forward::RouteCache;
+use super::order::{CommandOrder, PendingCommand};
 use super::replies::{ReplyIndex, ReplyQueue};
 use super::watch::WatchedKeys;
 use super::{Connection, forward, offload};
 use crate::exec::accounting;
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::RequestHead;
-use crate::peer::Link;
-use crate::session::forward::RouteCache;
+use crate::peer::PeerLink;
 use crate::state::clients::Client;
 use crate::state::node::Node;
 use crate::state::stats;
@@ -39,7 +39,7 @@ const PART_BYTES_MIN: usize = 256 * 1024;
 /// The most bytes of a long reply that may be unsent at a time.
 const PARTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The connection is measured again when a command's memory has changed by this many bytes.
-const ASIDE_BYTES_STEP: usize = 1024 * 1024;
+const BARRIER_BYTES_STEP: usize = 1024 * 1024;
 
 /// A request as it lies in the input.
 #[derive(Clone, Copy)]
@@ -89,20 +89,20 @@ pub(super) struct ConnectionState {
     pub(super) replies: RefCell<ReplyQueue>,
     /// Raised when there is a reply, or a command to start: the loop calls [`Self::start_new`] and takes the replies.
     pub(super) wake: Signal,
-    /// Whether a command runs exclusively: see [`super::barrier`].
-    pub(super) everywhere: Cell<bool>,
+    /// Whether a barrier command runs: see [`super::barrier`].
+    pub(super) in_barrier: Cell<bool>,
     /// Whether the client waits in a blocking command. Messages for it do not wait for the reply.
     pub(super) is_blocked: Cell<bool>,
     /// The number of the last message of this client that may not have reached other nodes yet; 0 if none.
     pub(super) published: Cell<u64>,
     /// The blocking command that waits at another node.
     pub(super) remote_wait: Cell<Option<Box<RemoteWait>>>,
-    pub(super) order: RefCell<CommandOrder<Rc<Link>>>,
-    /// Whether a task retries blocked lanes.
+    pub(super) order: RefCell<CommandOrder<Rc<PeerLink>>>,
+    /// Whether a task retries blocked slot queues.
     pub(super) retrying: Cell<bool>,
-    /// Raised when a lane was blocked.
+    /// Raised when a slot queue was blocked.
     pub(super) blocked: Signal,
-    /// The number of changes on the node when blocked lanes were last tried; `u64::MAX` when there are none.
+    /// The number of changes on the node when blocked slot queues were last tried; `u64::MAX` when there are none.
     pub(super) tried: Cell<u64>,
     /// The deadline of commands that begin to wait now; 0 until the first one of a batch needs it.
     deadline: Cell<u64>,
@@ -112,10 +112,10 @@ pub(super) struct ConnectionState {
     held_back: Cell<bool>,
     /// Keys that must be unchanged for the next transaction (WATCH).
     pub(super) watched: RefCell<Option<Box<WatchedKeys>>>,
-    /// Work that the command which runs exclusively has left for the loop: see [`Self::on_connection`].
+    /// Work that the barrier command has left for the loop: see [`Self::on_connection`].
     pub(super) callback: Cell<Option<Callback>>,
-    /// Memory of the command that runs exclusively, in bytes.
-    aside_bytes: Cell<usize>,
+    /// Memory of the barrier command, in bytes.
+    barrier_bytes: Cell<usize>,
     /// Raised when the client may have read replies.
     taken: Signal,
     /// Whether the client has closed its sending side: nothing waits for elements any more, which nobody might read.
@@ -146,7 +146,7 @@ impl ConnectionState {
             mode,
             replies: RefCell::default(),
             wake: Signal::default(),
-            everywhere: Cell::new(false),
+            in_barrier: Cell::new(false),
             is_blocked: Cell::new(false),
             published: Cell::new(0),
             remote_wait: Cell::new(None),
@@ -159,7 +159,7 @@ impl ConnectionState {
             held_back: Cell::new(false),
             watched: RefCell::default(),
             callback: Cell::new(None),
-            aside_bytes: Cell::new(0),
+            barrier_bytes: Cell::new(0),
             taken: Signal::default(),
             has_hung_up: Cell::new(false),
             is_abandoned: Cell::new(false),
@@ -230,7 +230,7 @@ impl ConnectionState {
         }
     }
 
-    /// Returns what allows one command at a time that takes long, so that other clients get their turns soon.
+    /// Returns what allows one command at a time that is offloaded, so that other clients get their turns soon.
     pub(super) fn offload_permit(&self) -> &Semaphore {
         self.offload_permit.get_or_init(|| Box::new(Semaphore::new(1)))
     }
@@ -242,29 +242,31 @@ impl ConnectionState {
 
     /// Returns the bytes of memory that waiting commands and replies take.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.order.borrow().bytes() + self.replies.borrow().memory_bytes() + self.aside_bytes.get()
+        self.order.borrow().bytes()
+            + self.replies.borrow().memory_bytes()
+            + self.barrier_bytes.get()
     }
 
-    /// Sets the memory of the command that runs exclusively, in bytes.
-    pub(super) fn set_aside(&self, bytes: usize) {
-        if bytes.abs_diff(self.aside_bytes.replace(bytes)) >= ASIDE_BYTES_STEP {
+    /// Sets the memory of the barrier command, in bytes.
+    pub(super) fn set_barrier_bytes(&self, bytes: usize) {
+        if bytes.abs_diff(self.barrier_bytes.replace(bytes)) >= BARRIER_BYTES_STEP {
             // The loop then measures the connection.
             self.wake.raise();
         }
     }
 
-    /// Adds memory of the command that runs exclusively, in bytes.
-    pub(super) fn set_more_aside(&self, bytes: usize) {
-        self.set_aside(self.aside_bytes.get() + bytes);
+    /// Adds memory of the barrier command, in bytes.
+    pub(super) fn add_barrier_bytes(&self, bytes: usize) {
+        self.set_barrier_bytes(self.barrier_bytes.get() + bytes);
     }
 
-    /// Sends a part of the reply to the command that runs exclusively, if it has become long, and waits until the
+    /// Sends a part of the reply to the barrier command, if it has become long, and waits until the
     /// client has read enough. False: it is short, and stays in `part`.
-    pub(super) async fn send_part(&self, place: ReplyIndex, part: &mut BytesMut) -> bool {
+    pub(super) async fn send_part(&self, reply_index: ReplyIndex, part: &mut BytesMut) -> bool {
         if part.len() < PART_BYTES_MIN {
             return false;
         }
-        self.replies.borrow_mut().extend(place, part);
+        self.replies.borrow_mut().extend(reply_index, part);
         part.clear();
         self.wake.raise();
         while self.owed_bytes() >= PARTS_BYTES_MAX {
@@ -273,12 +275,15 @@ impl ConnectionState {
         true
     }
 
-    /// Returns whether a queued command may add its reply at `place`. Later replies do not count against the next one: the
+    /// Returns whether a queued command may add its reply at `reply_index`. Later replies do not count against the next one: the
     /// client cannot read them before it.
-    pub(super) fn has_room_at(&self, place: ReplyIndex) -> bool {
+    pub(super) fn has_room_at(&self, reply_index: ReplyIndex) -> bool {
         let replies = self.replies.borrow();
-        let ready =
-            if replies.is_next(place) { replies.front_bytes() } else { replies.ready_bytes() };
+        let ready = if replies.is_next(reply_index) {
+            replies.front_bytes()
+        } else {
+            replies.ready_bytes()
+        };
         let limit = (self.node.clients.buffer_bytes_max() / 4).min(super::OUTPUT_BYTES_MAX);
         self.unsent_bytes.get() + ready <= limit
     }
@@ -296,11 +301,11 @@ impl ConnectionState {
     }
 
     /// Records a queued command, and stores its reply unless the connection has ended.
-    pub(super) fn answer(&self, command: &Command, report: &CallReport, reply: &[u8]) {
+    pub(super) fn answer(&self, command: &PendingCommand, report: &CallReport, reply: &[u8]) {
         self.record(command.head.spec, RequestArgs::Encoded(&command.request), report, reply);
         self.replies
             .borrow_mut()
-            .fill(command.place, if self.is_abandoned.get() { &[] } else { reply });
+            .fill(command.reply_index, if self.is_abandoned.get() { &[] } else { reply });
     }
 
     /// Returns the bytes of replies that the client could read now.
@@ -318,7 +323,7 @@ impl ConnectionState {
     }
 
     fn waiting(&self) -> usize {
-        self.order.borrow().len() + usize::from(self.everywhere.get())
+        self.order.borrow().len() + usize::from(self.in_barrier.get())
     }
 
     /// Whether an earlier command on one of the slots is not finished.
@@ -326,9 +331,9 @@ impl ConnectionState {
         self.order.borrow().is_busy(slots)
     }
 
-    /// Gives a command its place among the replies and in the lanes of its slots. [`Self::start_new`] starts it.
+    /// Gives a command its place among the replies and in the slot queues of its slots. [`Self::start_new`] starts it.
     pub(super) fn queue(self: &Rc<Self>, slots: &[Slot], request: &Request<'_>) {
-        let place = self.replies.borrow_mut().reserve();
+        let reply_index = self.replies.borrow_mut().reserve();
         let head = request.head();
         let mut order = self.order.borrow_mut();
         let length = request.length();
@@ -336,15 +341,15 @@ impl ConnectionState {
             && self.mode != Mode::Cluster
         {
             let route = || Some((self.routes.borrow_mut().route(self, slot)?, self.deadline()));
-            if order.join(slot, (place, head, length), route, |out| request.write(out)) {
+            if order.join(slot, (reply_index, head, length), route, |out| request.write(out)) {
                 return;
             }
         }
         let mut bytes = BytesMut::new();
         request.write(&mut bytes);
         let deadline = Cell::new(self.deadline());
-        let command = order.wait(Command {
-            place,
+        let command = order.wait(PendingCommand {
+            reply_index,
             head,
             slots: slots.into(),
             request: bytes.into(),
@@ -362,7 +367,7 @@ impl ConnectionState {
         self.deadline.get()
     }
 
-    /// Starts queued commands that are the first in their lanes. The connection's loop calls it at the end of each
+    /// Starts queued commands that are the first in their slot queues. The connection's loop calls it at the end of each
     /// batch and when it was woken; `unsent_bytes` is the length of its output.
     pub(super) fn start_new(self: &Rc<Self>, unsent_bytes: usize) {
         self.unsent_bytes.set(unsent_bytes);
@@ -387,7 +392,7 @@ impl ConnectionState {
         forward::advance(self);
         // Replies behind one that is not ready do not count: it may be in the very frame that is to be sent.
         while self.owed_bytes() < OWED_BYTES_MAX {
-            let Some(id) = self.order.borrow_mut().depart() else { break };
+            let Some(id) = self.order.borrow_mut().next_to_send() else { break };
             forward::send(self, id);
         }
         self.held_back.set(self.owed_bytes() >= OWED_BYTES_MAX);
@@ -395,7 +400,7 @@ impl ConnectionState {
     }
 
     /// Ends a command that was started.
-    pub(super) fn release(&self, command: &Command) {
+    pub(super) fn release(&self, command: &PendingCommand) {
         self.order.borrow_mut().release(command);
         self.count();
         self.wake.raise();
@@ -408,8 +413,8 @@ impl ConnectionState {
 
     fn count_as(&self, now: (usize, usize)) {
         let (before, stats) = (self.counted.replace(now), &self.node.stats);
-        stats::follow(&stats.waiting, before.0, now.0);
-        stats::follow(&stats.waiting_bytes, before.1, now.1);
+        stats::adjust(&stats.waiting, before.0, now.0);
+        stats::adjust(&stats.waiting_bytes, before.1, now.1);
     }
 
     /// Frees memory before the connection waits, when no command is under way.
@@ -421,13 +426,13 @@ impl ConnectionState {
     }
 
     /// Records a queued command that its owner has not answered, and replies with an error.
-    pub(super) fn fail(&self, place: ReplyIndex, spec: &Spec, error: &Error) {
+    pub(super) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, error: &Error) {
         let (report, reply) = (
             CallReport { is_rejected: is_rejection(error), ..CallReport::default() },
             encode(error),
         );
         self.record(spec, RequestArgs::Encoded(&[]), &report, &reply);
-        self.replies.borrow_mut().fill(place, &reply);
+        self.replies.borrow_mut().fill(reply_index, &reply);
     }
 }
 
