@@ -186,10 +186,13 @@ async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_wri
     };
     put(Db::default(), b"b", LIMIT / 4);
     (0..50).for_each(|key| put(db, &[key], LIMIT / 64));
-    let busy = crate::exec::locked_slots::occupy(node, &[db.slot_of(b"")], true);
+    let lock = || node.keyspace().lock(db.slot_of(b""));
+    let call = Arc::default();
+    let mut entries = node.busy.check_out(&call, &mut [lock()]);
     assert!(!memory::is_below_limit(node, db, None) && memory::evict_to_fit(node, db, None));
     assert_eq!(stats::get(&node.memory.evicted), 0);
-    drop(busy);
+    lock().check_in(entries.remove(0)).expect("not revoked");
+    node.busy.remove(&call);
     (50..90).for_each(|key| put(db, &[key], LIMIT / 64));
     assert!(memory::evict_to_fit(node, db, None));
 }

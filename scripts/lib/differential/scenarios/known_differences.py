@@ -20,8 +20,6 @@ KNOWN = [
                "valkey", r"^full.*(no-writes|EVAL_RO).*INCR @s", "-ERR", "-OOM"),
     Difference("A transaction that has written goes on. Redis refuses a script in it, and so applies half of it.",
                "", r"""('MULTI', 'DEL @t',|fills up between) 'EVAL " return.* INCR""", r":1.*:11|b':1', b''", "-OOM"),
-    Difference("A full node runs BLMOVE and BRPOPLPUSH, which Redis refuses.",
-               "", r"^full.*\['(BLMOVE|BRPOPLPUSH) ", r"\$1", "-OOM"),
     Difference("A node caches the text of an EVAL before it is compiled, so EVALSHA repeats the syntax error.",
                "", r"^EVALSHA after a refused SCRIPT LOAD", "-ERR", "-NOSCRIPT"),
 ]

@@ -252,7 +252,8 @@ mod tests {
         for number in 0..5_000_u32 {
             large.apply(SetEdit::Add(&number.to_le_bytes()));
         }
-        let sets = vec![Rc::new(large); 4];
+        let large = Rc::new(large);
+        let sets = vec![large; 4];
         for combine in [intersection, union, difference] {
             let mut cx = empty_context();
             cx.limit_cost();

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::config::Config;
 use crate::state::node::Node;
-use crate::state::stats::{LocalCounters, add, set_worker};
+use crate::state::stats::{CallCount, LocalCounters, Timing, add, set_worker};
 use crate::state::workers::Workers;
 
 fn node() -> Arc<Node> {
@@ -106,7 +106,11 @@ fn former_field_names_are_aliases() {
 fn quantiles_are_labelled_as_by_redis_exporter() {
     let node = node();
     set_worker(0);
-    node.stats.calls.ran(0, 5_000, false);
+    node.stats.calls.add(&CallCount::new(
+        annulet_commands::TABLE[0],
+        Some(Timing { nanos: 5_000, weight: 1 }),
+        b"",
+    ));
     let text = exposition(&MetricsSnapshot::new(&node, Mode::Standalone, 7001));
     for quantile in ["50", "99", "99.9"] {
         assert!(text.contains(&format!("quantile=\"{quantile}\"}}")), "{quantile}: {text}");

@@ -14,7 +14,7 @@ const SLOTS: u16 = 3;
 #[derive(Debug, Clone)]
 pub(super) enum Event {
     /// The client sends a command.
-    PendingCommand { slot: u16, write: bool },
+    Command { slot: u16, write: bool },
     /// The client sends a command on two slots.
     Both { slot: u16 },
     /// The connection's loop ends a batch.
@@ -32,7 +32,7 @@ pub(super) enum Event {
     /// A node tries its waiting commands again.
     Retry { node: usize },
     /// The next answer of a node arrives.
-    LinkResponse { node: usize },
+    Answer { node: usize },
     /// The link to a node breaks; frames that it has not received may run or not.
     Break { node: usize, runs: bool },
     /// The limit for waiting commands is reached at a node, or no longer.

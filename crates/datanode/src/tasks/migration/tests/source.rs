@@ -214,7 +214,7 @@ async fn a_log_that_overflows_ends_the_batch_and_a_drain_pauses_writes_for_the_n
     world.is_cancelled(&mut hand).await;
     assert_eq!(world.source.node.keyspace().log_bytes(), 0);
 
-    world.source.node.drain.send_if_modified(|state| state.exported(false, 0));
+    world.source.node.drain.send_if_modified(|state| state.leaving(false, 0));
     world.start(NEXT);
     let mut hand = world.called().await;
     hand.until("LEARN").await;
