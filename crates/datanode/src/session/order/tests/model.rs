@@ -138,7 +138,7 @@ impl World {
         assert!(self.replied.insert(number, execution).is_none(), "one reply for each command");
     }
 
-    /// Runs a frame at an owner, by the rules of `link/forwarded.rs`.
+    /// Runs a frame at an owner, by the rules of `peer/forwarded.rs`.
     fn take(
         &mut self,
         node: usize,
