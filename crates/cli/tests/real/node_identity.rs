@@ -126,6 +126,10 @@ fn a_node_that_stands_still_too_long_is_replaced_and_starts_over_empty_when_it_w
         !cluster.ask("TOPOLOGY")["members"].to_string().contains(&address(ports[2]))
     });
     let mut client = Client::connect(ports[0]);
+    // A write that is forwarded before this node has the new topology would be indeterminate.
+    wait::until("every slot answers", Duration::from_secs(20), || {
+        !client.call(&["DBSIZE"]).is_error()
+    });
     for number in 0..1000 {
         let set = client.call(&["SET", &format!("k:{number}"), "newer"]);
         assert_eq!(set, Value::ok(), "k:{number}");

@@ -31,6 +31,7 @@ fn a_setting_of_a_sharded_port_holds_on_every_node_whoever_starts_again() {
     wait_for(&ports, "maxclients", "500");
 
     cluster.restart_namenode();
+    cluster.settle();
     assert_eq!(set(ports[1], "maxmemory-clients", "64mb"), Value::ok(), "when all are back");
     wait_for(&ports, "maxmemory-clients", "67108864");
     cluster.node(ports[2]).kill();
@@ -138,6 +139,7 @@ fn without_the_namenode_nothing_changes_and_the_client_is_told_so() {
     );
     assert_eq!(replies.next(), Some(Value::Simple("PONG".to_owned())));
     cluster.restart_namenode();
+    cluster.settle();
     assert_eq!(set(port, "move_rate_max", "10mb"), Value::ok());
     assert_eq!(get(port, "maxclients"), "10000", "what was refused does not come later");
     assert!(set(port + CLUSTER, "databases", "3").is_error());

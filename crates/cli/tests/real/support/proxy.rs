@@ -104,6 +104,7 @@ impl Proxy {
     ) {
         let name = format!("${}\r\n{name}\r\n", name.len()).into_bytes();
         let action = Box::new(action);
+        self.state.fired.store(0, Ordering::Release);
         *self.state.trap() = Some(FaultTrigger { name, way, passes, action, then });
     }
 
