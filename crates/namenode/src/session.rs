@@ -292,10 +292,7 @@ impl Session {
             Command::Rebalance { weights, dry_run } => {
                 let (answer, rebalance) = oneshot::channel();
                 match self.ask(LoopInput::Rebalance { weights, dry_run, answer }, rebalance).await {
-                    Ok(Ok(rebalance)) => {
-                        let document = crate::publisher::json(&rebalance);
-                        self.reply().bulk(&document);
-                    }
+                    Ok(Ok(rebalance)) => self.reply().bulk(&crate::publisher::json(&rebalance)),
                     Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
                     Err(error) => self.reply().error(&error),
                 }

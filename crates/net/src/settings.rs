@@ -44,7 +44,7 @@ impl<C> Setting<C> {
 macro_rules! settings {
     (
         $(#[$doc:meta])*
-        pub struct $config:ident {
+        $visibility:vis struct $config:ident {
             $($(#[$row_doc:meta])* $name:ident $(| $alias:ident)*: $type:ty = $default:expr, $parse:expr;)*
         }
         internal {
@@ -53,7 +53,7 @@ macro_rules! settings {
     ) => {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq)]
-        pub struct $config {
+        $visibility struct $config {
             $($(#[$row_doc])* pub $name: $type,)*
             $($(#[$field_doc])* pub $field: $field_type,)*
         }
