@@ -238,10 +238,7 @@ impl ModelCluster {
             Action::ToSource(stream) => self.deliver_to_source(stream),
             Action::CutStream(id) => {
                 self.spend(|budget| &mut budget.stream_cuts);
-                self.streams
-                    .iter_mut()
-                    .filter(|stream| stream.id == id)
-                    .for_each(MigrationStream::cut);
+                self.streams.iter_mut().filter(|it| it.id == id).for_each(MigrationStream::cut);
             }
             Action::Tick(n, attempt) => self.tick_batch(n, attempt),
             Action::Probe(probe) => self.answer_probe(probe),

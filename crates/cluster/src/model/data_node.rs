@@ -282,21 +282,21 @@ impl ModelCluster {
     fn run_effect(
         &mut self,
         n: usize,
-        index: usize,
-        migration_effect: MigrationEffect,
+        at: usize,
+        effect: MigrationEffect,
     ) -> Option<MigrationEvent> {
-        let outgoing = self.nodes[n].outgoing[index].clone();
+        let outgoing = self.nodes[n].outgoing[at].clone();
         let (attempt, target) = (outgoing.batch.attempt(), outgoing.batch.target().clone());
         let meanwhile = || Some(ModelCluster::failed("decided about meanwhile"));
-        match migration_effect {
-            MigrationEffect::Connect => self.connect(n, index),
+        match effect {
+            MigrationEffect::Connect => self.connect(n, at),
             MigrationEffect::Export => {
                 let group = outgoing.groups.iter().find(|group| group.slots.contains(self.slot));
                 let epoch = group.map(|group| group.epoch).unwrap_or_default();
                 if !self.slot_event(n, SlotEvent::StartExport { attempt, target, epoch }) {
                     return meanwhile();
                 }
-                self.nodes[n].outgoing[index].unsent = self.nodes[n].content;
+                self.nodes[n].outgoing[at].unsent = self.nodes[n].content;
                 Some(MigrationEvent::Exported)
             }
             MigrationEffect::SendChanges { mark } => {
@@ -307,7 +307,7 @@ impl ModelCluster {
                 if !copies {
                     return meanwhile();
                 }
-                let changes = self.take_changes(n, index);
+                let changes = self.take_changes(n, at);
                 self.send_to_target(&outgoing, ToTarget::Changes { changes, mark });
                 None
             }
@@ -317,8 +317,8 @@ impl ModelCluster {
                 if !self.slot_event(n, SlotEvent::Freeze { attempt }) {
                     return meanwhile();
                 }
-                let changes = self.take_changes(n, index);
-                let digest = self.nodes[n].outgoing[index].sent.digest();
+                let changes = self.take_changes(n, at);
+                let digest = self.nodes[n].outgoing[at].sent.digest();
                 self.send_to_target(&outgoing, ToTarget::Fin { changes, digest });
                 Some(MigrationEvent::Finished { digest })
             }

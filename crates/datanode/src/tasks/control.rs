@@ -240,21 +240,14 @@ impl ControlLink<'_> {
         let mut sequence = 0;
         let mut heard_at = clock::boot_millis();
         let ended = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
-        let wish = self.node.drain.borrow().wish();
-        if let Some(wish) = wish
-            && let Err(error) = send(&mut writer, &wish).await
+        let leave = self.node.drain.borrow().wish();
+        if let Some(leave) = leave
+            && let Err(error) = send(&mut writer, &leave).await
         {
             return ended(&error);
         }
-        // Commits that were in doubt when an earlier link broke are sent first.
-        let node = Arc::clone(self.node);
-        let doubts = self.job_thread.run(move || node.doubts()).await.unwrap_or_default();
-        for (attempt, slots) in doubts {
-            let slots = slots
-                .into_iter()
-                .map(|(slot, epoch)| SlotsAtEpoch { slots: SlotSet::from_iter([slot]), epoch });
-            let query = ToNameNode::Query { attempt, slots: slots.collect() };
-            if let Err(error) = send(&mut writer, &query).await {
+        for request in self.in_doubt_queries().await {
+            if let Err(error) = send(&mut writer, &request).await {
                 return ended(&error);
             }
         }
@@ -303,6 +296,20 @@ impl ControlLink<'_> {
                 return ended(&"read timed out");
             }
         }
+    }
+
+    /// Returns a QUERY for each commit that was in doubt when an earlier link broke.
+    async fn in_doubt_queries(&self) -> Vec<ToNameNode> {
+        let node = Arc::clone(self.node);
+        let doubts = self.job_thread.run(move || node.doubts()).await.unwrap_or_default();
+        let mut queries = Vec::new();
+        for (attempt, slots) in doubts {
+            let slots = slots
+                .into_iter()
+                .map(|(slot, epoch)| SlotsAtEpoch { slots: SlotSet::from_iter([slot]), epoch });
+            queries.push(ToNameNode::Query { attempt, slots: slots.collect() });
+        }
+        queries
     }
 
     fn heartbeat(&mut self, sequence: u64) -> ToNameNode {

@@ -211,7 +211,7 @@ fn a_move_that_is_given_up_voids_its_attempt_and_waits_twice_as_long_each_time()
         for (attempt, ..) in moves[begun..].iter().cloned() {
             let reason = "no\nroute".to_owned();
             world.send("a", ToNameNode::Abort { attempt, reason, cause: AbortCause::Other });
-            assert!(world.has_note(&format!("no\\nroute; next try in {expected_ms} ms")));
+            assert!(world.has_note(&format!("no\\nroute; retrying in {expected_ms} ms")));
         }
         begun = moves.len();
         world.run(expected_ms - 200);
@@ -239,7 +239,7 @@ fn a_success_ends_the_growth_of_the_pause() {
         "a",
         ToNameNode::Abort { attempt, reason: "second".to_owned(), cause: AbortCause::Other },
     );
-    assert!(world.has_note("second; next try in 1000 ms"), "{:?}", world.notes);
+    assert!(world.has_note("second; retrying in 1000 ms"), "{:?}", world.notes);
 }
 
 #[test]
