@@ -6,6 +6,7 @@
 //! Invariant: the hash of a key and every encoding are equal on all nodes of a cluster.
 
 pub(crate) mod access_stats;
+pub(crate) mod cpu_cache;
 pub(crate) mod db;
 pub mod heap;
 pub(crate) mod heat_model;

@@ -121,7 +121,7 @@ impl Entry {
         Db::of_code((meta & DB_MASK) + unsharded).unwrap_or_default()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn key(&self) -> &[u8] {
         match self.0.view() {
             BlockView::Packed(bytes) => {

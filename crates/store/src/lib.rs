@@ -9,7 +9,8 @@
 //! Rules
 //! - A guard is never held across an `await`, and several guards are taken in ascending slot order.
 //! - Only this crate uses DashMap and `unsafe`: in `allocation` (an owned buffer behind a thin pointer), `bucket` (buckets
-//!   by index), `guard` (data beside a slot's shard), `edit`, `prefetch` and `heap` (the allocator).
+//!   by index), `guard` (data beside a slot's shard), `edit`, `row_page`, `prefetch`, `cpu_cache` and
+//!   `heap` (the allocator).
 
 mod base;
 mod entry;

@@ -10,9 +10,6 @@ use std::alloc::{GlobalAlloc, Layout};
 const QUANTUM_BYTES: usize = 8;
 /// log2 of the number of size classes in each doubling.
 const LG_CLASSES_PER_DOUBLING: u32 = 2;
-/// Larger allocations take whole pages, at least 16 KiB.
-const SMALL_BYTES_MAX: usize = 14 * 1024;
-const LARGE_BYTES_MIN: usize = 16 * 1024;
 /// Larger allocations take exactly as many pages as they need.
 const CLASS_BYTES_MAX: usize = 32 * 1024;
 const PAGE_BYTES: usize = 4 * 1024;
@@ -80,21 +77,14 @@ pub(crate) const fn allocated_bytes(layout: Layout) -> usize {
 }
 
 /// Returns the bytes that an allocation of `size` bytes takes, with an alignment of at most 8.
+#[inline]
 pub const fn class_bytes(size: usize) -> usize {
-    if size == 0 {
-        return 0;
-    }
-    if size <= QUANTUM_BYTES << LG_CLASSES_PER_DOUBLING {
-        return size.next_multiple_of(QUANTUM_BYTES);
-    }
-    if size > SMALL_BYTES_MAX && size <= LARGE_BYTES_MIN {
-        return LARGE_BYTES_MIN;
-    }
-    if size > CLASS_BYTES_MAX {
-        return size.next_multiple_of(PAGE_BYTES);
-    }
-    let step = 1 << ((size - 1).ilog2() - LG_CLASSES_PER_DOUBLING);
-    size.next_multiple_of(step)
+    let step = if size > CLASS_BYTES_MAX {
+        PAGE_BYTES
+    } else {
+        1 << ((size | QUANTUM_BYTES << LG_CLASSES_PER_DOUBLING).ilog2() - LG_CLASSES_PER_DOUBLING)
+    };
+    (size + step - 1) & !(step - 1)
 }
 
 #[cfg(test)]

@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering;
 use annulet_ring::Slot;
 
 use crate::base::Db;
+use crate::base::cpu_cache::prefetch;
 use crate::keyspace::Keyspace;
 use crate::table::bucket::EntryTable;
 use crate::table::directory::table_hash;
-use crate::table::prefetch::{DIRECTORY, control, prefetch, prefetch_bucket, prefetch_candidate};
+use crate::table::prefetch::{DIRECTORY, control, prefetch_bucket, prefetch_candidate};
 use crate::table::scan_position::position_of;
 use crate::table::tables::table_at;
 

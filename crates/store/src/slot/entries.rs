@@ -275,15 +275,15 @@ impl Entries<'_> {
         expires_at: Option<UnixMillis>,
     ) {
         let location = self.locate(db, key);
-        let header = EntryHeader { db, key, expires_at, access: self.accessed(location, now) };
         if let Some(entry) = location.bucket.and_then(|index| self.tables.get_mut(index))
-            && entry.overwrite(value, header.expires_at)
+            && entry.overwrite(value, expires_at)
         {
             // The length and deadline flag are unchanged, so no counter changes.
-            entry.set_access(header.access);
-            self.note_deadline(header.expires_at);
+            entry.touch(now, self.shared.heat(db.kind()));
+            self.note_deadline(expires_at);
             return;
         }
+        let header = EntryHeader { db, key, expires_at, access: self.accessed(location, now) };
         self.set(location, Entry::new(header, value));
     }
 
@@ -302,6 +302,7 @@ impl Entries<'_> {
     }
 
     /// Returns the access bytes for an access at `now`: those of the existing entry updated, or those of a new entry.
+    #[inline]
     pub(crate) fn accessed(&self, location: KeyLocation, now: UnixMillis) -> AccessStats {
         let old = location.bucket.and_then(|index| self.tables.get(index));
         old.map_or(AccessStats::at(now), |entry| {

@@ -2,10 +2,9 @@
 
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
+use crate::base::cpu_cache::{CACHE_LINE_BYTES, prefetch};
 use crate::table::bucket::{self, EntryTable, TableElement};
 use crate::table::tables::Tables;
-
-const CACHE_LINE_BYTES: usize = 64;
 
 /// The address of a slot's table, readable without the slot's lock.
 ///
@@ -85,19 +84,4 @@ fn head_of(rows: &EntryTable, index: usize) {
     if let Some(entry) = bucket::get(rows, index) {
         prefetch(entry.address());
     }
-}
-
-/// Prefetches one cache line at any address.
-#[inline]
-pub(crate) fn prefetch<T>(address: *const T) {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch is a hint. It reads nothing visible to the program and ignores unmapped addresses, so any
-    // pointer is valid. Every x86_64 processor has the instruction.
-    unsafe {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        _mm_prefetch::<_MM_HINT_T0>(address.cast());
-    }
-    // Stable Rust has no prefetch hint for other architectures.
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
 }

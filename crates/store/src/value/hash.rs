@@ -122,6 +122,7 @@ impl<'v> HashView<'v> {
     }
 
     /// Returns the earliest deadline of a field.
+    #[inline]
     pub fn next_deadline(self) -> Option<UnixMillis> {
         self.0.soonest()
     }

@@ -186,7 +186,9 @@ impl List {
             page.remove(range.clone());
             (range.len(), None)
         });
-        self.pages.remove(position..position.saturating_add(count - removed));
+        if removed < count {
+            self.pages.remove(position..position.saturating_add(count - removed));
+        }
     }
 
     fn remove_each(&mut self, positions: ListPositions<'_>) {

@@ -119,7 +119,10 @@ pub(super) fn edit<const VALUES: bool>(
             false => packed[1] &= !INTEGERS,
         }
     }
-    packed.splice(splice.at.start + HEAD_BYTES..splice.at.end + HEAD_BYTES, splice.bytes);
+    packed.splice(
+        splice.at.start + HEAD_BYTES..splice.at.end + HEAD_BYTES,
+        splice.bytes.iter().copied(),
+    );
     packed[0] = count as u8;
     if changes_deadlines {
         packed[1] |= HAS_DEADLINES;

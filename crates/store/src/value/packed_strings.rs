@@ -203,8 +203,7 @@ pub(super) fn insert<'m>(
     // Moves the parts behind the gap, last part first, so that nothing is overwritten.
     let length_at = sizes.members + place.length;
     bytes.copy_within(length_at..end, length_at + members + lengths);
-    bytes.copy_within(sizes.members..length_at, sizes.members + members);
-    bytes.copy_within(place.member..sizes.members, place.member + members);
+    bytes.copy_within(place.member..length_at, place.member + members);
     bytes[new_end - 1] += lengths as u8;
     let (mut member_at, mut length_at) = (place.member, length_at + members);
     if reversed {
@@ -217,7 +216,9 @@ pub(super) fn insert<'m>(
         }
         bytes[member_at..member_at + member.len()].copy_from_slice(member);
         let length = &mut bytes[length_at..length_at + length_end];
-        length.fill(CONTINUED);
+        if length_end > 1 {
+            length.fill(CONTINUED);
+        }
         length[length_end - 1] = (member.len() % usize::from(CONTINUED)) as u8;
         if !reversed {
             (member_at, length_at) = (member_at + member.len(), length_at + length_end);

@@ -20,6 +20,7 @@ use super::row_edit::{RowEdit, SplicePlan};
 use super::row_page::Page;
 use super::rows::{Row, Rows};
 use crate::base::UnixMillis;
+use crate::base::cpu_cache::prefetch_all;
 use crate::base::heap::class_bytes;
 
 /// A page is added when there are more rows per page than this.
@@ -184,6 +185,7 @@ impl<const VALUES: bool> PagedTable<VALUES> {
     pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
         let hash = member_hash(key);
         let rows: Rows<'_, VALUES> = self.page(home(hash, self.pages)).page.rows();
+        prefetch_all(rows.parts().0);
         rows.find(hash, key).map(|found| found.row)
     }
 
@@ -221,9 +223,13 @@ impl<const VALUES: bool> PagedTable<VALUES> {
         let hash = member_hash(key);
         let number = home(hash, self.pages);
         let rows: Rows<'_, VALUES> = self.page(number).page.rows();
-        let plan = SplicePlan::new(rows, hash, key, edit, INLINE_BYTES_MAX)?;
+        prefetch_all(rows.parts().0);
+        // Borrowed, since a plan is expensive to move.
+        let Some(plan) = &SplicePlan::new(rows, hash, key, edit, INLINE_BYTES_MAX) else {
+            return None;
+        };
         self.change_page(number, plan.added, plan.changes_deadlines, |page| {
-            page.splice(plan.splice);
+            page.splice(&plan.splice);
         });
         self.resize();
         Some(plan.added)

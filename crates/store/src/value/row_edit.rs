@@ -35,6 +35,7 @@ pub(super) struct SplicePlan {
 impl SplicePlan {
     /// Computes the change of the row with `key`, whose hash is `hash`. Returns `None` if nothing changes. Keys and
     /// values longer than `inline_bytes_max` get their own allocations.
+    #[inline]
     pub(super) fn new<const VALUES: bool>(
         rows: Rows<'_, VALUES>,
         hash: u64,

@@ -45,9 +45,9 @@ impl Page {
     }
 
     /// Applies a change. A page shared with a clone is copied first.
-    pub(super) fn splice(&mut self, splice: Splice) {
+    pub(super) fn splice(&mut self, splice: &Splice) {
         match self {
-            Page::Inline(rows) if splice.own.is_empty() => splice_inline(rows, &splice),
+            Page::Inline(rows) if splice.own.is_empty() => splice_inline(rows, splice),
             Page::Inline(rows) => {
                 let mut mixed = MixedPage { rows: rows.to_vec(), own: Vec::new() };
                 mixed.splice(splice);
@@ -99,6 +99,7 @@ impl Page {
     }
 
     /// Returns the bytes of the page's allocations.
+    #[inline]
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Page::Inline(rows) => arc_bytes(rows.len()),
@@ -114,11 +115,11 @@ impl Page {
 }
 
 impl MixedPage {
-    fn splice(&mut self, splice: Splice) {
+    fn splice(&mut self, splice: &Splice) {
         self.rows.reserve_exact(splice.bytes.len().saturating_sub(splice.at.len()));
-        self.rows.splice(splice.at, splice.bytes);
+        self.rows.splice(splice.at.clone(), splice.bytes.iter().copied());
         self.own.reserve_exact(splice.own.len().saturating_sub(splice.own_at.len()));
-        for replaced in self.own.splice(splice.own_at, splice.own) {
+        for replaced in self.own.splice(splice.own_at.clone(), splice.own.iter().cloned()) {
             count_if_shared(&replaced, <[u8]>::len);
         }
     }
@@ -131,9 +132,21 @@ fn splice_inline(rows: &mut Arc<[u8]>, splice: &Splice) {
         return rows[splice.at.clone()].copy_from_slice(&splice.bytes);
     }
     count_if_shared(rows, <[u8]>::len);
-    let mut fresh = SmallVec::<[u8; 2048]>::new();
-    fresh.extend_from_slice(&rows[..splice.at.start]);
-    fresh.extend_from_slice(&splice.bytes);
-    fresh.extend_from_slice(&rows[splice.at.end..]);
-    *rows = fresh.as_slice().into();
+    *rows = concat([&rows[..splice.at.start], &splice.bytes, &rows[splice.at.end..]]);
+}
+
+/// Joins the parts in a new allocation, copying each byte once.
+fn concat(parts: [&[u8]; 3]) -> Arc<[u8]> {
+    let mut joined = Arc::new_uninit_slice(parts.iter().map(|part| part.len()).sum());
+    let Some(mut rest) = Arc::get_mut(&mut joined) else { unreachable!("a new Arc is not shared") };
+    for part in parts {
+        let target;
+        (target, rest) = rest.split_at_mut(part.len());
+        // SAFETY: `target` has the length of `part`, and a new allocation overlaps nothing.
+        unsafe {
+            target.as_mut_ptr().cast::<u8>().copy_from_nonoverlapping(part.as_ptr(), part.len())
+        };
+    }
+    // SAFETY: the parts have filled all bytes.
+    unsafe { joined.assume_init() }
 }

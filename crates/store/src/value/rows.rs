@@ -97,7 +97,7 @@ struct RowHeader {
 }
 
 impl RowHeader {
-    #[inline]
+    #[inline(always)]
     fn read<const VALUES: bool>(bytes: &[u8], start: usize) -> RowHeader {
         let tag = bytes[start];
         let mut at = start + 1;
@@ -192,6 +192,17 @@ impl<'v, const VALUES: bool> Rows<'v, VALUES> {
         let tag = tag(hash);
         let (mut start, mut own) = (0, 0);
         while start < self.bytes.len() {
+            // Most rows are short, have no deadline and another tag.
+            while let Some(&[other, key, value]) = self.bytes.get(start..start + 3) {
+                let (key, value) = (usize::from(key), if VALUES { usize::from(value) } else { 0 });
+                if other == tag || other & HAS_DEADLINE != 0 || key | value > SHORT_LENGTH_MAX {
+                    break;
+                }
+                start += 2 + usize::from(VALUES) + key + value;
+            }
+            if start >= self.bytes.len() {
+                break;
+            }
             let head = RowHeader::read::<VALUES>(self.bytes, start);
             let end = head.end();
             if head.tag & !HAS_DEADLINE == tag {
@@ -224,9 +235,9 @@ impl<'v, const VALUES: bool> Iterator for Rows<'v, VALUES> {
 /// A change of packed rows: replaces a range of bytes, and a range of the separate allocations.
 pub(super) struct Splice {
     pub(super) at: Range<usize>,
-    pub(super) bytes: SmallVec<[u8; 256]>,
+    pub(super) bytes: SmallVec<[u8; 128]>,
     pub(super) own_at: Range<usize>,
-    pub(super) own: SmallVec<[ExternalBytes; 2]>,
+    pub(super) own: Vec<ExternalBytes>,
 }
 
 impl Splice {
@@ -255,7 +266,7 @@ impl Splice {
     /// Returns the change that removes a row.
     pub(super) fn remove(found: &FoundRow<'_>) -> Splice {
         let (at, own_at) = (found.bytes.clone(), found.own.clone());
-        Splice { at, bytes: SmallVec::new(), own_at, own: SmallVec::new() }
+        Splice { at, bytes: SmallVec::new(), own_at, own: Vec::new() }
     }
 
     /// Returns the change that sets or removes the deadline of a row. Its key and value stay.
@@ -273,9 +284,10 @@ impl Splice {
             bytes.extend_from_slice(&deadline.0.to_le_bytes());
         }
         let own_at = found.own.start..found.own.start;
-        Splice { at: start..body, bytes, own_at, own: SmallVec::new() }
+        Splice { at: start..body, bytes, own_at, own: Vec::new() }
     }
 
+    #[inline]
     fn write<const VALUES: bool>(
         at: Range<usize>,
         own_at: Range<usize>,
@@ -283,7 +295,7 @@ impl Splice {
         row: Row<'_>,
         inline_bytes_max: usize,
     ) -> Splice {
-        let mut splice = Splice { at, bytes: SmallVec::new(), own_at, own: SmallVec::new() };
+        let mut splice = Splice { at, bytes: SmallVec::new(), own_at, own: Vec::new() };
         splice.bytes.push(tag(hash) | if row.deadline.is_some() { HAS_DEADLINE } else { 0 });
         let parts = if VALUES { [Some(row.key), Some(row.value)] } else { [Some(row.key), None] };
         for part in parts.into_iter().flatten() {

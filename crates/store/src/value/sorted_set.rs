@@ -16,7 +16,7 @@ mod view;
 use std::ops::Range;
 
 use super::Collection;
-use super::tree::Tree;
+use super::tree::{Page as _, Tree};
 use crate::base::ClockShift;
 pub use edit::{ScoredMembers, SortedSetChange, SortedSetEdit};
 use index::{MemberHash, ScoreIndex};
@@ -134,13 +134,13 @@ impl SortedSet {
     }
 
     fn indexed_score(&self, index: &ScoreIndex, hash: MemberHash, member: &[u8]) -> Option<u64> {
-        index.scores(hash).find(|score| self.position(Row { score: *score, member }).is_ok())
+        index.find_score(hash, |score| self.position(Row { score, member }).is_ok())
     }
 
     /// Returns the position of a row, or where it would be inserted.
     fn position(&self, row: Row<'_>) -> Result<usize, usize> {
-        let (page, start) = self.pages.page_by(|separator| separator.row() <= row);
-        page.rows().find(row).map(|index| start + index).map_err(|index| start + index)
+        let (page, start) = self.pages.page_by(|separator| separator.is_reached_by(row));
+        page.find(row).map(|index| start + index).map_err(|index| start + index)
     }
 
     fn add(&mut self, new: Row<'_>, change: &mut SortedSetChange) {
@@ -155,7 +155,7 @@ impl SortedSet {
                 change.updated += 1;
                 let old = Row { score: old, member: new.member };
                 let is_replaced = self.pages.edit_by(
-                    |separator| separator.row() <= old,
+                    |separator| separator.is_reached_by(old),
                     |page, _| (page.replace(old, new), None),
                 );
                 if !is_replaced {
@@ -176,16 +176,13 @@ impl SortedSet {
     }
 
     fn remove(&mut self, member: &[u8]) -> bool {
-        let Some(score) = self.score(member) else { return false };
-        self.remove_row(Row { score, member });
-        if let Some(index) = &mut self.index {
-            index.remove(MemberHash::of(member), score);
-        }
-        self.adapt_index();
-        true
+        self.score(member).is_some_and(|score| self.remove_row(Row { score, member }))
     }
 
     fn remove_between(&mut self, first: Row<'_>, last: Row<'_>) -> usize {
+        if first == last {
+            return self.remove_row(first).into();
+        }
         let from = self.position(first).unwrap_or_else(|position| position);
         let to = self.position(last).map_or_else(|position| position, |position| position + 1);
         let removed = to.saturating_sub(from);
@@ -208,22 +205,23 @@ impl SortedSet {
         let mut is_inserted = false;
         while !is_inserted {
             is_inserted = self.pages.edit_by(
-                |separator| separator.row() <= row,
-                |page, start| page.insert(row, start + page.rows().len == len),
+                |separator| separator.is_reached_by(row),
+                |page, start| page.insert(row, start + page.len() == len),
             );
         }
     }
 
-    fn remove_row(&mut self, row: Row<'_>) {
-        self.pages.edit_by(
-            |separator| separator.row() <= row,
-            |page, _| {
-                if let Ok(index) = page.rows().find(row) {
-                    super::tree::Page::remove(page, index..index + 1);
-                }
-                ((), None)
-            },
+    /// Removes a row from the pages and the index. Returns whether it existed.
+    fn remove_row(&mut self, row: Row<'_>) -> bool {
+        let existed = self.pages.edit_by(
+            |separator| separator.is_reached_by(row),
+            |page, _| (page.find(row).map(|index| page.remove(index..index + 1)).is_ok(), None),
         );
+        if existed && let Some(index) = &mut self.index {
+            index.remove(MemberHash::of(row.member), row.score);
+        }
+        self.adapt_index();
+        existed
     }
 
     /// Builds the index when a second page is added, and drops it when one page is left.

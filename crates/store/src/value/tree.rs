@@ -34,6 +34,9 @@ pub(crate) trait Page: Clone + Default {
     /// for lists, which are searched by position only.
     type Separator: Clone + Default;
 
+    /// Neighbours with more members than this together are not merged. Checked without loading either page.
+    const MERGED_LEN_MAX: usize = usize::MAX;
+
     /// Returns the number of members.
     fn len(&self) -> usize;
 

@@ -10,19 +10,31 @@ use std::sync::LazyLock;
 use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
 
+use crate::base::cpu_cache::prefetch_all;
 use crate::value::capacity;
 use crate::value::tree::{self, Tree};
 
 /// Maximum number of rows in a page.
 const ROWS_MAX: usize = 128;
-const HASH_BYTES: usize = size_of::<u32>();
 
 /// Few bits in unit tests, so that hashes collide often.
 const HASH_MASK: u32 = if cfg!(test) { 0x8000_01ff } else { u32::MAX };
 
-/// The hash of a member and its score as an ordered integer, both big-endian, so that rows are ordered by hash, then by
-/// score.
-type Row = [u8; HASH_BYTES + size_of::<u64>()];
+/// The hash of a member and its score as an ordered integer. Rows are ordered by hash, then by score.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C, packed(4))]
+struct Row {
+    score: u64,
+    hash: u32,
+}
+
+impl Row {
+    /// Returns a number in the order of rows, which compares without a branch.
+    #[inline]
+    fn key(self) -> u128 {
+        u128::from(self.hash) << u64::BITS | u128::from(self.score)
+    }
+}
 
 /// The seeds for hashing members, random for each process, so that clients cannot choose colliding members. Both halves
 /// of foldhash's state are random: with a constant in one, many decimal numbers collide.
@@ -44,10 +56,7 @@ impl MemberHash {
     }
 
     fn row(self, score: u64) -> Row {
-        let mut row = Row::default();
-        row[..HASH_BYTES].copy_from_slice(&self.0.to_be_bytes());
-        row[HASH_BYTES..].copy_from_slice(&score.to_be_bytes());
-        row
+        Row { score, hash: self.0 }
     }
 }
 
@@ -66,37 +75,46 @@ impl ScoreIndex {
         self.rows.heap_bytes()
     }
 
-    /// Returns the scores of all members with this hash.
-    pub(super) fn scores(&self, hash: MemberHash) -> impl Iterator<Item = u64> {
+    /// Returns the first score of a member with this hash that satisfies `is_match`.
+    pub(super) fn find_score(
+        &self,
+        hash: MemberHash,
+        is_match: impl Fn(u64) -> bool,
+    ) -> Option<u64> {
         let first = hash.row(0);
-        let (page, start) = self.rows.page_by(|separator| *separator <= first);
-        let from = start + page.0.partition_point(|row| *row < first);
-        let rows = self
-            .rows
-            .pages_from(from)
-            .flat_map(move |(page, start)| &page.0[from.saturating_sub(start)..]);
-        rows.map_while(move |row| {
-            let score = row.strip_prefix(&hash.0.to_be_bytes())?;
-            Some(u64::from_be_bytes(*score.first_chunk()?))
-        })
+        let (mut page, mut start) = self.rows.page_by(|separator| separator.key() <= first.key());
+        let mut from = page.lower_bound(first);
+        loop {
+            for row in &page.0[from..] {
+                if row.hash != hash.0 {
+                    return None;
+                }
+                if is_match(row.score) {
+                    return Some(row.score);
+                }
+            }
+            (page, start) = self.rows.pages_from(start + page.0.len()).next()?;
+            from = 0;
+        }
     }
 
     pub(super) fn insert(&mut self, hash: MemberHash, score: u64) {
         let new = hash.row(score);
-        self.rows.edit_by(|separator| *separator <= new, |page, _| ((), page.insert(new)));
+        self.rows
+            .edit_by(|separator| separator.key() <= new.key(), |page, _| ((), page.insert(new)));
     }
 
     /// Removes a row, which must exist.
     pub(super) fn remove(&mut self, hash: MemberHash, score: u64) {
         let old = hash.row(score);
-        let remove = |page: &mut Page, start| match page.0.binary_search(&old) {
-            Ok(at) => {
+        let remove = |page: &mut Page, start| match page.find(old) {
+            Some(at) => {
                 tree::Page::remove(page, at..at + 1);
                 (None, None)
             }
-            Err(_) => (Some(start), None),
+            None => (Some(start), None),
         };
-        let missing_from = self.rows.edit_by(|separator| *separator <= old, remove);
+        let missing_from = self.rows.edit_by(|separator| separator.key() <= old.key(), remove);
         // Equal rows can extend into the page before.
         if let Some(start @ 1..) = missing_from {
             self.rows.edit_at(start - 1, remove);
@@ -107,12 +125,13 @@ impl ScoreIndex {
     pub(super) fn remove_all(&mut self, members: impl Iterator<Item = (MemberHash, u64)>) {
         let mut rows: Vec<_> =
             members.map(|(hash, score)| (hash, score, hash.row(score))).collect();
-        rows.sort_unstable_by_key(|(_, _, row)| *row);
+        rows.sort_unstable_by_key(|(_, _, row)| row.key());
         let mut rest = &rows[..];
         while let Some((hash, score, first)) = rest.first() {
-            let removed = self
-                .rows
-                .edit_by(|separator| separator <= first, |page, _| (page.remove_all(rest), None));
+            let removed = self.rows.edit_by(
+                |separator| separator.key() <= first.key(),
+                |page, _| (page.remove_all(rest), None),
+            );
             if removed == 0 {
                 // Equal rows can extend into the page before.
                 self.remove(*hash, *score);
@@ -125,7 +144,7 @@ impl ScoreIndex {
     pub(super) fn replace(&mut self, hash: MemberHash, old: u64, new: u64) {
         let (old_row, new_row) = (hash.row(old), hash.row(new));
         let is_replaced = self.rows.edit_by(
-            |separator| *separator <= old_row,
+            |separator| separator.key() <= old_row.key(),
             |page, _| (page.replace(&old_row, new_row), None),
         );
         if !is_replaced {
@@ -136,9 +155,19 @@ impl ScoreIndex {
 }
 
 impl Page {
+    /// Returns the number of rows below `row`.
+    fn lower_bound(&self, row: Row) -> usize {
+        prefetch_all(&self.0);
+        self.0.partition_point(|other| other.key() < row.key())
+    }
+
+    fn find(&self, row: Row) -> Option<usize> {
+        Some(self.lower_bound(row)).filter(|at| self.0.get(*at) == Some(&row))
+    }
+
     /// Inserts a row. Returns the right half of the page if it was full.
     fn insert(&mut self, row: Row) -> Option<Page> {
-        let at = self.0.partition_point(|other| *other < row);
+        let at = self.lower_bound(row);
         capacity::reserve(&mut self.0, 1);
         self.0.insert(at, row);
         if self.0.len() <= ROWS_MAX {
@@ -166,9 +195,9 @@ impl Page {
     /// Replaces a row by one with the same hash. Does so only if the order stays valid: both neighbours are in the page
     /// and have other hashes.
     fn replace(&mut self, old: &Row, new: Row) -> bool {
-        let Ok(at @ 1..) = self.0.binary_search(old) else { return false };
+        let Some(at @ 1..) = self.find(*old) else { return false };
         let Some([before, row, after]) = self.0.get_mut(at - 1..at + 2) else { return false };
-        let is_alone = [before, after].iter().all(|other| other[..HASH_BYTES] != new[..HASH_BYTES]);
+        let is_alone = [before, after].iter().all(|other| other.hash != new.hash);
         if is_alone {
             *row = new;
         }
@@ -178,6 +207,8 @@ impl Page {
 
 impl tree::Page for Page {
     type Separator = Row;
+
+    const MERGED_LEN_MAX: usize = ROWS_MAX / 4 * 3;
 
     fn len(&self) -> usize {
         self.0.len()
@@ -191,8 +222,8 @@ impl tree::Page for Page {
         page.0.first().copied().unwrap_or_default()
     }
 
-    fn should_merge(&self, next: &Page) -> bool {
-        self.0.len() + next.0.len() <= ROWS_MAX / 4 * 3
+    fn should_merge(&self, _: &Page) -> bool {
+        true
     }
 
     fn append(&mut self, next: &Page) {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::rows::{Row, Rows};
 use super::score::{ColumnBuffer, ScoreColumn};
 use super::separator::Separator;
+use crate::base::cpu_cache::prefetch_all;
 use crate::value::packed_strings::{
     self, InsertOrder, LENGTHS_BYTES_MAX, PackedSizes, PackedStrings,
 };
@@ -63,10 +64,18 @@ impl Page {
         }
     }
 
+    /// Returns the index of a row, or where it would be inserted.
+    pub(super) fn find(&self, row: Row<'_>) -> Result<usize, usize> {
+        if let Page::Packed { bytes, .. } = self {
+            prefetch_all(bytes);
+        }
+        self.rows().find(row)
+    }
+
     /// Inserts a row, which must not exist. Returns whether it was inserted, and a new right neighbour. If it was not
     /// inserted, the page was split, and the row belongs to one of the two halves.
     pub(super) fn insert(&mut self, row: Row<'_>, is_last_page: bool) -> (bool, Option<Page>) {
-        let (Ok(index) | Err(index)) = self.rows().find(row);
+        let (Ok(index) | Err(index)) = self.find(row);
         if self.insert_packed(index, row) {
             return (true, None);
         }
@@ -141,7 +150,8 @@ impl Page {
 /// Calls `change` with the members and scores of a page, then stores the result.
 fn change(bytes: &mut Vec<u8>, change: impl FnOnce(&mut Vec<u8>, &mut ColumnBuffer)) {
     let rows = Rows::new(bytes);
-    let mut scores = ColumnBuffer::new(rows.scores, rows.len);
+    let mut scores = ColumnBuffer::default();
+    scores.load(rows.scores, rows.len);
     // The members are followed by one byte with the size of their lengths.
     bytes.truncate(if rows.len == 0 { 0 } else { rows.members.sizes().total() + 1 });
     change(bytes, &mut scores);
@@ -153,6 +163,8 @@ fn change(bytes: &mut Vec<u8>, change: impl FnOnce(&mut Vec<u8>, &mut ColumnBuff
 
 impl tree::Page for Page {
     type Separator = Separator;
+
+    const MERGED_LEN_MAX: usize = MEMBERS_MAX / 4 * 3;
 
     fn len(&self) -> usize {
         match self {
@@ -179,13 +191,11 @@ impl tree::Page for Page {
     }
 
     fn should_merge(&self, next: &Page) -> bool {
-        let (Page::Packed { bytes, len }, Page::Packed { bytes: next_bytes, len: next_len }) =
-            (self, next)
+        let (Page::Packed { bytes, .. }, Page::Packed { bytes: next_bytes, .. }) = (self, next)
         else {
             return false;
         };
-        len + next_len <= MEMBERS_MAX / 4 * 3
-            && bytes.len() + next_bytes.len() <= PAGE_BYTES_MAX / 4 * 3
+        bytes.len() + next_bytes.len() <= PAGE_BYTES_MAX / 4 * 3
     }
 
     fn append(&mut self, next: &Page) {

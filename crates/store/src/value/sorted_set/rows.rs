@@ -1,5 +1,6 @@
 //! A view of the members and scores in one page.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::score::ScoreColumn;
@@ -49,19 +50,25 @@ impl<'a> Rows<'a> {
 
     /// Returns the index of a row, or where it would be inserted.
     pub(super) fn find(self, row: Row<'_>) -> Result<usize, usize> {
+        // ZPOPMIN asks for the first row.
+        let is_first = self.scores.get(0) >= row.score;
+        let mut from = if is_first { 0 } else { self.partition_scores(|score| score < row.score) };
         // Compare members only among equal scores, which are rare.
-        let from = self.partition_scores(|score| score < row.score);
         let is_equal = |index| index < self.len && self.scores.get(index) == row.score;
-        let to = match (is_equal(from), is_equal(from + 1)) {
+        let mut to = match (is_equal(from), is_equal(from + 1)) {
             (false, _) => return Err(from),
             (true, false) => from + 1,
             (true, true) => partition(from..self.len, is_equal),
         };
-        let index = partition(from..to, |index| self.get(index).is_some_and(|other| other < row));
-        match index < to && self.get(index) == Some(row) {
-            true => Ok(index),
-            false => Err(index),
+        while from < to {
+            let middle = from.midpoint(to);
+            match self.members.after(middle).next().cmp(&Some(row.member)) {
+                Ordering::Less => from = middle + 1,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => to = middle,
+            }
         }
+        Err(from)
     }
 
     /// Returns the index of a member by comparing all members.
@@ -75,10 +82,8 @@ fn partition(range: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
     let Range { start: mut from, end: mut to } = range;
     while from < to {
         let middle = from.midpoint(to);
-        match is_before(middle) {
-            true => from = middle + 1,
-            false => to = middle,
-        }
+        (from, to) =
+            std::hint::select_unpredictable(is_before(middle), (middle + 1, to), (from, middle));
     }
     from
 }

@@ -87,15 +87,17 @@ impl<'a> ScoreColumn<'a> {
 }
 
 /// The scores of a page during a change. They are recompressed only when a new score does not fit the column's format.
+#[derive(Default)]
 pub(super) struct ColumnBuffer {
     bytes: SmallVec<[u8; MEMBERS_MAX * size_of::<u64>() + FOOTER_BYTES]>,
     len: usize,
 }
 
 impl ColumnBuffer {
-    /// Copies a column of `len` scores.
-    pub(super) fn new(column: ScoreColumn<'_>, len: usize) -> ColumnBuffer {
-        ColumnBuffer { bytes: SmallVec::from_slice(column.bytes), len }
+    /// Copies a column of `len` scores into an empty buffer. Not a constructor, since the buffer is expensive to move.
+    pub(super) fn load(&mut self, column: ScoreColumn<'_>, len: usize) {
+        self.bytes.extend_from_slice(column.bytes);
+        self.len = len;
     }
 
     /// Returns the bytes of the column.
@@ -198,7 +200,7 @@ mod tests {
 
     /// Compresses scores at once and one by one, and compares what is read back.
     fn check(mut scores: Vec<u64>, bytes_max: usize) {
-        let mut one_by_one = ColumnBuffer::new(ScoreColumn::default(), 0);
+        let mut one_by_one = ColumnBuffer::default();
         for (at, score) in scores.iter().enumerate() {
             let index = one_by_one.scores().partition_point(|other| other < score);
             one_by_one.insert(index, *score);
@@ -206,7 +208,7 @@ mod tests {
         }
         scores.sort_unstable();
         assert_eq!(one_by_one.scores()[..], scores[..]);
-        let mut at_once = ColumnBuffer::new(ScoreColumn::default(), 0);
+        let mut at_once = ColumnBuffer::default();
         at_once.extend(scores.iter().copied());
         assert_eq!(at_once.scores()[..], scores[..]);
         assert!(at_once.bytes().len() <= FOOTER_BYTES + bytes_max);

@@ -42,6 +42,12 @@ impl Separator {
         }
     }
 
+    /// Returns whether `row` is at or above the separator.
+    #[inline]
+    pub(super) fn is_reached_by(&self, row: Row<'_>) -> bool {
+        if self.score == row.score { self.row() <= row } else { self.score < row.score }
+    }
+
     pub(super) fn row(&self) -> Row<'_> {
         let member = match &self.member {
             MemberPrefix::Short { len, bytes } => &bytes[..usize::from(*len)],

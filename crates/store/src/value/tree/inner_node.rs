@@ -211,7 +211,10 @@ impl<P: Page> InnerNode<P> {
     fn merge(&mut self, child: usize) -> bool {
         let Some([left, right]) = self.nodes.get(child..child + 2) else { return false };
         let should_merge = match (left, right) {
-            (Node::Page(left), Node::Page(right)) => left.should_merge(right),
+            (Node::Page(left), Node::Page(right)) => {
+                self.lens[child] + self.lens[child + 1] <= P::MERGED_LEN_MAX
+                    && left.should_merge(right)
+            }
             (Node::Inner(left), Node::Inner(right)) => {
                 left.nodes.len() + right.nodes.len() <= MERGED_CHILDREN_MAX
             }
