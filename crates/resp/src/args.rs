@@ -155,6 +155,11 @@ impl<'a> Iterator for Iter<'a> {
         self.rest.next().map(|index| self.args.at(index))
     }
 
+    #[inline]
+    fn nth(&mut self, skipped: usize) -> Option<&'a [u8]> {
+        self.rest.nth(skipped).map(|index| self.args.at(index))
+    }
+
     fn size_hint(&self) -> (usize, Option<usize>) {
         self.rest.size_hint()
     }

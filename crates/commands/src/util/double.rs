@@ -6,9 +6,17 @@ use crate::util::long_double::LongDouble;
 ///
 /// Returns `None` for other texts, for NaN, and for numbers that are too large or too small for a double.
 pub(crate) fn parse(word: &[u8]) -> Option<f64> {
+    // Most scores are integers, and up to 15 digits are exact in a double.
+    let add_digit =
+        |sum: u64, byte: &u8| Some(sum * 10 + u64::from(char::from(*byte).to_digit(10)?));
+    if (1..=15).contains(&word.len())
+        && let Some(integer) = word.iter().try_fold(0, add_digit)
+    {
+        return Some(integer as f64);
+    }
     let number = read(word)?;
     let is_exact = match number {
-        0.0 => word == b"0" || LongDouble::parse(word).is_some_and(LongDouble::is_zero),
+        0.0 => LongDouble::parse(word).is_some_and(LongDouble::is_zero),
         _ => number.is_finite() || !word.iter().any(u8::is_ascii_digit),
     };
     is_exact.then_some(number)

@@ -21,7 +21,7 @@
 //! 3) "2"
 
 use annulet_resp::Version;
-use annulet_store::value::{ByteStrings, SortedSet, SortedSetEdit, Type};
+use annulet_store::value::{SortedSet, SortedSetEdit, Type};
 
 use crate::api::pop_args::{PopArgs, timeout};
 use crate::api::prelude::*;
@@ -142,15 +142,11 @@ fn take(
     };
     let bytes = taken.iter().map(|(member, _)| Reply::bulk_bytes(member) + SCORE_BYTES_MAX);
     reply.check_room(Reply::bulk_bytes(key) + bytes.sum::<usize>())?;
-    match &taken[..] {
-        [] => {}
-        [(member, _)] => _ = set.apply(SortedSetEdit::Remove(ByteStrings::Given(&[member]))),
-        // Neighbours are removed together, which takes a fraction of the time.
-        [first, .., last] => {
-            let (first, last) = if side == PopSide::Min { (first, last) } else { (last, first) };
-            let [first, last] = [first, last].map(|(member, score)| (*score, &member[..]));
-            set.remove(taken.len(), SortedSetEdit::RemoveBetween { first, last });
-        }
+    if let (Some(first), Some(last)) = (taken.first(), taken.last()) {
+        // With their scores, the members are removed without a lookup by name.
+        let ends = if side == PopSide::Min { [first, last] } else { [last, first] };
+        let [first, last] = ends.map(|(member, score)| (*score, &member[..]));
+        set.remove(taken.len(), SortedSetEdit::RemoveBetween { first, last });
     }
     Ok(taken)
 }
