@@ -13,6 +13,7 @@ mod capacity;
 mod copy_on_write;
 mod hash;
 mod hash_edit;
+mod inverse;
 mod list;
 mod member_hash;
 mod member_scan;
@@ -80,6 +81,12 @@ pub trait Collection: CollectionType + Clone + Default + Send + Sync + 'static {
 
     /// Makes a change.
     fn apply(&mut self, edit: Self::Edit<'_>) -> Self::Change;
+
+    /// Returns the encoded edit that undoes an edit which is about to be applied. `None` if there is no cheap one, or if the edit
+    /// might empty the collection.
+    fn inverse(&self, _: Self::Edit<'_>) -> Option<Vec<u8>> {
+        None
+    }
 
     /// Returns whether an edit with this result has changed the key, as Redis sees it.
     fn has_changed(_: &Self::Change) -> bool {

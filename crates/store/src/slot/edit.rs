@@ -120,6 +120,9 @@ impl<T: Collection> CollectionEditor<'_, '_, T> {
 
     /// Makes a change and logs it. An edit without effect is not logged, and no client that watches the key notices it.
     pub fn apply(&mut self, edit: T::Edit<'_>) -> T::Change {
+        if self.entries.metadata.has_undo() {
+            self.entries.save_edit::<T>(self.db, self.key, &self.value, edit);
+        }
         let change = self.apply_unrecorded(edit);
         if !T::has_changed(&change) {
             return change;
@@ -189,6 +192,7 @@ impl Entries<'_> {
             let edit = HashEdit::Remove { field };
             self.record_edit::<Hash>(db, &key, edit);
             self.set_latest_change_kind(ChangeKind::FieldExpired);
+            self.save_edit(db, &key, &hash, edit);
             hash.apply(edit);
         }
         if hash.is_gone() {

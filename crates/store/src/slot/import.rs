@@ -43,7 +43,7 @@ impl Entries<'_> {
     }
 
     /// Applies the effect that follows `previous`. Returns `None` when it does not fit the existing value.
-    fn apply_one(
+    pub(super) fn apply_one(
         &mut self,
         effect: Effect<'_>,
         previous: Option<Effect<'_>>,

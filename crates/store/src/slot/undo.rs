@@ -1,8 +1,9 @@
 //! The undo log of a script or transaction.
 //!
-//! Before the first write to a key, the log saves its entry: a copy of a small one, or a clone that shares a large value. A large
-//! string that is changed in place is not cloned, since the change would then copy all of it; a [`StringPatch`] keeps what is
-//! overwritten. A flush of the whole slot moves the tables into the log, and nothing needs to be saved after it.
+//! Before the first write to a key, the log copies its entry if that is small. A large value stays in the slot, and a
+//! [`ValuePatch`] keeps the overwritten blocks of a string, or the inverses of the first few edits of a collection. When that
+//! does not suffice, the log takes a clone, which shares the value, and the patch stops growing. A flush of the whole slot moves
+//! the tables into the log, and nothing needs to be saved after it.
 //!
 //! An export sends nothing while the log is open, so a rollback resets it too, and the target never sees the undone writes.
 
@@ -13,24 +14,27 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as TableEntry;
 
 use crate::base::access_stats::AccessStats;
-use crate::base::{Db, UnixMillis};
+use crate::base::{ClockShift, Db, UnixMillis};
 use crate::entry::{Entry, EntryHeader, SLOW_TO_FREE_BYTES, Value};
+use crate::log::Effect;
 use crate::slot::export::ExportState;
 use crate::slot::metadata::SlotMetadata;
 use crate::slot::{Entries, WatchToken};
 use crate::table::Detached;
-use crate::value::take_copied_bytes;
+use crate::value::{Collection, take_copied_bytes};
 
 /// The unit in which overwritten parts of a large string are saved.
 const BLOCK_BYTES: usize = 256;
 /// Memory of one saved block with its share of the map.
 const SAVED_BLOCK_BYTES: u64 = BLOCK_BYTES as u64 + 48;
+/// After this many edits a collection is cloned, so that the log does not grow with the number of writes.
+const INVERSES_MAX: usize = 16;
 
 /// What is needed to reset a slot to the moment of [`Entries::begin_undo`].
 #[derive(Default)]
 pub(crate) struct UndoLog {
     keys: HashTable<SavedKey>,
-    /// The sum of the `bytes` of the keys, and the memory of the flushed tables.
+    /// The sum of the `bytes` of the keys, and the memory of inverse edits and flushed tables.
     bytes: u64,
     flushed: Option<Box<FlushedTables>>,
     /// The original watchers of each key whose watchers have changed.
@@ -52,7 +56,7 @@ struct SavedKey {
     entry: Entry,
     value: SavedValue,
     /// Applied after the value has been restored.
-    patch: Option<Box<StringPatch>>,
+    patch: Option<Box<ValuePatch>>,
     /// Memory that only the log keeps allocated.
     bytes: u64,
 }
@@ -64,18 +68,21 @@ enum SavedValue {
     Missing,
     /// In the saved entry.
     Cloned,
-    /// Still in the slot: a large string.
+    /// Still in the slot: a large value.
     InSlot,
 }
 
-/// What has been overwritten in the entry of a large string.
-struct StringPatch {
+/// What has been overwritten in the entry of a large value.
+struct ValuePatch {
+    /// The length of a string in bytes.
     length: usize,
     capacity: usize,
     expires_at: Option<UnixMillis>,
     access: AccessStats,
     /// The original content of blocks, by their offsets.
     blocks: BTreeMap<usize, Box<[u8]>>,
+    /// The encoded inverses of the edits of a collection, oldest first.
+    inverses: Vec<Vec<u8>>,
 }
 
 /// What a write is about to do to a key.
@@ -92,28 +99,26 @@ pub(super) enum WriteKind {
 impl SavedKey {
     fn new(db: Db, key: &[u8], current: Option<&Entry>) -> SavedKey {
         let key_only = || {
-            let access = AccessStats::NEVER;
-            Entry::new(EntryHeader { db, key, expires_at: None, access }, &[])
+            Entry::new(EntryHeader { db, key, expires_at: None, access: AccessStats::NEVER }, &[])
         };
-        let (entry, value, patch) = match current.map(|entry| (entry, entry.shared_value())) {
+        let (entry, value, patch) = match current {
             None => (key_only(), SavedValue::Missing, None),
-            Some((entry, None)) => (entry.clone(), SavedValue::Cloned, None),
-            Some((entry, Some(string))) => {
-                let patch = StringPatch {
-                    length: string.len(),
-                    capacity: string.capacity(),
+            Some(entry)
+                if entry.shared_value().is_some() || matches!(entry.value(), Value::Large(_)) =>
+            {
+                let patch = ValuePatch {
+                    length: entry.string().len(),
+                    capacity: entry.shared_value().map_or(0, |string| string.capacity()),
                     expires_at: entry.expires_at(),
                     access: entry.access(),
                     blocks: BTreeMap::new(),
+                    inverses: Vec::new(),
                 };
                 (key_only(), SavedValue::InSlot, Some(Box::new(patch)))
             }
+            Some(entry) => (entry.clone(), SavedValue::Cloned, None),
         };
-        let shared_bytes = match entry.value() {
-            Value::Large(members) => members.heap_bytes(),
-            Value::String(_) | Value::Packed(..) => 0,
-        };
-        SavedKey { bytes: entry.allocated_bytes() - shared_bytes, entry, value, patch }
+        SavedKey { bytes: entry.allocated_bytes(), entry, value, patch }
     }
 
     /// Saves the blocks of `string` that overlap `range` and are not saved yet.
@@ -175,7 +180,7 @@ impl Entries<'_> {
             // One scan finds the deadlines again.
             self.note_deadline(Some(now));
         }
-        undo.keys.into_iter().for_each(|saved| self.restore(saved));
+        undo.keys.into_iter().for_each(|saved| self.restore(now, saved));
         for ((db, key), watchers) in undo.watchers {
             self.take_watchers(db, &key);
             self.add_watchers(db, &key, watchers);
@@ -188,25 +193,72 @@ impl Entries<'_> {
         self.metadata.expired_total = undo.expired_total;
     }
 
-    fn restore(&mut self, saved: SavedKey) {
-        let location = self.locate(saved.entry.db(), saved.entry.key());
-        let current = location.bucket.and_then(|index| self.take(index));
-        let (original, written) = match saved.value {
-            SavedValue::Missing => (None, current),
-            SavedValue::Cloned => (Some(saved.entry), current),
-            SavedValue::InSlot => (current, None),
-        };
-        self.discard(written);
-        if let Some(mut entry) = original {
-            if let Some(patch) = saved.patch {
-                entry.truncate(patch.length, patch.capacity);
-                patch.blocks.iter().for_each(|(offset, block)| entry.write_at(*offset, block));
-                entry.set_expiry(patch.expires_at);
-                entry.set_access(patch.access);
+    fn restore(&mut self, now: UnixMillis, saved: SavedKey) {
+        let (db, key) = (saved.entry.db(), saved.entry.key());
+        let location = self.locate(db, key);
+        let patch = saved.patch.map(|patch| (key.to_vec(), patch));
+        match (saved.value, location.bucket) {
+            (SavedValue::Cloned, _) => self.set(location, saved.entry),
+            (SavedValue::Missing, Some(index)) => {
+                let written = self.take(index);
+                self.discard(written);
+                self.shrink_if_sparse(index);
             }
-            self.set(location, entry);
-        } else if let Some(index) = location.bucket {
-            self.shrink_if_sparse(index);
+            (SavedValue::Missing, None) | (SavedValue::InSlot, _) => {}
+        }
+        if let Some((key, patch)) = patch {
+            let applied = self.apply_patch(now, db, &key, &patch);
+            debug_assert!(applied.is_some(), "a patch does not fit its value");
+        }
+    }
+
+    fn apply_patch(
+        &mut self,
+        now: UnixMillis,
+        db: Db,
+        key: &[u8],
+        patch: &ValuePatch,
+    ) -> Option<()> {
+        // The index stays valid, since no inverse edit removes the key.
+        let index = self.find(db, key)?;
+        let of = self.tables.get(index)?.value().type_of();
+        let same_clock = ClockShift { sender_now: now, receiver_now: now };
+        for edit in patch.inverses.iter().rev() {
+            self.apply_one(Effect::Edit { db, key, of, edit }, None, same_clock)?;
+        }
+        let entry = self.tables.get_mut(index)?;
+        self.metadata.subtract(entry);
+        entry.truncate(patch.length, patch.capacity);
+        patch.blocks.iter().for_each(|(offset, block)| entry.write_at(*offset, block));
+        entry.set_access(patch.access);
+        self.metadata.add(entry);
+        self.change_expiry(index, patch.expires_at);
+        Some(())
+    }
+
+    /// Saves what an edit is about to destroy in `value`, the collection that was taken out of the entry of `key`.
+    #[cold]
+    pub(super) fn save_edit<T: Collection>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        value: &T,
+        edit: T::Edit<'_>,
+    ) {
+        let Some(undo) = self.metadata.undo_mut().filter(|undo| undo.flushed.is_none()) else {
+            return;
+        };
+        let hash = self.hash.of(self.slot, db, key);
+        let Some(saved) = undo.keys.find_mut(hash, |saved| saved.entry.is(db, key)) else { return };
+        let (Some(patch), SavedValue::InSlot) = (&mut saved.patch, saved.value) else { return };
+        if patch.inverses.len() < INVERSES_MAX
+            && let Some(inverse) = value.inverse(edit)
+        {
+            undo.bytes += inverse.capacity() as u64;
+            patch.inverses.push(inverse);
+        } else {
+            saved.entry = Entry::of_collection(saved.entry.header(), value.clone().into());
+            saved.value = SavedValue::Cloned;
         }
     }
 

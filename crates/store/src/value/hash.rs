@@ -65,9 +65,14 @@ impl<'v> HashView<'v> {
         matches!(self.0, MembersView::Packed(_))
     }
 
+    /// Returns a field, expired or not.
+    pub(super) fn stored_field(self, name: &[u8]) -> Option<Field<'v>> {
+        self.0.get(name).map(Field::new)
+    }
+
     /// Returns a field that has not expired.
     pub fn field(self, now: UnixMillis, name: &[u8]) -> Option<Field<'v>> {
-        self.0.get(name).map(Field::new).filter(|field| !field.is_expired(now))
+        self.stored_field(name).filter(|field| !field.is_expired(now))
     }
 
     /// Returns the value of a field that has not expired.
@@ -183,6 +188,10 @@ impl Collection for Hash {
 
     fn heap_bytes(&self) -> u64 {
         self.0.heap_bytes()
+    }
+
+    fn inverse(&self, edit: HashEdit<'_>) -> Option<Vec<u8>> {
+        super::inverse::of_hash(self.view(), edit)
     }
 
     fn is_shared(&self) -> bool {

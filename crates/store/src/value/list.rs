@@ -92,6 +92,10 @@ impl Collection for List {
         self.pages.heap_bytes() as u64
     }
 
+    fn inverse(&self, edit: ListEdit<'_>) -> Option<Vec<u8>> {
+        super::inverse::of_list(self.view(), edit)
+    }
+
     fn is_shared(&self) -> bool {
         self.pages.is_shared()
     }

@@ -125,6 +125,10 @@ impl Collection for Set {
         self.0.heap_bytes()
     }
 
+    fn inverse(&self, edit: SetEdit<'_>) -> Option<Vec<u8>> {
+        super::inverse::of_set(self.view(), edit)
+    }
+
     fn is_shared(&self) -> bool {
         matches!(&self.0, Members::Paged(table) if table.is_shared())
     }

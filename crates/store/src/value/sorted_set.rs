@@ -90,6 +90,10 @@ impl Collection for SortedSet {
         (self.pages.heap_bytes() + self.index.as_ref().map_or(0, ScoreIndex::heap_bytes)) as u64
     }
 
+    fn inverse(&self, edit: SortedSetEdit<'_>) -> Option<Vec<u8>> {
+        super::inverse::of_sorted_set(self.view(), edit)
+    }
+
     fn is_shared(&self) -> bool {
         self.pages.is_shared()
     }

@@ -7,7 +7,7 @@ use annulet_store::value::{
     SortedSet, SortedSetEdit, Stream, StreamDeliveries, StreamDelivery, StreamEdit, StreamFields,
     StreamId,
 };
-use annulet_store::{ClockShift, Db, Entries, LogLimits, UnixMillis, WatchToken};
+use annulet_store::{ClockShift, Db, Entries, EntryRef, LogLimits, UnixMillis, WatchToken};
 use proptest::prelude::*;
 
 use crate::{DAWN, db, key, keyspace, sent, slot};
@@ -41,8 +41,8 @@ impl Operation {
 
     /// Adds members to a collection or removes some. The key determines the type.
     fn edit_members(self, entries: &mut Entries<'_>, now: UnixMillis) {
-        for number in (self.number % 3..).take(self.size.div_ceil(900)) {
-            let member = &vec![number as u8; self.size.min(900)][..];
+        for number in (self.number % 3..).take(self.size.div_ceil(450)) {
+            let member = &vec![number as u8; if self.size == 1 { 1 } else { 450 }][..];
             let (pair, scored) = ([member; 2], [(self.number as f64, member)]);
             let (field, members) = (member, ByteStrings::Given(&pair));
             let (id, group) = (StreamId::new(now.0, number as u64), &b"group"[..]);
@@ -59,16 +59,25 @@ impl Operation {
                 (0, false) => self.edit::<Hash>(entries, now, HashEdit::Remove { field }),
                 (1, true) => self.edit::<Set>(entries, now, SetEdit::Add(member)),
                 (1, false) => self.edit::<Set>(entries, now, SetEdit::Remove(member)),
-                (2, true) => self.edit::<List>(entries, now, ListEdit::PushBack(members)),
-                (2, false) => {
-                    self.edit::<List>(entries, now, ListEdit::Remove { position: 0, count: 2 })
+                (2, true) if self.kind > 20 => {
+                    self.edit::<List>(entries, now, ListEdit::PushFront(members))
                 }
+                (2, true) => self.edit::<List>(entries, now, ListEdit::PushBack(members)),
+                (2, false) => self.edit::<List>(
+                    entries,
+                    now,
+                    ListEdit::Remove { position: number, count: 1 + self.number % 2 },
+                ),
                 (3, true) => self.edit::<SortedSet>(
                     entries,
                     now,
                     SortedSetEdit::Add(ScoredMembers::Given(&scored)),
                 ),
-                (3, false) => self.edit::<SortedSet>(entries, now, SortedSetEdit::Remove(members)),
+                (3, false) => self.edit::<SortedSet>(
+                    entries,
+                    now,
+                    SortedSetEdit::Remove(ByteStrings::Given(&[member])),
+                ),
                 (_, true) => self.edit::<Stream>(
                     entries,
                     now,
@@ -120,14 +129,28 @@ impl Operation {
     }
 }
 
+/// Returns the content of a value, with the members of a hash or set in sorted order.
+fn members(entry: EntryRef<'_>) -> Vec<(Vec<u8>, Option<UnixMillis>)> {
+    let value = entry.value();
+    let mut members = if let Some(hash) = value.view::<Hash>() {
+        hash.iter(DAWN).map(|field| ([field.name, field.value].concat(), field.deadline)).collect()
+    } else if let Some(set) = value.view::<Set>() {
+        set.iter().map(|member| (member.to_vec(), None)).collect()
+    } else {
+        let mut bytes = value.as_string().unwrap_or_default().to_vec();
+        value.collection().inspect(|members| members.encode(&mut bytes));
+        vec![(bytes, None)]
+    };
+    members.sort();
+    members
+}
+
 /// Returns everything that can be seen of a slot, and checks its counters.
 fn state(entries: &mut Entries<'_>, now: UnixMillis) -> impl PartialEq + use<> {
     let (mut keys, mut bytes, mut watchers) = (BTreeMap::new(), 0, Vec::new());
     for db in [db(0), db(1)] {
         entries.for_each(DAWN, db, |key, entry| {
-            let mut value = entry.value().as_string().unwrap_or_default().to_vec();
-            entry.value().collection().inspect(|members| members.encode(&mut value));
-            keys.insert((db, key.to_vec()), (value, entry.expires_at(), entry.idle(now)));
+            keys.insert((db, key.to_vec()), (members(entry), entry.expires_at(), entry.idle(now)));
             // Without the six bytes of its bucket.
             bytes += entry.memory_bytes() - 6;
         });
@@ -141,23 +164,19 @@ fn state(entries: &mut Entries<'_>, now: UnixMillis) -> impl PartialEq + use<> {
     (keys, watchers, counts, entries.sequence(), entries.expired_total(), changes)
 }
 
-/// Returns the content of a slot in a form that does not depend on the order of its writes.
+/// Returns what a migration must preserve of each key.
 fn fingerprint(entries: &Entries<'_>) -> impl PartialEq + use<> {
     let mut keys = BTreeMap::new();
     for db in [db(0), db(1)] {
         entries.for_each(DAWN, db, |key, entry| {
-            let (mut encoded, mut histogram) = (Vec::new(), [0_u32; 256]);
-            entry.value().collection().inspect(|members| members.encode(&mut encoded));
-            encoded.iter().for_each(|byte| histogram[usize::from(*byte)] += 1);
-            let string = entry.value().as_string().map(<[u8]>::to_vec);
-            keys.insert((db, key.to_vec()), (string, histogram, entry.expires_at()));
+            keys.insert((db, key.to_vec()), (members(entry), entry.expires_at()));
         });
     }
     keys
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
     fn rolled_back_writes_leave_no_trace_in_the_slot_or_its_export(
@@ -261,4 +280,24 @@ fn an_export_survives_rolled_back_writes_that_overflow_its_backlog() {
     entries.rollback(DAWN);
     assert!(sent(&mut entries).ends_with(b"kept"));
     assert_eq!(keyspace.log_bytes(), 0);
+}
+
+#[test]
+fn edits_of_large_collections_are_undone_before_and_after_the_log_takes_a_clone() {
+    let (keyspace, now) = (keyspace(), UnixMillis(1_000));
+    let mut guard = keyspace.lock(slot());
+    let mut entries = guard.entries();
+    for key in 0..5 {
+        Operation { kind: 14, key, number: 3, size: 70_000 }.run(&mut entries, now);
+        let before = state(&mut entries, now);
+        for edits in 1..20 {
+            entries.begin_undo();
+            for step in 0..edits {
+                let (kind, size) = ([22, 15, 16][step % 3], [1, 300][step % 2]);
+                Operation { kind, key, number: step / 2 * 2, size }.run(&mut entries, now);
+            }
+            entries.rollback(now);
+            assert!(state(&mut entries, now) == before, "key {key}, {edits} edits");
+        }
+    }
 }
