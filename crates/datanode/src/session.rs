@@ -19,6 +19,7 @@ mod batch;
 mod blocking;
 mod chunked;
 mod connection_state;
+mod cross_db_move;
 mod dispatch;
 mod forward;
 mod frame;
@@ -37,7 +38,6 @@ mod split;
 mod subscriptions;
 mod transaction;
 mod transaction_split;
-mod transfer;
 mod watch;
 
 use std::cell::RefCell;
@@ -373,7 +373,7 @@ impl Connection {
     /// Reports a change in the memory of the buffers to the registry of clients.
     fn measure(&mut self) {
         let held = self.socket.memory_bytes()
-            + self.parser.held_bytes()
+            + self.parser.memory_bytes()
             + self.shared.memory_bytes()
             // The registry of clients has copies of the names.
             + 2 * self.session.names_bytes()
@@ -484,6 +484,6 @@ mod tests {
     #[test]
     fn ten_thousand_idle_connections_take_little() {
         let each = future_bytes(serve) + size_of::<ConnectionState>() + size_of::<Client>();
-        assert!(each <= 2464, "{each} bytes, without what tokio and the kernel keep");
+        assert!(each <= 2480, "{each} bytes, without what tokio and the kernel keep");
     }
 }

@@ -188,7 +188,7 @@ impl OwnedArgs {
     }
 
     /// Returns the memory that the request takes, in bytes.
-    pub fn held_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let apart = self.apart.as_ref().map_or(0, |apart| apart.bytes.len());
         self.bytes.capacity() + self.spans.capacity() * size_of::<ArgSpan>() + apart
     }

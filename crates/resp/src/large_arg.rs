@@ -34,7 +34,7 @@ impl LargeArg {
     }
 
     /// Returns the memory that the argument takes so far, in bytes.
-    pub(crate) fn held_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.capacity()
     }
 

@@ -255,7 +255,7 @@ impl Engine {
         if self.state.reply.borrow().capacity() > KEPT_BYTES_MAX {
             self.state.reply.take();
         }
-        if self.state.request.borrow().held_bytes() > KEPT_BYTES_MAX {
+        if self.state.request.borrow().memory_bytes() > KEPT_BYTES_MAX {
             self.state.request.take();
         }
         while let Some(index) = self.cache.evict() {
@@ -263,7 +263,7 @@ impl Engine {
             let _ = self.scripts.raw_set(index, false);
         }
         // Lua collects garbage only while it allocates, so an idle engine would keep it.
-        if self.state.memory.held_bytes(&self.lua) > self.collected_bytes + GARBAGE_BYTES_MAX {
+        if self.state.memory.memory_bytes(&self.lua) > self.collected_bytes + GARBAGE_BYTES_MAX {
             self.collect();
         }
     }

@@ -111,7 +111,7 @@ impl MemoryBudget {
     }
 
     /// Returns the memory that is in use or waits for the collector, in bytes.
-    pub(crate) fn held_bytes(&self, lua: &Lua) -> usize {
+    pub(crate) fn memory_bytes(&self, lua: &Lua) -> usize {
         lua.used_memory() + self.errors_bytes.get()
     }
 

@@ -69,9 +69,9 @@ pub(crate) fn take_value(lua: &Lua) -> mlua::Result<Value> {
 }
 
 /// Returns the length of the texts that `error` holds, in bytes.
-fn held_bytes(error: &Error) -> usize {
+fn memory_bytes(error: &Error) -> usize {
     match (error, error.downcast_ref()) {
-        (Error::CallbackError { traceback, cause }, _) => traceback.len() + held_bytes(cause),
+        (Error::CallbackError { traceback, cause }, _) => traceback.len() + memory_bytes(cause),
         (_, Some(RaisedError::Text(text) | RaisedError::Reply(text))) => text.len(),
         _ => 0,
     }
@@ -89,7 +89,7 @@ fn is_stack_exhausted(error: &Error) -> bool {
 
 /// Returns what a script catches for `error`.
 pub(crate) fn caught(lua: &Lua, state: &EngineState, error: &Error) -> mlua::Result<Value> {
-    state.memory.count_error(lua, held_bytes(error))?;
+    state.memory.count_error(lua, memory_bytes(error))?;
     match error.downcast_ref::<RaisedError>() {
         Some(RaisedError::Text(text)) => lua.create_string(text).map(Value::String),
         Some(RaisedError::Reply(line)) => {

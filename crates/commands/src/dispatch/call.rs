@@ -31,13 +31,13 @@ pub(super) fn call(
     } else if spec.is_slow_with(args) && cx.budget(Cost::Unknown).is_err() {
         Err(Error::NeedsOffload)
     } else if spec.flags.contains(Flags::WRITE) {
-        cx.nested_write(spec.keys.first(args).map(|at| args.at(at)), |cx| {
+        cx.nested_write(spec.keys.positions(args).map(|at| args.at(at)), |cx| {
             run(cx, spec, args, reply)
         })
     } else {
         run(cx, spec, args, reply)
     };
-    cx.add_events(spec, args);
+    cx.note_events(spec, args);
     // Redis has neither of these errors, so no script or transaction is prepared to go on after them.
     if outcome == Err(Error::NeedsOffload) {
         cx.nested()?.abort(Error::NeedsOffload);

@@ -11,9 +11,9 @@ use tokio::sync::oneshot;
 
 use super::admission::admit;
 use super::call::{NotRun, OwnedCall, Slots};
-use crate::state::busy_slots::OffloadedCall;
+use crate::state::busy_slots::{OffloadedCall, busy_error};
 use crate::state::node::Node;
-use crate::state::stats::Completion;
+use crate::state::stats::{CallReport, Completion};
 use crate::util::notify;
 
 /// Most keys of a snapshot, which is taken under the slot's lock.
@@ -49,8 +49,11 @@ pub(crate) async fn run(
     let (turn, permit) = tokio::select! {
         biased;
         turn = turn => turn,
-        // The caller tries again, and admission gives the answer.
-        () = until_refused(node, &slots) => return Err(NotRun::Unavailable),
+        () = until_refused(node, &slots) => {
+            // With slots, the caller tries again and admission gives the answer.
+            let busy = || Completion::error(&busy_error(), CallReport::rejected());
+            return slots.is_empty().then(busy).ok_or(NotRun::Unavailable);
+        }
     };
 
     let (sender, result) = oneshot::channel();
@@ -86,9 +89,11 @@ pub(crate) async fn run(
     result
 }
 
-/// Waits until one of the slots has another owner, or answers `-BUSY`.
+/// Waits until one of the slots has another owner, or answers `-BUSY`. Scripts without keys count as having one slot in common.
 async fn until_refused(node: &Node, slots: &[Slot]) {
     let mut changes = node.changes();
     let is_refused = |&slot: &Slot| node.busy.replies_busy(slot) || !node.holds(slot);
-    while !slots.iter().any(is_refused) && changes.changed().await.is_ok() {}
+    while !(slots.iter().any(is_refused) || slots.is_empty() && node.busy.has_busy_keyless_script())
+        && changes.changed().await.is_ok()
+    {}
 }

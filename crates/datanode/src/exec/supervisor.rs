@@ -1,6 +1,6 @@
 //! Watches over a script or a transaction: decides when it is rolled back, and keeps its messages and statistics until it commits.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{
@@ -15,14 +15,17 @@ use super::invoke::CallEnvironment;
 use crate::state::busy_slots::OffloadedCall;
 use crate::state::lock_time::recent_cpu_micros;
 use crate::state::node::Node;
+use crate::state::stats;
 use crate::state::stats::{CallReport, NestedCalls};
 
 /// CPU time after which a script or a transaction leaves its worker, in microseconds.
 const WORKER_MICROS_MAX: u64 = 5_000;
-/// A script or a transaction may exceed `maxmemory` by an eighth, or by this many bytes if that is more.
+/// Scripts and transactions together may exceed `maxmemory` by an eighth, or by this many bytes if that is more.
 const OVERSHOOT_BYTES_MIN: u64 = 128 * 1024 * 1024;
-/// It may also take this multiple of the size of its request, which has a limit of its own.
+/// Each may also take this multiple of the size of its request, which has a limit of its own.
 const OVERSHOOT_PER_REQUEST_BYTE: u64 = 4;
+/// Growth is checked in steps of this many bytes, so that a small script does not fail because of a large one.
+const GROWTH_STEP_BYTES: usize = 4 * 1024 * 1024;
 /// Most bytes of messages that a script or a transaction publishes.
 const MESSAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A node that is stopping rolls back scripts that have run for this long, so that their slots can migrate. In milliseconds.
@@ -35,6 +38,8 @@ struct NodeSupervisor<'a> {
     offloaded: Option<&'a OffloadedCall>,
     is_out_of_memory: bool,
     request_bytes: u64,
+    /// The growth that is included in the node's `uncommitted_bytes`.
+    reported_bytes: Cell<usize>,
     began_cpu_micros: u64,
     began_unix_micros: u64,
     pending: RefCell<PendingOutput>,
@@ -63,6 +68,7 @@ pub(super) fn run(
         offloaded,
         is_out_of_memory,
         request_bytes: call.args.iter().map(|arg| arg.len() as u64).sum(),
+        reported_bytes: Cell::new(0),
         began_cpu_micros: recent_cpu_micros(),
         began_unix_micros: clock::unix_micros(),
         pending: RefCell::default(),
@@ -71,12 +77,39 @@ pub(super) fn run(
         annulet_commands::run(context, call.spec, call.args, reply)?;
         if reply.is_too_long() { Err(annulet_resp::reply_too_large()) } else { Ok(()) }
     })?;
-    let PendingOutput { messages, calls, .. } = supervisor.pending.into_inner();
+    let PendingOutput { messages, calls, .. } = supervisor.pending.take();
     if !messages.is_empty() {
         report.published = node.channels.publish_all(messages);
     }
     report.nested = Some(Box::new(calls));
     Ok(())
+}
+
+impl NodeSupervisor<'_> {
+    /// Fails if all running scripts and transactions together have grown too much. The keyspace counts their growth only when
+    /// their slots are released, so nothing is evicted for writes that may be rolled back.
+    fn check_growth(&self, bytes: usize) -> Outcome {
+        let (node, max) = (self.node, self.node.memory.max());
+        if bytes.abs_diff(self.reported_bytes.get()) < GROWTH_STEP_BYTES || max == 0 {
+            return Ok(());
+        }
+        stats::adjust(&node.busy.uncommitted_bytes, self.reported_bytes.replace(bytes), bytes);
+        let allowed = max
+            .saturating_sub(node.keyspace().used_bytes())
+            .saturating_add((max / 8).max(OVERSHOOT_BYTES_MIN))
+            .saturating_add(OVERSHOOT_PER_REQUEST_BYTE * self.request_bytes);
+        if stats::get(&node.busy.uncommitted_bytes) <= allowed {
+            return Ok(());
+        }
+        let text = "OOM the script or transaction wrote far beyond 'maxmemory' and was rolled back. Write less at a time";
+        Err(Error::Other(text.to_owned()))
+    }
+}
+
+impl Drop for NodeSupervisor<'_> {
+    fn drop(&mut self) {
+        stats::adjust(&self.node.busy.uncommitted_bytes, self.reported_bytes.get(), 0);
+    }
 }
 
 impl Supervisor for NodeSupervisor<'_> {
@@ -89,18 +122,8 @@ impl Supervisor for NodeSupervisor<'_> {
     }
 
     fn check(&self, progress: NestedProgress) -> Outcome {
-        let (node, max) = (self.node, self.node.memory.max());
-        if max > 0 && progress.grown_bytes > OVERSHOOT_BYTES_MIN as i64 {
-            // The keyspace counts the growth only when the slots are released, so nothing is evicted for it before.
-            let allowed = max
-                .saturating_sub(node.keyspace().used_bytes())
-                .saturating_add((max / 8).max(OVERSHOOT_BYTES_MIN))
-                .saturating_add(OVERSHOOT_PER_REQUEST_BYTE * self.request_bytes);
-            if progress.grown_bytes as u64 > allowed {
-                let text = "OOM the script or transaction wrote far beyond 'maxmemory' and was rolled back. Write less at a time";
-                return Err(Error::Other(text.to_owned()));
-            }
-        }
+        let node = self.node;
+        self.check_growth(progress.grown_bytes.max(0) as usize)?;
         let Some(offloaded) = self.offloaded else {
             return if self.cpu_micros() > WORKER_MICROS_MAX {
                 Err(Error::NeedsOffload)

@@ -24,11 +24,11 @@ pub(crate) struct ServerView<'a> {
     pub(crate) mode: Mode,
     /// The address the client connected to.
     pub(crate) local: &'a str,
-    pub(crate) follow_up: Cell<Option<FollowUp>>,
+    pub(crate) deferred_action: Cell<Option<DeferredAction>>,
 }
 
 /// What the caller of a command has to do before it replies.
-pub(crate) enum FollowUp {
+pub(crate) enum DeferredAction {
     /// Change settings of the whole cluster.
     ChangeSettings(ConfigChange),
     /// Discard the reply, and run the command again when the slot is not busy any more.
@@ -37,7 +37,7 @@ pub(crate) enum FollowUp {
 
 impl<'a> ServerView<'a> {
     pub(crate) fn new(node: &'a Arc<Node>, mode: Mode, local: &'a str) -> Self {
-        Self { node, mode, local, follow_up: Cell::new(None) }
+        Self { node, mode, local, deferred_action: Cell::new(None) }
     }
 
     fn snapshot(&self) -> MetricsSnapshot {
@@ -107,7 +107,7 @@ impl Server for ServerView<'_> {
         let change = ConfigChange::check(self.node, self.mode, settings)?;
         match self.mode {
             Mode::Standalone | Mode::Unsharded => {
-                self.follow_up.set(Some(FollowUp::ChangeSettings(change)))
+                self.deferred_action.set(Some(DeferredAction::ChangeSettings(change)))
             }
             Mode::Cluster => change.apply(self.node),
         }
@@ -153,7 +153,7 @@ impl Server for ServerView<'_> {
         // Unlocked after each step, so that other commands can use the slot.
         while let Some(position) = next.filter(|_| keys.len() < keys_max) {
             let Some(mut guard) = self.node.lock(slot) else {
-                self.follow_up.set(Some(FollowUp::AwaitSlot(slot)));
+                self.deferred_action.set(Some(DeferredAction::AwaitSlot(slot)));
                 break;
             };
             if !guard.companion().serves() {

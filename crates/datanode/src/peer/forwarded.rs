@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use super::deferred_replies::fills_link;
 use super::scripts::fetch_and_offload;
 use super::wire::{
-    FRAME_COMMANDS_MAX, ForwardRequest, LIMITS, ResultCell, ResultWriter, parse_request,
+    FRAME_COMMANDS_MAX, ForwardRequest, ForwardStatus, LIMITS, ResultWriter, parse_request,
 };
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
@@ -211,7 +211,7 @@ impl FrameHeader {
     /// Answers for requests that still wait that their time is over.
     pub(super) fn give_up(&self, pending: &PendingRequests, out: &mut BytesMut) {
         let results = ResultWriter::begin(out, self.id, self.count);
-        pending.indices.iter().for_each(|&index| results.set(out, index, ResultCell::NotOwner));
+        pending.indices.iter().for_each(|&index| results.set(out, index, ForwardStatus::NotOwner));
     }
 
     /// Runs `requests`, which have the positions `indices` in the frame.
@@ -280,13 +280,13 @@ impl FrameHeader {
                     }
                     pending.indices.push(index);
                 }
-                DeferReason::NotOwner => results.set(out, index, ResultCell::NotOwner),
-                DeferReason::Overloaded => results.set(out, index, ResultCell::Overloaded),
-                DeferReason::Full => results.set(out, index, ResultCell::Again),
+                DeferReason::NotOwner => results.set(out, index, ForwardStatus::NotOwner),
+                DeferReason::Overloaded => results.set(out, index, ForwardStatus::Overloaded),
+                DeferReason::Full => results.set(out, index, ForwardStatus::Again),
             }
         }
         // The slots of a malformed request are not known, so that no later one may run.
-        indices.for_each(|index| results.set(out, index, ResultCell::Malformed));
+        indices.for_each(|index| results.set(out, index, ForwardStatus::Malformed));
         parsed.batch.clear();
         PARSED.set(parsed);
         pending

@@ -11,7 +11,7 @@ use annulet_ring::NodeRef;
 use super::{PeerLinks, PeerResponse, exchange};
 use crate::state::node::Node;
 use crate::state::pubsub::batch::{Acknowledgement, MessageBatch};
-use crate::state::pubsub::peer::{IDLE_MS, Peer};
+use crate::state::pubsub::peer::{IDLE_MS, PubSubPeer};
 use crate::state::workers::Worker;
 
 /// How long one attempt to send a batch may take, in milliseconds. The link notices a silent node much sooner.
@@ -85,7 +85,7 @@ impl BatchSender {
 
     /// Calls `change` with the peer and a new sequence number, and wakes what waits for the peer. `None`: the session has
     /// ended.
-    fn update<T>(&self, change: impl FnOnce(&mut Peer, u64) -> T) -> Option<T> {
+    fn update<T>(&self, change: impl FnOnce(&mut PubSubPeer, u64) -> T) -> Option<T> {
         let channels = &self.node.channels;
         let mut state = channels.state.lock();
         state.sequence += 1;

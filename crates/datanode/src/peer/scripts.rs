@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_commands::{CachedScript, KillOutcome, PartialResult, Sha1};
+use annulet_commands::{CachedScript, Group, KillOutcome, PartialResult, Sha1, no_script};
 use annulet_net::clock;
 use annulet_resp::{Args, write_request};
 use tokio::sync::oneshot;
@@ -22,7 +22,7 @@ use super::{PeerLinks, PeerResponse, PendingResponse, exchange};
 use crate::exec::call::{NotRun, OwnedCall, Slots};
 use crate::exec::offload;
 use crate::state::node::Node;
-use crate::state::stats::Completion;
+use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
 use crate::util::parse::number;
 
@@ -99,8 +99,13 @@ pub(crate) async fn fetch_and_offload(
     slots: Slots,
     deadline: impl FnOnce() -> u64,
 ) -> Result<Completion, NotRun> {
+    let named = annulet_commands::scripts_named_by(call.args.as_args());
+    let is_evalsha = !named.is_empty() && call.head.spec.group == Group::Scripting;
     // Held until the command has run, so that the cache does not evict them.
-    let _scripts = fetch(node, annulet_commands::scripts_named_by(call.args.as_args())).await;
+    let scripts = fetch(node, named).await;
+    if is_evalsha && scripts.is_empty() {
+        return Ok(Completion::error(&no_script(), CallReport::default()));
+    }
     offload::run(node, call, slots, deadline).await
 }
 

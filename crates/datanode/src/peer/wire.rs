@@ -239,21 +239,21 @@ impl ResultWriter {
         report: &CallReport,
     ) {
         if report.is_empty() {
-            return self.set(out, index, ResultCell::Reply { length: out.len() - start });
+            return self.set(out, index, ForwardStatus::Reply { length: out.len() - start });
         }
         report.append_to(out);
-        self.set(out, index, ResultCell::ReplyWithReport { length: out.len() - start });
+        self.set(out, index, ForwardStatus::ReplyWithReport { length: out.len() - start });
     }
 
     /// Sets the outcome of a request. The caller has appended its reply, if there is one.
-    pub(crate) fn set(&self, out: &mut BytesMut, index: u32, result: ResultCell) {
+    pub(crate) fn set(&self, out: &mut BytesMut, index: u32, result: ForwardStatus) {
         let cell = match result {
-            ResultCell::Reply { length } => length as i32,
-            ResultCell::ReplyWithReport { length } => length as i32 | HAS_REPORT,
-            ResultCell::NotOwner => NOT_OWNER,
-            ResultCell::Again => AGAIN,
-            ResultCell::Overloaded => OVERLOADED_CODE,
-            ResultCell::Malformed => BAD,
+            ForwardStatus::Reply { length } => length as i32,
+            ForwardStatus::ReplyWithReport { length } => length as i32 | HAS_REPORT,
+            ForwardStatus::NotOwner => NOT_OWNER,
+            ForwardStatus::Again => AGAIN,
+            ForwardStatus::Overloaded => OVERLOADED_CODE,
+            ForwardStatus::Malformed => BAD,
         };
         let start = self.table + index as usize * CELL_BYTES;
         out[start..start + CELL_BYTES].copy_from_slice(&cell.to_le_bytes());
@@ -262,7 +262,7 @@ impl ResultWriter {
 
 /// An element of the table in an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ResultCell {
+pub(crate) enum ForwardStatus {
     Reply { length: usize },
     ReplyWithReport { length: usize },
     NotOwner,

@@ -39,7 +39,7 @@ where
         report: RefCell::default(),
     };
     shared.in_barrier.set(true);
-    shared.set_barrier_bytes(command.args.held_bytes());
+    shared.set_barrier_bytes(command.args.memory_bytes());
     shared.count();
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {

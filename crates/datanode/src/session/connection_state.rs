@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use annulet_commands::{Mode, Spec};
 use annulet_net::clock;
-use annulet_resp::{Args, Error, Reply, Version, write_request};
+use annulet_resp::{Args, Error, Version, write_request};
 use annulet_ring::Slot;
 use annulet_store::Db;
 use bytes::BytesMut;
@@ -26,7 +26,7 @@ use crate::peer::PeerLink;
 use crate::state::clients::Client;
 use crate::state::node::Node;
 use crate::state::stats;
-use crate::state::stats::CallReport;
+use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
 
@@ -441,11 +441,9 @@ pub(super) fn is_rejection(error: &Error) -> bool {
     matches!(&*error.code(), "BUSY" | "CLUSTERDOWN" | "CROSSSLOT" | "MOVED" | "TRYAGAIN")
 }
 
-/// Returns an error as a reply, which is the same in both protocol versions.
+/// Returns an error as a reply.
 pub(super) fn encode(error: &Error) -> BytesMut {
-    let mut out = BytesMut::new();
-    Reply::new(&mut out, Version::Resp2).error(error);
-    out
+    Completion::error(error, CallReport::default()).reply
 }
 
 impl Drop for ConnectionState {

@@ -8,7 +8,7 @@ use annulet_store::UnixMillis;
 use super::batch::BatchFlow;
 use super::connection_state::Request;
 use super::{
-    Connection, blocking, chunked, info, scan, scatter_gather, scripts, transaction, transfer,
+    Connection, blocking, chunked, cross_db_move, info, scan, scatter_gather, scripts, transaction,
 };
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::{Call, slots_of};
@@ -87,7 +87,7 @@ impl Connection {
             Run::PubSub(command) => return self.pub_sub(node, command, request),
             Run::Blocking(_) => blocking::spawn(&self.shared, request),
             Run::Split { .. } => chunked::spawn(&self.shared, request),
-            Run::Keys(_) => transfer::spawn(&self.shared, request),
+            Run::Keys(_) => cross_db_move::spawn(&self.shared, request),
             Run::Slots { .. } => scatter_gather::spawn(&self.shared, request),
             Run::Scan => scan::spawn(&self.shared, request),
             Run::Session(_) => info::spawn(&self.shared, request, &self.local),

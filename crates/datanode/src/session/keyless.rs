@@ -7,7 +7,7 @@ use bytes::BytesMut;
 
 use super::connection_state::{ConnectionState, Request};
 use super::{Connection, barrier, scripts, transaction};
-use crate::info::server_view::{FollowUp, ServerView};
+use crate::info::server_view::{DeferredAction, ServerView};
 use crate::state::settings::change_cluster;
 
 impl Connection {
@@ -43,7 +43,7 @@ impl Connection {
         args: Args<'_>,
         now_micros: u64,
         reply: &mut Reply<'_>,
-    ) -> Result<Option<FollowUp>, Error> {
+    ) -> Result<Option<DeferredAction>, Error> {
         let Run::Session(run) = spec.run else { return Err(Error::Syntax) };
         let server = ServerView::new(&self.shared.node, self.shared.mode, &self.local);
         let session = &mut self.session;
@@ -52,7 +52,7 @@ impl Connection {
             args,
             reply,
         )?;
-        Ok(server.follow_up.take())
+        Ok(server.deferred_action.take())
     }
 }
 
@@ -79,18 +79,18 @@ pub(super) async fn run_on_connection(
         let ran = shared.on_connection(move |connection| {
             let mut out = BytesMut::new();
             let reply = &mut Reply::new(&mut out, connection.session.version);
-            let follow_up =
+            let deferred_action =
                 connection.run_keyless(spec, args.as_args(), clock::unix_micros(), reply)?;
             connection.update_record();
-            Ok((out, follow_up))
+            Ok((out, deferred_action))
         });
         let closed = || Err(Error::Other("ERR the connection was closed".to_owned()));
         match ran.await.unwrap_or_else(closed)? {
             (out, None) => return Ok(out),
-            (out, Some(FollowUp::ChangeSettings(change))) => {
+            (out, Some(DeferredAction::ChangeSettings(change))) => {
                 return change_cluster(&shared.node, change).await.map(|()| out);
             }
-            (_, Some(FollowUp::AwaitSlot(slot))) => shared.node.until_not_busy(slot).await?,
+            (_, Some(DeferredAction::AwaitSlot(slot))) => shared.node.until_not_busy(slot).await?,
         }
     }
 }

@@ -88,7 +88,7 @@ pub(crate) enum FrameOutcome {
 pub(crate) type FrameId = usize;
 
 #[derive(Debug)]
-enum QueueState {
+enum SlotQueueState {
     /// The slot queue has sent no command: its first one may be tried.
     Ready,
     /// A frame contains the first `commands` of the slot queue.
@@ -168,10 +168,10 @@ impl<O: PartialEq> CommandOrder<O> {
                 let Some((route, deadline)) = route() else { return false };
                 let id = self.open_frame(route, (head, length), deadline);
                 self.slot_queues
-                    .insert(slot, SlotQueue::held(QueueState::Frame { id, commands: 1 }));
+                    .insert(slot, SlotQueue::held(SlotQueueState::Frame { id, commands: 1 }));
                 id
             }
-            Some(SlotQueue { state: QueueState::Frame { id, commands }, queue, .. })
+            Some(SlotQueue { state: SlotQueueState::Frame { id, commands }, queue, .. })
                 if queue.is_empty()
                     && self.frames[*id].as_ref().is_some_and(|frame| frame.takes(head, length)) =>
             {
@@ -195,7 +195,7 @@ impl<O: PartialEq> CommandOrder<O> {
         for slot in &command.slots {
             let slot_queue = self.slot_queues.entry(*slot).or_insert_with(|| {
                 self.ready.push_back(*slot);
-                SlotQueue::held(QueueState::Ready)
+                SlotQueue::held(SlotQueueState::Ready)
             });
             slot_queue.queue.push_back(Rc::clone(&command));
         }
@@ -224,7 +224,7 @@ impl<O: PartialEq> CommandOrder<O> {
     /// Tries the first command of a slot queue. True: it was answered, and the next one may be tried.
     fn try_first(&mut self, slot: Slot, executor: &mut impl Executor<O>) -> bool {
         let Some(slot_queue) = self.slot_queues.get_mut(&slot) else { return false };
-        if !matches!(slot_queue.state, QueueState::Ready) {
+        if !matches!(slot_queue.state, SlotQueueState::Ready) {
             return false;
         }
         let Some(command) = slot_queue.queue.front().cloned() else {
@@ -234,7 +234,7 @@ impl<O: PartialEq> CommandOrder<O> {
         if command.slots.len() > 1 {
             if command.slots.iter().all(|&slot| self.is_first(slot, &command)) {
                 for slot in &command.slots {
-                    self.hold(*slot, QueueState::Command);
+                    self.hold(*slot, SlotQueueState::Command);
                 }
                 executor.start(command);
             }
@@ -249,7 +249,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 true
             }
             AttemptOutcome::NeedsOffload => {
-                slot_queue.state = QueueState::Command;
+                slot_queue.state = SlotQueueState::Command;
                 executor.start(command);
                 false
             }
@@ -257,7 +257,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 if command.deadline.get() > deadline {
                     slot_queue.extend(command.deadline.get());
                 }
-                slot_queue.state = QueueState::Blocked(wait_reason);
+                slot_queue.state = SlotQueueState::Blocked(wait_reason);
                 self.block(slot);
                 false
             }
@@ -271,12 +271,12 @@ impl<O: PartialEq> CommandOrder<O> {
 
     fn is_first(&self, slot: Slot, command: &Rc<PendingCommand>) -> bool {
         self.slot_queues.get(&slot).is_some_and(|slot_queue| {
-            matches!(slot_queue.state, QueueState::Ready)
+            matches!(slot_queue.state, SlotQueueState::Ready)
                 && slot_queue.queue.front().is_some_and(|first| Rc::ptr_eq(first, command))
         })
     }
 
-    fn hold(&mut self, slot: Slot, state: QueueState) {
+    fn hold(&mut self, slot: Slot, state: SlotQueueState) {
         if let Some(slot_queue) = self.slot_queues.get_mut(&slot) {
             slot_queue.state = state;
         }
@@ -329,7 +329,7 @@ impl<O: PartialEq> CommandOrder<O> {
             commands += 1;
         }
         slot_queue.last = None;
-        slot_queue.state = QueueState::Frame { id, commands };
+        slot_queue.state = SlotQueueState::Frame { id, commands };
     }
 
     /// Returns the next frame to be sent, if there is one. The caller sends it.
@@ -397,7 +397,7 @@ impl<O: PartialEq> CommandOrder<O> {
         frame.unsettled -= 1;
         let sent = *sent;
         let Some(slot_queue) = self.slot_queues.get_mut(&sent.slot) else { return };
-        let QueueState::Frame { commands, .. } = &mut slot_queue.state else { return };
+        let SlotQueueState::Frame { commands, .. } = &mut slot_queue.state else { return };
         *commands -= 1;
         let is_free = *commands == 0;
         let wait_reason = match settled {
@@ -439,10 +439,10 @@ impl<O: PartialEq> CommandOrder<O> {
         if slot_queue.queue.is_empty() {
             self.slot_queues.remove(&slot);
         } else if let Some(wait_reason) = slot_queue.last.clone() {
-            slot_queue.state = QueueState::Blocked(wait_reason);
+            slot_queue.state = SlotQueueState::Blocked(wait_reason);
             self.block(slot);
         } else {
-            slot_queue.state = QueueState::Ready;
+            slot_queue.state = SlotQueueState::Ready;
             self.ready.push_back(slot);
         }
     }
@@ -455,7 +455,7 @@ impl<O: PartialEq> CommandOrder<O> {
     /// Lets a command be tried again that was started and has not run.
     pub(crate) fn put_back(&mut self, command: &PendingCommand) {
         for slot in &command.slots {
-            self.hold(*slot, QueueState::Ready);
+            self.hold(*slot, SlotQueueState::Ready);
             self.free(*slot);
         }
     }
@@ -467,7 +467,7 @@ impl<O: PartialEq> CommandOrder<O> {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
                 slot_queue.queue.pop_front();
             }
-            self.hold(*slot, QueueState::Ready);
+            self.hold(*slot, SlotQueueState::Ready);
             self.free(*slot);
         }
     }
@@ -476,7 +476,7 @@ impl<O: PartialEq> CommandOrder<O> {
     pub(crate) fn wait_reasons(&self) -> impl Iterator<Item = (&WaitReason, u64)> {
         self.blocked.iter().filter_map(|slot| {
             let slot_queue = self.slot_queues.get(slot)?;
-            let QueueState::Blocked(wait_reason) = &slot_queue.state else { return None };
+            let SlotQueueState::Blocked(wait_reason) = &slot_queue.state else { return None };
             Some((wait_reason, slot_queue.queue.front()?.deadline.get()))
         })
     }
@@ -490,8 +490,8 @@ impl<O: PartialEq> CommandOrder<O> {
     pub(crate) fn unblock(&mut self) {
         for slot in std::mem::take(&mut self.blocked) {
             if let Some(slot_queue) = self.slot_queues.get_mut(&slot)
-                && let QueueState::Blocked(wait_reason) =
-                    std::mem::replace(&mut slot_queue.state, QueueState::Ready)
+                && let SlotQueueState::Blocked(wait_reason) =
+                    std::mem::replace(&mut slot_queue.state, SlotQueueState::Ready)
             {
                 slot_queue.last = Some(wait_reason);
                 self.ready.push_back(slot);

@@ -107,7 +107,13 @@ async fn run_parts_until(
         let Some(&first) = todo.first() else { return Ok(merged) };
         let outcome = match refusal {
             Some(error) => Err(error),
-            None => retry.wait(split.slot(first), &wait_reason).await,
+            None => {
+                let reopening = todo
+                    .iter()
+                    .map(|key| split.slot(*key))
+                    .find(|slot| shared.node.will_reopen(*slot));
+                retry.wait(reopening.unwrap_or(split.slot(first)), &wait_reason).await
+            }
         };
         outcome.map_err(|error| split.failure(keys.end - todo.len(), error))?;
     }

@@ -70,7 +70,7 @@ impl QueuedCommand {
         let apart = match self {
             Self::Keys { key, request } => key.as_ref().map_or(0, Vec::len) + request.capacity(),
             Self::Split(split) => split.memory_bytes(),
-            Self::Session(_, args) => args.held_bytes(),
+            Self::Session(_, args) => args.memory_bytes(),
         };
         size_of::<Self>() + apart
     }

@@ -142,7 +142,7 @@ impl Audit {
             return Vec::new();
         };
         let leftovers = [
-            ("hand-overs under way", node.migration.attempts.lock().len() as u64),
+            ("migrations under way", node.migration.attempts.lock().len() as u64),
             ("slots admitted to be in doubt", stats::get(&node.migration.slots_in_doubt)),
             ("slots that leave", stats::get(&node.migration.slots_leaving)),
             ("slots that arrive", stats::get(&node.migration.slots_arriving)),

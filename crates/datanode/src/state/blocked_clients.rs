@@ -68,10 +68,10 @@ impl BlockedRequest {
 
 /// All requests that are blocked on this node.
 #[derive(Default)]
-pub(crate) struct BlockedClients(Mutex<QueueTable>);
+pub(crate) struct BlockedClients(Mutex<BlockedQueues>);
 
 #[derive(Default)]
-struct QueueTable {
+struct BlockedQueues {
     /// The requests by key, in order of arrival.
     queues: HashMap<DbKey, BTreeMap<ArrivalOrder, Arc<Waiter>>>,
     /// Number of requests in each slot.

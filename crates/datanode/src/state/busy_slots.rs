@@ -4,8 +4,8 @@
 //! registry here while it is locked, so the registry agrees with `SlotGuard::is_checked_out` under that lock.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ type OffloadQueue = Arc<tokio::sync::Mutex<u64>>;
 pub(crate) struct BusySlots {
     pub(crate) snapshot_threads: Arc<Semaphore>,
     pub(crate) checkout_threads: Arc<Semaphore>,
+    /// Bytes by which running scripts and transactions have grown.
+    pub(crate) uncommitted_bytes: AtomicU64,
     /// The queues by slot; `None` is that of scripts without keys.
     queues: Mutex<BTreeMap<Option<Slot>, OffloadQueue>>,
     checkouts: Mutex<Vec<Checkout>>,
@@ -93,6 +95,11 @@ impl OffloadedCall {
         self.stop.get().copied()
     }
 
+    /// After SCRIPT KILL, commands wait for the rollback instead of failing.
+    fn replies_busy(&self) -> bool {
+        self.replies_busy.load(Relaxed) && self.stop_reason().is_none()
+    }
+
     /// Notes what the script or the transaction does. Returns true once, when a script has exceeded `threshold_ms`.
     pub(crate) fn note_progress(&self, progress: NestedProgress, threshold_ms: u64) -> bool {
         self.can_roll_back.store(true, Relaxed);
@@ -123,6 +130,7 @@ impl Default for BusySlots {
         Self {
             snapshot_threads: Arc::new(Semaphore::new(SNAPSHOT_THREADS_MAX)),
             checkout_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
+            uncommitted_bytes: AtomicU64::new(0),
             queues: Mutex::default(),
             checkouts: Mutex::default(),
         }
@@ -174,10 +182,14 @@ impl BusySlots {
         self.find(slot, note).unwrap_or(0)
     }
 
-    /// Returns whether commands on the slot get `-BUSY`. After SCRIPT KILL they wait for the rollback instead.
+    /// Returns whether commands on the slot get `-BUSY`.
     pub(crate) fn replies_busy(&self, slot: Slot) -> bool {
-        self.find(slot, |it| it.call.replies_busy.load(Relaxed) && it.call.stop_reason().is_none())
-            == Some(true)
+        self.find(slot, |it| it.call.replies_busy()) == Some(true)
+    }
+
+    /// Returns whether a script without keys has exceeded `busy-reply-threshold`.
+    pub(crate) fn has_busy_keyless_script(&self) -> bool {
+        self.checkouts.lock().iter().any(|it| it.slots.is_empty() && it.call.replies_busy())
     }
 
     /// Returns the counts of a busy slot from before its command.

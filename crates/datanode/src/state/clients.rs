@@ -1,6 +1,6 @@
 //! The registry of client connections: for CLIENT LIST and CLIENT KILL, and for the limits on their number and memory.
 
-mod protected_replies;
+mod output_limit_exemptions;
 mod unblock;
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use annulet_net::{LogRateLimiter, clock, process};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-pub(crate) use self::protected_replies::BufferUsage;
+pub(crate) use self::output_limit_exemptions::BufferUsage;
 use self::unblock::BlockState;
 use super::stats;
 

@@ -63,7 +63,7 @@ impl DrainState {
     }
 
     /// The request that has to be repeated on a new link, because the NameNode may not have received it on the old one.
-    pub(crate) fn wish(&self) -> Option<ToNameNode> {
+    pub(crate) fn pending_request(&self) -> Option<ToNameNode> {
         match *self {
             Self::Asked { stay } | Self::Leaving { stay, .. } => Some(ToNameNode::Leave { stay }),
             Self::Staying | Self::Refused(_) | Self::Drained { .. } => None,

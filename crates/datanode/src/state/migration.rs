@@ -13,7 +13,7 @@ use crate::util::socket_pool::SocketPool;
 
 /// Counters, limits and connections of the migrations from and to one node.
 #[derive(Default)]
-pub(crate) struct MigrationState {
+pub(crate) struct SharedMigrationState {
     pub(crate) sockets: SocketPool,
     /// The sequence number in this node's script cache up to which each target has received the scripts.
     pub(crate) scripts_sent: Mutex<BTreeMap<NodeRef, u64>>,
@@ -39,7 +39,7 @@ pub(crate) struct MigrationState {
     pub(crate) slots_arriving: AtomicU64,
 }
 
-impl MigrationState {
+impl SharedMigrationState {
     /// Creates the state, with the limit for exports that [`RateLimiter::new`] takes.
     pub(crate) fn new(rate_limit: u64) -> Self {
         Self { rate_limiter: RateLimiter::new(rate_limit), ..Self::default() }

@@ -26,9 +26,9 @@ use super::clients::Clients;
 use super::key_events::KeyEvents;
 use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use super::memory::MemoryLimit;
-use super::memory::capacity::Capacity;
-use super::migration::MigrationState;
-use super::paused_writes::PausedWrites;
+use super::memory::capacity::ImportCapacity;
+use super::migration::SharedMigrationState;
+use super::paused_writes::WritePausedSlots;
 use super::pubsub::Channels;
 use super::settings::PendingConfigChanges;
 use super::stats::Stats;
@@ -76,7 +76,7 @@ pub(crate) struct Node {
     pub(crate) config_changes: PendingConfigChanges,
     pub(crate) stats: Stats,
     pub(crate) busy: BusySlots,
-    pub(crate) paused_writes: PausedWrites,
+    pub(crate) paused_writes: WritePausedSlots,
     /// The memory limit and the eviction policy.
     pub(crate) memory: MemoryLimit,
     /// Random, 40 hexadecimal digits: `run_id` of INFO.
@@ -98,7 +98,7 @@ pub(crate) struct Node {
     pub(crate) unreachable: UnreachablePeers,
     /// Drain connections that wait for their last line.
     pub(crate) drain_sessions: AtomicUsize,
-    pub(crate) migration: MigrationState,
+    pub(crate) migration: SharedMigrationState,
     /// The last measurement of unevictable keys, for heartbeats.
     pub(crate) unevictable: Mutex<UnevictableMemory>,
     /// Whether the process ends after its drain, even if that fails.
@@ -144,7 +144,7 @@ impl Node {
             memory: MemoryLimit::of(&config),
             channels: Arc::clone(&channels),
             blocked: BlockedClients::default(),
-            migration: MigrationState::new(config.migration_rate_limit),
+            migration: SharedMigrationState::new(config.migration_rate_limit),
             unevictable: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             idle_timeout_s: AtomicU32::new(config.timeout),
@@ -159,7 +159,7 @@ impl Node {
             resolved,
             stats: Stats::new(workers.count()),
             busy: BusySlots::default(),
-            paused_writes: PausedWrites::default(),
+            paused_writes: WritePausedSlots::default(),
             remote_slots: Slot::all().map(|_| AtomicBool::new(false)).collect(),
             workers,
             run_id: format!("{:032x}{:08x}", random::u128(), random::u64() as u32),
@@ -404,7 +404,7 @@ impl Node {
     /// Returns sums over the slots that this node serves, and the number of expired keys of all slots.
     pub(crate) fn served(&self) -> ServedTotals {
         let mut served = ServedTotals::default();
-        let (capacity, mut sizes, mut slots) = (Capacity::of(self), Vec::new(), 0);
+        let (capacity, mut sizes, mut slots) = (ImportCapacity::of(self), Vec::new(), 0);
         for slot in Slot::all() {
             let figures = self.slot_stats(slot);
             served.expired += figures.expired;
@@ -432,20 +432,20 @@ impl Node {
     }
 
     /// Returns the attempts that are in doubt, with their slots.
-    pub(crate) fn doubts(&self) -> Vec<(AttemptId, Vec<(Slot, annulet_ring::Epoch)>)> {
+    pub(crate) fn slots_in_doubt(&self) -> Vec<(AttemptId, Vec<(Slot, annulet_ring::Epoch)>)> {
         use annulet_cluster::slot::SlotState;
-        let mut doubts: Vec<(AttemptId, Vec<_>)> = Vec::new();
+        let mut slots_in_doubt: Vec<(AttemptId, Vec<_>)> = Vec::new();
         for slot in Slot::all() {
             let guard = self.keyspace().lock(slot);
             let role = guard.companion();
             if let SlotState::InDoubt { attempt, .. } = role.state() {
-                let known = doubts.iter_mut().find(|(other, _)| other == attempt);
+                let known = slots_in_doubt.iter_mut().find(|(other, _)| other == attempt);
                 match known {
                     Some((_, slots)) => slots.push((slot, role.epoch())),
-                    None => doubts.push((*attempt, vec![(slot, role.epoch())])),
+                    None => slots_in_doubt.push((*attempt, vec![(slot, role.epoch())])),
                 }
             }
         }
-        doubts
+        slots_in_doubt
     }
 }

@@ -10,13 +10,13 @@ use super::node::Node;
 
 /// The slots with a [`WritePause`].
 #[derive(Debug, Default)]
-pub(crate) struct PausedWrites {
+pub(crate) struct WritePausedSlots {
     /// Whether `slots` has any, so that writes need not lock it.
     has_any: AtomicBool,
     slots: Mutex<Vec<Slot>>,
 }
 
-impl PausedWrites {
+impl WritePausedSlots {
     /// Returns whether writes to the slot have to wait for a [change](Node::changes).
     #[inline]
     pub(crate) fn contains(&self, slot: Slot) -> bool {

@@ -29,8 +29,8 @@ use tokio::sync::watch;
 use self::batch::{Acknowledgement, CountChange};
 pub(crate) use self::batch::{Audience, MessageBatch, Publication};
 pub(crate) use self::mailbox::Mailbox;
-use self::peer::{LEASE_MS, Peer};
-use self::table::{ChannelTable, Origin};
+use self::peer::{LEASE_MS, PubSubPeer};
+use self::table::{ChannelTable, MessageOrigin};
 use super::stats;
 use crate::util::notify;
 
@@ -60,7 +60,7 @@ pub(crate) struct PubSubState {
     /// The identity under which the peers know this node.
     pub(crate) me: Option<NodeRef>,
     subscribers: ChannelTable<Vec<Arc<Mailbox>>>,
-    pub(crate) peers: BTreeMap<NodeRef, Peer>,
+    pub(crate) peers: BTreeMap<NodeRef, PubSubPeer>,
     /// Rises with each change of the subscriptions on this node.
     version: u64,
     /// The last number that was given to a message, a batch or a session with a peer.
@@ -160,7 +160,7 @@ impl Channels {
     /// that may publish do not begin while [`is_full`](Self::is_full).
     pub(crate) fn publish(&self, message: Publication) -> PublishReceipt {
         let (message, mut state) = (Arc::new(message), self.state.lock());
-        let local = state.subscribers.deliver(&message, Origin::Local);
+        let local = state.subscribers.deliver(&message, MessageOrigin::Local);
         state.sequence += 1;
         let (number, now_ms, mut remote) = (state.sequence, clock::boot_millis(), 0);
         for peer in state.peers.values_mut() {
@@ -180,7 +180,7 @@ impl Channels {
     }
 
     /// Drops the full queue of a peer that has stopped answering.
-    pub(crate) fn shed(&self, peer: &mut Peer) {
+    pub(crate) fn shed(&self, peer: &mut PubSubPeer) {
         if peer.is_full() && peer.is_given_up() {
             stats::add(&self.lost_messages, peer.drop_messages());
         }
@@ -199,7 +199,7 @@ impl Channels {
 
     /// Checks whether a queue is still full. Returns true if one was and none is: waiting commands have to be woken.
     pub(crate) fn update_backpressure(&self, state: &PubSubState) -> bool {
-        let is_relieved = self.is_full() && !state.peers.values().any(Peer::is_full);
+        let is_relieved = self.is_full() && !state.peers.values().any(PubSubPeer::is_full);
         if is_relieved {
             self.backpressure_until_ms.store(clock::boot_millis() + BACKPRESSURE_MS, Relaxed);
             self.is_full.store(false, Relaxed);
@@ -228,7 +228,7 @@ impl Channels {
             state.peers.entry(node.clone()).or_insert_with(|| {
                 state.sequence += 1;
                 state.version += 1;
-                let mut peer = Peer::new(state.sequence, owed.contains(node));
+                let mut peer = PubSubPeer::new(state.sequence, owed.contains(node));
                 peer.queue_snapshot(
                     state.subscribers.counts(),
                     state.version,
@@ -260,7 +260,7 @@ impl Channels {
             self.close_subscribers(state);
         } else {
             for envelope in batch.messages.iter().filter(|envelope| peer.is_needed(envelope)) {
-                state.subscribers.deliver(&envelope.message, Origin::Remote);
+                state.subscribers.deliver(&envelope.message, MessageOrigin::Remote);
             }
         }
         self.progress.send_replace(());
@@ -282,7 +282,7 @@ impl Channels {
     }
 
     /// Waits until a condition holds for every peer.
-    async fn until_all(&self, holds: impl Fn(&Peer) -> bool) {
+    async fn until_all(&self, holds: impl Fn(&PubSubPeer) -> bool) {
         let mut progress = self.progress.subscribe();
         while !self.state.lock().peers.values().all(&holds) {
             // `self` holds the sender.
@@ -307,7 +307,8 @@ impl Channels {
 
     /// Waits until this node knows the subscription counts of all others, for [`SNAPSHOT_TIMEOUT`] at most.
     pub(crate) async fn snapshots_received(&self) {
-        let _ = tokio::time::timeout(SNAPSHOT_TIMEOUT, self.until_all(Peer::has_snapshot)).await;
+        let _ =
+            tokio::time::timeout(SNAPSHOT_TIMEOUT, self.until_all(PubSubPeer::has_snapshot)).await;
     }
 
     /// Waits until every other node sends its messages for the present subscriptions of this one: it has acknowledged
@@ -330,7 +331,7 @@ impl Channels {
         self.replicated().await;
         let announced: BTreeMap<u64, u64> =
             self.state.lock().peers.values().map(|peer| (peer.session, peer.announced)).collect();
-        let is_done = |peer: &Peer| announced.get(&peer.session) <= Some(&peer.delivered);
+        let is_done = |peer: &PubSubPeer| announced.get(&peer.session) <= Some(&peer.delivered);
         let delivered = self.until_all(|peer| is_done(peer) || peer.is_stalled());
         let _ = tokio::time::timeout(Duration::from_millis(4 * LEASE_MS), delivered).await;
     }

@@ -240,7 +240,7 @@ impl ControlLink<'_> {
         let mut sequence = 0;
         let mut heard_at = clock::boot_millis();
         let ended = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
-        let leave = self.node.drain.borrow().wish();
+        let leave = self.node.drain.borrow().pending_request();
         if let Some(leave) = leave
             && let Err(error) = send(&mut writer, &leave).await
         {
@@ -301,9 +301,10 @@ impl ControlLink<'_> {
     /// Returns a QUERY for each commit that was in doubt when an earlier link broke.
     async fn in_doubt_queries(&self) -> Vec<ToNameNode> {
         let node = Arc::clone(self.node);
-        let doubts = self.job_thread.run(move || node.doubts()).await.unwrap_or_default();
+        let slots_in_doubt =
+            self.job_thread.run(move || node.slots_in_doubt()).await.unwrap_or_default();
         let mut queries = Vec::new();
-        for (attempt, slots) in doubts {
+        for (attempt, slots) in slots_in_doubt {
             let slots = slots
                 .into_iter()
                 .map(|(slot, epoch)| SlotsAtEpoch { slots: SlotSet::from_iter([slot]), epoch });

@@ -162,11 +162,18 @@ async fn the_worker_serves_on_while_many_subscriptions_are_ended() {
     }
     let subscribed = || member.node.channels.count(ChannelKind::Named);
     assert_eq!(subscribed(), CHANNELS);
-    // The two requests behind RESET run before the last subscription has ended. It gets no message nevertheless.
-    let words: [&[&str]; 3] = [&["RESET"], &["PUBSUB", "NUMSUB", "9999"], &["PUBLISH", "9999", ""]];
-    leaving.send(&words.map(request).concat()).await;
-    leaving.receives(b"+RESET\r\n*2\r\n$4\r\n9999\r\n:1\r\n:0\r\n").await;
-    while subscribed() > 0 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    // Another task of the only worker, which runs whenever the worker lets others run.
+    let (node, (sender, mut counts)) = (Arc::clone(&member.node), mpsc::unbounded_channel());
+    let observe = async move |_| {
+        while sender.send(node.channels.count(ChannelKind::Named)).is_ok() {
+            tokio::task::yield_now().await;
+        }
+    };
+    member.node.workers.spawn(observe).await;
+    counts.recv().await;
+    leaving.send(&[request(&["RESET"]), request(&["PUBLISH", "9999", ""])].concat()).await;
+    leaving.receives(b"+RESET\r\n:0\r\n").await;
+    while counts.recv().await.inspect(|count| assert!(*count > 0, "all ended at once"))
+        > Some(CHANNELS - 1000)
+    {}
 }

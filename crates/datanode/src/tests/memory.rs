@@ -171,8 +171,8 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
         let (reply, has_changed) = run(words);
         assert!(reply.contains("the reply is larger") && !has_changed, "{index}: {reply}");
     }
-    let (reply, _) = run(transaction(&["LPOP", "l"], &read));
-    assert!(reply.starts_with(&text(b"*2\r\n$1\r\na\r\n-ERR the reply")), "{reply}");
+    let (reply, has_changed) = run(transaction(&["LPOP", "l"], &read));
+    assert!(reply.starts_with("-ERR the reply") && !has_changed, "it is rolled back: {reply}");
 }
 
 #[tokio::test]

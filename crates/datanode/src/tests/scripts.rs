@@ -121,6 +121,10 @@ async fn a_script_is_rolled_back_at_every_limit_and_not_after_an_error_of_its_ow
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["MSET", "b", "old", "c", "old"])).await;
     client.receives(b"+OK\r\n").await;
+    // Makes the slot record every change.
+    let mut blocked = Wire::to(&member.client).await;
+    blocked.send(&request(&["BLPOP", "{b}q", "0"])).await;
+    member.waits(1).await;
     for (rest, error, value) in [
         ("for i = 1, 1e9 do redis.pcall('SETRANGE', '{b}' .. i, 1e6, 'x') end", "-OOM", "old"),
         (
@@ -129,6 +133,7 @@ async fn a_script_is_rolled_back_at_every_limit_and_not_after_an_error_of_its_ow
             "old",
         ),
         ("local s = 'x' while true do s = s .. s end", "-", "old"),
+        ("local k = ('{b}'):rep(1e5) while true do redis.pcall('INCR', k) end", "-OOM", "old"),
         ("error('own')", "-ERR", "new"),
     ] {
         client.send(&eval(&format!("redis.call('SET', 'b', 'new') {rest}"))).await;
@@ -157,4 +162,36 @@ async fn between_the_slow_scripts_of_several_clients_others_are_served() {
         client.receives(b"+OK\r\n").await;
     };
     tokio::join!(repeat(), repeat(), repeat(), write);
+}
+
+#[tokio::test]
+async fn running_scripts_share_one_limit_for_their_growth() {
+    let member = Member::with(Config { maxmemory: "8mb".to_owned(), ..Config::default() });
+    let (mut first, mut second) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let grow = "redis.call('SETRANGE', KEYS[1], 9e7, 'x') while true do end";
+    first.send(&eval(grow)).await;
+    while stats::get(&member.node.busy.uncommitted_bytes) == 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    second.send(&request(&["EVAL", grow, "1", "c"])).await;
+    second.receives(b"-OOM").await;
+    member.node.busy_reply_threshold_ms.store(0, Relaxed);
+    kill(&member, &["FORCE"]).await;
+    first.receives(b"-ERR Script killed").await;
+    assert_eq!(stats::get(&member.node.busy.uncommitted_bytes), 0);
+}
+
+#[tokio::test]
+async fn no_script_waits_for_ever_behind_an_endless_one_without_keys() {
+    let member = Member::new();
+    member.node.busy_reply_threshold_ms.store(1, Relaxed);
+    let (mut first, mut second) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    first.send(&request(&["EVAL", "while true do end", "0"])).await;
+    member.waits(1).await;
+    for (name, script, code) in [("EVAL", SPIN, "-BUSY"), ("EVALSHA", &"0".repeat(40), "-NOSCRIPT")]
+    {
+        second.send(&request(&[name, script, "0"])).await;
+        assert!(second.line().await.starts_with(code), "{name}");
+    }
+    kill(&member, &[]).await;
 }

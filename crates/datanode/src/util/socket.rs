@@ -69,7 +69,7 @@ pub(crate) struct BufferPool {
 }
 
 /// A connection that is moved to another thread.
-pub(crate) struct ParkedSocket {
+pub(crate) struct DetachedSocket {
     stream: DetachedStream,
     input: BytesMut,
     output: BytesMut,
@@ -113,13 +113,13 @@ impl Socket {
     ///
     /// # Errors
     /// When it is broken.
-    pub(crate) fn park(mut self) -> io::Result<ParkedSocket> {
+    pub(crate) fn park(mut self) -> io::Result<DetachedSocket> {
         debug_assert!(
             self.attached.is_empty() && self.backlog.is_empty(),
             "only the output is taken along"
         );
         let (input, output) = (std::mem::take(&mut self.input), std::mem::take(&mut self.output));
-        Ok(ParkedSocket { stream: DetachedStream::new(self.stream)?, input, output })
+        Ok(DetachedSocket { stream: DetachedStream::new(self.stream)?, input, output })
     }
 
     /// The number of bytes that wait to be sent.
@@ -333,7 +333,7 @@ impl Socket {
     }
 }
 
-impl ParkedSocket {
+impl DetachedSocket {
     /// Brings the connection into the runtime of this thread.
     ///
     /// # Errors

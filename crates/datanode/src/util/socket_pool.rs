@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use annulet_ring::NodeRef;
 use parking_lot::Mutex;
 
-use super::socket::{ParkedSocket, Socket};
+use super::socket::{DetachedSocket, Socket};
 
 /// Idle connections kept for each target.
 const IDLE_PER_TARGET_MAX: usize = 8;
@@ -14,7 +14,7 @@ const IDLE_PER_TARGET_MAX: usize = 8;
 /// thread.
 #[derive(Default)]
 pub(crate) struct SocketPool {
-    idle: Mutex<BTreeMap<NodeRef, Vec<ParkedSocket>>>,
+    idle: Mutex<BTreeMap<NodeRef, Vec<DetachedSocket>>>,
 }
 
 impl SocketPool {

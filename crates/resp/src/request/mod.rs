@@ -177,8 +177,8 @@ impl RequestParser {
     }
 
     /// Returns the memory that the current request takes beside the input, in bytes.
-    pub fn held_bytes(&self) -> usize {
-        let large = self.large.as_ref().map_or(0, LargeArg::held_bytes);
+    pub fn memory_bytes(&self) -> usize {
+        let large = self.large.as_ref().map_or(0, LargeArg::memory_bytes);
         large + self.words.capacity() + self.spans.capacity() * size_of::<ArgSpan>()
     }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use crate::base::{Db, UnixMillis};
 use crate::entry::{EntryRef, Value};
 use crate::slot::{OwnedEntries, SlotGuard};
-use crate::value::AnyCollection;
 
 impl OwnedEntries<'_> {
     fn put(&mut self, now: UnixMillis, db: Db, key: &[u8], entry: EntryRef<'_>) {
@@ -42,41 +41,6 @@ impl<'k, S> SlotGuard<'k, S> {
     }
 }
 
-impl<S> SlotGuard<'_, S> {
-    /// Returns whether these keys have not changed since `copies` was taken, at the moment `copied`. May return false for unchanged
-    /// hashes and streams.
-    pub fn has_same<'n>(
-        &mut self,
-        now: UnixMillis,
-        db: Db,
-        mut keys: impl Iterator<Item = &'n [u8]>,
-        (copies, copied): (&mut OwnedEntries<'_>, UnixMillis),
-    ) -> bool {
-        let (mut entries, mut copies) = (self.entries(), copies.entries());
-        keys.all(|key| match (entries.peek(now, db, key), copies.peek(copied, db, key)) {
-            (Some(entry), Some(copy)) => is_same(entry.value(), copy.value()),
-            (entry, copy) => entry.is_none() && copy.is_none(),
-        })
-    }
-}
-
-fn is_same(value: Value<'_>, copy: Value<'_>) -> bool {
-    match (value, copy) {
-        // A large string is shared, and then need not be compared.
-        (Value::String(value), Value::String(copy)) => std::ptr::eq(value, copy) || value == copy,
-        (Value::Packed(of, value), Value::Packed(copied, copy)) => of == copied && value == copy,
-        (Value::Large(value), Value::Large(copy)) => match (value, copy) {
-            (AnyCollection::Set(value), AnyCollection::Set(copy)) => value.is_clone_of(copy),
-            (AnyCollection::List(value), AnyCollection::List(copy)) => value.is_clone_of(copy),
-            (AnyCollection::SortedSet(value), AnyCollection::SortedSet(copy)) => {
-                value.is_clone_of(copy)
-            }
-            _ => false,
-        },
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use annulet_ring::Slot;
@@ -102,12 +66,10 @@ mod tests {
         guard.entries().put(NOW, db, b"{k}text", b"old", Some(UnixMillis(2_000)));
         let keys: [&[u8]; 3] = [b"{k}set", b"{k}text", b"{k}missing"];
         let mut snapshot = guard.snapshot(NOW, db, keys);
-        assert!(guard.has_same(NOW, db, keys.into_iter(), (&mut snapshot, NOW)));
         let mut entries = guard.entries();
         let mut set = entries.edit::<Set>(NOW, db, b"{k}set").unwrap();
         set.apply(SetEdit::Remove(b"member:7"));
         drop(set);
-        assert!(!guard.has_same(NOW, db, keys.into_iter(), (&mut snapshot, NOW)));
         guard.entries().remove(NOW, db, b"{k}set");
         guard.entries().put(NOW, db, b"{k}text", b"new", None);
         drop(guard);

@@ -125,11 +125,6 @@ impl Collection for List {
 }
 
 impl List {
-    /// Returns whether neither list has changed since one was cloned from the other.
-    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
-        self.pages.is_clone_of(&other.pages)
-    }
-
     fn push_front(&mut self, mut new: ByteStrings<'_>) {
         while !new.is_empty() {
             self.pages.edit_at(0, |page, _| {

@@ -136,11 +136,6 @@ impl<const VALUES: bool> PagedTable<VALUES> {
         table
     }
 
-    /// Returns whether neither table has changed since one was cloned from the other.
-    pub(super) fn is_clone_of(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.groups, &other.groups)
-    }
-
     pub(super) fn len(&self) -> usize {
         self.rows
     }

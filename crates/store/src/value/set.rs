@@ -65,16 +65,6 @@ impl<'v> SetView<'v> {
     }
 }
 
-impl Set {
-    /// Returns whether neither set has changed since one was cloned from the other.
-    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
-        match (&self.0, &other.0) {
-            (Members::Paged(pages), Members::Paged(others)) => pages.is_clone_of(others),
-            _ => self.packed() == other.packed(),
-        }
-    }
-}
-
 impl Collection for Set {
     type View<'v> = SetView<'v>;
     type Edit<'a> = SetEdit<'a>;

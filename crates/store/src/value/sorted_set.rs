@@ -121,11 +121,6 @@ impl Collection for SortedSet {
 }
 
 impl SortedSet {
-    /// Returns whether neither set has changed since one was cloned from the other.
-    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
-        self.pages.is_clone_of(&other.pages)
-    }
-
     /// Returns the score of a member.
     fn score(&self, member: &[u8]) -> Option<u64> {
         match &self.index {

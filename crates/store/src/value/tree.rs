@@ -85,15 +85,6 @@ impl<P: Page> Tree<P> {
         Tree { root: Node::Page(Arc::new(page)) }
     }
 
-    /// Returns whether neither tree has changed since one was cloned from the other.
-    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
-        match (&self.root, &other.root) {
-            (Node::Page(page), Node::Page(other)) => Arc::ptr_eq(page, other),
-            (Node::Inner(inner), Node::Inner(other)) => Arc::ptr_eq(inner, other),
-            _ => false,
-        }
-    }
-
     /// Returns the number of members.
     pub(crate) fn len(&self) -> usize {
         self.root.len()

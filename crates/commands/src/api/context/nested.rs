@@ -9,6 +9,9 @@ use crate::api::dispatcher::Dispatcher;
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::{ChannelKind, Outcome, Spec};
 
+/// Memory of a change or an event besides its key, in bytes.
+const RECORD_BYTES: usize = 64;
+
 /// The node, as a running script or transaction sees it. The defaults suit a node without limits, clock and subscribers.
 pub trait Supervisor {
     /// Returns the script cache of the node.
@@ -75,7 +78,7 @@ pub struct NestedProgress {
     pub is_in_script: bool,
     /// Whether a write command has begun.
     pub has_written: bool,
-    /// Bytes by which the entries and the undo logs of the slots have grown.
+    /// Bytes by which entries, undo logs, changes and events have grown.
     pub grown_bytes: i64,
 }
 
@@ -165,24 +168,45 @@ impl<'a> Context<'a> {
             .ok_or_else(|| Error::Other("ERR scripts and transactions cannot run here".to_owned()))
     }
 
-    /// Runs a write command of a script or a transaction, whose keys are in the slot of `key`, and notes its growth.
-    pub(crate) fn nested_write(
+    /// Runs a write command of a script or a transaction, whose `keys` are in one slot, and notes its growth.
+    pub(crate) fn nested_write<'k>(
         &mut self,
-        key: Option<&[u8]>,
+        keys: impl Iterator<Item = &'k [u8]>,
         run: impl FnOnce(&mut Self) -> Outcome,
     ) -> Outcome {
-        let index = key.map_or(0, |key| self.index(key));
+        let longest = keys.max_by_key(|key| key.len());
+        let index = longest.map_or(0, |key| self.index(key));
+        // For blocked clients each change is kept until the end, with a copy of its key. Its events are counted by `note_events`.
+        let keeps_changes = self.locked.get_mut(index).is_some_and(Entries::collects_changes);
+        let change_bytes =
+            u64::from(keeps_changes) * (RECORD_BYTES + longest.map_or(0, <[u8]>::len)) as u64;
         let bytes = |cx: &Self| {
-            cx.locked.get(index).map_or(0, |it| (it.entry_bytes() + it.undo_bytes()) as i64)
+            let bytes = |it: &Entries<'_>| {
+                it.sequence()
+                    .wrapping_mul(change_bytes)
+                    .wrapping_add(it.entry_bytes() + it.undo_bytes())
+            };
+            cx.locked.get(index).map_or(0, bytes)
         };
         let (before, hits, misses) = (bytes(self), self.hits, self.misses);
         let outcome = run(self);
         // As in Redis, only the lookups of reads count.
         (self.hits, self.misses) = (hits, misses);
-        let grown_bytes = bytes(self) - before;
+        let grown_bytes = bytes(self).wrapping_sub(before) as i64;
         let progress = &mut self.nested()?.progress;
         progress.has_written = true;
         progress.grown_bytes += grown_bytes;
         outcome
+    }
+
+    /// Adds the keyspace events of a command of a script or a transaction, which take memory until the commit.
+    pub(crate) fn note_events(&mut self, spec: &Spec, args: Args<'_>) {
+        let before = self.events.as_ref().map_or(0, |events| events.list.len());
+        self.add_events(spec, args);
+        if let (Some(events), Some(nested)) = (&self.events, &mut self.nested) {
+            let bytes: usize =
+                events.list[before..].iter().map(|it| RECORD_BYTES + it.key.len()).sum();
+            nested.progress.grown_bytes += bytes as i64;
+        }
     }
 }

@@ -72,11 +72,11 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     let results = ResultWriter::begin(&mut out, 12, 6);
     for (index, reply) in [(0, "+OK\r\n"), (3, "$-1\r\n")] {
         out.extend_from_slice(reply.as_bytes());
-        results.set(&mut out, index, ResultCell::Reply { length: reply.len() });
+        results.set(&mut out, index, ForwardStatus::Reply { length: reply.len() });
     }
-    results.set(&mut out, 1, ResultCell::NotOwner);
-    results.set(&mut out, 4, ResultCell::Malformed);
-    results.set(&mut out, 5, ResultCell::Overloaded);
+    results.set(&mut out, 1, ForwardStatus::NotOwner);
+    results.set(&mut out, 4, ForwardStatus::Malformed);
+    results.set(&mut out, 5, ForwardStatus::Overloaded);
     let bytes = &out["before".len()..];
     let mut parser = RequestParser::new(LIMITS);
     let Ok(Progress::Request { length, .. }) = parser.parse(bytes) else {

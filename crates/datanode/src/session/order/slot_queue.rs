@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::hash::Hasher;
 use std::rc::Rc;
 
-use super::{PendingCommand, QueueState, WaitReason};
+use super::{PendingCommand, SlotQueueState, WaitReason};
 
 /// The slot queue of a slot.
 pub(super) struct SlotQueue {
-    pub(super) state: QueueState,
+    pub(super) state: SlotQueueState,
     /// Commands in the order of their places.
     pub(super) queue: VecDeque<Rc<PendingCommand>>,
     /// Why a command that came back could not run.
@@ -16,7 +16,7 @@ pub(super) struct SlotQueue {
 }
 
 impl SlotQueue {
-    pub(super) fn held(state: QueueState) -> Self {
+    pub(super) fn held(state: SlotQueueState) -> Self {
         Self { state, queue: VecDeque::new(), last: None }
     }
 

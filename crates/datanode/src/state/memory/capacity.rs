@@ -22,7 +22,7 @@ const LARGE_SLOT_BYTES_MIN: u64 = 256 * 1024;
 const LARGE_SLOT_SHARE: u64 = 64;
 
 /// The memory limit and the eviction rules of a node at one moment.
-pub(crate) struct Capacity<'a> {
+pub(crate) struct ImportCapacity<'a> {
     node: &'a Node,
     limit_bytes: u64,
     /// What is evicted from the sharded keyspace; `None`: nothing.
@@ -31,7 +31,7 @@ pub(crate) struct Capacity<'a> {
     unsharded: Option<EvictionRule>,
 }
 
-impl<'a> Capacity<'a> {
+impl<'a> ImportCapacity<'a> {
     /// Reads the settings of a node.
     pub(crate) fn of(node: &'a Node) -> Self {
         let max = node.memory.max();

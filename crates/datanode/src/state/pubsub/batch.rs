@@ -58,13 +58,13 @@ impl From<PubSubMessage> for Publication {
 
 /// A message on its way to one node.
 #[derive(Debug)]
-pub(crate) struct Envelope {
+pub(crate) struct OutboundPublication {
     pub(crate) message: Arc<Publication>,
     /// For a speculative message, the version of the receiver's subscriptions in which it has no subscriber.
     pub(crate) unwanted_at: Option<u64>,
 }
 
-impl Envelope {
+impl OutboundPublication {
     pub(crate) fn bytes(&self) -> usize {
         RECORD_BYTES + self.message.channel.len() + self.message.text.len()
     }
@@ -105,10 +105,10 @@ pub(crate) struct MessageBatch {
     pub(crate) is_publishing: bool,
     /// Whether messages for subscribers of the receiver were dropped before this batch.
     pub(crate) has_lost: bool,
-    /// The lowest [`Envelope::unwanted_at`] of the speculative messages that were dropped.
+    /// The lowest [`OutboundPublication::unwanted_at`] of the speculative messages that were dropped.
     pub(crate) skipped_at: Option<u64>,
     pub(crate) changes: Vec<CountChange>,
-    pub(crate) messages: Vec<Envelope>,
+    pub(crate) messages: Vec<OutboundPublication>,
 }
 
 /// Returns a number as an argument, which is empty for `None`.
@@ -136,7 +136,7 @@ impl MessageBatch {
                 }
             }
         }
-        for Envelope { message, unwanted_at } in &self.messages {
+        for OutboundPublication { message, unwanted_at } in &self.messages {
             let tag = [b"M0", b"M1", b"M2", b"M3"][message.audience as usize];
             record(tag, *unwanted_at, &message.channel, &message.text);
         }
@@ -169,9 +169,10 @@ impl MessageBatch {
                     let audience = *AUDIENCES.get(number::<usize>(code)?)?;
                     let message =
                         Publication { audience, channel: name.to_vec(), text: text.to_vec() };
-                    batch
-                        .messages
-                        .push(Envelope { message: Arc::new(message), unwanted_at: value });
+                    batch.messages.push(OutboundPublication {
+                        message: Arc::new(message),
+                        unwanted_at: value,
+                    });
                 }
                 _ => return None,
             }

@@ -20,9 +20,9 @@ const TAKEN_BYTES: usize = 256 * 1024;
 
 /// A message as it is sent in RESP3, where its first byte is `>`. All subscribers share it.
 #[derive(Clone, Debug)]
-pub(super) struct Push(Arc<Vec<u8>>);
+pub(super) struct PushMessage(Arc<Vec<u8>>);
 
-impl Push {
+impl PushMessage {
     pub(super) fn new(words: &[&[u8]]) -> Self {
         let mut encoded = BytesMut::new();
         let mut reply = Reply::new(&mut encoded, Version::Resp3);
@@ -38,7 +38,7 @@ pub(crate) struct Mailbox {
     client: Arc<Client>,
     /// The port to which the client is connected.
     pub(super) mode: Mode,
-    messages: Mutex<VecDeque<Push>>,
+    messages: Mutex<VecDeque<PushMessage>>,
     bytes: AtomicUsize,
     /// Whether the client gets no further messages.
     is_closed: AtomicBool,
@@ -67,7 +67,7 @@ impl Mailbox {
     }
 
     /// Adds a message and wakes the connection, or closes it if the mailbox is full.
-    pub(super) fn put(&self, push: &Push) {
+    pub(super) fn put(&self, push: &PushMessage) {
         {
             let mut messages = self.messages.lock();
             let bytes = self.bytes() + memory_bytes(push);
@@ -111,6 +111,6 @@ impl Mailbox {
 }
 
 /// Returns the bytes for which a message counts.
-fn memory_bytes(push: &Push) -> usize {
-    size_of::<Push>() + push.0.len()
+fn memory_bytes(push: &PushMessage) -> usize {
+    size_of::<PushMessage>() + push.0.len()
 }

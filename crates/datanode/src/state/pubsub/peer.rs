@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::batch::{Acknowledgement, CountChange, Envelope, MessageBatch, Publication};
+use super::batch::{Acknowledgement, CountChange, MessageBatch, OutboundPublication, Publication};
 use super::table::ChannelTable;
 
 /// How long a lease lasts, from when the batch was sent whose acknowledgement grants it.
@@ -32,7 +32,7 @@ pub(crate) const IDLE_MS: u64 = 50;
 #[derive(Debug)]
 struct QueuedMessage {
     number: u64,
-    envelope: Envelope,
+    envelope: OutboundPublication,
 }
 
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct QueuedChange {
 
 /// The pub/sub state for one other node.
 #[derive(Debug, Default)]
-pub(crate) struct Peer {
+pub(crate) struct PubSubPeer {
     /// Identifies this state, which a node that starts over replaces.
     pub(crate) session: u64,
     /// Wakes the task that sends to the peer.
@@ -94,7 +94,7 @@ pub(crate) struct Peer {
     pub(crate) delivered: u64,
 }
 
-impl Peer {
+impl PubSubPeer {
     /// Returns the state for a new member. `has_lost`: messages for it were dropped with an earlier state.
     pub(crate) fn new(session: u64, has_lost: bool) -> Self {
         Self { session, has_lost, ..Self::default() }
@@ -112,7 +112,7 @@ impl Peer {
             return 0;
         }
         let unwanted_at = (receivers == 0).then(|| self.counts_version.unwrap_or_default());
-        let envelope = Envelope { message: Arc::clone(message), unwanted_at };
+        let envelope = OutboundPublication { message: Arc::clone(message), unwanted_at };
         self.wake.notify_one();
         match unwanted_at {
             None => {
@@ -311,7 +311,7 @@ impl Peer {
 
     /// Returns whether a subscriber of this node may be waiting for a message of the peer. Other speculative messages are
     /// not delivered: a client that has subscribed since they were published must not get them.
-    pub(crate) fn is_needed(&self, envelope: &Envelope) -> bool {
+    pub(crate) fn is_needed(&self, envelope: &OutboundPublication) -> bool {
         envelope.unwanted_at.is_none_or(|version| version < self.promised_version)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use annulet_commands::{ChannelKind, Glob, Mode};
 
 use super::batch::{Audience, CountChange, KINDS, Publication, RECORD_BYTES};
-use super::mailbox::{Mailbox, Push};
+use super::mailbox::{Mailbox, PushMessage};
 
 /// A value for each channel and pattern that has subscribers.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct ChannelMatch<'a, T> {
 
 /// Where a message was published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum MessageOrigin {
     Local,
     Remote,
 }
@@ -88,21 +88,21 @@ impl ChannelTable<Vec<Arc<Mailbox>>> {
     }
 
     /// Gives a message to its subscribers. Returns their number.
-    pub(crate) fn deliver(&self, message: &Publication, origin: Origin) -> u64 {
+    pub(crate) fn deliver(&self, message: &Publication, origin: MessageOrigin) -> u64 {
         let Publication { audience, channel, text } = message;
         let hears = |mode: Mode| match (audience, mode) {
             (Audience::Channel | Audience::ShardChannel, _) => true,
             // A cluster client subscribes to the events of every node.
-            (Audience::ShardedEvent, Mode::Cluster) => origin == Origin::Local,
+            (Audience::ShardedEvent, Mode::Cluster) => origin == MessageOrigin::Local,
             (Audience::ShardedEvent, _) => mode == Mode::Standalone,
             (Audience::UnshardedEvent, _) => mode == Mode::Unsharded,
         };
         let mut count = 0;
         for ChannelMatch { pattern, value } in self.matching(audience.kind(), channel) {
             let push = match (pattern, audience) {
-                (Some(pattern), _) => Push::new(&[b"pmessage", pattern, channel, text]),
-                (None, Audience::ShardChannel) => Push::new(&[b"smessage", channel, text]),
-                (None, _) => Push::new(&[b"message", channel, text]),
+                (Some(pattern), _) => PushMessage::new(&[b"pmessage", pattern, channel, text]),
+                (None, Audience::ShardChannel) => PushMessage::new(&[b"smessage", channel, text]),
+                (None, _) => PushMessage::new(&[b"message", channel, text]),
             };
             for mailbox in value.iter().filter(|mailbox| mailbox.is_open() && hears(mailbox.mode)) {
                 mailbox.put(&push);

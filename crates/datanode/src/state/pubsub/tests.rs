@@ -48,7 +48,7 @@ impl TestNode {
         self.channels.publish(Publication { audience: Audience::Channel, channel, text }).remote
     }
 
-    fn peer<T>(&self, change: impl FnOnce(&mut Peer, u64) -> T) -> T {
+    fn peer<T>(&self, change: impl FnOnce(&mut PubSubPeer, u64) -> T) -> T {
         let state = &mut *self.channels.state.lock();
         state.sequence += 1;
         let peer = state.peers.values_mut().next().expect("a peer");

@@ -23,15 +23,15 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(RECOVERY_WAIT_MS + 1000);
 
 /// Changes that clients wait for.
 #[derive(Default)]
-pub(crate) struct PendingConfigChanges(Mutex<PendingTable>);
+pub(crate) struct PendingConfigChanges(Mutex<ConfigChangeTable>);
 
 #[derive(Default)]
-struct PendingTable {
+struct ConfigChangeTable {
     issued: u64,
-    by_number: BTreeMap<u64, PendingChange>,
+    by_number: BTreeMap<u64, PendingConfigChange>,
 }
 
-struct PendingChange {
+struct PendingConfigChange {
     is_sent: bool,
     /// Receives the reason for a refusal, or `None` when the change was made.
     answer: oneshot::Sender<Option<String>>,
@@ -64,7 +64,7 @@ impl PendingConfigChanges {
         let mut waiting = self.0.lock();
         waiting.issued += 1;
         let number = waiting.issued;
-        waiting.by_number.insert(number, PendingChange { is_sent: false, answer });
+        waiting.by_number.insert(number, PendingConfigChange { is_sent: false, answer });
         (PendingGuard { changes: self, number }, answered)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{Spec, TABLE, number};
-use annulet_resp::Args;
+use annulet_resp::{Args, Error, Reply, Version};
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::slow_log::{SlowCall, SlowLog};
@@ -65,6 +65,13 @@ pub(crate) struct CallCount {
 }
 
 impl Completion {
+    /// Returns an error reply, which is the same in both protocol versions.
+    pub(crate) fn error(error: &Error, report: CallReport) -> Self {
+        let mut reply = BytesMut::new();
+        Reply::new(&mut reply, Version::Resp2).error(error);
+        Self { reply, report }
+    }
+
     /// Returns a reply of another node with its encoded report.
     pub(crate) fn decode(reply: &[u8], report: &[u8]) -> Self {
         Self { reply: reply.into(), report: CallReport::decode(report).unwrap_or_default() }
@@ -145,8 +152,10 @@ impl CallReport {
 
     /// Adds the report of another part of the same request.
     pub(crate) fn merge(&mut self, part: Self) {
-        self.timing.nanos = self.timing.nanos.saturating_add(part.timing.nanos);
-        self.timing.weight = self.timing.weight.max(part.timing.weight);
+        let weights = [self.timing.weight, part.timing.weight];
+        let weight = weights.into_iter().filter(|weight| *weight > 0).min().unwrap_or(0);
+        let nanos = self.timing.mean_nanos().saturating_add(part.timing.mean_nanos());
+        self.timing = Timing { nanos: nanos.saturating_mul(weight), weight };
         self.is_rejected |= part.is_rejected;
         if let Some(part) = part.nested {
             let nested = self.nested.get_or_insert_default();

@@ -8,7 +8,9 @@ use annulet_store::{Digest, ExportProgress, UnixMillis};
 use bytes::BytesMut;
 
 use super::backpressure::note_overrun;
-use super::frames::{DataFrame, FinFrame, LearnFrame, SlotOffer, encode_mark, encode_watched};
+use super::frames::{
+    DataFrame, FinFrame, ImportOfferFrame, SlotOffer, encode_mark, encode_watched,
+};
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
 use crate::state::slot_stats::SlotStats;
@@ -22,6 +24,8 @@ const FREEZE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// A batch of several slots is aborted when one has been busy for this long, in milliseconds. The NameNode then migrates them one
 /// by one, so that only the busy slot waits.
 const BUSY_MS_MAX: u64 = 1000;
+/// A batch of one slot is aborted then, before its target gives up. It takes one of the few places for batches meanwhile.
+const SINGLE_BUSY_MS_MAX: u64 = 10_000;
 
 /// The slots of a batch that are being sent.
 pub(super) struct BatchExport<'a> {
@@ -66,12 +70,17 @@ impl<'a> BatchExport<'a> {
     }
 
     /// Returns the frame that offers the slots to the target.
-    pub(super) fn learn(&self, overcommit_bytes: u64) -> LearnFrame {
+    pub(super) fn learn(&self, overcommit_bytes: u64) -> ImportOfferFrame {
         let offers = self.slots.iter().map(|exported| {
             let SlotStats { keys, bytes, .. } = self.node.slot_stats(exported.slot);
             SlotOffer { slot: exported.slot, epoch: exported.epoch, keys, bytes }
         });
-        LearnFrame { attempt: self.attempt, now: now(), overcommit_bytes, offers: offers.collect() }
+        ImportOfferFrame {
+            attempt: self.attempt,
+            now: now(),
+            overcommit_bytes,
+            offers: offers.collect(),
+        }
     }
 
     /// Begins the export of every slot.
@@ -98,7 +107,8 @@ impl<'a> BatchExport<'a> {
         let Some(slot) = next.filter(|slot| self.node.lock(*slot).is_none()) else {
             return Ok(false);
         };
-        if self.node.busy.await_for_migration(slot) > BUSY_MS_MAX && self.slots.len() > 1 {
+        let ms_max = if self.slots.len() > 1 { BUSY_MS_MAX } else { SINGLE_BUSY_MS_MAX };
+        if self.node.busy.await_for_migration(slot) > ms_max {
             return Err(busy(slot));
         }
         Ok(true)
@@ -217,8 +227,8 @@ impl<'a> BatchExport<'a> {
     }
 
     /// Returns the slots that are in doubt, with their epochs.
-    pub(super) fn doubts(&self) -> Vec<SlotsAtEpoch> {
-        let doubts = self.slots.iter().filter_map(|exported| {
+    pub(super) fn slots_in_doubt(&self) -> Vec<SlotsAtEpoch> {
+        let slots_in_doubt = self.slots.iter().filter_map(|exported| {
             let guard = self.node.keyspace().lock(exported.slot);
             let role = guard.companion();
             match role.state() {
@@ -228,7 +238,7 @@ impl<'a> BatchExport<'a> {
                 _ => None,
             }
         });
-        grouped(&doubts.collect::<Vec<_>>())
+        grouped(&slots_in_doubt.collect::<Vec<_>>())
     }
 
     /// Whether this node serves none of the slots any more.

@@ -22,7 +22,7 @@ pub(super) struct SlotOffer {
 
 /// `LEARN attempt now-ms overcommit (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct LearnFrame {
+pub(super) struct ImportOfferFrame {
     pub(super) attempt: AttemptId,
     pub(super) now: UnixMillis,
     /// Bytes by which the target may exceed its memory limit.
@@ -34,7 +34,7 @@ pub(super) struct LearnFrame {
 /// Bytes of a slot's size in LEARN: number of keys and bytes.
 const SIZE_BYTES: usize = 2 * size_of::<u64>();
 
-impl LearnFrame {
+impl ImportOfferFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let mut args = vec![
             b"LEARN".to_vec(),

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use annulet_cluster::message::AbortCause;
 
 use super::frames::ImportRefusal;
-use crate::state::memory::capacity::Capacity;
+use crate::state::memory::capacity::ImportCapacity;
 use crate::state::node::Node;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
@@ -58,7 +58,7 @@ impl<'a> MemoryReservation<'a> {
     /// # Errors
     /// When the node has no room for what has arrived.
     pub(super) fn cover_arrivals(&mut self) -> Result<(), ImportRefusal> {
-        if Capacity::is_system_exhausted(self.node) {
+        if ImportCapacity::is_system_exhausted(self.node) {
             let reason = "it has no memory for more: its machine or container is full".to_owned();
             return Err(ImportRefusal { cause: AbortCause::TargetFull, reason });
         }
@@ -66,7 +66,7 @@ impl<'a> MemoryReservation<'a> {
             return Ok(());
         }
         self.granted_bytes = self.memory_bytes;
-        self.reserve(0, Capacity::of(self.node).limit_bytes(0) / GROWTH_SHARE)
+        self.reserve(0, ImportCapacity::of(self.node).limit_bytes(0) / GROWTH_SHARE)
     }
 
     /// Releases what has not been used.
@@ -81,7 +81,7 @@ impl<'a> MemoryReservation<'a> {
 
     /// Reserves `needed` bytes, and as many of `spare` further ones as fit.
     fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), ImportRefusal> {
-        let capacity = Capacity::of(self.node);
+        let capacity = ImportCapacity::of(self.node);
         let (limit, used) = (capacity.limit_bytes(self.overcommit_bytes), capacity.used_bytes());
         let mut granted = 0;
         // The source may have sent any number, so the arithmetic is checked.

@@ -79,7 +79,7 @@ async fn run(
         export,
         backpressure,
         socket: None,
-        task: StreamWork::Nothing,
+        task: MigrationStreamStep::Nothing,
     };
     SourceTask { stream, slots: slots.len(), attempt, freeze_ticket: FreezeTicket::default() }
         .run()
@@ -123,7 +123,7 @@ impl SourceTask<'_> {
                 | MigrationPhase::Preparing => false,
             };
             changes.mark_unchanged();
-            let event = if is_in_doubt && self.stream.export.doubts().is_empty() {
+            let event = if is_in_doubt && self.stream.export.slots_in_doubt().is_empty() {
                 MigrationEvent::Decided { committed: self.stream.export.is_gone() }
             } else {
                 tokio::select! {
@@ -147,7 +147,7 @@ impl SourceTask<'_> {
     async fn perform(&mut self, effect: MigrationEffect) -> Option<MigrationEvent> {
         let (node, stream) = (self.stream.node, &mut self.stream);
         match effect {
-            MigrationEffect::Connect => stream.task = StreamWork::Connect,
+            MigrationEffect::Connect => stream.task = MigrationStreamStep::Connect,
             MigrationEffect::Export => {
                 stream.backpressure.adjust(0);
                 if let Err(reason) = stream.export.start(&stream.target) {
@@ -178,7 +178,7 @@ impl SourceTask<'_> {
             }
             MigrationEffect::Query => {
                 // Without a link the question would only be queued; each new link begins with it anyway.
-                let slots = stream.export.doubts();
+                let slots = stream.export.slots_in_doubt();
                 if *node.control_link.borrow() == ControlLinkState::Linked && !slots.is_empty() {
                     let _ =
                         node.control.try_send(ToNameNode::Query { attempt: self.attempt, slots });
@@ -231,7 +231,7 @@ impl SourceTask<'_> {
 
 /// The current work of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum StreamWork {
+enum MigrationStreamStep {
     /// Waiting for the target.
     Nothing,
     Connect,
@@ -249,17 +249,17 @@ struct MigrationStream<'a> {
     backpressure: Backpressure<'a>,
     /// The connection; `None` before it is established and after it has broken.
     socket: Option<Socket>,
-    task: StreamWork,
+    task: MigrationStreamStep,
 }
 
 impl MigrationStream<'_> {
     fn begin(&mut self, mark: Option<u64>) {
         self.export.begin_round();
-        self.task = StreamWork::Send(mark);
+        self.task = MigrationStreamStep::Send(mark);
     }
 
     fn freeze(&mut self) -> MigrationEvent {
-        self.task = StreamWork::Nothing;
+        self.task = MigrationStreamStep::Nothing;
         let Some(socket) = &mut self.socket else {
             return failed("there is no connection".to_owned());
         };
@@ -271,10 +271,10 @@ impl MigrationStream<'_> {
 
     /// Works until there is an event. Cancel safe, except that connecting begins again.
     async fn work(&mut self) -> MigrationEvent {
-        if self.task == StreamWork::Connect {
+        if self.task == MigrationStreamStep::Connect {
             self.socket = None;
             let connected = self.connect().await;
-            self.task = StreamWork::Nothing;
+            self.task = MigrationStreamStep::Nothing;
             return connected.unwrap_or_else(failed);
         }
         if self.socket.is_none() {
@@ -301,19 +301,21 @@ impl MigrationStream<'_> {
                 return Ok(event(answer, &self.export));
             }
             self.backpressure.adjust(self.export.sent().1);
-            if matches!(self.task, StreamWork::Send(_)) && self.export.is_next_busy()? {
+            if matches!(self.task, MigrationStreamStep::Send(_)) && self.export.is_next_busy()? {
                 tokio::time::sleep(BUSY_POLL_INTERVAL).await;
                 // The target is not to blame for the pause.
                 return Ok(MigrationEvent::Progress);
             }
             // Only initial exports are slowed down, while no write waits for them. Slowed changes might never be complete.
             let wait_ms = match self.task {
-                StreamWork::Send(None) if !self.backpressure.is_applied() => {
+                MigrationStreamStep::Send(None) if !self.backpressure.is_applied() => {
                     export_wait_ms(self.node)
                 }
-                StreamWork::Send(_) | StreamWork::Connect | StreamWork::Nothing => 0,
+                MigrationStreamStep::Send(_)
+                | MigrationStreamStep::Connect
+                | MigrationStreamStep::Nothing => 0,
             };
-            if let StreamWork::Send(mark) = self.task
+            if let MigrationStreamStep::Send(mark) = self.task
                 && socket.unsent_bytes() < OUTPUT_BYTES_MAX
                 && wait_ms == 0
             {
@@ -324,7 +326,7 @@ impl MigrationStream<'_> {
                 match written {
                     Ok(false) => {}
                     Ok(true) => {
-                        self.task = StreamWork::Nothing;
+                        self.task = MigrationStreamStep::Nothing;
                         let Some(mark) = mark else { return Ok(MigrationEvent::Exported) };
                         self.export.write_mark(mark, &mut socket.output);
                     }
@@ -333,7 +335,7 @@ impl MigrationStream<'_> {
             }
             let unsent = socket.unsent_bytes();
             socket.write_ready().map_err(|error| error.to_string())?;
-            let has_more = matches!(self.task, StreamWork::Send(_))
+            let has_more = matches!(self.task, MigrationStreamStep::Send(_))
                 && socket.unsent_bytes() < OUTPUT_BYTES_MAX
                 && wait_ms == 0;
             let turn = tokio::select! {

@@ -18,13 +18,13 @@ use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
 use super::frames::{
-    DataFrame, FinFrame, ImportRefusal, LearnFrame, decode_watched, encode_mark, encode_ready,
+    DataFrame, FinFrame, ImportOfferFrame, ImportRefusal, decode_watched, encode_mark, encode_ready,
 };
 use super::reservation::MemoryReservation;
 use super::sender_clock::SenderClock;
 use crate::peer::wire::LIMITS;
 use crate::state::lock_time::measured;
-use crate::state::memory::capacity::Capacity;
+use crate::state::memory::capacity::ImportCapacity;
 use crate::state::node::Node;
 use crate::state::{memory, stats};
 use crate::util::parse::number;
@@ -137,7 +137,7 @@ impl Importer<'_> {
                 drop(crate::peer::scripts::store(self.node, args.at(1)))
             }
             b"LEARN" => {
-                self.learn(&LearnFrame::decode(args).ok_or_else(garbled)?)?;
+                self.learn(&ImportOfferFrame::decode(args).ok_or_else(garbled)?)?;
                 write_request(out, [b"LEARNING".as_slice()]);
             }
             b"DATA" => {
@@ -168,12 +168,12 @@ impl Importer<'_> {
         Ok(())
     }
 
-    fn learn(&mut self, learn: &LearnFrame) -> Result<(), ImportRefusal> {
+    fn learn(&mut self, learn: &ImportOfferFrame) -> Result<(), ImportRefusal> {
         self.forget_unpromised();
         self.clock = SenderClock::default();
         self.clock.heard(learn.now, now());
         let attempt = learn.attempt;
-        let capacity = Capacity::of(self.node);
+        let capacity = ImportCapacity::of(self.node);
         let kept = learn.offers.iter().filter(|offer| capacity.may_keep(offer.slot));
         let bytes = kept.map(|offer| offer.bytes).fold(0, u64::saturating_add);
         let reservation = MemoryReservation::new(self.node, bytes, learn.overcommit_bytes)?;
@@ -325,7 +325,7 @@ impl Importer<'_> {
 impl BatchImport<'_> {
     /// Notes that the memory of a slot has changed from `before` to `after` bytes.
     fn grow(&mut self, node: &Node, slot: Slot, before: u64, after: u64) {
-        if Capacity::of(node).may_keep(slot) {
+        if ImportCapacity::of(node).may_keep(slot) {
             self.reservation.note_arrival(before, after);
         }
     }

@@ -16,7 +16,7 @@ use annulet_store::{Db, Digest, Effect, UnixMillis};
 use bytes::Buf;
 use tokio::sync::mpsc;
 
-use super::frames::{FinFrame, LearnFrame, SlotOffer, encode_ready};
+use super::frames::{FinFrame, ImportOfferFrame, SlotOffer, encode_ready};
 use crate::config::Config;
 use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::state::lifecycle::ControlLinkState;

@@ -17,11 +17,11 @@ const BYTES_PER_STEP: usize = 16;
 #[derive(Clone, Copy)]
 struct Capture {
     start: usize,
-    end: CaptureEnd,
+    end: PatternCaptureState,
 }
 
 #[derive(Clone, Copy)]
-enum CaptureEnd {
+enum PatternCaptureState {
     /// The bracket is still open.
     Open,
     At(usize),
@@ -59,16 +59,18 @@ impl Match {
 
     /// Returns the capture at `index`, from 0; the first is the whole match if there are none.
     pub(super) fn capture(&self, lua: &Lua, text: &[u8], index: usize) -> mlua::Result<Value> {
-        let whole = Capture { start: self.start, end: CaptureEnd::At(self.end) };
+        let whole = Capture { start: self.start, end: PatternCaptureState::At(self.end) };
         let capture = match self.captures.get(index) {
             Some(capture) => *capture,
             None if index == 0 => whole,
             None => return Err(raise::text(lua, "invalid capture index")),
         };
         match capture.end {
-            CaptureEnd::At(end) => lua.create_string(&text[capture.start..end]).map(Value::String),
-            CaptureEnd::Position => Ok(Value::Number((capture.start + 1) as f64)),
-            CaptureEnd::Open => Err(raise::text(lua, "unfinished capture")),
+            PatternCaptureState::At(end) => {
+                lua.create_string(&text[capture.start..end]).map(Value::String)
+            }
+            PatternCaptureState::Position => Ok(Value::Number((capture.start + 1) as f64)),
+            PatternCaptureState::Open => Err(raise::text(lua, "unfinished capture")),
         }
     }
 }
@@ -106,8 +108,8 @@ impl<'m> Matcher<'m> {
             let pattern = self.pattern;
             match pattern.get(item..).unwrap_or_default() {
                 [] => return Ok(Some(at)),
-                [b'(', b')', ..] => return self.open(at, item + 2, CaptureEnd::Position),
-                [b'(', ..] => return self.open(at, item + 1, CaptureEnd::Open),
+                [b'(', b')', ..] => return self.open(at, item + 2, PatternCaptureState::Position),
+                [b'(', ..] => return self.open(at, item + 1, PatternCaptureState::Open),
                 [b')', ..] => return self.close(at, item + 1),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
                 [b'%', b'b', rest @ ..] => {
@@ -194,7 +196,12 @@ impl<'m> Matcher<'m> {
         }
     }
 
-    fn open(&mut self, at: usize, rest: usize, end: CaptureEnd) -> mlua::Result<Option<usize>> {
+    fn open(
+        &mut self,
+        at: usize,
+        rest: usize,
+        end: PatternCaptureState,
+    ) -> mlua::Result<Option<usize>> {
         if self.captures.len() >= CAPTURES_MAX {
             return Err(self.error("too many captures"));
         }
@@ -208,13 +215,15 @@ impl<'m> Matcher<'m> {
     }
 
     fn close(&mut self, at: usize, rest: usize) -> mlua::Result<Option<usize>> {
-        let open =
-            self.captures.iter().rposition(|capture| matches!(capture.end, CaptureEnd::Open));
+        let open = self
+            .captures
+            .iter()
+            .rposition(|capture| matches!(capture.end, PatternCaptureState::Open));
         let open = open.ok_or_else(|| self.error("invalid pattern capture"))?;
-        self.captures[open].end = CaptureEnd::At(at);
+        self.captures[open].end = PatternCaptureState::At(at);
         let found = self.run(at, rest)?;
         if found.is_none() {
-            self.captures[open].end = CaptureEnd::Open;
+            self.captures[open].end = PatternCaptureState::Open;
         }
         Ok(found)
     }
@@ -247,14 +256,14 @@ impl<'m> Matcher<'m> {
             return Err(self.error("invalid capture index"));
         };
         match end {
-            CaptureEnd::At(end) => {
+            PatternCaptureState::At(end) => {
                 self.step(end - start)?;
                 let text = &self.text[start..end];
                 Ok(self.text[at..].starts_with(text).then_some(at + text.len()))
             }
             // A position has no text that could be repeated.
-            CaptureEnd::Position => Ok(None),
-            CaptureEnd::Open => Err(self.error("invalid capture index")),
+            PatternCaptureState::Position => Ok(None),
+            PatternCaptureState::Open => Err(self.error("invalid capture index")),
         }
     }
 

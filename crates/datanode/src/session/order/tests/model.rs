@@ -83,7 +83,7 @@ struct Travelling {
 }
 
 #[derive(Default)]
-struct Peer {
+struct PubSubPeer {
     frames: VecDeque<Travelling>,
     waiting: Vec<Travelling>,
     answers: VecDeque<(FrameId, Verdicts)>,
@@ -210,7 +210,7 @@ pub(super) struct Model {
     world: World,
     order: CommandOrder<usize>,
     replies: ReplyQueue,
-    peers: [Peer; NODES],
+    peers: [PubSubPeer; NODES],
     places: BTreeMap<ReplyIndex, usize>,
 }
 

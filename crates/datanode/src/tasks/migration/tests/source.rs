@@ -170,7 +170,7 @@ async fn an_idle_connection_that_is_dead_is_replaced() {
     world.source.node.migration.sockets.put(world.target.node.me(), Socket::new(stream));
     world.start(ATTEMPT);
     let mut hand = world.called().await;
-    let learn = LearnFrame::decode(hand.until("LEARN").await.as_args()).expect("LEARN");
+    let learn = ImportOfferFrame::decode(hand.until("LEARN").await.as_args()).expect("LEARN");
     let offer = learn.offers[0];
     assert_eq!((offer.slot, offer.epoch, offer.keys), (Slot::of_key(b"{a}"), Epoch(1), 100));
     assert!(offer.bytes > 1_000);

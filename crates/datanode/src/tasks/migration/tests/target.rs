@@ -22,7 +22,7 @@ fn put<'a>(key: &'a str, value: &'a [u8], expires_at: Option<UnixMillis>) -> Eff
 
 impl Hand {
     async fn learn(&mut self, attempt: AttemptId, now: u64, offers: Vec<SlotOffer>) {
-        LearnFrame { attempt, now: UnixMillis(now), overcommit_bytes: 0, offers }
+        ImportOfferFrame { attempt, now: UnixMillis(now), overcommit_bytes: 0, offers }
             .encode(&mut self.0.output);
         self.flush().await;
     }
