@@ -1,9 +1,9 @@
 //! Runs commands on the slots of this node. Clients, peers, blocked clients and offload threads all take one path:
 //!
 //! ```text
-//! admission::admit  ->  invoke::invoke  ->  LockedSlots::finish  ->  accounting::record
-//! owner? busy?          the command,        unlock, serve           on the client's node,
-//! memory? lock          events, messages    blocked clients         once per request
+//! admission::admit  ->  Invocation::invoke  ->  Invocation::finish  ->  accounting::record
+//! owner? busy?          the command,            serve blocked clients   on the client's node,
+//! memory? lock          events, messages        when unlocked           once per request
 //! ```
 //!
 //! [`run::execute`] takes the first three steps on the calling worker. A command that would keep the worker for more than a few

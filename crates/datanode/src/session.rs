@@ -344,6 +344,7 @@ impl Connection {
     }
 
     /// Whether the next request may run: there is room for its reply, and for the request if it has to wait.
+    #[inline(always)]
     fn has_room(&self) -> bool {
         self.has_room_for_replies() && self.shared.has_room(WAITING_COMMANDS_MAX, WAITING_BYTES_MAX)
     }

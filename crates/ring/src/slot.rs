@@ -35,7 +35,8 @@ impl Slot {
     /// Returns the slot of a key: CRC16 of the key, or of its hash tag when it has one.
     #[inline]
     pub fn of_key(key: &[u8]) -> Slot {
-        Slot::wrapping(crc16(hash_tag(key).unwrap_or(key)) as usize)
+        let tag = if may_have_brace(key) { hash_tag(key) } else { None };
+        Slot::wrapping(crc16(tag.unwrap_or(key)) as usize)
     }
 
     /// Returns all slots in ascending order.
@@ -47,6 +48,18 @@ impl Slot {
     pub(crate) const fn wrapping(position: usize) -> Slot {
         Slot((position % SLOT_COUNT) as u16)
     }
+}
+
+/// Returns false only if the key has no `{`. Tests eight bytes at a time.
+#[inline]
+fn may_have_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    let has_brace = |bytes: &[u8; 8]| {
+        // A brace becomes a zero byte, and only those borrow in the subtraction.
+        let word = u64::from_le_bytes(*bytes) ^ (ONES * u64::from(b'{'));
+        word.wrapping_sub(ONES) & !word & (ONES << 7) != 0
+    };
+    key.last_chunk().is_none_or(has_brace) || key.as_chunks().0.iter().any(has_brace)
 }
 
 /// Returns the hash tag of a key: the bytes between the first `{` and the first `}` after it, unless there are none.
@@ -166,6 +179,15 @@ mod tests {
         assert_eq!(Slot::of_key(b"{user1000}.following"), Slot::of_key(b"user1000"));
         assert_eq!(Slot::of_key(b"foo{bar}{zap}"), Slot::of_key(b"bar"));
         assert_eq!(Slot::of_key(b"foo{{bar}}zap"), Slot::of_key(b"{bar"));
+    }
+
+    #[test]
+    fn a_hash_tag_is_found_at_every_position() {
+        for (before, after) in (0..20).flat_map(|before| (0..20).map(move |after| (before, after)))
+        {
+            let key = [&vec![0xfb; before][..], b"{t}", &vec![b'z'; after]].concat();
+            assert_eq!(Slot::of_key(&key), Slot::of_key(b"t"), "{before}, {after}");
+        }
     }
 
     #[test]

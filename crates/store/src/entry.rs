@@ -203,7 +203,7 @@ impl Entry {
     }
 
     /// Returns whether this is the entry of `key` in `db`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is(&self, db: Db, key: &[u8]) -> bool {
         self.db() == db && self.key() == key
     }

@@ -358,6 +358,7 @@ impl<'a> Context<'a> {
     }
 
     /// Sets the key to an argument. One that has a buffer of its own is kept, not copied.
+    #[inline(always)]
     pub fn put_arg(&mut self, key: &[u8], args: Args<'_>, index: usize, expiry: Expiry) {
         match args.shared(index) {
             Some(value) => self.put_shared(key, Arc::clone(value), expiry),

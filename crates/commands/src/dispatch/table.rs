@@ -71,8 +71,18 @@ static NAMES: NameIndex<{ ROWS.len() }, { buckets(&const_sort::names(&ROWS)) }> 
 
 /// Returns the row of the command in a request, or of the subcommand of a container such as `CLIENT`. An unknown name or a
 /// wrong number of arguments is the error to be answered.
-#[inline]
+#[inline(always)]
 pub fn resolve(args: Args<'_>) -> Result<&'static Spec, Error> {
+    match NAMES.position(args.name()).map(|row| &SPECS[row]) {
+        Some(spec) if !spec.flags.contains(Flags::CONTAINER) && spec.arity.accepts(args.len()) => {
+            Ok(spec)
+        }
+        _ => resolve_subcommand_or_error(args),
+    }
+}
+
+#[cold]
+fn resolve_subcommand_or_error(args: Args<'_>) -> Result<&'static Spec, Error> {
     let Some(row) = NAMES.position(args.name()) else { return Err(unknown_command(args)) };
     let mut spec = TABLE[row];
     if spec.flags.contains(Flags::CONTAINER)

@@ -6,7 +6,8 @@ use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
 use super::call::{Call, NotRun};
-use super::locked_slots::{LockedSlots, SlotGuards};
+use super::locked_slots::LockedSlots;
+use crate::exec::invoke::Invocation;
 use crate::state::busy_slots::busy_error;
 use crate::state::memory;
 use crate::state::node::{Node, SlotLock};
@@ -30,45 +31,56 @@ impl Refusal {
     #[cold]
     pub(super) fn answer(
         self,
+        report: &mut CallReport,
         call: &Call<'_>,
         reply: &mut Reply<'_>,
-    ) -> Result<CallReport, NotRun> {
+    ) -> Result<(), NotRun> {
         reply.error(&match self {
             Self::NotRun(reason) => return Err(reason),
             Self::OutOfMemory => Error::OutOfMemory,
             Self::BusyScript if call.spec.group == Group::Transactions => exec_abort(&busy_error()),
             Self::BusyScript => busy_error(),
         });
-        Ok(CallReport::rejected())
+        report.is_rejected = true;
+        Ok(())
     }
 }
 
-/// Checks ownership, backpressure and memory, and locks `slots`. The calling thread must have no slot locked.
+/// Checks ownership, backpressure and memory, and runs `work` while `slots` are locked. The calling thread must have no slot locked.
 #[inline(always)]
-pub(super) fn admit<'n>(
-    node: &'n Node,
+pub(super) fn admit<'n, T>(
+    invocation: &mut Invocation<'n>,
     call: &Call<'_>,
     slots: &[Slot],
-) -> Result<LockedSlots<'n>, Refusal> {
+    work: impl FnOnce(&mut LockedSlots<'_, 'n>) -> T,
+) -> Result<T, Refusal> {
+    let node = invocation.node;
     let may_grow = call.spec.flags.contains(Flags::DENY_OOM) || call.spec.runs_other_commands();
-    let mut is_out_of_memory = false;
     if may_grow && !memory::is_below_limit(node, call.db, Some(call.args)) {
-        is_out_of_memory = evict(node, call, slots)?;
+        invocation.is_out_of_memory = evict(node, call, slots)?;
     }
     if node.channels.is_full() && may_publish(node, call) {
         return lock_all(node, call, slots).and(Err(UNAVAILABLE));
     }
-    let guards = match *slots {
-        [slot] => SlotGuards::One(lock(node, call, slot)?),
-        _ => SlotGuards::Many(lock_all(node, call, slots)?),
+    let (mut one, mut many);
+    let guards = if let [slot] = *slots {
+        one = node.keyspace().lock(slot);
+        check_slot(node, call, &one)?;
+        std::slice::from_mut(&mut one)
+    } else {
+        many = lock_all(node, call, slots)?;
+        &mut many[..]
     };
-    Ok(LockedSlots::new(node, guards, is_out_of_memory))
+    let mut locked = LockedSlots { guards, invocation };
+    let result = work(&mut locked);
+    locked.defer_work();
+    Ok(result)
 }
 
-/// Locks one slot, if the command may use it now.
+/// Checks whether the command may use a locked slot now.
 #[inline(always)]
-fn lock<'n>(node: &'n Node, call: &Call<'_>, slot: Slot) -> Result<SlotLock<'n>, Refusal> {
-    let (guard, is_write) = (node.keyspace().lock(slot), call.spec.is_write());
+fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), Refusal> {
+    let (slot, is_write) = (guard.slot(), call.spec.is_write());
     match guard.companion().access(is_write) {
         Access::NotOwner => Err(Refusal::NotRun(NotRun::NotOwner)),
         Access::Wait => Err(UNAVAILABLE),
@@ -79,7 +91,7 @@ fn lock<'n>(node: &'n Node, call: &Call<'_>, slot: Slot) -> Result<SlotLock<'n>,
             Err(if is_final { Refusal::BusyScript } else { UNAVAILABLE })
         }
         Access::Run if is_write && node.paused_writes.contains(slot) => Err(UNAVAILABLE),
-        Access::Run => Ok(guard),
+        Access::Run => Ok(()),
     }
 }
 
@@ -92,8 +104,9 @@ fn lock_all<'n>(
 ) -> Result<Vec<SlotLock<'n>>, Refusal> {
     let mut guards = Vec::with_capacity(slots.len());
     for &slot in slots {
-        match lock(node, call, slot) {
-            Ok(guard) => guards.push(guard),
+        let guard = node.keyspace().lock(slot);
+        match check_slot(node, call, &guard) {
+            Ok(()) => guards.push(guard),
             // A later slot may have another owner, and then waiting would not help.
             Err(UNAVAILABLE) => {}
             Err(refusal) => return Err(refusal),

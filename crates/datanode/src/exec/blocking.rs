@@ -24,9 +24,11 @@ use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun, OwnedCall, RequestHead, Slots};
 use super::locked_slots::LockedSlots;
 use super::offload;
+use crate::exec::invoke::Invocation;
 use crate::state::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
 use crate::state::node::Node;
 use crate::state::stats::Completion;
+use crate::util::lazy_free;
 
 /// How long a request waits here before its sender has to repeat it, in milliseconds: no timer needs to run for longer.
 pub(crate) const TURN_MS: u64 = 3_600_000;
@@ -55,22 +57,26 @@ pub(crate) async fn wait(
 ) -> WaitOutcome {
     let mut changes = node.changes();
     let waiter = loop {
-        let refusal = match admit(node, &call_of(&request), &[slot]) {
-            Ok(locked) => match run_or_enqueue(node, locked, slot, request) {
-                Ok(done) => return WaitOutcome::Reply(done),
-                Err(waiter) => break waiter,
-            },
-            Err(refusal) => refusal,
-        };
-        if refusal != Refusal::NotRun(NotRun::Unavailable)
-            || !(node.will_reopen(slot) || node.is_open(slot))
-        {
-            let mut reply = BytesMut::new();
-            let report =
-                refusal.answer(&call_of(&request), &mut Reply::new(&mut reply, request.version));
-            return report.map_or(WaitOutcome::NotRun, |report| {
-                WaitOutcome::Reply(Completion { reply, report })
-            });
+        let call = call_of(&request);
+        let mut invocation = Invocation::new(node);
+        let admitted = admit(&mut invocation, &call, &[slot], |locked| {
+            run_or_enqueue(locked, request.clone())
+        });
+        invocation.finish();
+        match admitted {
+            Ok(Ok(done)) => return WaitOutcome::Reply(done),
+            Ok(Err(waiter)) => break waiter,
+            Err(Refusal::NotRun(NotRun::Unavailable))
+                if node.will_reopen(slot) || node.is_open(slot) => {}
+            Err(refusal) => {
+                let mut done = Completion::default();
+                let answered = refusal.answer(
+                    &mut done.report,
+                    &call,
+                    &mut Reply::new(&mut done.reply, request.version),
+                );
+                return answered.map_or(WaitOutcome::NotRun, |()| WaitOutcome::Reply(done));
+            }
         }
         tokio::select! {
             biased;
@@ -78,6 +84,7 @@ pub(crate) async fn wait(
             _ = changes.changed() => {}
         }
     };
+    drop(request);
     let (request, _guard) = (&waiter.request, WaiterGuard { node, waiter: &waiter });
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let mut is_due = false;
@@ -86,7 +93,7 @@ pub(crate) async fn wait(
         && !is_orphaned(node, request)
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
-        if is_due && admit(node, &call_of(request), &[slot]).is_ok() {
+        if is_due && admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ()).is_ok() {
             is_due = false;
             retry(node, &waiter);
         }
@@ -121,11 +128,10 @@ pub(crate) async fn wait(
 
 /// Runs a request that has just arrived, or else adds it to the queues of its keys.
 fn run_or_enqueue(
-    node: &Node,
-    mut locked: LockedSlots<'_>,
-    slot: Slot,
+    locked: &mut LockedSlots<'_, '_>,
     mut request: BlockedRequest,
 ) -> Result<Completion, Arc<Waiter>> {
+    let (node, slot) = (locked.invocation.node, locked.guards[0].slot());
     if let Run::Blocking(BlockingSpec { pin: Some(pin), .. }) = request.spec.run {
         request.args = pin(&mut locked.context(&call_of(&request)), request.args.as_args());
     }
@@ -135,24 +141,22 @@ fn run_or_enqueue(
     let is_behind = request.spec.takes_awaited()
         && request.keys().any(has_earlier)
         && request.spec.ends_wait(&mut locked.context(&call_of(&request)), request.args.as_args());
-    let state = if is_behind { WaiterState::Waiting } else { run(&mut locked, &request) };
+    let state = if is_behind { WaiterState::Waiting } else { run(locked, &request) };
     if let WaiterState::Served(done) = state {
-        locked.finish();
         return Ok(done);
     }
     request.has_waited = true;
     let waiter = Arc::new(Waiter { request, slot, state: Mutex::new(state), wake: Notify::new() });
     node.blocked.insert(&waiter);
     locked.collect_changes();
-    locked.finish();
     if is_behind {
-        retry(node, &waiter);
+        waiter.wake.notify_one();
     }
     Err(waiter)
 }
 
 /// Runs a request once, unless it has waited and nothing has come for it.
-fn run(locked: &mut LockedSlots<'_>, request: &BlockedRequest) -> WaiterState {
+fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterState {
     let (call, mut reply) = (call_of(request), BytesMut::new());
     if request.has_waited
         && (request.cancellation.is_cancelled()
@@ -161,8 +165,11 @@ fn run(locked: &mut LockedSlots<'_>, request: &BlockedRequest) -> WaiterState {
         return WaiterState::Waiting;
     }
     match locked.run(&call, &mut Reply::new(&mut reply, request.version)) {
-        Ok(_) if is_null(&reply) => WaiterState::Waiting,
-        Ok(report) => WaiterState::Served(Completion { reply, report }),
+        Ok(()) if is_null(&reply) => WaiterState::Waiting,
+        Ok(()) => WaiterState::Served(Completion {
+            reply,
+            report: std::mem::take(&mut locked.invocation.report),
+        }),
         Err(_) => WaiterState::Offloaded,
     }
 }
@@ -221,18 +228,23 @@ fn try_serve(
         WaiterState::Offloaded => return QueueStep::Stop,
         _ => return QueueStep::Next,
     }
-    let Ok(mut locked) = admit(node, &call, &[waiter.slot]) else {
+    let mut invocation = Invocation::new(node);
+    let tried = admit(&mut invocation, &call, &[waiter.slot], |locked| {
+        *state = run(locked, &waiter.request);
+        key.is_some_and(|key| locked.context(&call).exists(key))
+    });
+    let Ok(has_more) = tried else {
         waiter.wake.notify_one();
         return QueueStep::WakeAll;
     };
-    *state = run(&mut locked, &waiter.request);
     if let WaiterState::Waiting = *state {
-        let has_more = key.is_some_and(|key| locked.context(&call).exists(key));
         // Reading as a consumer changes a stream, but gives the other requests nothing new.
-        drop(locked.unlock());
         return if has_more { QueueStep::Next } else { QueueStep::Stop };
     }
-    keys.extend(node.blocked.awaited(locked.unlock()));
+    // Served by the caller's loop: `finish` would recurse, with this request locked.
+    let deferred = invocation.deferred.unwrap_or_default();
+    keys.extend(node.blocked.awaited(deferred.changes));
+    lazy_free::free_large(deferred.garbage);
     waiter.wake.notify_one();
     if let WaiterState::Offloaded = *state { QueueStep::Stop } else { QueueStep::Next }
 }

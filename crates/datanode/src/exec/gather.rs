@@ -9,8 +9,8 @@ use annulet_ring::SlotSet;
 
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
-use super::locked_slots::LockedSlots;
 use super::scan::COMPARED_BYTES_MAX;
+use crate::exec::invoke::Invocation;
 use crate::state::node::Node;
 use crate::util::lazy_free::free;
 use crate::util::time_slice::TimeSlice;
@@ -51,10 +51,11 @@ pub(crate) async fn gather_local(
     for slot in slots.iter() {
         let (mark, mut next) = (part.gather.mark(), Some(0));
         while let Some(position) = next {
-            let step = |locked: LockedSlots<'_>| {
+            let mut invocation = Invocation::new(node);
+            let stepped = admit(&mut invocation, call, &[slot], |locked| {
                 locked.step(call, position, random, |it| run(it, call.args, &mut part.gather))
-            };
-            let stepped = admit(node, call, &[slot]).map(step);
+            });
+            invocation.finish();
             match stepped.or_else(|refusal| {
                 node.busy.is_irrelevant_to(slot, call.db).then_some(None).ok_or(refusal)
             }) {

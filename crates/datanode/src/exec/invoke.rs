@@ -2,95 +2,130 @@
 
 use annulet_commands::{Context, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
-use annulet_store::KeyChange;
+use annulet_store::{Detached, KeyChange, OwnedEntries};
 
 use super::call::{Call, NotRun};
-use super::supervisor;
+use super::{blocking, supervisor};
 use crate::state::busy_slots::{OffloadedCall, StopReason};
 use crate::state::node::Node;
 use crate::state::stats::CallReport;
+use crate::util::lazy_free;
 
-/// Where a command runs, and what it leaves for the time after.
-pub(super) struct CallEnvironment<'a> {
-    pub(super) node: &'a Node,
+/// One attempt to run a command: where it runs, and what it leaves. Ends with [`finish`](Self::finish).
+pub(super) struct Invocation<'n> {
+    pub(super) node: &'n Node,
     /// Whether the node is full and could evict nothing.
     pub(super) is_out_of_memory: bool,
     /// Set on an offload thread, where a command may take any time.
-    pub(super) offloaded: Option<&'a OffloadedCall>,
-    /// Changes whose keyspace events are published, and for which blocked clients have yet to be served.
+    pub(super) offloaded: Option<&'n OffloadedCall>,
+    pub(super) report: CallReport,
+    pub(super) deferred: Option<Box<DeferredWork>>,
+}
+
+/// Work that has to wait until no slot is locked.
+#[derive(Default)]
+pub(super) struct DeferredWork {
+    /// Changes for which blocked clients have to be served.
     pub(super) changes: Vec<KeyChange>,
+    /// Removed values that are slow to free.
+    pub(super) garbage: Vec<Detached>,
 }
 
-impl<'a> CallEnvironment<'a> {
+impl<'n> Invocation<'n> {
     #[inline(always)]
-    pub(super) fn new(node: &'a Node) -> Self {
-        Self { node, is_out_of_memory: false, offloaded: None, changes: Vec::new() }
-    }
-}
-
-/// Runs a command, writes its reply, and publishes its messages and keyspace events.
-#[inline(always)]
-pub(super) fn invoke(
-    environment: &mut CallEnvironment<'_>,
-    call: &Call<'_>,
-    mut context: Context<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<CallReport, NotRun> {
-    let (node, spec) = (environment.node, call.spec);
-    if node.key_events.is_on() {
-        context.collect_events(node.key_events.collect());
-    }
-    context.set_maxmemory(node.memory.max());
-    if environment.offloaded.is_none() {
-        context.limit_cost();
-    }
-    let mut report = CallReport::default();
-    let start = reply.position();
-    let began = node.stats.calls.start_timer(spec, call.args);
-    if !spec.is_write() && (!spec.is_short() || !spec.keys.is_single()) {
-        reply.limit(node.memory.read_reply_bytes_max());
-    }
-    let mut outcome = if spec.runs_other_commands() {
-        supervisor::run(environment, call, &mut context, reply, &mut report)
-    } else {
-        annulet_commands::run(&mut context, spec, call.args, reply)
-    };
-    report.timing = node.stats.calls.stop_timer(spec, call.args, began);
-    if reply.is_too_long() {
-        outcome = Err(reply_too_large());
-    }
-    if context.collects_events() {
-        publish_events(environment, call, &mut context, outcome == Err(Error::NeedsOffload));
-    }
-    if let Err(error) = outcome {
-        reply.truncate(start);
-        if error == Error::NeedsOffload {
-            return Err(NotRun::NeedsOffload);
+    pub(super) fn new(node: &'n Node) -> Self {
+        Self {
+            node,
+            is_out_of_memory: false,
+            offloaded: None,
+            report: CallReport::default(),
+            deferred: None,
         }
-        if environment.offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost)
-        {
-            return Err(NotRun::NotOwner);
-        }
-        reply.error(&error);
     }
-    if !spec.is_write() || spec.runs_other_commands() {
-        node.stats.count_lookups(context.hits(), context.misses());
-    }
-    Ok(report)
-}
 
-#[cold]
-fn publish_events(
-    environment: &mut CallEnvironment<'_>,
-    call: &Call<'_>,
-    context: &mut Context<'_>,
-    runs_again: bool,
-) {
-    let Some(mut events) = context.take_events(TABLE[number(call.spec)], call.args) else { return };
-    if runs_again {
-        // The next run misses the same keys. Those that have expired are reported now.
-        events.list.retain(|event| event.name != "keymiss");
+    /// Serves blocked clients and frees removed values. No slot may be locked.
+    #[inline(always)]
+    pub(super) fn finish(&mut self) {
+        if let Some(deferred) = self.deferred.take() {
+            blocking::serve(self.node, deferred.changes);
+            lazy_free::free_large(deferred.garbage);
+        }
     }
-    environment.node.key_events.queue(events.list);
-    environment.changes.append(&mut events.changes);
+
+    /// Runs a command like [`invoke`](Self::invoke), on snapshots or checked-out slots.
+    #[inline(never)]
+    pub(super) fn invoke_unlocked(
+        &mut self,
+        call: &Call<'_>,
+        slots: &mut [OwnedEntries<'_>],
+        reply: &mut Reply<'_>,
+    ) -> Result<(), NotRun> {
+        self.invoke(
+            call,
+            &mut Context::new(call.now, call.db, slots.iter_mut().map(OwnedEntries::entries)),
+            reply,
+        )
+    }
+
+    /// Runs a command, writes its reply, and publishes its messages and keyspace events.
+    #[inline(always)]
+    pub(super) fn invoke(
+        &mut self,
+        call: &Call<'_>,
+        context: &mut Context<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), NotRun> {
+        let (node, spec) = (self.node, call.spec);
+        if node.key_events.is_on() {
+            context.collect_events(node.key_events.collect());
+        }
+        context.set_maxmemory(node.memory.max());
+        if self.offloaded.is_none() {
+            context.limit_cost();
+        }
+        let start = reply.position();
+        let began = node.stats.calls.start_timer(spec, call.args);
+        if !spec.is_write() && (!spec.is_short() || !spec.keys.is_single()) {
+            reply.limit(node.memory.read_reply_bytes_max());
+        }
+        let mut outcome = if spec.runs_other_commands() {
+            supervisor::run(self, call, context, reply)
+        } else {
+            annulet_commands::run(context, spec, call.args, reply)
+        };
+        self.report.timing = node.stats.calls.stop_timer(spec, call.args, began);
+        if reply.is_too_long() {
+            outcome = Err(reply_too_large());
+        }
+        if context.collects_events() {
+            self.publish_events(call, context, outcome == Err(Error::NeedsOffload));
+        }
+        if let Err(error) = outcome {
+            reply.truncate(start);
+            if error == Error::NeedsOffload {
+                return Err(NotRun::NeedsOffload);
+            }
+            if self.offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost) {
+                return Err(NotRun::NotOwner);
+            }
+            reply.error(&error);
+        }
+        if !spec.is_write() || spec.runs_other_commands() {
+            node.stats.count_lookups(context.hits(), context.misses());
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn publish_events(&mut self, call: &Call<'_>, context: &mut Context<'_>, runs_again: bool) {
+        let Some(mut events) = context.take_events(TABLE[number(call.spec)], call.args) else {
+            return;
+        };
+        if runs_again {
+            // The next run misses the same keys. Those that have expired are reported now.
+            events.list.retain(|event| event.name != "keymiss");
+        }
+        self.node.key_events.queue(events.list);
+        self.deferred.get_or_insert_default().changes.append(&mut events.changes);
+    }
 }

@@ -6,11 +6,15 @@ use std::time::Duration;
 use annulet_net::{clock, task};
 use annulet_resp::Reply;
 use annulet_ring::Slot;
+use annulet_store::OwnedEntries;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
 use super::admission::admit;
 use super::call::{NotRun, OwnedCall, Slots};
+use crate::exec::call::Call;
+use crate::exec::invoke::Invocation;
+use crate::exec::locked_slots::LockedSlots;
 use crate::state::busy_slots::{OffloadedCall, busy_error};
 use crate::state::node::Node;
 use crate::state::stats::{CallReport, Completion};
@@ -62,20 +66,33 @@ pub(crate) async fn run(
         let (node, mut out) = (&*shared_node, BytesMut::new());
         let (reply, call) = (&mut Reply::new(&mut out, call.head.version), call.call());
         let offloaded = Arc::new(OffloadedCall::new(call.db));
-        let result = match admit(node, &call, &slots) {
-            Err(refusal) => refusal.answer(&call, reply),
+        let mut invocation = Invocation { offloaded: Some(&offloaded), ..Invocation::new(node) };
+        let admitted = admit(&mut invocation, &call, &slots, |locked| {
             // Checked under the locks, so that a later command of the sender cannot have run before.
-            Ok(_) if sender.is_closed() || clock::boot_millis() >= deadline => {
-                Err(NotRun::Unavailable)
+            if sender.is_closed() || clock::boot_millis() >= deadline {
+                return None;
             }
-            Ok(locked) if reads_snapshot => locked.run_on_snapshot(&call, Some(&offloaded), reply),
-            Ok(locked) => locked.run_checked_out(&call, &offloaded, reply),
+            if reads_snapshot {
+                return Some(locked.snapshot(&call));
+            }
+            // Also for a read: a frozen slot may change its owner at any moment.
+            let is_open = locked.guards.iter().all(|guard| guard.companion().may_write());
+            is_open.then(|| node.busy.check_out(&offloaded, locked.guards))
+        });
+        let result = match admitted {
+            Err(refusal) => refusal.answer(&mut invocation.report, &call, reply),
+            Ok(None) => Err(NotRun::Unavailable),
+            Ok(Some(mut snapshot)) if reads_snapshot => {
+                invocation.invoke_unlocked(&call, &mut snapshot, reply)
+            }
+            Ok(Some(slots)) => run_checked_out(&mut invocation, &call, &offloaded, slots, reply),
         };
+        invocation.finish();
         if let Some(mut turn) = turn {
             *turn = offloaded.next_turn_nanos();
         }
         drop(permit);
-        drop(sender.send(result.map(|report| Completion { reply: out, report })));
+        drop(sender.send(result.map(|()| Completion { reply: out, report: invocation.report })));
     });
     let result = result.await.unwrap_or(Err(NotRun::Unavailable));
     match &result {
@@ -85,6 +102,40 @@ pub(crate) async fn run(
             notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;
         }
         Ok(_) | Err(_) => {}
+    }
+    result
+}
+
+/// Runs a command on the slots that it has checked out, and checks them in.
+fn run_checked_out(
+    invocation: &mut Invocation<'_>,
+    call: &Call<'_>,
+    offloaded: &Arc<OffloadedCall>,
+    mut slots: Vec<OwnedEntries<'_>>,
+    reply: &mut Reply<'_>,
+) -> Result<(), NotRun> {
+    #[cfg(annulet_sim)]
+    let before = slots.iter_mut().map(|slot| slot.entries().sequence()).collect();
+    let (node, result) = (invocation.node, invocation.invoke_unlocked(call, &mut slots, reply));
+    // All slots stay locked until the last is back, so that no command sees a part of the changes.
+    let mut guards = Vec::new();
+    for entries in slots {
+        let mut guard = node.keyspace().lock(entries.slot());
+        match guard.check_in(entries) {
+            Ok(()) => guards.push(guard),
+            Err(lost) => invocation.deferred.get_or_insert_default().garbage.push(lost),
+        }
+    }
+    let is_awaited = node.busy.remove(offloaded);
+    let mut locked = LockedSlots { guards: &mut guards, invocation };
+    #[cfg(annulet_sim)]
+    locked.audit(call, before);
+    locked.defer_work();
+    drop(guards);
+    // Blocked clients come before the commands that have waited.
+    invocation.finish();
+    if is_awaited {
+        node.changed();
     }
     result
 }

@@ -7,6 +7,7 @@ use bytes::BytesMut;
 
 use super::admission::admit;
 use super::call::{Call, NotRun};
+use crate::exec::invoke::Invocation;
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
 use crate::state::stats::CallReport;
@@ -17,44 +18,58 @@ const LARGE_ARGUMENT_BYTES_MIN: usize = 64 * 1024;
 const FEW_ARGUMENTS_MAX: usize = 8;
 
 /// Admits a command to `slots`, runs it and writes its reply, which may be an error.
-#[inline]
+#[inline(always)]
 pub(crate) fn execute(
     node: &Node,
     call: &Call<'_>,
     slots: &[Slot],
     reply: &mut Reply<'_>,
 ) -> Result<CallReport, NotRun> {
-    match *slots {
-        // The common case gets a copy of the code without the checks that it does not need.
+    let mut invocation = Invocation::new(node);
+    let result = match *slots {
         [slot] if call.spec.is_short() && call.args.len() <= FEW_ARGUMENTS_MAX => {
-            admit_and_run::<true>(node, call, &[slot], reply)
+            run_short(&mut invocation, call, slot, reply)
         }
-        _ => admit_and_run::<false>(node, call, slots, reply),
-    }
+        _ => run_any(&mut invocation, call, slots, reply),
+    };
+    invocation.finish();
+    result.map(|()| invocation.report)
+}
+
+/// Runs the common case, which is neither slow by its arguments nor reads whole values.
+#[inline(never)]
+fn run_short(
+    invocation: &mut Invocation<'_>,
+    call: &Call<'_>,
+    slot: Slot,
+    reply: &mut Reply<'_>,
+) -> Result<(), NotRun> {
+    admit(invocation, call, &[slot], |locked| locked.run(call, reply))
+        .unwrap_or_else(|refusal| refusal.answer(&mut invocation.report, call, reply))
 }
 
 #[inline(never)]
-fn admit_and_run<const IS_SHORT: bool>(
-    node: &Node,
+fn run_any(
+    invocation: &mut Invocation<'_>,
     call: &Call<'_>,
     slots: &[Slot],
     reply: &mut Reply<'_>,
-) -> Result<CallReport, NotRun> {
-    let mut locked = match admit(node, call, if IS_SHORT { &slots[..1] } else { slots }) {
-        Ok(locked) => locked,
-        Err(refusal) => return refusal.answer(call, reply),
-    };
-    let result = if IS_SHORT {
-        locked.run(call, reply)
-    } else if call.spec.is_slow_with(call.args) {
-        Err(NotRun::NeedsOffload)
-    } else if call.spec.reads_whole_values() && locked.has_large_value(call) {
-        return locked.run_on_snapshot(call, None, reply);
-    } else {
-        measured(&node.stats, || locked.run(call, reply))
-    };
-    locked.finish();
-    result
+) -> Result<(), NotRun> {
+    let (node, is_slow) = (invocation.node, call.spec.is_slow_with(call.args));
+    let admitted = admit(invocation, call, slots, |locked| {
+        if is_slow {
+            Err(NotRun::NeedsOffload)
+        } else if call.spec.reads_whole_values() && locked.has_large_value(call) {
+            Ok(Some(locked.snapshot(call)))
+        } else {
+            measured(&node.stats, || locked.run(call, reply)).map(|()| None)
+        }
+    });
+    match admitted {
+        Ok(Ok(Some(mut snapshot))) => invocation.invoke_unlocked(call, &mut snapshot, reply),
+        Ok(result) => result.map(drop),
+        Err(refusal) => refusal.answer(&mut invocation.report, call, reply),
+    }
 }
 
 /// Runs a command like [`execute`], and appends its reply to a plain buffer. Large arguments and values are copied while no slot

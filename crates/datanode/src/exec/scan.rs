@@ -6,6 +6,7 @@ use annulet_ring::Slot;
 
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
+use crate::exec::invoke::Invocation;
 use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
 use crate::util::time_slice::TimeSlice;
@@ -30,8 +31,13 @@ pub(crate) async fn scan_local(
         && cursor.slot() <= last
         && !scan.is_done(page)
     {
-        match admit(node, call, &[cursor.slot()]) {
-            Ok(locked) => locked.step(call, 0, 0, |slot| scan.step(slot, page)),
+        let mut invocation = Invocation::new(node);
+        let stepped = admit(&mut invocation, call, &[cursor.slot()], |locked| {
+            locked.step(call, 0, 0, |slot| scan.step(slot, page))
+        });
+        invocation.finish();
+        match stepped {
+            Ok(()) => {}
             Err(_) if node.busy.is_irrelevant_to(cursor.slot(), call.db) => {
                 page.next = cursor.next_slot()
             }

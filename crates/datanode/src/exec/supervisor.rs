@@ -11,12 +11,12 @@ use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
 
 use super::call::Call;
-use super::invoke::CallEnvironment;
+use super::invoke::Invocation;
 use crate::state::busy_slots::OffloadedCall;
 use crate::state::lock_time::recent_cpu_micros;
 use crate::state::node::Node;
 use crate::state::stats;
-use crate::state::stats::{CallReport, NestedCalls};
+use crate::state::stats::NestedCalls;
 
 /// CPU time after which a script or a transaction leaves its worker, in microseconds.
 const WORKER_MICROS_MAX: u64 = 5_000;
@@ -56,13 +56,12 @@ struct PendingOutput {
 /// Runs a script or a transaction. After an error it has had no effect.
 #[inline(never)]
 pub(super) fn run(
-    environment: &CallEnvironment<'_>,
+    invocation: &mut Invocation<'_>,
     call: &Call<'_>,
     context: &mut Context<'_>,
     reply: &mut Reply<'_>,
-    report: &mut CallReport,
 ) -> Outcome {
-    let CallEnvironment { node, offloaded, is_out_of_memory, .. } = *environment;
+    let Invocation { node, offloaded, is_out_of_memory, .. } = *invocation;
     let supervisor = NodeSupervisor {
         node,
         offloaded,
@@ -79,9 +78,9 @@ pub(super) fn run(
     })?;
     let PendingOutput { messages, calls, .. } = supervisor.pending.take();
     if !messages.is_empty() {
-        report.published = node.channels.publish_all(messages);
+        invocation.report.published = node.channels.publish_all(messages);
     }
-    report.nested = Some(Box::new(calls));
+    invocation.report.nested = Some(Box::new(calls));
     Ok(())
 }
 

@@ -112,28 +112,42 @@ impl Connection {
                 now: UnixMillis(request.now_micros / 1000),
                 is_blocked: false,
             };
-            let finish = |report: CallReport, reply: &[u8]| {
-                record(node, self.session.id, spec, RequestArgs::Parsed(args), &report, reply);
-                self.shared.note_published(report.published);
-            };
-            let mut replies = self.shared.replies.borrow_mut();
-            let result = if replies.is_empty() {
+            if !self.shared.replies.borrow().is_empty() {
+                if self.run_behind_replies(node, &call, slots) {
+                    return;
+                }
+            } else {
                 let mut reply = self.socket.reply(version);
                 let start = reply.position();
-                run::execute(node, &call, slots, &mut reply)
-                    .map(|report| finish(report, reply.since(start)))
-            } else {
-                replies.push_with(|out| {
-                    let start = out.len();
-                    run::execute_buffered(node, &call, slots, out, version)
-                        .map(|report| finish(report, &out[start..]))
-                })
-            };
-            if result.is_ok() {
-                return;
+                if let Ok(report) = &run::execute(node, &call, slots, &mut reply) {
+                    record(
+                        node,
+                        self.session.id,
+                        spec,
+                        RequestArgs::Parsed(args),
+                        report,
+                        reply.since(start),
+                    );
+                    return self.shared.note_published(report.published);
+                }
             }
         }
         self.shared.queue(slots, request);
+    }
+
+    /// Runs a command whose reply has to wait for earlier ones. Returns false if it has not run.
+    #[inline(never)]
+    fn run_behind_replies(&self, node: &Node, call: &Call<'_>, slots: &[Slot]) -> bool {
+        self.shared.replies.borrow_mut().push_with(|out| {
+            let start = out.len();
+            let Ok(report) = run::execute_buffered(node, call, slots, out, self.session.version)
+            else {
+                return false;
+            };
+            self.shared.record(call.spec, RequestArgs::Parsed(call.args), &report, &out[start..]);
+            self.shared.note_published(report.published);
+            true
+        })
     }
 
     /// Runs a command that needs no slot and does not wait, and records it.

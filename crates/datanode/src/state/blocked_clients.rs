@@ -21,6 +21,7 @@ pub(crate) type DbKey = (Db, Vec<u8>);
 pub(crate) type ArrivalOrder = (u64, u64);
 
 /// A request that waits until its reply is not null.
+#[derive(Clone)]
 pub(crate) struct BlockedRequest {
     pub(crate) spec: &'static Spec,
     pub(crate) db: Db,

@@ -14,7 +14,7 @@ use annulet_commands::ScriptCache;
 use annulet_net::secret::{self, Secret};
 use annulet_net::{clock, process, random};
 use annulet_resp::Error;
-use annulet_ring::{Incarnation, NodeRef, Slot};
+use annulet_ring::{Incarnation, NodeRef, SLOT_COUNT, Slot};
 use annulet_store::{Detached, Keyspace, SlotGuard};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -107,8 +107,8 @@ pub(crate) struct Node {
     cluster: OnceLock<(ClusterId, Keyspace<SlotRole>)>,
     hash_seed: OnceLock<u64>,
     view: ArcSwap<View>,
-    /// See [`Self::is_remote`].
-    remote_slots: Box<[AtomicBool]>,
+    /// One bit for each slot: see [`Self::is_remote`].
+    remote_slots: [AtomicU64; SLOT_COUNT.div_ceil(64)],
     changes: watch::Sender<u64>,
     /// Held while a configuration is applied.
     configuring: Mutex<()>,
@@ -160,7 +160,7 @@ impl Node {
             stats: Stats::new(workers.count()),
             busy: BusySlots::default(),
             paused_writes: WritePausedSlots::default(),
-            remote_slots: Slot::all().map(|_| AtomicBool::new(false)).collect(),
+            remote_slots: std::array::from_fn(|_| AtomicU64::new(0)),
             workers,
             run_id: format!("{:032x}{:08x}", random::u128(), random::u64() as u32),
             started_at_millis: clock::unix_millis(),
@@ -293,7 +293,10 @@ impl Node {
                 let is_elsewhere = |role: &SlotRole| role.access(false) == Access::NotOwner;
                 let was_here = !is_elsewhere(guard.companion());
                 guard.companion_mut().step(SlotEvent::config(change, &me), &mut effects);
-                self.remote_slots[slot.index()].store(change.owner.as_ref() != Some(&me), Relaxed);
+                if self.is_remote(slot) != (change.owner.as_ref() != Some(&me)) {
+                    self.remote_slots[slot.index() / 64]
+                        .fetch_xor(1 << (slot.index() % 64), Relaxed);
+                }
                 if was_here && is_elsewhere(guard.companion()) {
                     self.migration.recently_migrated.note(slot, now_ms);
                 }
@@ -350,7 +353,7 @@ impl Node {
     /// Returns whether another node probably owns the slot. Takes no lock; a wrong answer costs only time.
     #[inline]
     pub(crate) fn is_remote(&self, slot: Slot) -> bool {
-        self.remote_slots[slot.index()].load(Relaxed)
+        self.remote_slots[slot.index() / 64].load(Relaxed) >> (slot.index() % 64) & 1 == 1
     }
 
     /// Returns whether commands on the slot run or wait on this node. Locks the slot.

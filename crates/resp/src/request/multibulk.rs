@@ -71,6 +71,14 @@ pub(super) fn read_whole(input: &[u8], limits: &Limits, spans: &mut Vec<ArgSpan>
 fn short_number(input: &[u8], at: usize) -> Option<(usize, usize)> {
     const DIGITS_MAX: usize = 4;
     let line = input.get(at..)?;
+    let digit = |byte: u8| usize::from(byte - b'0');
+    match line.first_chunk() {
+        Some(&[ones @ b'0'..=b'9', b'\r', b'\n', _]) => return Some((digit(ones), at + 3)),
+        Some(&[tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n']) => {
+            return Some((10 * digit(tens) + digit(ones), at + 4));
+        }
+        _ => {}
+    }
     let mut number = 0;
     for (place, &byte) in line.iter().take(DIGITS_MAX + 1).enumerate() {
         let digit = byte.wrapping_sub(b'0');

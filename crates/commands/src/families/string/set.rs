@@ -39,6 +39,16 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if args.len() > 3 {
+        return run_with_options(cx, args, reply);
+    }
+    cx.put_arg(args.at(1), args, 2, Expiry::Never);
+    reply.ok();
+    Ok(())
+}
+
+#[inline(never)]
+fn run_with_options(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let SetOptions { condition, lifetime, get } = SetOptions::parse(args, cx.now())?;
     let key = args.at(1);
 
