@@ -44,6 +44,7 @@ fn a_request_counts_once_wherever_and_however_it_runs() {
             "exec 1/0/0, llen 1/0/1, mset 1/0/0, multi 1/0/0, ping 1/0/0, WRONGTYPE 1",
         ),
         ("EVAL redis.call('LLEN',KEYS[1]) 1 @", "eval 1/0/1, llen 1/0/1, WRONGTYPE 1"),
+        ("EVAL return(redis.pcall('GET')) 1 @", "eval 1/0/1, get 0/1/0, ERR 1"),
         // This one begins on a worker, is rolled back, and runs again.
         (
             "EVAL redis.call('DEL',KEYS[1])for--[[]]i=1,(5e6)do--[[]]end 1 @",
@@ -57,6 +58,8 @@ fn a_request_counts_once_wherever_and_however_it_runs() {
             }
             run(&mut Client::connect(port), &commands.replace('@', key));
             assert_eq!([statistics(port), statistics(other)], [expected, ""], "{commands:.80}");
+            let errors = expected.rsplit(' ').next().and_then(|count| count.parse().ok());
+            assert_eq!(info(port, "total_error_replies"), errors.unwrap_or(0));
         }
         let mut blocked = Client::connect(port);
         run(&mut blocked, "CONFIG RESETSTAT");

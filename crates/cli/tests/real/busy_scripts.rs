@@ -62,15 +62,35 @@ fn no_worker_waits_for_a_busy_slot() {
 }
 
 #[test]
-fn a_node_that_is_told_to_stop_rolls_an_endless_script_back_and_keeps_the_keys() {
+fn a_node_that_is_told_to_stop_leaves_its_endless_scripts_to_the_next_owner_and_loses_no_key() {
     let mut cluster = Cluster::start(2);
     let (stay, leaver) = (cluster.ports()[0], cluster.ports()[1]);
     let key = &key_of_each(&cluster)[&leaver];
     let mut script = start(stay, ENDLESS, key);
     cluster.node(leaver).signal(Signal::TERM);
-    assert!(has_code(&script.read().expect("a reply"), "TRYAGAIN "));
     assert!(cluster.take_node(leaver).wait_for_exit(WAIT).success());
+    wait::until("it runs at the new owner", WAIT, || {
+        Client::connect(stay).call(&["SCRIPT", "KILL", "FORCE"]) == Value::ok()
+    });
+    assert!(has_code(&script.read().expect("a reply"), "ERR Script killed"));
     assert_eq!(script.call(&["GET", key]).text(), "old");
+}
+
+#[test]
+fn the_memory_of_a_script_that_is_rolled_back_evicts_no_key() {
+    let cluster = Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "64mb")]);
+    let (port, value) = (cluster.ports()[0], "v".repeat(1000));
+    let sets: Vec<_> =
+        (0..50_000).map(|key| vec!["SET".to_owned(), key.to_string(), value.clone()]).collect();
+    sets.chunks(1000).for_each(|sets| drop(Client::connect(port).pipeline(sets)));
+    let script = "for i = 1, 1e9 do redis.call('SET', i, ARGV[1]) end";
+    for _ in 0..3 {
+        assert!(has_code(
+            &Client::connect(port + UNSHARDED).call(&["EVAL", script, "0", &value]),
+            "OOM "
+        ));
+    }
+    assert_eq!(info(port, "evicted_keys"), 0);
 }
 
 #[test]

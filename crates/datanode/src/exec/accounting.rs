@@ -54,10 +54,8 @@ fn record_details(
         for nested in &nested.counts {
             stats.calls.add(nested);
             stats.errors.add(&nested.error_code, nested.count);
-            // As in Redis, an error of `redis.call` that ends the script is one error.
-            is_rethrown |= !call.error_code.is_empty()
-                && nested.error_code == call.error_code
-                && String::from_utf8_lossy(reply).contains("@user_script");
+            // As in Redis, an error of a command that the script passes on is one error.
+            is_rethrown |= nested.error_code == call.error_code;
         }
         nested.slow.iter().cloned().for_each(log_slow);
     }

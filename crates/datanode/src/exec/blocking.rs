@@ -56,6 +56,7 @@ pub(crate) async fn wait(
     budget_ms: u64,
 ) -> WaitOutcome {
     let mut changes = node.changes();
+    let mut turn = None;
     let waiter = loop {
         let call = call_of(&request);
         let mut invocation = Invocation::new(node);
@@ -81,10 +82,12 @@ pub(crate) async fn wait(
         tokio::select! {
             biased;
             () = request.cancellation.cancelled() => return WaitOutcome::NotRun,
-            _ = changes.changed() => {}
+            // Requests that wait for the slot get it in their order of arrival.
+            first = node.blocked.arrivals(slot).lock_owned(), if turn.is_none() => turn = Some(first),
+            _ = changes.changed(), if turn.is_some() => {}
         }
     };
-    drop(request);
+    drop((request, turn));
     let (request, _guard) = (&waiter.request, WaiterGuard { node, waiter: &waiter });
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let mut is_due = false;
@@ -170,7 +173,11 @@ fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterStat
             reply,
             report: std::mem::take(&mut locked.invocation.report),
         }),
-        Err(_) => WaiterState::Offloaded,
+        Err(_) => {
+            // No other client may take the elements before the offload begins. `WaiterGuard` ends the pause.
+            locked.invocation.node.pause_writes(locked.guards[0].slot());
+            WaiterState::Offloaded
+        }
     }
 }
 
@@ -278,6 +285,7 @@ impl Drop for WaiterGuard<'_> {
         self.node.blocked.remove(self.waiter);
         if let WaiterState::Offloaded = state {
             serve_keys(self.node, self.waiter.request.keys().collect());
+            self.node.resume_writes(self.waiter.slot);
         }
     }
 }

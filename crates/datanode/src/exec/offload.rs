@@ -1,6 +1,7 @@
 //! Runs slow commands on background threads.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_net::{clock, task};
@@ -42,6 +43,13 @@ pub(crate) async fn run(
     let turn = async {
         if reads_snapshot {
             return (None, Arc::clone(&node.busy.snapshot_threads).acquire_owned().await);
+        }
+        if node.busy.defers_scripts.load(Relaxed)
+            && call.head.spec.runs_other_commands()
+            && !slots.is_empty()
+        {
+            // Until the slots have migrated.
+            std::future::pending::<()>().await;
         }
         let turn = node.busy.queue(slots.first().copied()).lock_owned().await;
         let pause = Duration::from_nanos(turn.saturating_sub(clock::monotonic_nanos()));

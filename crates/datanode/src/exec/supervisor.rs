@@ -28,8 +28,6 @@ const OVERSHOOT_PER_REQUEST_BYTE: u64 = 4;
 const GROWTH_STEP_BYTES: usize = 4 * 1024 * 1024;
 /// Most bytes of messages that a script or a transaction publishes.
 const MESSAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// A node that is stopping rolls back scripts that have run for this long, so that their slots can migrate. In milliseconds.
-const SHUTDOWN_GRACE_MS: u64 = 5_000;
 /// Longest message of `redis.log`, in bytes.
 const LOG_BYTES_MAX: usize = 1024;
 
@@ -38,7 +36,7 @@ struct NodeSupervisor<'a> {
     offloaded: Option<&'a OffloadedCall>,
     is_out_of_memory: bool,
     request_bytes: u64,
-    /// The growth that is included in the node's `uncommitted_bytes`.
+    /// The peak of the growth, which is included in the node's `uncommitted_bytes`.
     reported_bytes: Cell<usize>,
     began_cpu_micros: u64,
     began_unix_micros: u64,
@@ -89,7 +87,7 @@ impl NodeSupervisor<'_> {
     /// their slots are released, so nothing is evicted for writes that may be rolled back.
     fn check_growth(&self, bytes: usize) -> Outcome {
         let (node, max) = (self.node, self.node.memory.max());
-        if bytes.abs_diff(self.reported_bytes.get()) < GROWTH_STEP_BYTES || max == 0 {
+        if bytes < self.reported_bytes.get() + GROWTH_STEP_BYTES || max == 0 {
             return Ok(());
         }
         stats::adjust(&node.busy.uncommitted_bytes, self.reported_bytes.replace(bytes), bytes);
@@ -107,7 +105,9 @@ impl NodeSupervisor<'_> {
 
 impl Drop for NodeSupervisor<'_> {
     fn drop(&mut self) {
-        stats::adjust(&self.node.busy.uncommitted_bytes, self.reported_bytes.get(), 0);
+        if self.reported_bytes.get() > 0 {
+            self.node.busy.release_uncommitted(self.reported_bytes.get());
+        }
     }
 }
 
@@ -141,12 +141,8 @@ impl Supervisor for NodeSupervisor<'_> {
             );
             node.changed();
         }
-        if progress.is_in_script
-            && node.is_stopping.load(Relaxed)
-            && offloaded.elapsed_ms() >= SHUTDOWN_GRACE_MS
-        {
-            let reason = "The script was rolled back because its node is shutting down".to_owned();
-            return Err(Error::TryAgain { reason });
+        if node.is_stopping.load(Relaxed) {
+            node.busy.stop_for_shutdown();
         }
         Ok(())
     }

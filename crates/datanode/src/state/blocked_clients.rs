@@ -77,9 +77,15 @@ struct BlockedQueues {
     queues: HashMap<DbKey, BTreeMap<ArrivalOrder, Arc<Waiter>>>,
     /// Number of requests in each slot.
     slots: HashMap<Slot, usize>,
+    arrivals: HashMap<Slot, Arc<tokio::sync::Mutex<()>>>,
 }
 
 impl BlockedClients {
+    /// Returns the fair lock that orders the requests which have found a slot unavailable.
+    pub(crate) fn arrivals(&self, slot: Slot) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(self.0.lock().arrivals.entry(slot).or_default())
+    }
+
     /// Adds a request to the queues of all its keys. Its slot must be locked.
     pub(crate) fn insert(&self, waiter: &Arc<Waiter>) {
         let mut table = self.0.lock();

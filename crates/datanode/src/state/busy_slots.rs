@@ -28,6 +28,10 @@ pub(crate) const CHECKOUT_THREADS_MAX: usize = DATABASES as usize + 2;
 const COMMANDS_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// A migration that waited gets as much time as the slow command took, within these bounds.
 const MIGRATION_PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+/// A node that is stopping waits this long for a script or a transaction, in milliseconds.
+const SHUTDOWN_GRACE_MS: u64 = 5_000;
+/// Time in which the temporary memory of a script is freed, in milliseconds.
+const FREEING_MS: u64 = 5_000;
 
 /// Orders the slow commands of one slot. Holds the monotonic time in nanoseconds before which the next one does not begin.
 type OffloadQueue = Arc<tokio::sync::Mutex<u64>>;
@@ -39,6 +43,10 @@ pub(crate) struct BusySlots {
     pub(crate) checkout_threads: Arc<Semaphore>,
     /// Bytes by which running scripts and transactions have grown.
     pub(crate) uncommitted_bytes: AtomicU64,
+    /// Until when such memory may still be being freed, in boot milliseconds.
+    freeing_until_ms: AtomicU64,
+    /// Whether slow scripts and transactions wait for the next owners of their slots: see [`Self::stop_for_shutdown`].
+    pub(crate) defers_scripts: AtomicBool,
     /// The queues by slot; `None` is that of scripts without keys.
     queues: Mutex<BTreeMap<Option<Slot>, OffloadQueue>>,
     checkouts: Mutex<Vec<Checkout>>,
@@ -71,7 +79,7 @@ pub(crate) struct OffloadedCall {
 pub(crate) enum StopReason {
     /// SCRIPT KILL.
     Killed,
-    /// Another node has taken over one of its slots.
+    /// Another node has taken over one of its slots, or is about to. It runs again there.
     SlotLost,
 }
 
@@ -131,6 +139,8 @@ impl Default for BusySlots {
             snapshot_threads: Arc::new(Semaphore::new(SNAPSHOT_THREADS_MAX)),
             checkout_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
             uncommitted_bytes: AtomicU64::new(0),
+            freeing_until_ms: AtomicU64::new(0),
+            defers_scripts: AtomicBool::new(false),
             queues: Mutex::default(),
             checkouts: Mutex::default(),
         }
@@ -166,6 +176,33 @@ impl BusySlots {
             it.slots.remove(&slot);
             it.call.stop.get_or_init(|| StopReason::SlotLost);
         });
+    }
+
+    /// Called while the node is stopping. Once a script or a transaction has exceeded the grace period, all are rolled back and no
+    /// further one begins: keys that have not migrated when the process ends are lost.
+    pub(crate) fn stop_for_shutdown(&self) {
+        let checkouts = self.checkouts.lock();
+        let calls = checkouts
+            .iter()
+            .filter(|it| !it.slots.is_empty() && it.call.can_roll_back.load(Relaxed));
+        if self.defers_scripts.load(Relaxed)
+            || calls.clone().any(|it| it.call.elapsed_ms() >= SHUTDOWN_GRACE_MS)
+        {
+            self.defers_scripts.store(true, Relaxed);
+            calls.for_each(|it| _ = it.call.stop.set(StopReason::SlotLost));
+        }
+    }
+
+    /// Subtracts the growth of a script or a transaction that has ended.
+    pub(crate) fn release_uncommitted(&self, bytes: usize) {
+        self.freeing_until_ms.store(clock::boot_millis() + FREEING_MS, Relaxed);
+        self.uncommitted_bytes.fetch_sub(bytes as u64, Relaxed);
+    }
+
+    /// Returns whether scripts hold or free much temporary memory, which looks like fragmentation for a moment.
+    pub(crate) fn has_temporary_memory(&self) -> bool {
+        self.uncommitted_bytes.load(Relaxed) > 0
+            || clock::boot_millis() < self.freeing_until_ms.load(Relaxed)
     }
 
     /// Returns whether the slot is busy. If so, its check-in will be a [change](super::node::Node::changes) of the node.

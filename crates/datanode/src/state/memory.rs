@@ -360,6 +360,9 @@ fn check_resident_memory(node: &Node, max: u64) {
         now = process::resident_bytes();
         resident.released(now);
     }
+    if node.busy.has_temporary_memory() {
+        return;
+    }
     let may_waste = !node.config.shares_process && used >= max / 4;
     resident.measure_waste(
         if may_waste { now } else { 0 },

@@ -1,4 +1,4 @@
-//! Slots whose writes wait, so that their migration can catch up.
+//! Slots whose writes wait, so that their migration can catch up, or a blocked client gets its elements first.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::node::Node;
 
-/// The slots with a [`WritePause`].
+/// The slots whose writes wait, except for those of clients that are blocked already.
 #[derive(Debug, Default)]
 pub(crate) struct WritePausedSlots {
     /// Whether `slots` has any, so that writes need not lock it.
@@ -40,16 +40,25 @@ pub(crate) struct WritePause<'n> {
 
 impl<'n> WritePause<'n> {
     pub(crate) fn new(node: &'n Node, slot: Slot) -> Self {
-        node.paused_writes.update(|slots| slots.push(slot));
+        node.pause_writes(slot);
         Self { node, slot }
     }
 }
 
 impl Drop for WritePause<'_> {
     fn drop(&mut self) {
-        self.node
-            .paused_writes
-            .update(|slots| slots.extract_if(.., |slot| *slot == self.slot).next());
-        self.node.changed();
+        self.node.resume_writes(self.slot);
+    }
+}
+
+impl Node {
+    /// Pauses the writes to a slot, until [`resume_writes`](Self::resume_writes) has been called as often.
+    pub(crate) fn pause_writes(&self, slot: Slot) {
+        self.paused_writes.update(|slots| slots.push(slot));
+    }
+
+    pub(crate) fn resume_writes(&self, slot: Slot) {
+        self.paused_writes.update(|slots| slots.extract_if(.., |it| *it == slot).next());
+        self.changed();
     }
 }

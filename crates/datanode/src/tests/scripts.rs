@@ -195,3 +195,22 @@ async fn no_script_waits_for_ever_behind_an_endless_one_without_keys() {
     }
     kill(&member, &[]).await;
 }
+
+#[tokio::test]
+async fn clients_that_block_on_a_busy_slot_keep_their_order() {
+    let member = Member::new();
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["RPUSH", "{b}q", "0", "1", "2", "3", "4", "5"])).await;
+    client.receives(b":6\r\n").await;
+    let (_script, mut blocked) = (start_endless(&member).await, Vec::new());
+    for count in 2..8 {
+        let mut client = Wire::to(&member.client).await;
+        client.send(&request(&["BLPOP", "{b}q", "0"])).await;
+        member.waits(count).await;
+        blocked.push(client);
+    }
+    kill(&member, &["FORCE"]).await;
+    for (index, client) in blocked.iter_mut().enumerate() {
+        client.receives(&request(&["{b}q", &index.to_string()])).await;
+    }
+}

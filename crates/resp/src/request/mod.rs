@@ -161,7 +161,7 @@ impl RequestParser {
     }
 
     /// Moves the current argument out of the input, into a buffer of its own. Its rest is to be read into
-    /// [`RequestParser::large_arg`], and the bytes after it into the input again. Call it only when
+    /// [`RequestParser::large`], and the bytes after it into the input again. Call it only when
     /// [`RequestParser::large_argument`] has found an argument. Such an argument does not count in the length of its
     /// request.
     pub fn set_apart(&mut self, input: &mut BytesMut) {

@@ -254,7 +254,13 @@ struct ScriptHost<'c, 'a> {
 impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) {
         let start = reply.position();
-        let outcome = command(self.table, args, self.is_read_only).and_then(|spec| {
+        let spec = command(self.table, args, self.is_read_only);
+        if spec.is_err()
+            && let Some(known) = self.table.find(args.name())
+        {
+            self.supervisor.record(known, args, None, b"-ERR");
+        }
+        let outcome = spec.and_then(|spec| {
             let grows = spec.flags.contains(Flags::DENY_OOM) && !self.allows_oom;
             if grows && self.cx.nested()?.is_out_of_memory() {
                 self.supervisor.record(spec, args, None, b"-OOM");

@@ -1,6 +1,7 @@
 //! Counts error replies by their codes.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 
 use annulet_cluster::message::RecentErrors;
 use annulet_net::clock;
@@ -22,7 +23,10 @@ struct ErrorCount {
 
 /// The number of error replies with each code, such as `WRONGTYPE`.
 #[derive(Debug, Default)]
-pub(crate) struct ErrorCounts(Mutex<BTreeMap<String, ErrorCount>>);
+pub(crate) struct ErrorCounts {
+    by_code: Mutex<BTreeMap<String, ErrorCount>>,
+    total: AtomicU64,
+}
 
 impl ErrorCounts {
     /// Counts error replies with one code; none if that is empty.
@@ -30,35 +34,36 @@ impl ErrorCounts {
         if code.is_empty() {
             return;
         }
-        let mut counts = self.0.lock();
+        let mut counts = self.by_code.lock();
         let code =
             if counts.len() < CODES_MAX || counts.contains_key(code) { code } else { OTHERS }
                 .to_owned();
         let errors = counts.entry(code).or_default();
+        super::add(&self.total, count);
         errors.count += count;
         errors.latest_ms = clock::boot_millis();
     }
 
     /// Returns the replies with a code, if the latest one is recent at `now_ms`, in boot milliseconds.
     pub(crate) fn recent(&self, code: &str, now_ms: u64) -> Option<RecentErrors> {
-        let ErrorCount { count, latest_ms } = *self.0.lock().get(code)?;
+        let ErrorCount { count, latest_ms } = *self.by_code.lock().get(code)?;
         let seconds_ago = now_ms.saturating_sub(latest_ms) / 1000;
         (seconds_ago < RECENT_S).then_some(RecentErrors { count, seconds_ago })
     }
 
     /// Returns each code with its number of replies.
     pub(crate) fn counts(&self) -> Vec<(String, u64)> {
-        self.0.lock().iter().map(|(code, it)| (code.clone(), it.count)).collect()
+        self.by_code.lock().iter().map(|(code, it)| (code.clone(), it.count)).collect()
     }
 
-    /// Returns the number of error replies.
+    /// Returns the number of error replies since the start. Like all counters of INFO it only rises.
     pub(crate) fn total(&self) -> u64 {
-        self.0.lock().values().map(|it| it.count).sum()
+        super::get(&self.total)
     }
 
-    /// Resets all counters.
+    /// Resets the counts by code.
     pub(super) fn reset(&self) {
-        self.0.lock().clear();
+        self.by_code.lock().clear();
     }
 }
 
@@ -79,6 +84,6 @@ mod tests {
         }
         assert_eq!((errors.counts().len(), errors.total()), (CODES_MAX + 1, 3 + 256));
         errors.reset();
-        assert_eq!(errors.total(), 0);
+        assert_eq!(errors.counts(), []);
     }
 }
