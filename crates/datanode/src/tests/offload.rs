@@ -432,13 +432,14 @@ async fn a_large_blocking_pop_is_offloaded_and_later_clients_get_what_is_left() 
         check(&mut small, &[("BZPOPMIN {b}z 0", "")]).await;
         member.waits(2).await;
         check(&mut other, &rename[..usize::from(has_to_wait)]).await;
-        check(&mut other, &[("ZCARD {b}z", ":60000\r\n"), ("DEL {b}z", "")]).await;
-        member.waits(3).await;
+        check(&mut other, &[("ZCARD {b}z", ":60000\r\n")]).await;
+        if has_to_wait {
+            check(&mut other, &[("DEL {b}z", "")]).await;
+            member.waits(3).await;
+        }
         drop(threads);
         large.receives(b"*2\r\n$4\r\n{b}z\r\n*59999\r\n").await;
-        if has_to_wait {
-            small.receives(b"*3\r\n$4\r\n{b}z\r\n$11\r\n{b}one:9999\r\n").await;
-        }
+        small.receives(b"*3\r\n$4\r\n{b}z\r\n$11\r\n{b}one:9999\r\n").await;
     }
 }
 
