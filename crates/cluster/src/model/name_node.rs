@@ -153,8 +153,7 @@ impl ModelCluster {
                 if record.epoch <= before.epoch {
                     self.history.record_violation("I3: an epoch did not rise");
                 }
-                let latest = self.history.issued.last_key_value();
-                let latest = latest.and_then(|(_, latest)| latest.owner.clone());
+                let latest = self.history.latest_owner();
                 self.history.issued.insert(record.epoch, record.clone());
                 if latest != record.owner {
                     self.check_owner_change(latest.as_ref(), record);
@@ -166,6 +165,8 @@ impl ModelCluster {
 
     /// Checks a decision when a node receives it.
     pub(super) fn check_received_decision(&mut self, boot: u8, record: SlotRecord) {
+        // A decision that was in flight when the store was lost is known again.
+        self.history.issued.entry(record.epoch).or_insert_with(|| record.clone());
         let first = (record.clone(), BTreeSet::new());
         let (first, hearers) = self.history.heard.entry(record.epoch).or_insert(first);
         hearers.insert(boot);
@@ -186,7 +187,9 @@ impl ModelCluster {
             !self.history.dead.contains(owner)
                 && self.nodes.iter().any(|node| node.running && node.me == *owner)
         };
-        if before.is_some_and(lives) && !self.history.excused {
+        // The last report of a crashed owner may bring back a commit that the history had forgotten.
+        let is_lost_already = self.restored && self.history.lost.is_some();
+        if before.is_some_and(lives) && !self.history.excused && !is_lost_already {
             self.history.record_violation("I5: a slot is taken from an owner that lives");
         }
         // The entries of the old owner are lost.
@@ -299,7 +302,7 @@ impl ModelCluster {
         }
     }
 
-    fn is_running(&self, node: &NodeRef) -> bool {
+    pub(super) fn is_running(&self, node: &NodeRef) -> bool {
         self.nodes.iter().any(|process| process.running && process.me == *node)
     }
 

@@ -45,6 +45,10 @@ impl SlotHistory {
         self.fault.get_or_insert_with(|| text.into());
     }
 
+    pub(super) fn latest_owner(&self) -> Option<NodeRef> {
+        self.issued.last_key_value().and_then(|(_, latest)| latest.owner.clone())
+    }
+
     /// Notes that the store is lost. Decisions that no running process knows are lost with it.
     pub(super) fn forget(&mut self, stored: Epoch, living: &[u8]) {
         let lives = |hearers: &BTreeSet<u8>| living.iter().any(|boot| hearers.contains(boot));
@@ -229,7 +233,12 @@ impl ModelCluster {
     pub(super) fn forget(&mut self) {
         let living: Vec<u8> =
             self.nodes.iter().filter(|node| node.running).map(|node| node.boot).collect();
+        let owner = self.history.latest_owner();
         self.history.forget(self.stored.slots[self.slot].epoch, &living);
+        // The owner has crashed, and nothing that is left knows of its commit: its writes are lost without a decision (I7).
+        if owner != self.history.latest_owner() && owner.is_some_and(|it| !self.is_running(&it)) {
+            self.history.lost.get_or_insert(self.history.truth);
+        }
     }
 
     pub(super) fn restart(&mut self, n: usize) {
