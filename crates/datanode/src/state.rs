@@ -17,7 +17,7 @@ pub(crate) mod lock_time;
 pub(crate) mod memory;
 pub(crate) mod migration;
 pub(crate) mod node;
-pub(crate) mod paused_writes;
+pub(crate) mod paused_slots;
 pub(crate) mod pubsub;
 pub(crate) mod recently_migrated;
 pub(crate) mod settings;

@@ -30,7 +30,7 @@ use crate::config::Config;
 use crate::server::start::accept;
 use crate::state::lifecycle::ControlLinkState;
 use crate::state::node::{Node, WAITING_BYTES_MAX};
-use crate::state::paused_writes::WritePause;
+use crate::state::paused_slots::WritePause;
 use crate::state::stats;
 use crate::state::workers::Workers;
 use crate::{peer, session};

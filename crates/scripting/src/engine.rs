@@ -169,6 +169,7 @@ impl Engine {
                     None => host.limit_exceeded(),
                 }
             }
+            host.error_returned(&error.line);
             write_failure(error, script.sha1(), reply);
         }
         self.clean_up();

@@ -48,6 +48,9 @@ pub trait Host {
     /// author could not expect the failure, so the host should roll its writes back. Called at most once, at the end of the run.
     fn limit_exceeded(&mut self) {}
 
+    /// Takes each error of the script's reply, also within arrays, without `-` and the location in the script.
+    fn error_returned(&mut self, _line: &[u8]) {}
+
     /// Returns random bits, from which `math.random` starts. Asked at most once in a run, and only if the script draws a number.
     fn random_seed(&mut self) -> u64 {
         0

@@ -1,5 +1,6 @@
 //! Writes the value that a script returned as a reply, as Redis does.
 
+use crate::host::with_host;
 use annulet_resp::{Reply, Version};
 use mlua::{Lua, LuaString, Table, Value};
 
@@ -71,7 +72,7 @@ impl ReplyWriter<'_, '_> {
                 (Version::Resp2, false) => self.reply.null(),
             },
             Value::Table(_) if self.depth >= DEPTH_MAX => {
-                write_error(self.reply, b"ERR reached lua stack limit");
+                self.error(b"ERR reached lua stack limit");
             }
             Value::Table(table) => {
                 self.depth += 1;
@@ -83,11 +84,16 @@ impl ReplyWriter<'_, '_> {
         Ok(())
     }
 
+    fn error(&mut self, line: &[u8]) {
+        with_host(|host| host.error_returned(line));
+        write_error(self.reply, line);
+    }
+
     fn table(&mut self, table: &Table) -> mlua::Result<()> {
         let field_names = self.field_names;
         let field = |name: &LuaString| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
         if let Value::String(line) = field(&field_names.err) {
-            write_error(self.reply, &line.as_bytes());
+            self.error(&line.as_bytes());
         } else if let Value::String(text) = field(&field_names.ok) {
             write_line(self.reply, b'+', &text.as_bytes());
         } else if let Some(number) = number(&field(&field_names.double)) {

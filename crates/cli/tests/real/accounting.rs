@@ -45,6 +45,16 @@ fn a_request_counts_once_wherever_and_however_it_runs() {
         ),
         ("EVAL redis.call('LLEN',KEYS[1]) 1 @", "eval 1/0/1, llen 1/0/1, WRONGTYPE 1"),
         ("EVAL return(redis.pcall('GET')) 1 @", "eval 1/0/1, get 0/1/0, ERR 1"),
+        ("EVAL redis.pcall('NONE') 1 @", "eval 1/0/0, ERR 1"),
+        ("EVAL redis.call('NONE') 1 @", "eval 1/0/1, ERR 1"),
+        ("EVAL redis.pcall('GET')error('x') 1 @", "eval 1/0/1, get 0/1/0, ERR 2"),
+        ("EVAL return{{err='ERR'},redis.pcall('GET')} 1 @", "eval 1/0/0, get 0/1/0, ERR 2"),
+        (
+            "MULTI; EVAL redis.call('GET') 1 @; EXEC",
+            "eval 1/0/1, exec 1/0/0, get 0/1/0, multi 1/0/0, ERR 1",
+        ),
+        ("MULTI; EVALSHA x 1 @; EXEC", "evalsha 1/0/1, exec 1/0/0, multi 1/0/0, NOSCRIPT 1"),
+        ("EVAL redis.call('TTL',KEYS[1])string.rep('x',2e9) 1 @", "eval 1/0/1, ttl 1/0/0, ERR 1"),
         // This one begins on a worker, is rolled back, and runs again.
         (
             "EVAL redis.call('DEL',KEYS[1])for--[[]]i=1,(5e6)do--[[]]end 1 @",
@@ -72,6 +82,9 @@ fn a_request_counts_once_wherever_and_however_it_runs() {
         blocked.read().expect("the element");
         assert_eq!(statistics(port), "blpop 1/0/0");
     }
+    let mut subscriber = Client::connect(port);
+    run(&mut subscriber, "SUBSCRIBE news");
+    assert_eq!([port, other].map(|port| info(port, "pubsub_clients")), [1, 0]);
 }
 
 #[test]

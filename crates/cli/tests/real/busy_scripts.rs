@@ -51,6 +51,19 @@ fn only_the_database_of_a_script_is_busy_and_a_forced_kill_rolls_it_back() {
 }
 
 #[test]
+fn a_script_is_killed_in_the_middle_of_a_slow_keys() {
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0] + UNSHARDED;
+    let mut client = Client::connect(port);
+    for number in 0..50 {
+        client.call(&["SET", &format!("{number}{}", "a".repeat(1_000_000)), ""]);
+    }
+    let mut script = start(port, "return redis.call('KEYS', '*' .. ('a?'):rep(100) .. 'b*')", "k");
+    assert_eq!(client.call(&["SCRIPT", "KILL"]), Value::ok());
+    assert!(has_code(&script.read().expect("a reply"), "ERR Script killed"));
+}
+
+#[test]
 fn no_worker_waits_for_a_busy_slot() {
     let cluster = Cluster::start(1);
     let port = cluster.ports()[0] + CLUSTER;
@@ -107,8 +120,8 @@ fn a_drain_waits_for_no_slot_but_the_busy_one() {
     assert_eq!(client.call(&["GET", key]).text(), "old");
 }
 
-/// Lets a node join while a forwarded script writes for about `duration`.
-fn join_during_script(duration: Duration) {
+/// Lets a node join while a forwarded script writes for about `duration`. Returns for how long it ran after the join began.
+fn join_during_script(duration: Duration) -> Duration {
     let mut cluster = Cluster::start(2);
     let owner = holder(&cluster.ports());
     let port = cluster.ports().into_iter().find(|port| *port != owner).expect("two nodes");
@@ -123,15 +136,18 @@ fn join_during_script(duration: Duration) {
     let rounds = (20.0 * duration.div_duration_f64(began.elapsed())).max(200.0) as i64;
     let mut client = start(port + UNSHARDED, &script(rounds), "k");
     cluster.add_node();
+    let joined = Instant::now();
     wait::until("the script has ended", 10 * duration + WAIT, || {
         assert!(other.call(&["INCR", "served"]).integer() > 0);
         !has_code(&Client::connect(port + UNSHARDED).call(&["GET", "k"]), "BUSY ")
     });
     assert_eq!(client.read().expect("a reply").integer(), 1);
+    let elapsed = joined.elapsed();
     cluster.settle();
     assert_eq!(client.call(&["LLEN", "list"]).integer(), rounds);
     assert!(info(owner, "annulet_slots_sent") > 0);
     assert!(!cluster.namenode().log().contains("dead"), "{}", cluster.namenode().log());
+    elapsed
 }
 
 #[test]
@@ -142,5 +158,7 @@ fn a_script_ends_with_all_its_writes_during_a_join() {
 #[test]
 #[ignore = "takes 30 s; part of scripts/test --long"]
 fn a_script_of_thirty_seconds_ends_with_all_its_writes_during_a_join() {
-    join_during_script(Duration::from_secs(33));
+    // A script cannot read a running clock, so its length is an estimate.
+    let mut estimates = [40, 80, 160].map(Duration::from_secs).into_iter();
+    assert!(estimates.any(|it| join_during_script(it) >= Duration::from_secs(30)));
 }

@@ -47,6 +47,9 @@ pub(super) fn call(
     if let Err(error) = &outcome {
         reply.truncate(start);
         reply.error(error);
+        if spec.runs_other_commands() && cx.nested()?.check_not_aborted().is_ok() {
+            supervisor.record_error(reply.since(start));
+        }
     }
     if is_recorded {
         supervisor.record(spec, args, Some(began), reply.since(start));
@@ -129,13 +132,17 @@ fn gather(
         let keys = cx.whole_database(0).map_or(0, |slot| slot.entries.total_len());
         cx.budget(Cost::Lookups(keys))?;
     }
+    let check_not_killed =
+        |cx: &mut Context<'_>| cx.nested().map_or(Ok(()), |nested| nested.check());
     let (mut gather, mut position) = (PartialResult::new(), Some(0));
     while let Some(from) = position {
         let mut slot = cx.whole_database(from).ok_or_else(|| needs_all_slots(spec))?;
         position = run(&mut slot, &mut gather);
         while pattern.is_some_and(|pattern| !gather.compare(pattern, COMPARED_BYTES)) {
             cx.budget(Cost::Unknown)?;
+            check_not_killed(cx)?;
         }
+        check_not_killed(cx)?;
     }
     // A script frees at once: it may flush any number of times before its slot is released.
     if cx.nested().is_err()

@@ -49,18 +49,21 @@ fn record_details(
         stats.slow_log.add(call, clock::unix_millis() / 1000, client);
     };
     let call = CallCount::new(spec, (!report.is_rejected).then_some(report.timing), reply);
-    let mut is_rethrown = false;
+    let mut is_counted = false;
     if let Some(nested) = &report.nested {
         for nested in &nested.counts {
             stats.calls.add(nested);
-            stats.errors.add(&nested.error_code, nested.count);
-            // As in Redis, an error of a command that the script passes on is one error.
-            is_rethrown |= nested.error_code == call.error_code;
+            // A script that has run has reported its errors one by one.
+            if nested.is_rejected || nested.number.is_none_or(|it| !TABLE[it].runs_other_commands())
+            {
+                stats.errors.add(&nested.error_code, nested.count);
+            }
+            is_counted |= nested.error_code == call.error_code;
         }
         nested.slow.iter().cloned().for_each(log_slow);
     }
     stats.calls.add(&call);
-    stats.errors.add(&call.error_code, (!is_rethrown).into());
+    stats.errors.add(&call.error_code, (!is_counted).into());
     if stats.spikes.is_spike(micros) {
         let event = if spec.is_short() { "fast-command" } else { "command" };
         stats.spikes.add(event, micros, clock::unix_millis() / 1000);

@@ -90,7 +90,7 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             let is_final = node.busy.replies_busy(slot) && !call.is_blocked;
             Err(if is_final { Refusal::BusyScript } else { UNAVAILABLE })
         }
-        Access::Run if is_write && node.paused_writes.contains(slot) && !call.is_blocked => {
+        Access::Run if node.paused_slots.delays(slot, is_write) && !call.is_blocked => {
             Err(UNAVAILABLE)
         }
         Access::Run => Ok(()),

@@ -27,6 +27,7 @@ use super::offload;
 use crate::exec::invoke::Invocation;
 use crate::state::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
 use crate::state::node::Node;
+use crate::state::paused_slots::PauseMode;
 use crate::state::stats::Completion;
 use crate::util::lazy_free;
 
@@ -174,8 +175,8 @@ fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterStat
             report: std::mem::take(&mut locked.invocation.report),
         }),
         Err(_) => {
-            // No other client may take the elements before the offload begins. `WaiterGuard` ends the pause.
-            locked.invocation.node.pause_writes(locked.guards[0].slot());
+            // No other client may see the elements before the offload begins. `WaiterGuard` ends the pause.
+            locked.invocation.node.pause(locked.guards[0].slot(), PauseMode::All);
             WaiterState::Offloaded
         }
     }
@@ -285,7 +286,7 @@ impl Drop for WaiterGuard<'_> {
         self.node.blocked.remove(self.waiter);
         if let WaiterState::Offloaded = state {
             serve_keys(self.node, self.waiter.request.keys().collect());
-            self.node.resume_writes(self.waiter.slot);
+            self.node.resume(self.waiter.slot, PauseMode::All);
         }
     }
 }

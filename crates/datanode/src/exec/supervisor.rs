@@ -12,7 +12,7 @@ use annulet_resp::{Args, Error, Reply};
 
 use super::call::Call;
 use super::invoke::Invocation;
-use crate::state::busy_slots::OffloadedCall;
+use crate::state::busy_slots::{OffloadedCall, StopReason};
 use crate::state::lock_time::recent_cpu_micros;
 use crate::state::node::Node;
 use crate::state::stats;
@@ -70,16 +70,21 @@ pub(super) fn run(
         began_unix_micros: clock::unix_micros(),
         pending: RefCell::default(),
     };
-    context.atomically(&CommandTable, &supervisor, |context| {
+    let outcome = context.atomically(&CommandTable, &supervisor, |context| {
         annulet_commands::run(context, call.spec, call.args, reply)?;
         if reply.is_too_long() { Err(annulet_resp::reply_too_large()) } else { Ok(()) }
-    })?;
-    let PendingOutput { messages, calls, .. } = supervisor.pending.take();
-    if !messages.is_empty() {
-        invocation.report.published = node.channels.publish_all(messages);
+    });
+    let PendingOutput { messages, mut calls, .. } = supervisor.pending.take();
+    let is_slot_lost = offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost);
+    match &outcome {
+        // It runs again, and its commands count then.
+        Err(error) if *error == Error::NeedsOffload || is_slot_lost => return outcome,
+        Err(error) => calls.add_error(error.to_string().as_bytes()),
+        Ok(()) if messages.is_empty() => {}
+        Ok(()) => invocation.report.published = node.channels.publish_all(messages),
     }
     invocation.report.nested = Some(Box::new(calls));
-    Ok(())
+    outcome
 }
 
 impl NodeSupervisor<'_> {
@@ -169,6 +174,10 @@ impl Supervisor for NodeSupervisor<'_> {
         let stats = &self.node.stats;
         let timing = began.map(|began| stats.calls.stop_timer(spec, args, began));
         self.pending.borrow_mut().calls.add(&stats.slow_log, spec, args, timing, reply);
+    }
+
+    fn record_error(&self, line: &[u8]) {
+        self.pending.borrow_mut().calls.add_error(line);
     }
 
     fn cpu_micros(&self) -> u64 {

@@ -52,23 +52,29 @@ where
         let outcome = tokio::select! {
             biased;
             // The connection has ended: the rest of the reply is not needed.
-            () = shared.abandoned(), if !must_complete => return,
-            outcome = run(&shared, &command, &mut out) => outcome,
+            () = shared.abandoned(), if !must_complete => None,
+            outcome = run(&shared, &command, &mut out) => Some(outcome),
         };
+        let is_blocking = matches!(head.spec.run, Run::Blocking(_));
+        if is_blocking && outcome.is_none() {
+            return;
+        }
         let mut report = command.report.take();
-        if let Err(error) = outcome {
+        if let Some(Err(error)) = &outcome {
             out.clear();
-            Reply::new(&mut out, head.version).error(&error);
-            report.is_rejected |= is_rejection(&error);
+            Reply::new(&mut out, head.version).error(error);
+            report.is_rejected |= is_rejection(error);
         }
         if report.timing.weight == 0 && !report.is_rejected {
             // As in Redis, the time for which a client is blocked does not count.
-            let is_blocking = matches!(head.spec.run, Run::Blocking(_));
             let nanos =
                 if is_blocking { 0 } else { clock::monotonic_nanos().saturating_sub(began) };
             report.timing = Timing { nanos, weight: 1 };
         }
         shared.record(head.spec, RequestArgs::Parsed(command.args.as_args()), &report, &out);
+        if outcome.is_none() {
+            return;
+        }
         shared.replies.borrow_mut().fill(reply_index, &out);
         shared.in_barrier.set(false);
         shared.set_barrier_bytes(0);

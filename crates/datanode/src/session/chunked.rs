@@ -101,6 +101,7 @@ async fn read(
             Err(error) if !is_sent => return Err(error),
             Err(error) => {
                 (0..count).for_each(|_| Reply::new(out, version).error(&error));
+                shared.node.stats.errors.add(&error.code(), count as u64);
                 failed = Some(error);
             }
         }

@@ -360,16 +360,18 @@ fn check_resident_memory(node: &Node, max: u64) {
         now = process::resident_bytes();
         resident.released(now);
     }
+    let mut lasting = None;
     if node.busy.has_temporary_memory() {
-        return;
+        lasting =
+            resident.lasting_fragmentation(process::fragmentation_bytes(), clock::boot_millis());
+        if lasting.is_none() {
+            return;
+        }
     }
     let may_waste = !node.config.shares_process && used >= max / 4;
-    resident.measure_waste(
-        if may_waste { now } else { 0 },
-        used,
-        max,
-        process::fragmentation_bytes,
-    );
+    resident.measure_waste(if may_waste { now } else { 0 }, used, max, || {
+        lasting.unwrap_or_else(process::fragmentation_bytes)
+    });
 }
 
 /// Returns whether entries should be defragmented because evictions have left room in many pages. To be called about once a

@@ -28,7 +28,7 @@ use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use super::memory::MemoryLimit;
 use super::memory::capacity::ImportCapacity;
 use super::migration::SharedMigrationState;
-use super::paused_writes::WritePausedSlots;
+use super::paused_slots::PausedSlots;
 use super::pubsub::Channels;
 use super::settings::PendingConfigChanges;
 use super::stats::Stats;
@@ -76,7 +76,7 @@ pub(crate) struct Node {
     pub(crate) config_changes: PendingConfigChanges,
     pub(crate) stats: Stats,
     pub(crate) busy: BusySlots,
-    pub(crate) paused_writes: WritePausedSlots,
+    pub(crate) paused_slots: PausedSlots,
     /// The memory limit and the eviction policy.
     pub(crate) memory: MemoryLimit,
     /// Random, 40 hexadecimal digits: `run_id` of INFO.
@@ -159,7 +159,7 @@ impl Node {
             resolved,
             stats: Stats::new(workers.count()),
             busy: BusySlots::default(),
-            paused_writes: WritePausedSlots::default(),
+            paused_slots: PausedSlots::default(),
             remote_slots: std::array::from_fn(|_| AtomicU64::new(0)),
             workers,
             run_id: format!("{:032x}{:08x}", random::u128(), random::u64() as u32),
@@ -378,7 +378,7 @@ impl Node {
             None => true,
             Some(Access::Wait) => self.has_namenode(),
             Some(Access::Run) => {
-                self.paused_writes.contains(slot) || self.channels.has_backpressure()
+                self.paused_slots.delays(slot, true) || self.channels.has_backpressure()
             }
             Some(Access::NotOwner) => false,
         }

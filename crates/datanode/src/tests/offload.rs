@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use super::*;
 use crate::state::busy_slots::{CHECKOUT_THREADS_MAX, SNAPSHOT_THREADS_MAX};
-use crate::state::paused_writes::WritePause;
+use crate::state::paused_slots::WritePause;
 
 /// More than are looked up at once.
 const MEMBERS: usize = 60_000;
@@ -432,14 +432,16 @@ async fn a_large_blocking_pop_is_offloaded_and_later_clients_get_what_is_left() 
         check(&mut small, &[("BZPOPMIN {b}z 0", "")]).await;
         member.waits(2).await;
         check(&mut other, &rename[..usize::from(has_to_wait)]).await;
-        check(&mut other, &[("ZCARD {b}z", ":60000\r\n")]).await;
         if has_to_wait {
-            check(&mut other, &[("DEL {b}z", "")]).await;
+            check(&mut other, &[("ZCARD {b}z", "")]).await;
             member.waits(3).await;
         }
         drop(threads);
         large.receives(b"*2\r\n$4\r\n{b}z\r\n*59999\r\n").await;
         small.receives(b"*3\r\n$4\r\n{b}z\r\n$11\r\n{b}one:9999\r\n").await;
+        if has_to_wait {
+            other.receives(b":0\r\n").await;
+        }
     }
 }
 

@@ -46,6 +46,9 @@ pub trait Supervisor {
     /// Takes a command and its encoded reply for the statistics. `began` is `None` if the command was rejected.
     fn record(&self, _spec: &Spec, _args: Args<'_>, _began: Option<u64>, _reply: &[u8]) {}
 
+    /// Takes an error for the statistics that a script itself has caused, and no command within it. The `-` is optional.
+    fn record_error(&self, _line: &[u8]) {}
+
     /// Returns the CPU time since the start, in microseconds.
     fn cpu_micros(&self) -> u64 {
         0

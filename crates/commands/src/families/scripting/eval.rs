@@ -17,6 +17,7 @@
 //! (error) NOSCRIPT No matching script. Please use EVAL.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -69,6 +70,9 @@ pub(crate) const EVALSHA_RO: Spec = Spec {
 
 /// Hexadecimal digits of a SHA1.
 const SHA1_DIGITS: usize = 40;
+
+/// Most distinct errors of commands that are remembered for the statistics of one script.
+const COMMAND_ERRORS_MAX: usize = 10_000;
 
 /// A thread reports the memory of its engine again when it has changed by this many bytes.
 const REPORTED_BYTES_STEP: usize = 64 * 1024;
@@ -217,6 +221,7 @@ fn run(
         is_read_only,
         allows_oom: flags.allow_oom,
         has_exceeded_limit: false,
+        command_errors: BTreeSet::new(),
     };
     with_engine(|engine| {
         engine.run(&script, args, keys, &mut host, reply);
@@ -249,16 +254,19 @@ struct ScriptHost<'c, 'a> {
     allows_oom: bool,
     supervisor: &'a dyn Supervisor,
     has_exceeded_limit: bool,
+    /// Digests of the errors that its commands have returned.
+    command_errors: BTreeSet<Sha1>,
 }
 
 impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) {
         let start = reply.position();
         let spec = command(self.table, args, self.is_read_only);
-        if spec.is_err()
-            && let Some(known) = self.table.find(args.name())
-        {
-            self.supervisor.record(known, args, None, b"-ERR");
+        if spec.is_err() {
+            match self.table.find(args.name()) {
+                Some(known) => self.supervisor.record(known, args, None, b"-ERR"),
+                None => self.supervisor.record_error(b"ERR"),
+            }
         }
         let outcome = spec.and_then(|spec| {
             let grows = spec.flags.contains(Flags::DENY_OOM) && !self.allows_oom;
@@ -271,6 +279,21 @@ impl Host for ScriptHost<'_, '_> {
         if let Err(error) = outcome {
             reply.truncate(start);
             reply.error(&error);
+        }
+        if let Some(line) = reply.since(start).strip_prefix(b"-")
+            && self.command_errors.len() < COMMAND_ERRORS_MAX
+        {
+            self.command_errors.insert(Sha1::of(line.trim_ascii_end()));
+        }
+    }
+
+    fn error_returned(&mut self, line: &[u8]) {
+        // As in Redis, the error of a command that the script passes on counts once. An abort replaces the reply.
+        if !self.command_errors.contains(&Sha1::of(line.trim_ascii_end()))
+            && !self.has_exceeded_limit
+            && self.cx.nested().and_then(|nested| nested.check_not_aborted()).is_ok()
+        {
+            self.supervisor.record_error(line);
         }
     }
 

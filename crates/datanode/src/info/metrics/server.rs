@@ -58,7 +58,7 @@ pub(super) const CLIENTS: &[MetricRow] = &[
     MetricRow::gauge("blocked_clients", |it| it.node.clients.count_blocked() as u64)
         .exported("redis_blocked_clients", "Clients in a blocking command, such as BLPOP"),
     MetricRow::fixed("tracking_clients", "0"),
-    MetricRow::fixed("pubsub_clients", "0"),
+    MetricRow::gauge("pubsub_clients", |it| it.node.clients.count_subscribed() as u64),
     MetricRow::gauge("watching_clients", |it| stats::get(&it.node.stats.watching_clients)),
     MetricRow::fixed("clients_in_timeout_table", "0"),
     MetricRow::gauge("total_watched_keys", |it| stats::get(&it.node.stats.watched_keys)),

@@ -22,6 +22,8 @@ const URGENT_SHARE: u64 = 10;
 const TOLERATED_BYTES_MIN: u64 = 8_000_000;
 /// At most this share of the limit counts as wasted.
 const WASTE_SHARE_MAX: u64 = 2;
+/// While scripts hold temporary memory, only fragmentation that lasts this many milliseconds counts.
+const WINDOW_MS: u64 = 30_000;
 
 /// Measurements of the resident memory, in bytes.
 #[derive(Debug, Default)]
@@ -37,6 +39,9 @@ pub(crate) struct ResidentMemory {
     cooldown_until: AtomicU64,
     /// Bytes that count towards the limit because they are resident, although nothing uses them.
     wasted: AtomicU64,
+    /// The least fragmentation since `window_began_ms`, in boot milliseconds; that is 0 while scripts hold no temporary memory.
+    window_min: AtomicU64,
+    window_began_ms: AtomicU64,
 }
 
 impl ResidentMemory {
@@ -62,8 +67,20 @@ impl ResidentMemory {
         let (excess, tolerated) =
             (self.excess(now, used), (max / FREE_SHARE).max(TOLERATED_BYTES_MIN));
         let unused = if excess > tolerated { excess.min(fragmentation()) } else { 0 };
+        self.window_began_ms.store(0, Relaxed);
         let wasted = unused.saturating_sub(tolerated);
         self.wasted.store(wasted.min(max / WASTE_SHARE_MAX), Relaxed);
+    }
+
+    /// Takes a sample of the fragmentation while scripts hold temporary memory. Returns the least one at the end of each window.
+    pub(super) fn lasting_fragmentation(&self, sample: u64, now_ms: u64) -> Option<u64> {
+        if self.window_began_ms.load(Relaxed) == 0 {
+            self.window_began_ms.store(now_ms, Relaxed);
+            self.window_min.store(sample, Relaxed);
+        }
+        self.window_min.fetch_min(sample, Relaxed);
+        (now_ms >= self.window_began_ms.load(Relaxed) + WINDOW_MS)
+            .then(|| self.window_min.load(Relaxed))
     }
 
     /// Returns the bytes that were wasted at the last measurement.
@@ -152,6 +169,16 @@ mod tests {
         assert!(!is_due(100, 21) && is_due(100, 22), "much memory is wasted");
         resident.record_defrag(30_000, 2_000, false);
         assert!(!is_due(100, 69) && is_due(100, 70), "packing does not help");
+    }
+
+    #[test]
+    fn fragmentation_that_outlasts_scripts_counts() {
+        let resident = resident();
+        let sample =
+            |(second, bytes): (u64, u64)| resident.lasting_fragmentation(bytes, second * 1000);
+        assert_eq!([(1, 90), (15, 20), (31, 80)].map(sample), [None, None, Some(20)]);
+        resident.measure_waste(0, 0, 60 * MB, || 20);
+        assert_eq!([(32, 70), (62, 90)].map(sample), [None, Some(70)]);
     }
 
     #[test]

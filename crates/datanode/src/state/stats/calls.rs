@@ -157,11 +157,12 @@ impl CommandCounters {
 
     /// Counts calls with their outcome and time.
     pub(crate) fn add(&self, calls: &CallCount) {
-        let (command, timing) = (&self.commands[calls.number], calls.timing);
+        let Some(number) = calls.number else { return };
+        let (command, timing) = (&self.commands[number], calls.timing);
         if calls.is_rejected {
             return super::add(&command.rejected, calls.count);
         }
-        self.count(calls.number, calls.count);
+        self.count(number, calls.count);
         if !calls.error_code.is_empty() {
             super::add(&command.failed, calls.count);
         }

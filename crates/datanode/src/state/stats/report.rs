@@ -55,8 +55,8 @@ pub(crate) struct NestedCalls {
 /// Calls of one command with one outcome.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CallCount {
-    /// The command's [`number`].
-    pub(crate) number: usize,
+    /// The command's [`number`]; `None` for errors of a script itself.
+    pub(crate) number: Option<usize>,
     /// The first word of the error reply; empty after a success.
     pub(crate) error_code: String,
     pub(crate) is_rejected: bool,
@@ -88,20 +88,22 @@ impl Timing {
 impl CallCount {
     /// Describes one call by its encoded reply. `timing` is `None` if the call was rejected.
     pub(crate) fn new(spec: &Spec, timing: Option<Timing>, reply: &[u8]) -> Self {
-        let code = reply.strip_prefix(b"-").map(|text| {
-            let word = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
-            let is_code = (1..=CODE_BYTES_MAX).contains(&word.len())
-                && word.iter().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(it));
-            String::from_utf8_lossy(if is_code { word } else { b"ERR" }).into_owned()
-        });
+        let code = reply.strip_prefix(b"-").map(error_code);
         Self {
-            number: number(spec),
+            number: Some(number(spec)),
             error_code: code.unwrap_or_default(),
             is_rejected: timing.is_none(),
             count: 1,
             timing: timing.unwrap_or_default(),
         }
     }
+}
+
+fn error_code(line: &[u8]) -> String {
+    let word = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    let is_code = (1..=CODE_BYTES_MAX).contains(&word.len())
+        && word.iter().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(it));
+    String::from_utf8_lossy(if is_code { word } else { b"ERR" }).into_owned()
 }
 
 impl NestedCalls {
@@ -114,13 +116,29 @@ impl NestedCalls {
         timing: Option<Timing>,
         reply: &[u8],
     ) {
-        let mut call = CallCount::new(spec, timing, reply);
+        let call = CallCount::new(spec, timing, reply);
         if slow_log.wants(spec, call.timing) {
             self.slow.push_back(SlowCall::new(args, call.timing));
             if self.slow.len() > slow_log.len_max.load(Relaxed).min(SLOW_CALLS_MAX) {
                 self.slow.pop_front();
             }
         }
+        self.count(call);
+    }
+
+    /// Adds an error that belongs to no command within the script or the transaction.
+    pub(crate) fn add_error(&mut self, line: &[u8]) {
+        let error_code = error_code(line.strip_prefix(b"-").unwrap_or(line));
+        self.count(CallCount {
+            number: None,
+            error_code,
+            is_rejected: false,
+            count: 1,
+            timing: Timing::default(),
+        });
+    }
+
+    fn count(&mut self, mut call: CallCount) {
         if self.counts.len() >= COUNTS_MAX && !call.error_code.is_empty() {
             call.error_code = "ERR".to_owned();
         }
@@ -176,7 +194,7 @@ impl CallReport {
         };
         put_numbers(out, &[self.timing.nanos, self.timing.weight, self.is_rejected.into()]);
         for it in self.nested.iter().flat_map(|nested| &nested.counts) {
-            put_word(out, TABLE[it.number].name.as_bytes());
+            put_word(out, it.number.map_or("-", |number| TABLE[number].name).as_bytes());
             put_word(out, it.error_code.as_bytes());
             put_numbers(out, &[it.timing.nanos, it.timing.weight, it.is_rejected.into(), it.count]);
         }
@@ -216,7 +234,7 @@ impl CallReport {
                 continue;
             }
             nested.counts.push(CallCount {
-                number: number(annulet_commands::find(name)?),
+                number: annulet_commands::find(name).map(number),
                 error_code: String::from_utf8_lossy(word(bytes)?).into_owned(),
                 timing: timing(bytes)?,
                 is_rejected: integer(bytes)? > 0,

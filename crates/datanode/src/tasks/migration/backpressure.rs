@@ -7,7 +7,7 @@ use annulet_ring::{Slot, SlotSet};
 
 use crate::state::lifecycle::DrainState;
 use crate::state::node::Node;
-use crate::state::paused_writes::WritePause;
+use crate::state::paused_slots::WritePause;
 
 /// Bytes that writes may add to a batch before it has sent anything.
 const BURST_BYTES: u64 = 4 * 1024 * 1024;

@@ -180,7 +180,7 @@ async fn an_idle_connection_that_is_dead_is_replaced() {
 async fn writes_that_outrun_a_migration_wait_until_it_ends_and_those_of_other_slots_do_not() {
     let mut world = World { slots: slots_of(&["{a}", "{b}"]), ..World::new() };
     let node = Arc::clone(&world.source.node);
-    let waits = |key: &str| node.paused_writes.contains(Slot::of_key(key.as_bytes()));
+    let waits = |key: &str| node.paused_slots.delays(Slot::of_key(key.as_bytes()), true);
     world.start(ATTEMPT);
     let mut hand = world.called().await;
     hand.until("LEARN").await;
@@ -220,5 +220,5 @@ async fn a_log_that_overflows_ends_the_batch_and_a_drain_pauses_writes_for_the_n
     hand.until("LEARN").await;
     hand.send(&["LEARNING"]).await;
     hand.until("DATA").await;
-    assert!(world.source.node.paused_writes.contains(Slot::of_key(b"{a}")));
+    assert!(world.source.node.paused_slots.delays(Slot::of_key(b"{a}"), true));
 }
