@@ -1,12 +1,12 @@
 //! The allocator of the process, and its statistics.
 
 use annulet_net::process::AllocatorStats;
-use annulet_store::heap::Heap;
+use annulet_store::heap::AlignedAllocator;
 use tikv_jemalloc_ctl::{Access, AsName, Error, epoch, stats, version};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: Heap<Jemalloc> = Heap::new(Jemalloc);
+static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 
 /// Returns the present statistics of jemalloc; `None` when it was built without them.
 pub(crate) fn stats() -> Option<AllocatorStats> {

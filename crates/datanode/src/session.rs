@@ -60,7 +60,7 @@ use self::transaction::TransactionQueue;
 use crate::state::clients::{BufferUsage, Client};
 use crate::state::lifecycle::ClientPortState;
 use crate::state::node::Node;
-use crate::state::stats::LocalCounters;
+use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
 use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
 
@@ -124,7 +124,7 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
         record,
         socket: Socket::new(stream),
         missing_bytes: 0,
-        counters: LocalCounters::default(),
+        counters: ConnectionCounters::default(),
         subscriptions: None,
         queue: None,
         blocked: false,
@@ -167,7 +167,7 @@ struct Connection {
     parser: RequestParser,
     /// Number of bytes that are missing of the request that is being received.
     missing_bytes: usize,
-    counters: LocalCounters,
+    counters: ConnectionCounters,
     /// Channels and patterns to which the client has subscribed.
     subscriptions: Option<Box<Subscriptions>>,
     /// Commands queued since MULTI.
@@ -446,7 +446,7 @@ impl Connection {
         let counters = &mut self.counters;
         (counters.reads, counters.input_bytes) = (reads, input_bytes);
         (counters.writes, counters.output_bytes) = (writes, output_bytes);
-        if *counters == LocalCounters::default() {
+        if *counters == ConnectionCounters::default() {
             return;
         }
         if self.counters.commands > 0 {

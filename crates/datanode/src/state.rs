@@ -24,5 +24,5 @@ pub(crate) mod settings;
 pub(crate) mod slot_stats;
 pub(crate) mod stats;
 pub(crate) mod unreachable_peers;
-pub(crate) mod unsharded_counts;
+pub(crate) mod unsharded_db_sizes;
 pub(crate) mod workers;

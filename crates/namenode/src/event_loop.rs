@@ -379,7 +379,7 @@ const PROBE_LIMITS: Limits =
 
 fn ring_json(coordinator: &Coordinator) -> Bytes {
     let ring = coordinator.ring();
-    let arc = |arc: annulet_ring::Arc| {
+    let arc = |arc: annulet_ring::RingSegment| {
         serde_json::json!({
             "first": arc.first, "last": arc.last, "slots": arc.slot_count(), "owner": arc.owner,
         })

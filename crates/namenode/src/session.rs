@@ -53,7 +53,7 @@ struct Session {
     shared: Arc<ServerState>,
     id: u64,
     handshake: ServerHandshake,
-    admission: Admission,
+    admission: ConnectionPermit,
     /// Number of wrong secrets so far.
     wrong_tries: u32,
     /// The address of the client, for the log.
@@ -64,13 +64,13 @@ struct Session {
 }
 
 /// Counts a connection as unauthenticated or authenticated, until it is dropped.
-struct Admission {
+struct ConnectionPermit {
     shared: Arc<ServerState>,
     /// `None` once the connection counts as authenticated.
     permit: Option<Permit>,
 }
 
-impl Admission {
+impl ConnectionPermit {
     /// Counts the connection as authenticated, so that it is not closed for newer ones. False: `maxclients` is reached,
     /// which does not hold for DataNodes.
     fn promote(&mut self, is_node: bool) -> bool {
@@ -81,7 +81,7 @@ impl Admission {
     }
 }
 
-impl Drop for Admission {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         if self.permit.is_none() {
             self.shared.authenticated.fetch_sub(1, Relaxed);
@@ -100,7 +100,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
     let mut reader = FrameReader::new(read, limits);
     let id = shared.next_session();
     let mut session = Session {
-        admission: Admission { shared: Arc::clone(&shared), permit: Some(permit) },
+        admission: ConnectionPermit { shared: Arc::clone(&shared), permit: Some(permit) },
         shared,
         id,
         handshake,

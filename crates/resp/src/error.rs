@@ -228,7 +228,7 @@ impl Error {
     /// Returns the first word of the text, by which clients and `INFO errorstats` tell errors apart: `ERR`,
     /// `WRONGTYPE`.
     pub fn code(&self) -> String {
-        let mut word = FirstWord(String::new());
+        let mut word = ErrorCodeWriter(String::new());
         // Writing fails at the first space, which is expected.
         let _ = write!(word, "{self}");
         word.0
@@ -256,9 +256,9 @@ impl Error {
 }
 
 /// Keeps the written text up to the first space.
-struct FirstWord(String);
+struct ErrorCodeWriter(String);
 
-impl fmt::Write for FirstWord {
+impl fmt::Write for ErrorCodeWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         match text.split_once(' ') {
             Some((end, _)) => {

@@ -6,7 +6,7 @@ use crate::{SLOT_COUNT, Slot};
 pub const DATABASES: u8 = 16;
 
 /// The slots of the unsharded databases, by number, out of 16384. They were found by a search, so that the planner
-/// gives neighbouring numbers to different nodes in a new cluster; a test in `store/src/base/db.rs` checks that.
+/// gives neighbouring numbers to different nodes in a new cluster; a test in `store/src/primitives/db.rs` checks that.
 const UNSHARDED_SLOTS: [u16; DATABASES as usize] = [
     512, 13728, 8160, 11936, 1952, 15904, 7008, 11680, 1632, 15200, 4640, 10272, 5344, 13984, 3232,
     8992,

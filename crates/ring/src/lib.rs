@@ -18,7 +18,7 @@ pub use database::DATABASES;
 pub use epoch::{Epoch, Generation};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
 pub use plan::{Member, SlotMigration, balance, migrations, without_crashed};
-pub use ring::{Arc, Ring};
+pub use ring::{Ring, RingSegment};
 pub use slot::{InvalidSlot, SLOT_COUNT, Slot};
 pub use slot_map::SlotMap;
 pub use slot_set::{InvalidSlotSet, SlotRange, SlotSet};

@@ -1,6 +1,6 @@
 //! The planner: computes the ring for a set of members, and the slots that have to move.
 
-use crate::{Arc, NodeId, Ring, SLOT_COUNT, Slot};
+use crate::{NodeId, Ring, RingSegment, SLOT_COUNT, Slot};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -115,7 +115,7 @@ fn flows<'a>(
 
 /// Moves slots from one node to another, always from the head of an arc: so the source follows the new arc on the ring,
 /// and only the token that ends the new arc is added.
-fn transfer_slots(arcs: &mut Vec<Arc>, flow: &SlotTransfer<'_>) {
+fn transfer_slots(arcs: &mut Vec<RingSegment>, flow: &SlotTransfer<'_>) {
     let mut missing = flow.count;
     while missing > 0 {
         let index =
@@ -126,8 +126,11 @@ fn transfer_slots(arcs: &mut Vec<Arc>, flow: &SlotTransfer<'_>) {
             arc.owner = flow.to.clone();
         } else {
             let middle = arc.first.index() + count;
-            let head =
-                Arc { first: arc.first, last: Slot::wrapping(middle - 1), owner: flow.to.clone() };
+            let head = RingSegment {
+                first: arc.first,
+                last: Slot::wrapping(middle - 1),
+                owner: flow.to.clone(),
+            };
             arc.first = Slot::wrapping(middle);
             arcs.insert(index, head);
         }
@@ -137,7 +140,7 @@ fn transfer_slots(arcs: &mut Vec<Arc>, flow: &SlotTransfer<'_>) {
 
 /// Returns the arc of the source that costs the fewest tokens to take from: one that follows an arc of the target (whose
 /// token only has to move), else one that can be given completely; of several the largest.
-fn arc_to_transfer(arcs: &[Arc], flow: &SlotTransfer<'_>, missing: usize) -> Option<usize> {
+fn arc_to_transfer(arcs: &[RingSegment], flow: &SlotTransfer<'_>, missing: usize) -> Option<usize> {
     let owned = (0..arcs.len()).filter(|&index| arcs[index].owner == *flow.from);
     owned.max_by_key(|&index| {
         let before = &arcs[(index + arcs.len() - 1) % arcs.len()];

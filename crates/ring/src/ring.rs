@@ -17,7 +17,7 @@ pub struct Ring {
 /// The slots from the one after a token up to the next token, which makes its node their owner.
 /// An arc that passes the end of the circle has `first > last`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Arc {
+pub struct RingSegment {
     /// The slot after the previous token.
     pub first: Slot,
     /// The slot of the token that ends the arc.
@@ -26,7 +26,7 @@ pub struct Arc {
     pub owner: NodeId,
 }
 
-impl Arc {
+impl RingSegment {
     /// Returns the number of slots of the arc, 1 to 16384.
     pub fn slot_count(&self) -> usize {
         (self.last.index() + SLOT_COUNT - self.first.index()) % SLOT_COUNT + 1
@@ -98,9 +98,9 @@ impl Ring {
     }
 
     /// Returns the arcs, one for each token and in the order of the tokens; only the first may wrap.
-    pub fn arcs(&self) -> Vec<Arc> {
+    pub fn arcs(&self) -> Vec<RingSegment> {
         let lasts_before = self.tokens.keys().cycle().skip(self.tokens.len().saturating_sub(1));
-        let arc = |(before, (&last, owner)): (&Slot, (&Slot, &NodeId))| Arc {
+        let arc = |(before, (&last, owner)): (&Slot, (&Slot, &NodeId))| RingSegment {
             first: Slot::wrapping(before.index() + 1),
             last,
             owner: owner.clone(),

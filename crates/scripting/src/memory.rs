@@ -68,7 +68,7 @@ impl MemoryBudget {
     ///
     /// # Errors
     /// When they do not fit, or the script must stop.
-    pub(crate) fn make_room(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+    pub(crate) fn ensure_capacity(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
         interrupt::charge(lua, bytes)?;
         if self.fits(lua, bytes) {
             return Ok(());
@@ -89,7 +89,7 @@ impl MemoryBudget {
     /// # Errors
     /// When they do not fit; they are not counted then.
     pub(crate) fn reserve(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
-        self.make_room(lua, bytes)?;
+        self.ensure_capacity(lua, bytes)?;
         self.reserved_bytes.update(|reserved| reserved + bytes);
         Ok(())
     }

@@ -86,7 +86,7 @@ fn call(lua: &Lua, state: &EngineState, args: MultiValue, raises: bool) -> mlua:
                 }
             }
             interrupt::charge(lua, COMMAND_COST_BYTES)?;
-            state.memory.make_room(lua, out.len())?;
+            state.memory.ensure_capacity(lua, out.len())?;
             let bytes = out.len().saturating_mul(REPLY_GROWTH_MAX);
             state.memory.allocating(lua, bytes, || to_lua::parse_reply(lua, &out))?
         }

@@ -6,7 +6,7 @@ use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulet_datanode::audit::Audit;
+use annulet_datanode::audit::NodeInspector;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::NameNode;
 use annulet_net::sim::{self, Random};
@@ -68,7 +68,7 @@ pub(crate) struct Process {
     /// How often the process has started.
     pub(crate) boot: u32,
     pub(crate) runs: bool,
-    pub(crate) audit: Option<Audit>,
+    pub(crate) audit: Option<NodeInspector>,
     /// Whether a DataNode's ports are open, or the NameNode has started.
     pub(crate) ready: bool,
     /// Why the process has ended by itself, if it has.

@@ -8,12 +8,12 @@ mod stopwatch;
 use std::hint::black_box;
 
 use annulet_ring::Slot;
-use annulet_store::heap::Heap;
+use annulet_store::heap::AlignedAllocator;
 use annulet_store::{Db, Keyspace, UnixMillis};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: Heap<Jemalloc> = Heap::new(Jemalloc);
+static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 
 const KEYS: usize = 1_000_000;
 const BATCH: usize = 64;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use annulet_ring::Slot;
-use annulet_store::heap::Heap;
+use annulet_store::heap::AlignedAllocator;
 use annulet_store::{
     Db, DbKind, EvictionGoal, EvictionOrder, EvictionRule, Evictor, Keyspace, UnixMillis,
 };
@@ -14,7 +14,7 @@ use tikv_jemalloc_ctl::{epoch, stats};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: Heap<Jemalloc> = Heap::new(Jemalloc);
+static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 
 const START_MS: u64 = 1_700_000_000_000;
 /// Simulated time in which the keys are written.

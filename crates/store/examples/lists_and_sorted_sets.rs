@@ -6,7 +6,7 @@
 
 use std::hint::black_box;
 
-use annulet_store::heap::Heap;
+use annulet_store::heap::AlignedAllocator;
 use annulet_store::value::{
     ByteStrings, Collection, List, ListEdit, ScoredMembers, SortedSet, SortedSetEdit,
 };
@@ -14,7 +14,7 @@ use tikv_jemalloc_ctl::{epoch, stats};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: Heap<Jemalloc> = Heap::new(Jemalloc);
+static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 
 /// Short operations are repeated, since the thread's clock is coarse.
 const REPEATED: usize = 10_000;

@@ -5,12 +5,12 @@
 use std::time::{Duration, Instant};
 
 use annulet_ring::Slot;
-use annulet_store::heap::Heap;
+use annulet_store::heap::AlignedAllocator;
 use annulet_store::{Db, Keyspace, UnixMillis};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: Heap<Jemalloc> = Heap::new(Jemalloc);
+static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 
 const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 

@@ -6,7 +6,7 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use annulet_store::UnixMillis;
-use annulet_store::heap::Heap;
+use annulet_store::heap::AlignedAllocator;
 use annulet_store::value::{
     Collection, Stream, StreamDeliveries, StreamDelivery, StreamEdit, StreamFields, StreamId,
     StreamIds,
@@ -15,7 +15,7 @@ use tikv_jemalloc_ctl::{epoch, stats};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: Heap<Jemalloc> = Heap::new(Jemalloc);
+static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 
 const START_MS: u64 = 1_700_000_000_000;
 const GROUP: &[u8] = b"workers";

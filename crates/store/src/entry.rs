@@ -17,10 +17,10 @@ mod entry_ref;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use crate::base::access_stats::AccessStats;
-use crate::base::heat_model::HeatModel;
-use crate::base::{DATABASES, Db, UnixMillis};
 use crate::entry::allocation::{BlockView, EntryBlock, EntryTag, LargeEntry, LargeValue};
+use crate::primitives::access_stats::AccessStats;
+use crate::primitives::eviction_scorer::EvictionScorer;
+use crate::primitives::{DATABASES, Db, UnixMillis};
 use crate::value::{AnyCollection, Type};
 
 pub use entry_ref::{EntryRef, Value};
@@ -229,7 +229,7 @@ impl Entry {
 
     /// Updates the access time. Writes only when the value changes, so that most reads leave the cache line clean.
     #[inline]
-    pub(crate) fn touch(&mut self, now: UnixMillis, heat: &HeatModel) {
+    pub(crate) fn touch(&mut self, now: UnixMillis, heat: &EvictionScorer) {
         let tag = self.0.tag();
         let access = heat.accessed(tag.access, now);
         if access != { tag.access } {

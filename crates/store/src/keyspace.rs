@@ -15,10 +15,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use annulet_ring::{SLOT_COUNT, Slot};
 use dashmap::{DashMap, RwLockWriteGuard};
 
-use crate::base::key_hash::KeyHasher;
-use crate::base::{DbKind, UnixMillis};
 use crate::entry::Entry;
-use crate::log::backlog::{BacklogBudget, LogLimits};
+use crate::log::backlog::{LogLimits, SlotLogBudget};
+use crate::primitives::key_hash::KeyHasher;
+use crate::primitives::{DbKind, UnixMillis};
 use crate::slot::SlotGuard;
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::guard::SlotData;
@@ -59,7 +59,7 @@ impl<S> Keyspace<S> {
     /// Sets the limits for logged writes of slots that are being exported.
     pub fn with_log_limits(self, limits: LogLimits) -> Keyspace<S> {
         Keyspace {
-            shared: SharedState { backlogs: BacklogBudget::new(limits), ..self.shared },
+            shared: SharedState { backlogs: SlotLogBudget::new(limits), ..self.shared },
             ..self
         }
     }
@@ -144,9 +144,9 @@ impl<S> Keyspace<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::Db;
-    use crate::base::access_stats::AccessStats;
     use crate::entry::EntryHeader;
+    use crate::primitives::Db;
+    use crate::primitives::access_stats::AccessStats;
 
     #[test]
     fn the_shard_that_dashmap_would_choose_is_the_slot() {

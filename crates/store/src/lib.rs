@@ -4,7 +4,7 @@
 //! - [`Entries`]: reads and writes of the entries of one locked slot.
 //! - [`Effect`]: the binary encoding of writes, for migrating slots between nodes.
 //!
-//! Layers, each of which imports only from later ones: `keyspace`, `slot`, `log`, `table`, `entry`, `value`, `base`.
+//! Layers, each of which imports only from later ones: `keyspace`, `slot`, `log`, `table`, `entry`, `value`, `primitives`.
 //!
 //! Rules
 //! - A guard is never held across an `await`, and several guards are taken in ascending slot order.
@@ -12,22 +12,22 @@
 //!   by index), `guard` (data beside a slot's shard), `edit`, `row_page`, `prefetch`, `cpu_cache` and
 //!   `heap` (the allocator).
 
-mod base;
 mod entry;
 mod keyspace;
 mod log;
+mod primitives;
 mod slot;
 mod table;
 pub mod value;
 
-pub use base::{ClockShift, DATABASES, Db, DbKind, UnixMillis, heap};
 pub use entry::{EntryRef, Value};
 pub use keyspace::{
     EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, KeyHash, Keyspace,
 };
 pub use log::{CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow};
+pub use primitives::{ClockShift, DATABASES, Db, DbKind, UnixMillis, heap};
 pub use slot::{
     ChangeKind, CollectionEditor, Entries, ExportProgress, KeyChange, OwnedEntries, ScanStep,
     SlotGuard, WatchToken, WrongType,
 };
-pub use table::Detached;
+pub use table::DetachedEntries;

@@ -16,4 +16,4 @@ pub(crate) mod prefetch;
 pub(crate) mod scan_position;
 pub(crate) mod tables;
 
-pub use detached::Detached;
+pub use detached::DetachedEntries;

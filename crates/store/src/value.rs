@@ -50,7 +50,7 @@ pub use stream::{
     StreamTrim, StreamView,
 };
 
-use crate::base::ClockShift;
+use crate::primitives::ClockShift;
 
 /// A hash, a list, a set, a sorted set or a stream.
 ///

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic, in its helpers too")]
 
-use annulet_store::heap::Heap;
+use annulet_store::heap::AlignedAllocator;
 use annulet_store::value::{
     ByteStrings, Collection, List, ListEdit, ScoredMembers, SortedSet, SortedSetEdit,
 };
@@ -10,7 +10,7 @@ use tikv_jemalloc_ctl::thread;
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: Heap<Jemalloc> = Heap::new(Jemalloc);
+static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 
 /// Returns the bytes that this thread has allocated minus those that it has freed. Wraps around: only differences are
 /// meaningful.

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use annulet_ring::Slot;
-use annulet_store::heap::Heap;
+use annulet_store::heap::AlignedAllocator;
 use annulet_store::{Db, Keyspace, UnixMillis};
 use tikv_jemalloc_ctl::{epoch, stats};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: Heap<Jemalloc> = Heap::new(Jemalloc);
+static ALLOCATOR: AlignedAllocator<Jemalloc> = AlignedAllocator::new(Jemalloc);
 
 const NOW: UnixMillis = UnixMillis(1_000_000);
 /// One million in release builds.

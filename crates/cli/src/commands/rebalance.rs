@@ -144,13 +144,13 @@ mod tests {
         let status = serde_json::json!({
             "settled": false, "cluster_id": "c", "version": 4, "generation": 1, "members": 2,
             "slots_assigned": 16384,
-            "reasons": ["b has no link to this NameNode", "300 slots still to move"],
+            "reasons": ["b has no link to this NameNode", "300 slots still to migrate"],
             "moves": {"planned": 236, "under_way": 64, "done": 100, "total": 400},
         });
         let status: Status = serde_json::from_value(status).expect("a status");
         assert_eq!(
             describe(&status),
-            "100 of 400 slots migrated; waiting: b has no link to this NameNode; 300 slots still to move"
+            "100 of 400 slots migrated; waiting: b has no link to this NameNode; 300 slots still to migrate"
         );
     }
 

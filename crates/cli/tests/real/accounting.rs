@@ -84,7 +84,9 @@ fn a_request_counts_once_wherever_and_however_it_runs() {
     }
     let mut subscriber = Client::connect(port);
     run(&mut subscriber, "SUBSCRIBE news");
-    assert_eq!([port, other].map(|port| info(port, "pubsub_clients")), [1, 0]);
+    wait::until("the subscriber counts", Duration::from_secs(20), || {
+        [port, other].map(|port| info(port, "pubsub_clients")) == [1, 0]
+    });
 }
 
 #[test]

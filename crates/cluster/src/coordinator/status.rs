@@ -298,7 +298,7 @@ impl Coordinator {
         }
         let MigrationProgress { planned, under_way, .. } = self.migration_progress();
         if planned + under_way > 0 {
-            reasons.push(format!("{} slots still to move", planned + under_way));
+            reasons.push(format!("{} slots still to migrate", planned + under_way));
         }
         for ((from, to), backoff) in self.plan.blocked_pairs() {
             let reason = &backoff.reason;

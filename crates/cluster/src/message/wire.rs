@@ -46,13 +46,13 @@ struct LeaveBody {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ChangeBody {
+struct ConfigChangeBody {
     number: u64,
     settings: BTreeMap<String, String>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct ChangedBody {
+struct ConfigChangedBody {
     number: u64,
     refused: Option<String>,
 }
@@ -113,7 +113,9 @@ impl ToNameNode {
             }
             Self::Query { attempt, slots } => ("QUERY", json(&QueryBody { attempt, slots })),
             Self::Leave { stay } => ("LEAVE", json(&LeaveBody { stay })),
-            Self::Change { number, settings } => ("CHANGE", json(&ChangeBody { number, settings })),
+            Self::Change { number, settings } => {
+                ("CHANGE", json(&ConfigChangeBody { number, settings }))
+            }
         }
     }
 
@@ -142,7 +144,7 @@ impl ToNameNode {
             }
             b"LEAVE" => Self::Leave { stay: parse::<LeaveBody>(verb, body)?.stay },
             b"CHANGE" => {
-                let ChangeBody { number, settings } = parse(verb, body)?;
+                let ConfigChangeBody { number, settings } = parse(verb, body)?;
                 Self::Change { number, settings }
             }
             _ => return Err(bad(verb, "no such verb")),
@@ -170,7 +172,7 @@ impl ToNode {
                 ("LEAVING", json(&LeavingBody { refused, stay, evicts_bytes }))
             }
             Self::Changed { number, refused } => {
-                ("CHANGED", json(&ChangedBody { number, refused }))
+                ("CHANGED", json(&ConfigChangedBody { number, refused }))
             }
             Self::Drained => ("DRAINED", json(&EmptyBody {})),
         }
@@ -202,7 +204,7 @@ impl ToNode {
                 Self::Leaving { refused, stay, evicts_bytes }
             }
             b"CHANGED" => {
-                let ChangedBody { number, refused } = parse(verb, body)?;
+                let ConfigChangedBody { number, refused } = parse(verb, body)?;
                 Self::Changed { number, refused }
             }
             b"DRAINED" => {

@@ -2,7 +2,7 @@
 //!
 //! Encoded: the count as 8 bytes, then each item as 4 bytes of length and the item. Integers are little endian.
 
-use annulet_store::Detached;
+use annulet_store::DetachedEntries;
 
 use crate::util::glob::{Glob, MatchState};
 
@@ -17,7 +17,7 @@ pub struct PartialResult {
     /// The sum of the counts of all slots.
     pub count: i64,
     /// Entries taken out of the store. The caller drops them outside every lock; they are not sent to peers.
-    pub garbage: Vec<Detached>,
+    pub garbage: Vec<DetachedEntries>,
     items: Vec<u8>,
     items_len: usize,
     /// Keys that are still to be compared with a pattern, in the form of items.

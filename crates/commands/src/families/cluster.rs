@@ -14,7 +14,6 @@ pub(crate) mod help;
 pub(crate) mod info;
 pub(crate) mod keyslot;
 pub(crate) mod links;
-pub(crate) mod managed;
 pub(crate) mod myid;
 pub(crate) mod myshardid;
 pub(crate) mod nodes;
@@ -24,6 +23,7 @@ pub(crate) mod replicas;
 pub(crate) mod shards;
 pub(crate) mod slaves;
 pub(crate) mod slots;
+pub(crate) mod unsupported;
 
 use crate::api::container;
 use crate::api::prelude::*;
@@ -33,31 +33,31 @@ use crate::api::server::Mode;
 pub(crate) const ROWS: &[&Spec] = &[
     &asking::SPEC,
     &SPEC,
-    &managed::ADDSLOTS,
-    &managed::ADDSLOTSRANGE,
-    &managed::BUMPEPOCH,
+    &unsupported::ADDSLOTS,
+    &unsupported::ADDSLOTSRANGE,
+    &unsupported::BUMPEPOCH,
     &count_failure_reports::SPEC,
     &countkeysinslot::SPEC,
-    &managed::DELSLOTS,
-    &managed::DELSLOTSRANGE,
-    &managed::FAILOVER,
-    &managed::FLUSHSLOTS,
-    &managed::FORGET,
+    &unsupported::DELSLOTS,
+    &unsupported::DELSLOTSRANGE,
+    &unsupported::FAILOVER,
+    &unsupported::FLUSHSLOTS,
+    &unsupported::FORGET,
     &getkeysinslot::SPEC,
     &help::SPEC,
     &info::SPEC,
     &keyslot::SPEC,
     &links::SPEC,
-    &managed::MEET,
+    &unsupported::MEET,
     &myid::SPEC,
     &myshardid::SPEC,
     &nodes::SPEC,
     &replicas::SPEC,
-    &managed::REPLICATE,
-    &managed::RESET,
-    &managed::SAVECONFIG,
-    &managed::SET_CONFIG_EPOCH,
-    &managed::SETSLOT,
+    &unsupported::REPLICATE,
+    &unsupported::RESET,
+    &unsupported::SAVECONFIG,
+    &unsupported::SET_CONFIG_EPOCH,
+    &unsupported::SETSLOT,
     &shards::SPEC,
     &slaves::SPEC,
     &slots::SPEC,

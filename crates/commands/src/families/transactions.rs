@@ -8,11 +8,11 @@
 //! ```
 
 mod exec;
-mod rows;
+mod specs;
 mod watch;
 
 pub use exec::{EXEC_PARTS, TransactionPart, exec_abort, scripts_named_by};
-pub(crate) use rows::ROWS;
+pub(crate) use specs::ROWS;
 pub(crate) use watch::parse_watcher;
 pub use watch::{UNWATCH_KEYS, WATCH_KEYS};
 

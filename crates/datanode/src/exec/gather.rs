@@ -47,7 +47,7 @@ pub(crate) async fn gather_local(
     let mut reported_at = clock::boot_millis();
     let Run::Slots { check, slot: run, .. } = call.spec.run else { return Ok(part) };
     let pattern = check(call.args)?;
-    let mut stretch = TimeSlice::new();
+    let mut time_slice = TimeSlice::new();
     for slot in slots.iter() {
         let (mark, mut next) = (part.gather.mark(), Some(0));
         while let Some(position) = next {
@@ -83,9 +83,9 @@ pub(crate) async fn gather_local(
             while let Some(pattern) = &pattern
                 && !part.gather.compare(pattern, COMPARED_BYTES_MAX)
             {
-                stretch.step().await;
+                time_slice.step().await;
             }
-            if stretch.step().await {
+            if time_slice.step().await {
                 free(std::mem::take(&mut part.gather.garbage));
                 let is_much = next.is_none() && part.gather.items_bytes() >= PART_BYTES_MAX;
                 if is_much || clock::boot_millis() >= reported_at + PROGRESS_INTERVAL_MS {

@@ -2,7 +2,7 @@
 
 use annulet_commands::{Context, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
-use annulet_store::{Detached, KeyChange, OwnedEntries};
+use annulet_store::{DetachedEntries, KeyChange, OwnedEntries};
 
 use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
@@ -28,7 +28,7 @@ pub(super) struct DeferredWork {
     /// Changes for which blocked clients have to be served.
     pub(super) changes: Vec<KeyChange>,
     /// Removed values that are slow to free.
-    pub(super) garbage: Vec<Detached>,
+    pub(super) garbage: Vec<DetachedEntries>,
 }
 
 impl<'n> Invocation<'n> {

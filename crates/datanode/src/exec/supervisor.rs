@@ -40,12 +40,12 @@ struct NodeSupervisor<'a> {
     reported_bytes: Cell<usize>,
     began_cpu_micros: u64,
     began_unix_micros: u64,
-    pending: RefCell<PendingOutput>,
+    pending: RefCell<UncommittedEffects>,
 }
 
 /// What takes effect only if the script or the transaction commits.
 #[derive(Default)]
-struct PendingOutput {
+struct UncommittedEffects {
     messages: Vec<PubSubMessage>,
     messages_bytes: usize,
     calls: NestedCalls,
@@ -74,7 +74,7 @@ pub(super) fn run(
         annulet_commands::run(context, call.spec, call.args, reply)?;
         if reply.is_too_long() { Err(annulet_resp::reply_too_large()) } else { Ok(()) }
     });
-    let PendingOutput { messages, mut calls, .. } = supervisor.pending.take();
+    let UncommittedEffects { messages, mut calls, .. } = supervisor.pending.take();
     let is_slot_lost = offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost);
     match &outcome {
         // It runs again, and its commands count then.

@@ -15,7 +15,7 @@ use bytes::{Buf, BytesMut};
 
 use super::fragments::{FrameAssembler, FrameWriter};
 use super::in_flight::InFlightRequests;
-use super::wire::{GatherResponse, LIMITS, LinkPurpose, PeerGreeting, ResultTable};
+use super::wire::{ForwardResponse, GatherResponse, LIMITS, LinkPurpose, PeerGreeting};
 use super::{reachability, wire};
 use crate::state::node::Node;
 use crate::state::workers::Worker;
@@ -39,7 +39,7 @@ const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The outcome of a request to another node.
 pub(crate) enum LinkResponse<'a> {
     /// The outcome of each forwarded request, and the replies of those that ran.
-    Results(ResultTable<'a>, &'a [u8]),
+    Results(ForwardResponse<'a>, &'a [u8]),
     /// The slots on which a cluster-wide command ran, and its result.
     Gathered(GatherResponse<'a>),
     /// The request did not run: the link broke before it was sent.
@@ -316,7 +316,7 @@ impl PeerLink {
     fn take_answer(&self, args: Args<'_>, behind: &[u8]) -> Option<ParseProgress> {
         match args.name() {
             b"RES" => {
-                let (id, table) = ResultTable::decode(args)?;
+                let (id, table) = ForwardResponse::decode(args)?;
                 let bytes = table.replies_bytes();
                 let Some(replies) = behind.get(..bytes) else {
                     return Some(ParseProgress::Missing(bytes - behind.len()));

@@ -26,7 +26,7 @@ pub(crate) enum PeerResponse {
     Unknown(String, Vec<(SlotSet, Vec<u8>)>),
 }
 
-struct Exchange {
+struct ResponseCollector {
     parts: RefCell<Vec<(SlotSet, Vec<u8>)>>,
     done: RefCell<Option<oneshot::Sender<PeerResponse>>>,
 }
@@ -52,7 +52,7 @@ pub(crate) fn exchange(
 ) -> PendingResponse {
     let (sender, receiver) = oneshot::channel();
     let exchange =
-        Rc::new(Exchange { parts: RefCell::default(), done: RefCell::new(Some(sender)) });
+        Rc::new(ResponseCollector { parts: RefCell::default(), done: RefCell::new(Some(sender)) });
     let handler = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
     if let Err(reason) = link.ask((handler, 0), deadline, encode) {
         exchange.answered(0, LinkResponse::Unsent(&reason));
@@ -60,7 +60,7 @@ pub(crate) fn exchange(
     PendingResponse(receiver)
 }
 
-impl ResponseHandler for Exchange {
+impl ResponseHandler for ResponseCollector {
     fn has_left(&self) -> bool {
         self.done.borrow().as_ref().is_some_and(oneshot::Sender::is_closed)
     }

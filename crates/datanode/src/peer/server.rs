@@ -33,7 +33,7 @@ use crate::state::node::Node;
 use crate::state::pubsub::MessageBatch;
 use crate::state::stats;
 use crate::state::stats::CallReport;
-use crate::state::unsharded_counts::UnshardedCounts;
+use crate::state::unsharded_db_sizes::UnshardedDbSizes;
 use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
@@ -307,7 +307,7 @@ fn gather(
 
 /// Answers with the key counts of this node's unsharded databases, for INFO on another node.
 fn count_databases(node: &Node, id: u64, deferred: &DeferredReplies) -> Option<()> {
-    let mut counts = UnshardedCounts::default();
+    let mut counts = UnshardedDbSizes::default();
     counts.count_local(node);
     respond(id, &counts.encode(), deferred);
     Some(())

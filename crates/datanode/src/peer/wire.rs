@@ -273,9 +273,9 @@ pub(crate) enum ForwardStatus {
 
 /// An answer that has arrived: the frame's table, and the replies after the frame.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ResultTable<'a>(&'a [u8]);
+pub(crate) struct ForwardResponse<'a>(&'a [u8]);
 
-impl<'a> ResultTable<'a> {
+impl<'a> ForwardResponse<'a> {
     /// Decodes a frame `RES` into the request's id and the table.
     pub(crate) fn decode(args: Args<'a>) -> Option<(u64, Self)> {
         (args.len() == 3 && args.at(2).len().is_multiple_of(CELL_BYTES)).then_some(())?;

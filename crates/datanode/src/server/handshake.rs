@@ -56,14 +56,14 @@ pub(crate) fn listen(node: &Arc<Node>, listener: TcpListener) {
 }
 
 /// Why a connection ended.
-enum HandshakeEnd {
+enum HandshakeError {
     /// The caller was refused, with the reason.
     Refused(String),
     /// The connection broke or sent something invalid.
     Broken(String),
 }
 
-impl From<String> for HandshakeEnd {
+impl From<String> for HandshakeError {
     fn from(reason: String) -> Self {
         Self::Broken(reason)
     }
@@ -72,17 +72,17 @@ impl From<String> for HandshakeEnd {
 async fn serve(node: Arc<Node>, stream: TcpStream, caller: IpAddr, permit: Permit) {
     let ended = match greet(&node, stream, caller, permit).await {
         Ok(Some((socket, greeting))) => {
-            pass_on(&node, socket, greeting).await.map_err(HandshakeEnd::from)
+            pass_on(&node, socket, greeting).await.map_err(HandshakeError::from)
         }
         Ok(None) => Ok(()),
         Err(ended) => Err(ended),
     };
     match ended {
         Ok(()) => {}
-        Err(HandshakeEnd::Refused(reason)) => {
+        Err(HandshakeError::Refused(reason)) => {
             REFUSED.log(|suppressed| tracing::warn!(%caller, %reason, suppressed, "refused a connection on the peer port"));
         }
-        Err(HandshakeEnd::Broken(reason)) => {
+        Err(HandshakeError::Broken(reason)) => {
             tracing::debug!(%caller, %reason, "a connection on the peer port ended");
         }
     }
@@ -129,7 +129,7 @@ async fn greet(
     stream: TcpStream,
     caller: IpAddr,
     permit: Permit,
-) -> Result<Option<(Socket, PeerGreeting)>, HandshakeEnd> {
+) -> Result<Option<(Socket, PeerGreeting)>, HandshakeError> {
     let mut stop = node.stop.subscribe();
     tokio::select! {
         greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, Socket::new(stream))) => {
@@ -146,7 +146,7 @@ async fn greet(
 async fn greeting(
     node: &Node,
     mut socket: Socket,
-) -> Result<Option<(Socket, PeerGreeting)>, HandshakeEnd> {
+) -> Result<Option<(Socket, PeerGreeting)>, HandshakeError> {
     let mut parser = RequestParser::new(GREETING_LIMITS);
     let mut handshake = ServerHandshake::new(node.secret.clone());
     let mut frames = 0;
@@ -166,7 +166,7 @@ async fn greeting(
                 let answered = answer(node, &mut handshake, args, &mut socket.output);
                 socket.input.advance(length);
                 socket.write_ready().map_err(|error| error.to_string())?;
-                if let Some(greeting) = answered.map_err(HandshakeEnd::Refused)? {
+                if let Some(greeting) = answered.map_err(HandshakeError::Refused)? {
                     return Ok(Some((socket, greeting)));
                 }
             }

@@ -136,8 +136,8 @@ impl DataNode {
 
     /// Returns a handle to read this node's state for as long as the node lives.
     #[cfg(annulet_sim)]
-    pub fn audit(&self) -> crate::state::audit::Audit {
-        crate::state::audit::Audit(Arc::downgrade(&self.node))
+    pub fn audit(&self) -> crate::state::audit::NodeInspector {
+        crate::state::audit::NodeInspector(Arc::downgrade(&self.node))
     }
 
     /// Waits until the client ports are open.

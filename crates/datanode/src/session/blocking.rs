@@ -96,7 +96,7 @@ async fn run(
             }
         }
         let budget_ms = deadline.saturating_sub(now).min(TURN_MS);
-        let turn = WaitRound { slot, since, has_waited: has_run, budget_ms };
+        let turn = LongPoll { slot, since, has_waited: has_run, budget_ms };
         match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
             WaitOutcome::Reply(done) => {
                 command.report.replace(done.report);
@@ -128,7 +128,7 @@ async fn run(
 }
 
 /// One wait at the owner of the slot.
-struct WaitRound {
+struct LongPoll {
     slot: Slot,
     since: ArrivalOrder,
     /// Whether the client has waited before.
@@ -140,7 +140,7 @@ struct WaitRound {
 async fn ask(
     shared: &ConnectionState,
     command: &BarrierCommand,
-    WaitRound { slot, since, has_waited, budget_ms }: WaitRound,
+    LongPoll { slot, since, has_waited, budget_ms }: LongPoll,
     args: OwnedArgs,
     cancellation: &Cancellation,
 ) -> Result<WaitOutcome, Error> {
@@ -164,8 +164,8 @@ async fn ask(
     let mut request = BytesMut::new();
     write_request(&mut request, args.as_args().iter());
     // Each sign of life of the owner extends this deadline.
-    let patience_ms = budget_ms.min(CHECK_INTERVAL.as_millis() as u64);
-    let deadline = clock::boot_millis() + patience_ms + shared.node.config.forward_timeout_ms;
+    let keepalive_ms = budget_ms.min(CHECK_INTERVAL.as_millis() as u64);
+    let deadline = clock::boot_millis() + keepalive_ms + shared.node.config.forward_timeout_ms;
     let mut request_id = 0;
     let answer = exchange(&route.owner, deadline, |id, out| {
         request_id = id;

@@ -31,7 +31,7 @@ use crate::util::notify;
 /// Pause before an owner that could not be reached is tried again, unless the topology changes first, in milliseconds.
 const RETRY_PAUSE_MS: u64 = 20;
 /// How long a cluster client waits for a slot before it is redirected to the node that it may have come from (R11).
-const REDIRECT_PATIENCE_MS: u64 = 100;
+const REDIRECT_DELAY_MS: u64 = 100;
 
 /// Returns the link to the owner of a slot, if it is another node that can be reached.
 pub(super) fn route(
@@ -134,15 +134,15 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
         // In time to renew the deadline.
         WaitReason::Unavailable => deadline.min(soon + shared.node.config.forward_timeout_ms / 4),
         WaitReason::NoOwner => deadline,
-        WaitReason::AwaitingCommit => patience(shared, deadline),
+        WaitReason::AwaitingCommit => redirect_deadline(shared, deadline),
         WaitReason::Unreachable(_) => deadline.min(soon),
     });
     tries.min()
 }
 
 /// Returns until when a command with this deadline waits for a slot that is promised to this node.
-fn patience(shared: &ConnectionState, deadline: u64) -> u64 {
-    deadline.saturating_sub(shared.node.config.forward_timeout_ms) + REDIRECT_PATIENCE_MS
+fn redirect_deadline(shared: &ConnectionState, deadline: u64) -> u64 {
+    deadline.saturating_sub(shared.node.config.forward_timeout_ms) + REDIRECT_DELAY_MS
 }
 
 /// Runs waiting commands on this node.
@@ -181,7 +181,8 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             (Err(NotRun::Unavailable), _) => WaitReason::Unavailable,
             // The owner has redirected the client here, and this node has not received that configuration yet.
             (Err(NotRun::NotOwner), Mode::Cluster)
-                if is_about_to_be_ours(shared, slot) && now < patience(shared, deadline) =>
+                if is_about_to_be_ours(shared, slot)
+                    && now < redirect_deadline(shared, deadline) =>
             {
                 WaitReason::AwaitingCommit
             }

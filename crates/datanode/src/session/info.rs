@@ -16,7 +16,7 @@ use crate::info::metrics::{KEYSPACE, MetricsSnapshot};
 use crate::info::server_view::host_and_port;
 use crate::peer::wire::GatherRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::state::unsharded_counts::UnshardedCounts;
+use crate::state::unsharded_db_sizes::UnshardedDbSizes;
 
 /// How long INFO waits for other nodes. It then leaves their databases out and does not fail, because clients send INFO to
 /// check a new connection.
@@ -49,10 +49,10 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>, local: &
 }
 
 /// Counts the keys of all unsharded databases whose owners answer within [`TIMEOUT_MS`].
-async fn count(shared: &ConnectionState) -> UnshardedCounts {
+async fn count(shared: &ConnectionState) -> UnshardedDbSizes {
     let until_ms = clock::boot_millis() + TIMEOUT_MS;
     let link_deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    let (db, mut counts) = (Mode::Unsharded.first_db(), UnshardedCounts::default());
+    let (db, mut counts) = (Mode::Unsharded.first_db(), UnshardedDbSizes::default());
     loop {
         counts.count_local(&shared.node);
         let owners = by_owner::<SlotSet, Slot>(shared, counts.missing_slots().map(|it| (it, it)));

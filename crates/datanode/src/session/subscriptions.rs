@@ -16,7 +16,7 @@ use super::{Connection, barrier};
 use crate::exec::call::slots_of;
 use crate::state::clients::Client;
 use crate::state::node::Node;
-use crate::state::pubsub::{Channels, Mailbox};
+use crate::state::pubsub::{Mailbox, PubSubBroker};
 use crate::util::time_slice::TimeSlice;
 
 /// Subscriptions that end before other clients of the worker are served.
@@ -354,7 +354,7 @@ fn write_change(
 }
 
 /// Runs no further request of the connection until `wait` has ended.
-fn pause(shared: &Rc<ConnectionState>, wait: impl AsyncFnOnce(&Channels) + 'static) {
+fn pause(shared: &Rc<ConnectionState>, wait: impl AsyncFnOnce(&PubSubBroker) + 'static) {
     let shared = Rc::clone(shared);
     shared.in_barrier.set(true);
     shared.count();

@@ -113,9 +113,9 @@ pub(crate) fn ready(promise: &ImportReceipt, slots: &[Slot]) {
 
 /// Reads the state of a node without keeping it alive.
 #[derive(Debug, Clone)]
-pub struct Audit(pub(crate) Weak<Node>);
+pub struct NodeInspector(pub(crate) Weak<Node>);
 
-impl Audit {
+impl NodeInspector {
     /// The node's id and incarnation; `None` when its process has ended.
     pub fn me(&self) -> Option<NodeRef> {
         self.0.upgrade().map(|node| node.me())

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16};
 use annulet_commands::{EventClass, EventClasses, EventCollector, KeyEvent};
 use annulet_store::{Db, Entries};
 
-use super::pubsub::{Audience, Channels, Publication};
+use super::pubsub::{DeliveryScope, PubSubBroker, Publication};
 
 /// Which events are published, and where.
 #[derive(Debug)]
@@ -18,12 +18,12 @@ pub(crate) struct KeyEvents {
     classes: AtomicU16,
     /// Whether any events are published with these classes.
     is_on: AtomicBool,
-    channels: Arc<Channels>,
+    channels: Arc<PubSubBroker>,
 }
 
 impl KeyEvents {
     /// Returns the state in which no events are published.
-    pub(crate) fn new(channels: Arc<Channels>) -> Self {
+    pub(crate) fn new(channels: Arc<PubSubBroker>) -> Self {
         Self { classes: AtomicU16::default(), is_on: AtomicBool::default(), channels }
     }
 
@@ -53,8 +53,11 @@ impl KeyEvents {
     pub(crate) fn queue(&self, events: Vec<KeyEvent>) {
         let classes = self.classes();
         for KeyEvent { db, name, key } in events {
-            let audience =
-                if db.is_unsharded() { Audience::UnshardedEvent } else { Audience::ShardedEvent };
+            let audience = if db.is_unsharded() {
+                DeliveryScope::UnshardedEvent
+            } else {
+                DeliveryScope::ShardedEvent
+            };
             let publish = |prefix: &str, channel: &[u8], text: &[u8]| {
                 let channel = [format!("{prefix}@{db}__:").as_bytes(), channel].concat();
                 self.channels.publish(Publication { audience, channel, text: text.to_vec() });

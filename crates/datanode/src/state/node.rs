@@ -15,7 +15,7 @@ use annulet_net::secret::{self, Secret};
 use annulet_net::{clock, process, random};
 use annulet_resp::Error;
 use annulet_ring::{Incarnation, NodeRef, SLOT_COUNT, Slot};
-use annulet_store::{Detached, Keyspace, SlotGuard};
+use annulet_store::{DetachedEntries, Keyspace, SlotGuard};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -29,7 +29,7 @@ use super::memory::MemoryLimit;
 use super::memory::capacity::ImportCapacity;
 use super::migration::SharedMigrationState;
 use super::paused_slots::PausedSlots;
-use super::pubsub::Channels;
+use super::pubsub::PubSubBroker;
 use super::settings::PendingConfigChanges;
 use super::stats::Stats;
 use super::unreachable_peers::UnreachablePeers;
@@ -61,7 +61,7 @@ pub(crate) struct Node {
     /// Clients that wait in blocking commands such as BLPOP.
     pub(crate) blocked: BlockedClients,
     /// Subscribers of channels, and the messages for them.
-    pub(crate) channels: Arc<Channels>,
+    pub(crate) channels: Arc<PubSubBroker>,
     /// Refuses clients of other machines while no password is set.
     pub(crate) is_protected: AtomicBool,
     /// The scripts that this node knows.
@@ -116,7 +116,7 @@ pub(crate) struct Node {
 
 /// Sums over all slots of a node.
 #[derive(Debug, Default)]
-pub(crate) struct ServedTotals {
+pub(crate) struct OwnedSlotTotals {
     pub(crate) keys: u64,
     /// Bytes of entries and tables.
     pub(crate) bytes: u64,
@@ -134,7 +134,7 @@ impl Node {
     ) -> Self {
         let inc = if mutant::is(Mutant::M11) { 1 } else { random::u128() };
         let identity = NodeRef { id: resolved.id.clone(), inc: Incarnation(inc) };
-        let channels = Arc::<Channels>::default();
+        let channels = Arc::<PubSubBroker>::default();
         Self {
             clients: Clients::new(
                 config.maxclients,
@@ -277,7 +277,10 @@ impl Node {
     ///
     /// # Errors
     /// When the configuration does not follow the known one; nothing is changed then.
-    pub(crate) fn configure(&self, topology: &Topology) -> Result<Vec<Detached>, ViewUpdateError> {
+    pub(crate) fn configure(
+        &self,
+        topology: &Topology,
+    ) -> Result<Vec<DetachedEntries>, ViewUpdateError> {
         let _one_at_a_time = self.configuring.lock();
         let before = self.view();
         let view = before.apply(topology)?;
@@ -320,7 +323,7 @@ impl Node {
     }
 
     /// Starts over after having been declared dead: with a new incarnation and without keys.
-    pub(crate) fn start_over(&self) -> Vec<Detached> {
+    pub(crate) fn start_over(&self) -> Vec<DetachedEntries> {
         let _one_at_a_time = self.configuring.lock();
         let reborn = NodeRef { id: self.resolved.id.clone(), inc: Incarnation(random::u128()) };
         self.identity.store(Arc::new(reborn));
@@ -338,7 +341,7 @@ impl Node {
     }
 
     /// Takes all entries out of a slot that this node has lost, and stops a command that works on them.
-    fn detach(&self, guard: &mut SlotLock<'_>) -> Detached {
+    fn detach(&self, guard: &mut SlotLock<'_>) -> DetachedEntries {
         if guard.is_checked_out() {
             self.busy.revoke(guard.slot());
         }
@@ -405,8 +408,8 @@ impl Node {
     }
 
     /// Returns sums over the slots that this node serves, and the number of expired keys of all slots.
-    pub(crate) fn served(&self) -> ServedTotals {
-        let mut served = ServedTotals::default();
+    pub(crate) fn served(&self) -> OwnedSlotTotals {
+        let mut served = OwnedSlotTotals::default();
         let (capacity, mut sizes, mut slots) = (ImportCapacity::of(self), Vec::new(), 0);
         for slot in Slot::all() {
             let figures = self.slot_stats(slot);

@@ -26,8 +26,8 @@ use annulet_ring::NodeRef;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use self::batch::{Acknowledgement, CountChange};
-pub(crate) use self::batch::{Audience, MessageBatch, Publication};
+use self::batch::{Acknowledgement, SubscriptionDelta};
+pub(crate) use self::batch::{DeliveryScope, MessageBatch, Publication};
 pub(crate) use self::mailbox::Mailbox;
 use self::peer::{LEASE_MS, PubSubPeer};
 use self::table::{ChannelTable, MessageOrigin};
@@ -41,7 +41,7 @@ const BACKPRESSURE_MS: u64 = 1000;
 
 /// The subscribers of one node, its replicas of the other nodes' subscription counts, and its queues for them.
 #[derive(Debug, Default)]
-pub(crate) struct Channels {
+pub(crate) struct PubSubBroker {
     pub(crate) state: Mutex<PubSubState>,
     /// Whether the queue for some node is full. Written while `state` is locked.
     is_full: AtomicBool,
@@ -74,13 +74,13 @@ pub(crate) struct PublishReceipt {
     pub(crate) local: u64,
     /// Number of subscribers on other nodes.
     pub(crate) remote: u64,
-    /// The number of the message for [`Channels::arrived`]; 0 if no other node has a subscriber for it.
+    /// The number of the message for [`PubSubBroker::arrived`]; 0 if no other node has a subscriber for it.
     pub(crate) number: u64,
 }
 
 impl PubSubState {
     /// Queues a change of this node's subscriptions for all peers.
-    fn replicate(&mut self, change: &CountChange) {
+    fn replicate(&mut self, change: &SubscriptionDelta) {
         self.version += 1;
         let now_ms = clock::boot_millis();
         for peer in self.peers.values_mut() {
@@ -97,7 +97,7 @@ impl PubSubState {
     }
 }
 
-impl Channels {
+impl PubSubBroker {
     /// Returns the number of subscriptions in the cluster that would get the message now.
     pub(crate) fn receivers(&self, PubSubMessage { kind, channel, .. }: &PubSubMessage) -> u64 {
         let state = self.state.lock();
@@ -107,7 +107,7 @@ impl Channels {
     }
 }
 
-impl Channels {
+impl PubSubBroker {
     /// Subscribes a client to a channel. It may be told so after [`replicated`](Self::replicated).
     pub(crate) fn subscribe(&self, kind: ChannelKind, channel: &[u8], mailbox: &Arc<Mailbox>) {
         self.change(kind, channel, |mailboxes| mailboxes.push(Arc::clone(mailbox)));
@@ -126,7 +126,7 @@ impl Channels {
         if count > 0 {
             state.subscribers.insert(kind, Arc::clone(&name), mailboxes);
         }
-        state.replicate(&CountChange::Set { kind, name, count });
+        state.replicate(&SubscriptionDelta::Set { kind, name, count });
     }
 
     /// Returns the number of channels or patterns of one kind that have subscribers on this node.
@@ -181,7 +181,7 @@ impl Channels {
 
     /// Drops the full queue of a peer that has stopped answering.
     pub(crate) fn shed(&self, peer: &mut PubSubPeer) {
-        if peer.is_full() && peer.is_given_up() {
+        if peer.is_full() && peer.is_unreachable() {
             stats::add(&self.lost_messages, peer.drop_messages());
         }
     }
@@ -327,7 +327,7 @@ impl Channels {
 
     /// Waits until the messages that other nodes have published by now are delivered here, as far as they answer.
     pub(crate) async fn caught_up(&self) {
-        self.state.lock().replicate(&CountChange::Barrier);
+        self.state.lock().replicate(&SubscriptionDelta::Barrier);
         self.replicated().await;
         let announced: BTreeMap<u64, u64> =
             self.state.lock().peers.values().map(|peer| (peer.session, peer.announced)).collect();

@@ -99,7 +99,7 @@ struct WorkerCounters {
 
 /// Counts of connections: of one since it last added them up, or of all.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LocalCounters {
+pub(crate) struct ConnectionCounters {
     pub(crate) commands: u64,
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
@@ -121,7 +121,7 @@ impl Stats {
 
     /// Adds the counts of a connection and resets them. Must be called on the worker's own thread: only that thread
     /// writes the line, so that no addition has to be atomic.
-    pub(crate) fn add(&self, worker: usize, tally: &mut LocalCounters) {
+    pub(crate) fn add(&self, worker: usize, tally: &mut ConnectionCounters) {
         let Some(line) = self.workers.get(worker) else { return };
         let counted = std::mem::take(tally);
         for (counter, count) in line.counters().into_iter().zip(counted.counts()) {
@@ -142,7 +142,7 @@ impl Stats {
     }
 
     /// Returns the sums over all connections since the start.
-    pub(crate) fn tally(&self) -> LocalCounters {
+    pub(crate) fn tally(&self) -> ConnectionCounters {
         let mut sums = [0; 7];
         for line in &self.workers {
             for (sum, counter) in sums.iter_mut().zip(line.counters()) {
@@ -152,7 +152,7 @@ impl Stats {
         let [commands, input_bytes, output_bytes, reads, writes, hits, misses] = sums;
         let hits = hits + self.hits.load(Relaxed);
         let misses = misses + self.misses.load(Relaxed);
-        LocalCounters { commands, input_bytes, output_bytes, reads, writes, hits, misses }
+        ConnectionCounters { commands, input_bytes, output_bytes, reads, writes, hits, misses }
     }
 
     /// Returns the values of the counters at the last CONFIG RESETSTAT.
@@ -176,7 +176,7 @@ impl WorkerCounters {
     }
 }
 
-impl LocalCounters {
+impl ConnectionCounters {
     const fn counts(self) -> [u64; 7] {
         let Self { commands, input_bytes, output_bytes, reads, writes, hits, misses } = self;
         [commands, input_bytes, output_bytes, reads, writes, hits, misses]
@@ -247,11 +247,13 @@ mod tests {
     fn what_the_workers_count_is_added_up_when_it_is_read() {
         let stats = Stats::new(2);
         for worker in [0, 1, 1] {
-            let mut tally = LocalCounters { commands: 2, misses: 1, ..LocalCounters::default() };
+            let mut tally =
+                ConnectionCounters { commands: 2, misses: 1, ..ConnectionCounters::default() };
             stats.add(worker, &mut tally);
-            assert_eq!(tally, LocalCounters::default());
+            assert_eq!(tally, ConnectionCounters::default());
         }
-        let expected = LocalCounters { commands: 6, misses: 3, ..LocalCounters::default() };
+        let expected =
+            ConnectionCounters { commands: 6, misses: 3, ..ConnectionCounters::default() };
         assert_eq!(stats.tally(), expected);
     }
 
@@ -264,11 +266,11 @@ mod tests {
         add(&stats.keys_sent, 50);
         add(&stats.bytes_sent, 3000);
         add(&stats.keys_received, 7);
-        let mut traffic = LocalCounters {
+        let mut traffic = ConnectionCounters {
             commands: 3,
             input_bytes: 512,
             output_bytes: 40,
-            ..LocalCounters::default()
+            ..ConnectionCounters::default()
         };
         stats.add(0, &mut traffic);
         stats.measure(&mut before, 500);

@@ -14,7 +14,7 @@ use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use annulet_net::{Backoff, FrameError, FrameReader, FrameWriter, clock, process, tcp};
 use annulet_resp::{Args, Limits};
 use annulet_ring::SlotSet;
-use annulet_store::Detached;
+use annulet_store::DetachedEntries;
 use tokio::io::AsyncWrite;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -22,7 +22,7 @@ use super::drain::shutdown;
 use super::migration;
 use crate::state::lifecycle::{ControlLinkState, DrainState};
 use crate::state::node::Node;
-use crate::state::{memory, stats, unsharded_counts};
+use crate::state::{memory, stats, unsharded_db_sizes};
 use crate::util::job_thread::JobThread;
 use crate::util::lazy_free::free;
 use crate::util::rate_meter::RateMeter;
@@ -122,7 +122,7 @@ struct ControlLink<'a> {
 }
 
 /// The result of a configuration that is being applied.
-type PendingConfig = oneshot::Receiver<Result<Vec<Detached>, ViewUpdateError>>;
+type PendingConfig = oneshot::Receiver<Result<Vec<DetachedEntries>, ViewUpdateError>>;
 type Reader = FrameReader<OwnedReadHalf>;
 type Writer = FrameWriter<OwnedWriteHalf>;
 
@@ -335,7 +335,7 @@ impl ControlLink<'_> {
             unevictable: node.unevictable.lock().clone(),
             is_stopping: node.is_stopping.load(Relaxed),
             unreachable: node.unreachable.ids(),
-            is_full: unsharded_counts::is_full(node, &databases),
+            is_full: unsharded_db_sizes::is_full(node, &databases),
             databases,
             crossslot_errors: node.stats.errors.recent("CROSSSLOT", clock::boot_millis()),
             oom_errors: node.stats.errors.recent("OOM", clock::boot_millis()),
@@ -350,8 +350,8 @@ impl ControlLink<'_> {
     }
 
     /// Frees the entries of slots that this node has lost, and closes connections to nodes that have left.
-    fn configured(&self, dropped: Vec<Detached>) {
-        let entries: usize = dropped.iter().map(Detached::len).sum();
+    fn configured(&self, dropped: Vec<DetachedEntries>) {
+        let entries: usize = dropped.iter().map(DetachedEntries::len).sum();
         stats::add(&self.node.migration.entries_dropped, entries as u64);
         free(dropped);
         let view = self.node.view();

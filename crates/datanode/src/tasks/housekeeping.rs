@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
-use annulet_store::{Detached, UnixMillis};
+use annulet_store::{DetachedEntries, UnixMillis};
 
 use crate::state::lifecycle::DrainState;
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
 use crate::state::stats::RateBaseline;
-use crate::state::{memory, stats, unsharded_counts};
+use crate::state::{memory, stats, unsharded_db_sizes};
 use crate::util::lazy_free::free_here;
 
 /// How often expired keys are removed.
@@ -166,7 +166,7 @@ fn measure(node: &Node) {
     let served = node.served();
     node.stats.keys.store(served.keys, Relaxed);
     node.stats.used_bytes.store(served.bytes, Relaxed);
-    let databases = unsharded_counts::database_loads(node);
+    let databases = unsharded_db_sizes::database_loads(node);
     *node.stats.databases.lock() = databases;
     *node.unevictable.lock() = served.unevictable;
     node.stats.used_bytes_peak.fetch_max(memory::used_bytes(node), Relaxed);
@@ -219,7 +219,7 @@ fn defrag(node: &Arc<Node>) -> usize {
 /// Defragments entries until enough old allocations wait to be freed. Returns their number, and the slot and bucket to
 /// continue from.
 fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(Slot, usize)>) {
-    let mut old: Vec<Detached> = Vec::new();
+    let mut old: Vec<DetachedEntries> = Vec::new();
     let (mut entries, mut bucket) = (0, bucket);
     for slot in Slot::all().skip(first.index()) {
         loop {

@@ -15,11 +15,11 @@
 //! | `CANCEL` | source | forget the batch |
 
 mod backpressure;
+mod clock_offset;
 mod export;
 mod frames;
 mod freeze_queue;
 mod reservation;
-mod sender_clock;
 pub(crate) mod source;
 pub(crate) mod target;
 

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_net::task;
-use annulet_store::Detached;
+use annulet_store::DetachedEntries;
 
 /// Fewer bytes are freed at once: that takes no longer than to wake another thread.
 const LARGE_BYTES_MIN: u64 = 1024 * 1024;
@@ -17,8 +17,8 @@ static WAITING_BYTES: AtomicU64 = AtomicU64::new(0);
 /// Frees what a command has removed: in the background if it is large. Must be called inside a runtime, with no slot
 /// locked.
 #[cold]
-pub(crate) fn free_large(garbage: Vec<Detached>) {
-    let bytes = garbage.iter().map(Detached::bytes).sum();
+pub(crate) fn free_large(garbage: Vec<DetachedEntries>) {
+    let bytes = garbage.iter().map(DetachedEntries::bytes).sum();
     if bytes < LARGE_BYTES_MIN || WAITING_BYTES.load(Relaxed) > WAITING_BYTES_MAX {
         return drop(garbage);
     }
@@ -30,14 +30,14 @@ pub(crate) fn free_large(garbage: Vec<Detached>) {
 }
 
 /// Frees entries in the background. Must be called inside a runtime.
-pub(crate) fn free(garbage: Vec<Detached>) {
+pub(crate) fn free(garbage: Vec<DetachedEntries>) {
     if garbage.iter().any(|detached| !detached.is_empty()) {
         task::blocking(move || free_here(garbage));
     }
 }
 
 /// Frees entries on this thread. For threads that serve no clients.
-pub(crate) fn free_here(garbage: Vec<Detached>) {
+pub(crate) fn free_here(garbage: Vec<DetachedEntries>) {
     for detached in garbage {
         drop(detached);
         task::preemption_point();

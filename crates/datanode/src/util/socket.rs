@@ -4,7 +4,7 @@
 //! written; only too much output stops it. An idle connection keeps buffers for unfinished data only: while it works it
 //! borrows those of its worker, which stay in the processor's cache.
 
-mod backlog;
+mod output_queue;
 
 use std::future::Future;
 use std::io;
@@ -17,7 +17,7 @@ use annulet_resp::{Attachments, LargeArg, Reply, Version};
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use self::backlog::Backlog;
+use self::output_queue::OutputQueue;
 
 /// Bytes of the first read: little of a large argument, the rest of which is read into a buffer of its own.
 const READ_BYTES: usize = 16 * 1024;
@@ -48,7 +48,7 @@ pub(crate) struct Socket {
     /// Shared values to be sent at given places of the output.
     attached: Attachments,
     /// Bytes to be sent before the output: what the kernel has not taken yet.
-    backlog: Backlog,
+    output_queue: OutputQueue,
     pub(crate) traffic: IoCounters,
 }
 
@@ -104,7 +104,7 @@ impl Socket {
             reads_more: false,
             output: BytesMut::new(),
             attached: Attachments::default(),
-            backlog: Backlog::default(),
+            output_queue: OutputQueue::default(),
             traffic: IoCounters::default(),
         }
     }
@@ -115,7 +115,7 @@ impl Socket {
     /// When it is broken.
     pub(crate) fn park(mut self) -> io::Result<DetachedSocket> {
         debug_assert!(
-            self.attached.is_empty() && self.backlog.is_empty(),
+            self.attached.is_empty() && self.output_queue.is_empty(),
             "only the output is taken along"
         );
         let (input, output) = (std::mem::take(&mut self.input), std::mem::take(&mut self.output));
@@ -124,7 +124,7 @@ impl Socket {
 
     /// The number of bytes that wait to be sent.
     pub(crate) fn unsent_bytes(&self) -> usize {
-        self.backlog.bytes() + self.output.len() + self.attached.bytes()
+        self.output_queue.bytes() + self.output.len() + self.attached.bytes()
     }
 
     /// Bytes of memory that the buffers take. A value that several connections are sending counts in equal parts.
@@ -134,12 +134,12 @@ impl Socket {
 
     /// Returns the part of [`memory_bytes`](Self::memory_bytes) that replies take.
     pub(crate) fn output_memory_bytes(&self) -> usize {
-        self.output.capacity() + self.backlog.memory_bytes()
+        self.output.capacity() + self.output_queue.memory_bytes()
     }
 
     /// Whether [`memory_bytes`](Self::memory_bytes) may grow without a read or a write.
     pub(crate) fn is_sharing(&self) -> bool {
-        self.backlog.is_shared()
+        self.output_queue.is_shared()
     }
 
     /// Returns a reply that is appended to the output.
@@ -179,14 +179,14 @@ impl Socket {
     /// Moves unsent output to the backlog.
     fn move_to_backlog(&mut self) {
         self.move_attachments_to_backlog();
-        self.backlog.take(&mut self.output);
+        self.output_queue.take(&mut self.output);
     }
 
     /// Moves the output to the backlog if shared values are attached to it, since it has to be sent in several
     /// segments.
     fn move_attachments_to_backlog(&mut self) {
         if !self.attached.is_empty() {
-            self.backlog.take_attached(&mut self.output, &mut self.attached);
+            self.output_queue.take_attached(&mut self.output, &mut self.attached);
         }
     }
 
@@ -207,10 +207,10 @@ impl Socket {
         let mut total = 0;
         self.move_attachments_to_backlog();
         loop {
-            let written = match self.backlog.is_empty() {
+            let written = match self.output_queue.is_empty() {
                 true if self.output.is_empty() => break,
                 true => self.stream.try_write(&self.output),
-                false => self.stream.try_write_vectored(&self.backlog.slices(&self.output)),
+                false => self.stream.try_write_vectored(&self.output_queue.slices(&self.output)),
             };
             match written {
                 Ok(count) => {
@@ -227,7 +227,7 @@ impl Socket {
     fn sent(&mut self, count: usize) {
         self.traffic.writes += 1;
         self.traffic.output_bytes += count as u64;
-        let count = self.backlog.sent(count);
+        let count = self.output_queue.sent(count);
         // `clear` keeps the beginning of the buffer, which `advance` would move.
         match count == self.output.len() {
             true => self.output.clear(),
@@ -264,10 +264,10 @@ impl Socket {
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.move_attachments_to_backlog();
         let stream = Pin::new(&mut self.stream);
-        let written = match self.backlog.is_empty() {
+        let written = match self.output_queue.is_empty() {
             true if self.output.is_empty() => return Poll::Pending,
             true => stream.poll_write(cx, &self.output),
-            false => stream.poll_write_vectored(cx, &self.backlog.slices(&self.output)),
+            false => stream.poll_write_vectored(cx, &self.output_queue.slices(&self.output)),
         };
         let count = ready!(written)?;
         self.sent(count);

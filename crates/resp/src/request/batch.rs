@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 
-use super::{Form, RequestParser};
+use super::{RequestFormat, RequestParser};
 use crate::Args;
 use crate::args::ArgSpan;
 use crate::large_arg::SharedArg;
@@ -21,7 +21,7 @@ pub struct Batch {
 /// One request of a batch.
 #[derive(Clone, Copy, Debug)]
 struct RequestPosition {
-    form: Form,
+    form: RequestFormat,
     /// Position in the input, or in `words`, from which the request's spans count.
     base: usize,
     /// Where the request's spans end; they begin where those of the previous request end.
@@ -34,8 +34,8 @@ impl Batch {
     pub fn push(&mut self, parser: &mut RequestParser, start: usize) {
         debug_assert!(self.apart.is_none(), "the last request of a batch");
         let base = match parser.form {
-            Form::Multibulk => start,
-            Form::Inline => {
+            RequestFormat::Multibulk => start,
+            RequestFormat::Inline => {
                 let base = self.words.len();
                 self.words.extend_from_slice(&parser.words);
                 base
@@ -59,8 +59,8 @@ impl Batch {
         let request = self.requests[index];
         let first = index.checked_sub(1).map_or(0, |previous| self.requests[previous].spans_end);
         let bytes = match request.form {
-            Form::Multibulk => input,
-            Form::Inline => &self.words,
+            RequestFormat::Multibulk => input,
+            RequestFormat::Inline => &self.words,
         };
         let apart = self.apart.as_ref().filter(|(at, _)| *at == index).map(|(_, apart)| apart);
         Args::new(&bytes[request.base..], &self.spans[first..request.spans_end]).with_apart(apart)
@@ -70,7 +70,7 @@ impl Batch {
     /// it.
     #[inline(always)]
     pub fn is_encoded(&self, index: usize) -> bool {
-        self.requests[index].form == Form::Multibulk
+        self.requests[index].form == RequestFormat::Multibulk
             && self.apart.as_ref().is_none_or(|(at, _)| *at != index)
     }
 

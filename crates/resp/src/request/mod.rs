@@ -34,13 +34,13 @@ pub enum Progress {
         /// How many bytes of the input the request took.
         length: usize,
         /// How the request was written.
-        form: Form,
+        form: RequestFormat,
     },
 }
 
 /// How a request was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum RequestFormat {
     /// An array of bulks, as programs send it. Its bytes may be forwarded as they are.
     Multibulk,
     /// A line of words, as people type it.
@@ -55,7 +55,7 @@ pub enum Form {
 pub struct RequestParser {
     limits: Limits,
     /// How the request in progress, or the one just completed, is written.
-    form: Form,
+    form: RequestFormat,
     /// Whether the last call completed a request, so that the next call begins another.
     completed: bool,
     multibulk: Multibulk,
@@ -79,7 +79,7 @@ impl RequestParser {
             .clamp(LINE_BYTES_MIN, limits.request_bytes_max.max(LINE_BYTES_MIN));
         Self {
             limits,
-            form: Form::Multibulk,
+            form: RequestFormat::Multibulk,
             completed: false,
             multibulk: Multibulk::default(),
             inline_searched: 0,
@@ -108,20 +108,20 @@ impl RequestParser {
         let step = match input.first() {
             None => return Ok(Progress::Incomplete { missing_bytes_min: 1 }),
             Some(b'*') => {
-                self.form = Form::Multibulk;
+                self.form = RequestFormat::Multibulk;
                 if self.multibulk.is_new() {
                     if let Some(length) =
                         multibulk::read_whole(input, &self.limits, &mut self.spans)
                     {
                         self.completed = true;
-                        return Ok(Progress::Request { length, form: Form::Multibulk });
+                        return Ok(Progress::Request { length, form: RequestFormat::Multibulk });
                     }
                     self.spans.clear();
                 }
                 self.multibulk.read(input, &self.limits, &mut self.spans)?
             }
             Some(&first) => {
-                self.form = Form::Inline;
+                self.form = RequestFormat::Inline;
                 // Checked at the first byte: clients of binary protocols may wait for an answer before they send a line
                 // feed.
                 if let Some(foreign) = ForeignProtocol::of_first_byte(first) {
@@ -147,8 +147,8 @@ impl RequestParser {
     pub fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         let spans = if self.completed { &self.spans[..] } else { &[] };
         match self.form {
-            Form::Multibulk => Args::new(input, spans).with_apart(self.shared.as_ref()),
-            Form::Inline => Args::new(&self.words, spans),
+            RequestFormat::Multibulk => Args::new(input, spans).with_apart(self.shared.as_ref()),
+            RequestFormat::Inline => Args::new(&self.words, spans),
         }
     }
 

@@ -37,7 +37,7 @@ pub(super) enum MultibulkProgress {
 const LINE_INCOMPLETE: MultibulkProgress = MultibulkProgress::Incomplete { missing_bytes_min: 1 };
 
 /// A line that carries a number, read whole.
-struct NumberLine {
+struct LengthHeader {
     number: i64,
     /// First byte behind the line, counted from its start.
     length: usize,
@@ -225,8 +225,8 @@ impl Multibulk {
 }
 
 /// Reads the number of a line, given what follows its marker.
-fn number_line(line: &[u8], invalid: ProtocolError) -> Result<NumberLine, ProtocolError> {
+fn number_line(line: &[u8], invalid: ProtocolError) -> Result<LengthHeader, ProtocolError> {
     let digits = &line[..line.len() - 2];
     let number = parse_integer(digits).ok_or(invalid)?;
-    Ok(NumberLine { number, length: 1 + line.len() })
+    Ok(LengthHeader { number, length: 1 + line.len() })
 }

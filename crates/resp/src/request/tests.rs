@@ -13,7 +13,7 @@ const SMALL: Limits =
 /// What a whole stream of requests gave: each request, then the error or what is still missing.
 #[derive(Debug, PartialEq)]
 struct Outcome {
-    requests: Vec<(Form, OwnedArgs)>,
+    requests: Vec<(RequestFormat, OwnedArgs)>,
     end: Result<(), ProtocolError>,
 }
 
@@ -21,7 +21,7 @@ struct Outcome {
 struct Connection {
     parser: RequestParser,
     buffer: Vec<u8>,
-    requests: Vec<(Form, OwnedArgs)>,
+    requests: Vec<(RequestFormat, OwnedArgs)>,
 }
 
 impl Connection {
@@ -371,7 +371,7 @@ fn a_long_line_is_searched_once() {
         assert_eq!(parser.parse(&input[..end]), Ok(Progress::Incomplete { missing_bytes_min: 1 }));
         assert_eq!(parser.inline_searched, end);
     }
-    let complete = Progress::Request { length: input.len(), form: Form::Inline };
+    let complete = Progress::Request { length: input.len(), form: RequestFormat::Inline };
     assert_eq!(parser.parse(&input), Ok(complete));
 }
 
@@ -436,7 +436,7 @@ mod properties {
             let found = outcome(Limits::default(), pieces(&out, &cuts));
             let expected: Vec<_> = requests
                 .iter()
-                .map(|request| (Form::Multibulk, OwnedArgs::from_iter(request)))
+                .map(|request| (RequestFormat::Multibulk, OwnedArgs::from_iter(request)))
                 .collect();
             prop_assert_eq!(found, Outcome { requests: expected, end: Ok(()) });
         }
@@ -450,7 +450,7 @@ mod properties {
                 .collect();
             let line = quoted.join(" ") + "\r\n";
             let found = outcome(Limits::default(), pieces(line.as_bytes(), &cuts));
-            let expected = vec![(Form::Inline, OwnedArgs::from_iter(&words))];
+            let expected = vec![(RequestFormat::Inline, OwnedArgs::from_iter(&words))];
             prop_assert_eq!(found, Outcome { requests: expected, end: Ok(()) });
         }
 

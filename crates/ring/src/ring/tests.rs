@@ -14,8 +14,8 @@ fn ring(tokens: &[(u16, &str)]) -> Ring {
     tokens.iter().map(|&(position, name)| (slot(position), node(name))).collect()
 }
 
-fn arc(first: u16, last: u16, name: &str) -> Arc {
-    Arc { first: slot(first), last: slot(last), owner: node(name) }
+fn arc(first: u16, last: u16, name: &str) -> RingSegment {
+    RingSegment { first: slot(first), last: slot(last), owner: node(name) }
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn repeat(args: &Arguments<'_>, state: &EngineState) -> mlua::Result<MultiValue>
     let text = text.as_bytes();
     let count = args.int(1)?;
     let count = if text.is_empty() { 0 } else { usize::try_from(count).unwrap_or(0) };
-    state.memory.make_room(args.lua(), text.len().saturating_mul(count))?;
+    state.memory.ensure_capacity(args.lua(), text.len().saturating_mul(count))?;
     let repeated = args.lua().create_string(text.repeat(count))?;
     Ok(MultiValue::from_iter([Value::String(repeated)]))
 }

@@ -10,9 +10,9 @@ use std::marker::PhantomData;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use crate::base::UnixMillis;
-use crate::base::access_stats::AccessStats;
-use crate::base::heap::class_bytes;
+use crate::primitives::UnixMillis;
+use crate::primitives::access_stats::AccessStats;
+use crate::primitives::heap::class_bytes;
 use crate::value::AnyCollection;
 
 /// The length that no packed block has: it marks a large one.

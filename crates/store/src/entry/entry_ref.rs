@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::base::UnixMillis;
 use crate::entry::Entry;
+use crate::primitives::UnixMillis;
 use crate::value::{AnyCollection, Collection, Type};
 
 /// The value of an entry, by its type.

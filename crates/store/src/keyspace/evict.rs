@@ -2,15 +2,15 @@
 
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 
-use crate::base::heat_model::{HeatModel, HeatTuner};
-use crate::base::{Db, DbKind, UnixMillis};
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
 use crate::log::Effect;
+use crate::primitives::eviction_scorer::{EvictionScorer, HeatTuner};
+use crate::primitives::{Db, DbKind, UnixMillis};
 use crate::slot::{Entries, SlotGuard};
 use crate::table::tables::{index_of, parts_of};
-use crate::table::{Detached, bucket, prefetch};
+use crate::table::{DetachedEntries, bucket, prefetch};
 
 /// Entries that one round looks at, unless it frees enough memory before.
 const ENTRIES_PER_ROUND: usize = 4096;
@@ -64,7 +64,7 @@ pub struct EvictionGoal {
 #[derive(Debug, Default)]
 pub struct EvictionResult {
     /// The evicted entries, to be dropped while no slot is locked.
-    pub garbage: Detached,
+    pub garbage: DetachedEntries,
     /// The bytes of the evicted entries' allocations.
     pub bytes: u64,
     /// Whether no other entry can be evicted.
@@ -222,7 +222,7 @@ impl Evictor {
 
     /// Returns whether to evict an entry, and updates the statistics.
     #[inline]
-    fn evicts(&mut self, heat: &HeatModel, entry: &Entry, round: &mut EvictionRound) -> bool {
+    fn evicts(&mut self, heat: &EvictionScorer, entry: &Entry, round: &mut EvictionRound) -> bool {
         let EvictionRound { rule, now, .. } = *round;
         round.entries += 1;
         if entry.db().kind() != self.kind {

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 
 use annulet_ring::Slot;
 
-use crate::base::Db;
-use crate::base::cpu_cache::prefetch;
 use crate::keyspace::Keyspace;
+use crate::primitives::Db;
+use crate::primitives::cpu_cache::prefetch;
 use crate::table::bucket::EntryTable;
 use crate::table::directory::table_hash;
 use crate::table::prefetch::{DIRECTORY, control, prefetch_bucket, prefetch_candidate};
@@ -74,7 +74,7 @@ impl<S> Keyspace<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::UnixMillis;
+    use crate::primitives::UnixMillis;
     use crate::table::bucket;
 
     #[test]

@@ -39,14 +39,14 @@ impl std::error::Error for LogOverflow {}
 
 /// The total size of all logs of one keyspace.
 #[derive(Debug, Default)]
-pub(crate) struct BacklogBudget {
+pub(crate) struct SlotLogBudget {
     pub(crate) limits: LogLimits,
     bytes: AtomicUsize,
 }
 
-impl BacklogBudget {
-    pub(crate) fn new(limits: LogLimits) -> BacklogBudget {
-        BacklogBudget { limits, bytes: AtomicUsize::new(0) }
+impl SlotLogBudget {
+    pub(crate) fn new(limits: LogLimits) -> SlotLogBudget {
+        SlotLogBudget { limits, bytes: AtomicUsize::new(0) }
     }
 
     /// Returns the bytes of all logs.
@@ -75,7 +75,7 @@ impl BacklogBudget {
 
 /// The log of one slot.
 ///
-/// Invariant: `bytes` is the total length of the blocks and is included in [`BacklogBudget`]. No block is empty.
+/// Invariant: `bytes` is the total length of the blocks and is included in [`SlotLogBudget`]. No block is empty.
 /// A clone shares the blocks and is not included.
 #[derive(Clone, Default)]
 pub(crate) struct Backlog {
@@ -92,7 +92,7 @@ impl Backlog {
     pub(crate) fn push(
         &mut self,
         effect: Effect<'_>,
-        budget: &BacklogBudget,
+        budget: &SlotLogBudget,
     ) -> Result<(), LogOverflow> {
         let bytes = effect.encoded_bytes();
         if self.bytes + bytes > budget.limits.slot_bytes_max {
@@ -114,7 +114,7 @@ impl Backlog {
     }
 
     /// Removes the oldest block if it has at most `bytes_max` bytes.
-    pub(crate) fn pop(&mut self, bytes_max: usize, budget: &BacklogBudget) -> Option<Vec<u8>> {
+    pub(crate) fn pop(&mut self, bytes_max: usize, budget: &SlotLogBudget) -> Option<Vec<u8>> {
         let block = self.blocks.pop_front_if(|block| block.len() <= bytes_max)?;
         self.bytes -= block.len();
         budget.release(block.len());
@@ -122,7 +122,7 @@ impl Backlog {
     }
 
     /// Drops all blocks.
-    pub(crate) fn clear(&mut self, budget: &BacklogBudget) {
+    pub(crate) fn clear(&mut self, budget: &SlotLogBudget) {
         budget.release(self.bytes);
         *self = Backlog::default();
     }
@@ -131,18 +131,18 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::Db;
+    use crate::primitives::Db;
 
     const LIMITS: LogLimits = LogLimits { slot_bytes_max: 100_000, total_bytes_max: 150_000 };
 
-    fn append(log: &mut Backlog, budget: &BacklogBudget, bytes: usize) -> Result<(), LogOverflow> {
+    fn append(log: &mut Backlog, budget: &SlotLogBudget, bytes: usize) -> Result<(), LogOverflow> {
         let suffix = &vec![7; bytes][..];
         log.push(Effect::Append { db: Db::default(), key: b"k", suffix }, budget)
     }
 
     #[test]
     fn what_was_pushed_is_popped_in_order_and_leaves_the_account() {
-        let (budget, mut log) = (BacklogBudget::new(LIMITS), Backlog::default());
+        let (budget, mut log) = (SlotLogBudget::new(LIMITS), Backlog::default());
         let mut pushed = Vec::new();
         for bytes in [10, 40_000, 30_000, 5] {
             append(&mut log, &budget, bytes).unwrap();
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn a_slot_and_all_slots_together_have_a_limit() {
         let (budget, mut one, mut other) =
-            (BacklogBudget::new(LIMITS), Backlog::default(), Backlog::default());
+            (SlotLogBudget::new(LIMITS), Backlog::default(), Backlog::default());
         append(&mut one, &budget, 90_000).unwrap();
         assert_eq!(append(&mut one, &budget, 20_000), Err(LogOverflow));
         append(&mut other, &budget, 50_000).unwrap();

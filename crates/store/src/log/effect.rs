@@ -11,9 +11,9 @@
 
 use std::fmt;
 
-use crate::base::access_stats::AccessStats;
-use crate::base::varint::{ByteReader, number_bytes, put_bytes, put_deadline, put_length};
-use crate::base::{Db, UnixMillis};
+use crate::primitives::access_stats::AccessStats;
+use crate::primitives::varint::{ByteReader, number_bytes, put_bytes, put_deadline, put_length};
+use crate::primitives::{Db, UnixMillis};
 use crate::value::Type;
 
 /// One change of one slot.

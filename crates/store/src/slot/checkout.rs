@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use annulet_ring::Slot;
 
-use crate::base::key_hash::KeyHasher;
+use crate::primitives::key_hash::KeyHasher;
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::metadata::{Checkout, SlotMetadata};
 use crate::slot::shared::SharedState;
 use crate::slot::{Entries, SlotGuard};
-use crate::table::Detached;
+use crate::table::DetachedEntries;
 use crate::table::bucket::EntryTable;
 use crate::table::detached::Garbage;
 use crate::table::directory::TableDirectory;
@@ -111,7 +111,7 @@ impl<'k, S> SlotGuard<'k, S> {
     ///
     /// # Errors
     /// Returns the entries, to be freed, if [`detach`](Self::detach) has revoked their checkout. The slot does not change then.
-    pub fn check_in(&mut self, mut owned: OwnedEntries<'_>) -> Result<(), Detached> {
+    pub fn check_in(&mut self, mut owned: OwnedEntries<'_>) -> Result<(), DetachedEntries> {
         let (mut slot, _) = self.parts();
         let checkout = slot.metadata.checkout_mut().copied();
         let result = match checkout.filter(|checkout| Some(checkout.id) == owned.checkout_id) {
@@ -138,7 +138,7 @@ impl<'k, S> SlotGuard<'k, S> {
 
     /// Removes everything because the node no longer owns the slot. Ends an export, revokes a checkout and resets the sequence
     /// number.
-    pub fn detach(&mut self) -> Detached {
+    pub fn detach(&mut self) -> DetachedEntries {
         self.parts().0.metadata.revoke_checkout();
         self.entries().detach()
     }

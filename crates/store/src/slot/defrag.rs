@@ -6,7 +6,7 @@
 
 use crate::entry::{Entry, Value};
 use crate::slot::Entries;
-use crate::table::Detached;
+use crate::table::DetachedEntries;
 use crate::table::tables::{index_of, parts_of};
 
 /// Larger values have their own pages.
@@ -19,8 +19,8 @@ impl Entries<'_> {
     /// Drop the old entries of many slots together, a few thousand at a time. If they are freed one by one, the
     /// thread's allocation cache reuses them at once. Nothing is logged. Entries that change their buckets between two
     /// calls may be skipped.
-    pub fn defrag(&mut self, from: usize, buckets_max: usize) -> (Detached, Option<usize>) {
-        let mut old = Detached::default();
+    pub fn defrag(&mut self, from: usize, buckets_max: usize) -> (DetachedEntries, Option<usize>) {
+        let mut old = DetachedEntries::default();
         let (number, first) = parts_of(from);
         let buckets = self.tables.table(number).map_or(0, |table| table.rows.buckets());
         let end = first.saturating_add(buckets_max).min(buckets);

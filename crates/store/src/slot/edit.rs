@@ -2,9 +2,9 @@
 
 use std::mem::ManuallyDrop;
 
-use crate::base::{Db, UnixMillis};
 use crate::entry::{Entry, EntryHeader};
 use crate::log::Effect;
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::entries::KeyLocation;
 use crate::slot::metadata::SlotMetadata;
 use crate::slot::undo::WriteKind;
@@ -267,8 +267,8 @@ impl Entries<'_> {
 mod tests {
     use annulet_ring::Slot;
 
-    use crate::base::{Db, UnixMillis};
     use crate::keyspace::Keyspace;
+    use crate::primitives::{Db, UnixMillis};
     use crate::value::{ByteStrings, List, ListEdit};
 
     #[test]

@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulet_ring::Slot;
 
-use crate::base::access_stats::AccessStats;
-use crate::base::key_hash::KeyHasher;
-use crate::base::{Db, UnixMillis};
 use crate::entry::{Entry, EntryHeader, EntryRef};
 use crate::log::Effect;
+use crate::primitives::access_stats::AccessStats;
+use crate::primitives::key_hash::KeyHasher;
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::metadata::{ExportStage, SlotMetadata};
 use crate::slot::shared::SharedState;
 use crate::slot::undo::WriteKind;
-use crate::table::Detached;
+use crate::table::DetachedEntries;
 use crate::table::detached::Garbage;
 use crate::table::prefetch::TableAddress;
 use crate::table::tables::{Tables, parts_of};
@@ -186,7 +186,7 @@ impl Entries<'_> {
     }
 
     /// Returns the memory of the entries and their tables in bytes, as the allocator rounds it (see
-    /// [`heap`](crate::base::heap)). Includes values that are shared with replies.
+    /// [`heap`](crate::primitives::heap)). Includes values that are shared with replies.
     pub fn used_bytes(&self) -> u64 {
         self.metadata.entry_bytes + self.tables.allocated_bytes()
     }
@@ -369,7 +369,7 @@ impl Entries<'_> {
     }
 
     /// Frees removed entries when the slot has been unlocked.
-    pub fn discard_all(&mut self, entries: Detached) {
+    pub fn discard_all(&mut self, entries: DetachedEntries) {
         self.garbage.get_or_insert_default().detached.push(entries);
     }
 

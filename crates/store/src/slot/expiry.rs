@@ -7,9 +7,9 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::base::UnixMillis;
 use crate::entry::Entry;
 use crate::log::Effect;
+use crate::primitives::UnixMillis;
 use crate::slot::{ChangeKind, Entries};
 use crate::table::scan_position::SCAN_POSITIONS;
 use crate::table::tables::index_of;

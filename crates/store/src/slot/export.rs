@@ -9,10 +9,10 @@
 //! A write adds an effect to the log only if it changes something that was already sent. Values of any size are sent in
 //! pieces, and the export never starts over when a table or a value grows.
 
-use crate::base::{Db, UnixMillis};
 use crate::entry::{Entry, Value};
 use crate::log::Effect;
-use crate::log::backlog::{Backlog, BacklogBudget, LogOverflow};
+use crate::log::backlog::{Backlog, LogOverflow, SlotLogBudget};
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::metadata::ExportStage;
 use crate::slot::partial_export::{PartialCollection, PartialValue, PartialValues};
 use crate::slot::undo::WriteKind;
@@ -57,7 +57,7 @@ pub(crate) struct ExportState {
 
 impl ExportState {
     /// Drops the log and the partly sent values, and subtracts their bytes from `budget`.
-    pub(crate) fn clear(&mut self, budget: &BacklogBudget) {
+    pub(crate) fn clear(&mut self, budget: &SlotLogBudget) {
         self.log.clear(budget);
         self.partials.clear(budget);
     }

@@ -2,19 +2,19 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::base::Db;
 use crate::entry::Entry;
 use crate::log::Effect;
+use crate::primitives::Db;
 use crate::slot::Entries;
 use crate::slot::expiry::NO_EXPIRY;
-use crate::table::Detached;
+use crate::table::DetachedEntries;
 use crate::table::scan_position::SCAN_POSITIONS;
 use crate::table::tables::index_of;
 
 impl Entries<'_> {
     /// Removes all entries of one database, or of all. Takes constant time unless other databases have keys in the
     /// slot: see [`flush_some`](Self::flush_some).
-    pub fn flush(&mut self, db: Option<Db>) -> Detached {
+    pub fn flush(&mut self, db: Option<Db>) -> DetachedEntries {
         self.note_flush(db);
         self.record(Effect::Flush { db });
         self.take_all(db)
@@ -25,9 +25,9 @@ impl Entries<'_> {
     /// before the position meanwhile stay.
     ///
     /// A slot that has keys of no other database is emptied at once, in constant time.
-    pub fn flush_some(&mut self, db: Db, position: u64) -> (Detached, Option<u64>) {
+    pub fn flush_some(&mut self, db: Db, position: u64) -> (DetachedEntries, Option<u64>) {
         if self.len(db) == 0 {
-            return (Detached::default(), None);
+            return (DetachedEntries::default(), None);
         }
         if self.len(db) == self.total_len() {
             return (self.flush(Some(db)), None);
@@ -38,11 +38,14 @@ impl Entries<'_> {
         self.take_from_table(number, Some(db), &mut entries, |slot, entry| {
             slot.record(Effect::Delete { db, key: entry.key() });
         });
-        (Detached::of(entries), Some(end).filter(|end| *end < SCAN_POSITIONS && self.len(db) > 0))
+        (
+            DetachedEntries::of(entries),
+            Some(end).filter(|end| *end < SCAN_POSITIONS && self.len(db) > 0),
+        )
     }
 
     /// Removes everything because the slot has migrated to another node. Ends an export and resets the sequence number.
-    pub fn detach(&mut self) -> Detached {
+    pub fn detach(&mut self) -> DetachedEntries {
         self.commit();
         self.stop_export();
         self.metadata.sequence = 0;
@@ -52,7 +55,7 @@ impl Entries<'_> {
     }
 
     /// Removes all entries of one database, or of all. Takes constant time if no other database has keys in the slot.
-    pub(crate) fn take_all(&mut self, db: Option<Db>) -> Detached {
+    pub(crate) fn take_all(&mut self, db: Option<Db>) -> DetachedEntries {
         if db.is_none_or(|db| self.len(db) == self.total_len()) {
             self.flush_into_undo_log();
             self.next_expiry.store(NO_EXPIRY, Ordering::Relaxed);
@@ -66,7 +69,7 @@ impl Entries<'_> {
         for number in (0..self.tables.count()).rev() {
             self.take_from_table(number, db, &mut entries, |_, _| {});
         }
-        Detached::of(entries)
+        DetachedEntries::of(entries)
     }
 
     /// Removes the entries of `db`, or of all databases, from one table. The tables before it keep their numbers.

@@ -7,11 +7,11 @@ use std::sync::atomic::AtomicU64;
 use annulet_ring::Slot;
 use dashmap::RwLockWriteGuard;
 
-use crate::base::key_hash::KeyHasher;
+use crate::primitives::key_hash::KeyHasher;
 use crate::slot::Entries;
 use crate::slot::metadata::SlotMetadata;
 use crate::slot::shared::SharedState;
-use crate::table::Detached;
+use crate::table::DetachedEntries;
 use crate::table::bucket::EntryTable;
 use crate::table::detached::Garbage;
 use crate::table::directory::TableDirectory;
@@ -137,7 +137,7 @@ impl<'a, S> SlotGuard<'a, S> {
 
     /// Takes out large entries that were removed. Without this call they are freed when this slot is unlocked. A caller
     /// that holds several locks drops them after the last lock.
-    pub fn take_garbage(&mut self) -> Vec<Detached> {
+    pub fn take_garbage(&mut self) -> Vec<DetachedEntries> {
         self.garbage.take().map_or_else(Vec::new, |garbage| garbage.detached)
     }
 

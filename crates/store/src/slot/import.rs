@@ -1,8 +1,8 @@
 //! The target's side of migrating a slot: applies the effects that the source sends.
 
-use crate::base::access_stats::AccessStats;
-use crate::base::{ClockShift, Db};
 use crate::log::{CorruptEffects, Effect};
+use crate::primitives::access_stats::AccessStats;
+use crate::primitives::{ClockShift, Db};
 use crate::slot::Entries;
 use crate::value::{Collection, TypeVisitor};
 
@@ -85,7 +85,7 @@ impl Entries<'_> {
                 }
             }
             Effect::Edit { db, key, of, edit } => {
-                of.with(ApplyEdit { entries: self, db, key, edit, shift })??;
+                of.with(EditApplier { entries: self, db, key, edit, shift })??;
             }
             Effect::Access { statistics } => {
                 let (db, key) = previous?.identity()?;
@@ -111,7 +111,7 @@ impl Entries<'_> {
 }
 
 /// Applies an edit of a collection that another node has made.
-struct ApplyEdit<'a, 'b> {
+struct EditApplier<'a, 'b> {
     entries: &'a mut Entries<'b>,
     db: Db,
     key: &'a [u8],
@@ -119,12 +119,12 @@ struct ApplyEdit<'a, 'b> {
     shift: ClockShift,
 }
 
-impl TypeVisitor for ApplyEdit<'_, '_> {
+impl TypeVisitor for EditApplier<'_, '_> {
     /// `None` when the edit is invalid or the key holds another type.
     type Result = Option<()>;
 
     fn run<T: Collection>(self) -> Option<()> {
-        let ApplyEdit { entries, db, key, edit, shift } = self;
+        let EditApplier { entries, db, key, edit, shift } = self;
         let edit = T::decode(edit, shift)?;
         entries.edit_ignoring_expiry::<T>(shift.receiver_now, db, key).ok()?.apply_unrecorded(edit);
         Some(())

@@ -1,8 +1,8 @@
 //! Counters and rarely used state of one slot.
 
-use crate::base::Db;
-use crate::base::db::ALL_DATABASES;
 use crate::entry::Entry;
+use crate::primitives::Db;
+use crate::primitives::db::ALL_DATABASES;
 use crate::slot::expiry::ExpiryScan;
 use crate::slot::export::ExportState;
 use crate::slot::undo::UndoLog;

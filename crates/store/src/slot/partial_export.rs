@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
 use std::iter;
 
-use crate::base::access_stats::AccessStats;
-use crate::base::{Db, UnixMillis};
 use crate::entry::{Entry, Value};
 use crate::log::Effect;
-use crate::log::backlog::{Backlog, BacklogBudget};
+use crate::log::backlog::{Backlog, SlotLogBudget};
+use crate::primitives::access_stats::AccessStats;
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::export::{ChunkWriter, PIECE_BYTES_MAX, piece_bytes};
 use crate::value::AnyCollection;
 
@@ -76,7 +76,7 @@ impl PartialCollection {
         db: Db,
         key: &[u8],
         chunk: &mut ChunkWriter<'_>,
-        budget: &BacklogBudget,
+        budget: &SlotLogBudget,
     ) -> bool {
         while let Some(from) = self.position {
             if !chunk.takes(ROOM_BYTES_MIN + key.len()) {
@@ -117,12 +117,12 @@ impl PartialValues {
         db: Db,
         key: &[u8],
         partial: PartialValue,
-        budget: &BacklogBudget,
+        budget: &SlotLogBudget,
     ) {
         forget(self.0.insert(name(db, key), partial), budget);
     }
 
-    pub(crate) fn remove(&mut self, db: Db, key: &[u8], budget: &BacklogBudget) {
+    pub(crate) fn remove(&mut self, db: Db, key: &[u8], budget: &SlotLogBudget) {
         // Checked first, since building the map key allocates and partly sent values are rare.
         if !self.0.is_empty() {
             forget(self.0.remove(&name(db, key)), budget);
@@ -130,7 +130,7 @@ impl PartialValues {
     }
 
     /// Drops the partly sent values of one database, or of all.
-    pub(crate) fn flush(&mut self, db: Option<Db>, budget: &BacklogBudget) {
+    pub(crate) fn flush(&mut self, db: Option<Db>, budget: &SlotLogBudget) {
         let is_selected =
             |name: &[u8]| db.is_none_or(|db| of_name(name).is_some_and(|(other, _)| other == db));
         for (_, partial) in self.0.extract_if(.., |name, _| is_selected(name)) {
@@ -138,7 +138,7 @@ impl PartialValues {
         }
     }
 
-    pub(crate) fn clear(&mut self, budget: &BacklogBudget) {
+    pub(crate) fn clear(&mut self, budget: &SlotLogBudget) {
         self.flush(None, budget);
     }
 
@@ -198,7 +198,7 @@ impl PartialValues {
     pub(crate) fn write<'e>(
         &mut self,
         chunk: &mut ChunkWriter<'_>,
-        budget: &BacklogBudget,
+        budget: &SlotLogBudget,
         string: impl Fn(Db, &[u8]) -> Option<&'e Entry>,
     ) -> bool {
         while let Some(mut partial) = self.0.first_entry() {
@@ -244,7 +244,7 @@ fn write_string(entry: &Entry, sent: &mut usize, chunk: &mut ChunkWriter<'_>) ->
 }
 
 /// Subtracts the bytes of a dropped partly sent value from `budget`.
-fn forget(partial: Option<PartialValue>, budget: &BacklogBudget) {
+fn forget(partial: Option<PartialValue>, budget: &SlotLogBudget) {
     if let Some(PartialValue::Collection(mut partial)) = partial {
         partial.later.clear(budget);
     }

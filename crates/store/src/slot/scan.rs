@@ -4,8 +4,8 @@
 //! A step returns one block of [scan positions](crate::table::scan_position). Entries that stay in the slot are returned exactly
 //! once.
 
-use crate::base::{Db, UnixMillis};
 use crate::entry::{Entry, EntryRef};
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::Entries;
 use crate::table::bucket;
 use crate::table::scan_position::{BLOCK_BUCKETS, POSITION_BITS, SCAN_POSITIONS, position_of};

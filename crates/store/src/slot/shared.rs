@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-use crate::base::DbKind;
-use crate::base::heat_model::HeatModel;
-use crate::log::backlog::BacklogBudget;
+use crate::log::backlog::SlotLogBudget;
+use crate::primitives::DbKind;
+use crate::primitives::eviction_scorer::EvictionScorer;
 
 /// Number of per-thread counters. With more threads, some share a counter.
 const PARTS: usize = 16;
@@ -14,9 +14,9 @@ const PART_BYTES_MAX: i64 = 16 * 1024;
 /// State that all slots of a keyspace share.
 #[derive(Debug, Default)]
 pub(crate) struct SharedState {
-    pub(crate) backlogs: BacklogBudget,
+    pub(crate) backlogs: SlotLogBudget,
     /// The eviction rule of each kind of databases.
-    pub(crate) heats: [HeatModel; 2],
+    pub(crate) heats: [EvictionScorer; 2],
     pub(crate) used: MemoryCounter,
     /// The part of `used` that unsharded databases take.
     pub(crate) unsharded_used: MemoryCounter,
@@ -31,7 +31,7 @@ pub(crate) struct SharedState {
 impl SharedState {
     /// Returns the eviction rule of one kind of databases.
     #[inline]
-    pub(crate) fn heat(&self, kind: DbKind) -> &HeatModel {
+    pub(crate) fn heat(&self, kind: DbKind) -> &EvictionScorer {
         &self.heats[kind as usize]
     }
 }

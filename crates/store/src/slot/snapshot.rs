@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::base::{Db, UnixMillis};
 use crate::entry::{EntryRef, Value};
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::{OwnedEntries, SlotGuard};
 
 impl OwnedEntries<'_> {

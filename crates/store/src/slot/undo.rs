@@ -13,14 +13,14 @@ use std::ops::Range;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as TableEntry;
 
-use crate::base::access_stats::AccessStats;
-use crate::base::{ClockShift, Db, UnixMillis};
 use crate::entry::{Entry, EntryHeader, SLOW_TO_FREE_BYTES, Value};
 use crate::log::Effect;
+use crate::primitives::access_stats::AccessStats;
+use crate::primitives::{ClockShift, Db, UnixMillis};
 use crate::slot::export::ExportState;
 use crate::slot::metadata::SlotMetadata;
 use crate::slot::{Entries, WatchToken};
-use crate::table::Detached;
+use crate::table::DetachedEntries;
 use crate::value::{Collection, take_copied_bytes};
 
 /// The unit in which overwritten parts of a large string are saved.
@@ -46,7 +46,7 @@ pub(crate) struct UndoLog {
 
 /// The content of a slot just before its first complete flush.
 struct FlushedTables {
-    tables: Detached,
+    tables: DetachedEntries,
     counts: SlotMetadata,
 }
 
@@ -158,7 +158,9 @@ impl Entries<'_> {
     pub fn commit(&mut self) {
         let Some(undo) = self.metadata.take_undo() else { return };
         if undo.bytes >= SLOW_TO_FREE_BYTES as u64 {
-            self.discard_all(Detached::of(undo.keys.into_iter().map(|key| key.entry).collect()));
+            self.discard_all(DetachedEntries::of(
+                undo.keys.into_iter().map(|key| key.entry).collect(),
+            ));
             if let Some(flushed) = undo.flushed {
                 self.discard_all(flushed.tables);
             }

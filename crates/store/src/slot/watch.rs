@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::{Db, UnixMillis};
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::Entries;
 
 /// A change of a key.

@@ -3,8 +3,8 @@
 use dashmap::SharedValue;
 use hashbrown::raw::RawTable;
 
-use crate::base::{Db, heap};
 use crate::entry::Entry;
+use crate::primitives::{Db, heap};
 
 /// A table shrinks when it has this many buckets for each entry.
 const SPARSE_BUCKETS_PER_ENTRY: usize = 8;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::base::Db;
 use crate::entry::Entry;
+use crate::primitives::Db;
 use crate::table::bucket::{self, EntryTable};
 use crate::table::directory::TableDirectory;
 use crate::table::prefetch;
@@ -12,7 +12,7 @@ use crate::table::prefetch;
 /// locked.
 #[must_use = "drop it when the slot is no longer locked"]
 #[derive(Default)]
-pub struct Detached {
+pub struct DetachedEntries {
     pub(crate) rows: EntryTable,
     pub(crate) directory: Option<Box<TableDirectory>>,
     /// Memory of the entries in `rows` and `directory`.
@@ -27,7 +27,7 @@ const GARBAGE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Entries to free when the slot has been unlocked. Boxed, since most guards have none.
 #[derive(Default)]
 pub(crate) struct Garbage {
-    pub(crate) detached: Vec<Detached>,
+    pub(crate) detached: Vec<DetachedEntries>,
     /// Memory of the single entries, in bytes.
     bytes: u64,
 }
@@ -37,14 +37,14 @@ impl Garbage {
     pub(crate) fn add(&mut self, entry: Entry) {
         if self.bytes < GARBAGE_BYTES_MAX {
             self.bytes += entry.allocated_bytes();
-            self.detached.push(Detached::of(vec![entry]));
+            self.detached.push(DetachedEntries::of(vec![entry]));
         }
     }
 }
 
-impl Detached {
-    pub(crate) fn of(entries: Vec<Entry>) -> Detached {
-        Detached { rows: EntryTable::new(), directory: None, bytes_in_tables: 0, entries }
+impl DetachedEntries {
+    pub(crate) fn of(entries: Vec<Entry>) -> DetachedEntries {
+        DetachedEntries { rows: EntryTable::new(), directory: None, bytes_in_tables: 0, entries }
     }
 
     /// Returns the number of entries.
@@ -69,7 +69,7 @@ impl Detached {
     }
 }
 
-impl Drop for Detached {
+impl Drop for DetachedEntries {
     fn drop(&mut self) {
         free(std::mem::take(&mut self.rows));
         if let Some(directory) = &mut self.directory {
@@ -85,7 +85,7 @@ fn free(mut rows: EntryTable) {
     }
 }
 
-impl fmt::Debug for Detached {
+impl fmt::Debug for DetachedEntries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Detached").field("len", &self.len()).finish()
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
-use crate::base::cpu_cache::{CACHE_LINE_BYTES, prefetch};
+use crate::primitives::cpu_cache::{CACHE_LINE_BYTES, prefetch};
 use crate::table::bucket::{self, EntryTable, TableElement};
 use crate::table::tables::Tables;
 

@@ -3,14 +3,14 @@
 //! A slot with few keys has one table, the one in its DashMap shard. When that is full and large, a [`TableDirectory`] of
 //! tables replaces it. An index consists of a table number, which is 0 for the shard's own table, and a bucket number.
 
-use crate::base::Db;
 use crate::entry::Entry;
+use crate::primitives::Db;
 use crate::table::bucket::{self, EntryTable};
 use crate::table::directory::{
     TABLE_BUCKETS_MAX, TABLE_ENTRIES_MAX, Table, TableDirectory, is_to_be_split, table_hash,
 };
 use crate::table::scan_position::{SCAN_POSITIONS, position_of};
-use crate::table::{Detached, prefetch};
+use crate::table::{DetachedEntries, prefetch};
 
 /// The lower bits of an index are the bucket, the upper ones the number of the table.
 const BUCKET_BITS: u32 = 32;
@@ -250,9 +250,13 @@ impl Tables<'_> {
     }
 
     /// Removes all entries, which take `bytes_in_tables` bytes.
-    pub(crate) fn take_all(&mut self, bytes_in_tables: u64, generation: &mut u32) -> Detached {
+    pub(crate) fn take_all(
+        &mut self,
+        bytes_in_tables: u64,
+        generation: &mut u32,
+    ) -> DetachedEntries {
         *generation = generation.wrapping_add(1);
-        Detached {
+        DetachedEntries {
             rows: std::mem::take(self.own),
             directory: self.directory.take(),
             bytes_in_tables,

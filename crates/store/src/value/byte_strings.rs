@@ -1,6 +1,6 @@
 //! Member names in an edit.
 
-use crate::base::varint::{ByteReader, put_bytes};
+use crate::primitives::varint::{ByteReader, put_bytes};
 
 /// An iterator over byte strings, given as a slice or encoded.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,6 @@
 //! Vectors whose capacity matches the size classes of the allocator, so that no allocated byte is unused.
 
-use crate::base::heap::class_bytes;
+use crate::primitives::heap::class_bytes;
 
 /// Reserves capacity for `more` elements, rounded up to the allocator's size class.
 pub(super) fn reserve<T>(buffer: &mut Vec<T>, more: usize) {

@@ -13,8 +13,8 @@ use std::ops::Range;
 use super::packed_strings::{InsertOrder, PackedStrings};
 use super::tree::{Page as _, Tree};
 use super::{ByteStrings, Collection};
-use crate::base::ClockShift;
-use crate::base::varint::put_bytes;
+use crate::primitives::ClockShift;
+use crate::primitives::varint::put_bytes;
 pub use edit::{ListEdit, ListPositions};
 use page::Page;
 

@@ -4,8 +4,8 @@ use super::packed_rows::{self, TooLarge};
 use super::paged_table::PagedTable;
 use super::row_edit::{NewDeadline, RowEdit};
 use super::rows::Row;
-use crate::base::UnixMillis;
-use crate::base::heap::class_bytes;
+use crate::primitives::UnixMillis;
+use crate::primitives::heap::class_bytes;
 
 /// A large value becomes small when it has at most this fraction of a small value's maximum size.
 const REPACK_DIVISOR: usize = 4;

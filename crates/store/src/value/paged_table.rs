@@ -19,9 +19,9 @@ use super::member_hash::member_hash;
 use super::row_edit::{RowEdit, SplicePlan};
 use super::row_page::Page;
 use super::rows::{Row, Rows};
-use crate::base::UnixMillis;
-use crate::base::cpu_cache::prefetch_all;
-use crate::base::heap::class_bytes;
+use crate::primitives::UnixMillis;
+use crate::primitives::cpu_cache::prefetch_all;
+use crate::primitives::heap::class_bytes;
 
 /// A page is added when there are more rows per page than this.
 const PAGE_ROWS: usize = 24;

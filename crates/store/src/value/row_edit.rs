@@ -1,7 +1,7 @@
 //! Computes the change of one row, for small values and for pages of large ones.
 
 use super::rows::{Row, Rows, Splice};
-use crate::base::UnixMillis;
+use crate::primitives::UnixMillis;
 
 /// A change of the row with a given key.
 #[derive(Clone, Copy)]

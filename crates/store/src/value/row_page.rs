@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use super::capacity::arc_bytes;
 use super::copy_on_write::count_if_shared;
 use super::rows::{ExternalBytes, Rows, Splice};
-use crate::base::heap::class_bytes;
+use crate::primitives::heap::class_bytes;
 
 /// Packed rows behind a reference count. Takes two words, since a large set has one page for some dozen members.
 #[derive(Clone)]

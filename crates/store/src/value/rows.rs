@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::base::UnixMillis;
+use crate::primitives::UnixMillis;
 
 /// A key or a value that has its own allocation.
 pub(super) type ExternalBytes = Arc<[u8]>;

@@ -5,8 +5,8 @@
 //! ```
 
 use super::{AnyCollection, Collection, Type, TypeVisitor};
-use crate::base::ClockShift;
-use crate::base::varint::{ByteReader, put_bytes};
+use crate::primitives::ClockShift;
+use crate::primitives::varint::{ByteReader, put_bytes};
 
 impl AnyCollection {
     /// Appends the encoded collection to `out`. Its first byte, the type, is not 0.
@@ -49,7 +49,7 @@ impl TypeVisitor for CollectionDecoder<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::UnixMillis;
+    use crate::primitives::UnixMillis;
     use crate::value::{CollectionType, Hash, HashEdit, Set, SetEdit};
 
     #[test]

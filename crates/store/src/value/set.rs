@@ -5,7 +5,7 @@ use super::members::{Members, MembersView};
 use super::packed_rows;
 use super::row_edit::{NewDeadline, RowEdit};
 use super::set_edit::{SetChange, SetEdit, SetMembers};
-use crate::base::ClockShift;
+use crate::primitives::ClockShift;
 
 /// A set. Small sets keep their members in insertion order, or in ascending order while all are integers.
 #[derive(Clone, Default)]

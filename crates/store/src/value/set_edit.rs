@@ -5,7 +5,7 @@
 //! member = [length, LEB128][bytes]
 //! ```
 
-use crate::base::varint::{ByteReader, put_bytes};
+use crate::primitives::varint::{ByteReader, put_bytes};
 
 /// One change of a set.
 #[derive(Clone, Copy, Debug)]

@@ -17,7 +17,7 @@ use std::ops::Range;
 
 use super::Collection;
 use super::tree::{Page as _, Tree};
-use crate::base::ClockShift;
+use crate::primitives::ClockShift;
 pub use edit::{ScoredMembers, SortedSetChange, SortedSetEdit};
 use index::{MemberHash, ScoreIndex};
 use page::Page;

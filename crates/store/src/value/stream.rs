@@ -33,9 +33,9 @@ pub use view::StreamView;
 
 use super::Collection;
 use super::tree::Page;
-use crate::base::ClockShift;
-use crate::base::heap::class_bytes;
-use crate::base::varint::{ByteReader, put_number};
+use crate::primitives::ClockShift;
+use crate::primitives::heap::class_bytes;
+use crate::primitives::varint::{ByteReader, put_number};
 
 /// Maximum size of a small stream, which is one byte string and has no groups.
 const PACKED_BYTES_MAX: usize = 512;

@@ -23,7 +23,7 @@ const LAYERS: &[CrateLayers] = &[
             &["table"],
             &["entry"],
             &["value"],
-            &["base"],
+            &["primitives"],
         ],
     },
     CrateLayers {

@@ -16,7 +16,7 @@ pub(crate) struct Source<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum TokenClass {
     Code,
     Comment,
     Literal,
@@ -25,8 +25,8 @@ enum Class {
 impl<'a> Source<'a> {
     pub(crate) fn new(file: &'a File) -> Self {
         let classes = classify(file.text.as_bytes());
-        let mut code = mask(&file.text, |at| classes[at] == Class::Code);
-        let comments = mask(&file.text, |at| classes[at] == Class::Comment);
+        let mut code = mask(&file.text, |at| classes[at] == TokenClass::Code);
+        let comments = mask(&file.text, |at| classes[at] == TokenClass::Comment);
         let tests = test_items(&code);
         let test_lines = tests.iter().map(|item| code[item.clone()].lines().count()).sum();
         code = mask(&code, |at| !tests.iter().any(|item| item.contains(&at)));
@@ -112,7 +112,7 @@ fn mask(text: &str, keep: impl Fn(usize) -> bool) -> String {
     String::from_utf8(kept).unwrap_or_default()
 }
 
-fn classify(text: &[u8]) -> Vec<Class> {
+fn classify(text: &[u8]) -> Vec<TokenClass> {
     let mut classes = Vec::with_capacity(text.len());
     while classes.len() < text.len() {
         let at = classes.len();
@@ -123,14 +123,14 @@ fn classify(text: &[u8]) -> Vec<Class> {
 }
 
 /// Returns the class of the token at `at`, and its end.
-fn token(text: &[u8], at: usize) -> (Class, usize) {
+fn token(text: &[u8], at: usize) -> (TokenClass, usize) {
     let rest = &text[at..];
     if rest.starts_with(b"//") {
         let length = rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
-        return (Class::Comment, at + length);
+        return (TokenClass::Comment, at + length);
     }
     if rest.starts_with(b"/*") {
-        return (Class::Comment, at + block_comment(rest));
+        return (TokenClass::Comment, at + block_comment(rest));
     }
     let in_word = at.checked_sub(1).is_some_and(|before| is_word(text[before]));
     let prefix = match rest {
@@ -143,12 +143,12 @@ fn token(text: &[u8], at: usize) -> (Class, usize) {
         if raw { rest[prefix..].iter().take_while(|byte| **byte == b'#').count() } else { 0 };
     let opening = prefix + hashes;
     match rest.get(opening) {
-        Some(b'"') if raw => (Class::Literal, at + raw_string(rest, opening, hashes)),
-        Some(b'"') => (Class::Literal, at + quoted(rest, opening, b'"')),
+        Some(b'"') if raw => (TokenClass::Literal, at + raw_string(rest, opening, hashes)),
+        Some(b'"') => (TokenClass::Literal, at + quoted(rest, opening, b'"')),
         Some(b'\'') if is_char(&rest[opening..]) => {
-            (Class::Literal, at + quoted(rest, opening, b'\''))
+            (TokenClass::Literal, at + quoted(rest, opening, b'\''))
         }
-        _ => (Class::Code, at + 1),
+        _ => (TokenClass::Code, at + 1),
     }
 }
 

@@ -231,13 +231,13 @@ mod tests {
             ("b:7001", "joining", 4096, 100, true),
             ("c:7001", "active", 0, 100, false),
         ]);
-        let status = status(&["b:7001 is joining", "4 slots still to move"], moves);
+        let status = status(&["b:7001 is joining", "4 slots still to migrate"], moves);
         assert_eq!(
             render(&status, &nodes, Style::PLAIN),
             "cluster c0ffee  topology version 9  NameNode generation 1\n\
              not settled\n\
              \x20 - b:7001 is joining\n\
-             \x20 - 4 slots still to move\n\n\
+             \x20 - 4 slots still to migrate\n\n\
              migrating  [##########....................]  33.3 %  2 of 6 slots, 1 in progress, \
              900000 keys and 74.4 MiB a second, about 4 s left\n\n\
              NODE    STATE            WEIGHT  SLOTS  KEYS              MEMORY  EVICTED  CLIENTS\n\
@@ -261,7 +261,7 @@ mod tests {
     fn a_terminal_gets_colours_and_blocks_in_the_same_places() {
         let moves = serde_json::json!({"planned": 1, "under_way": 0, "done": 1, "total": 2});
         let nodes = nodes(&[("a:7001", "draining", 16384, 100, true)]);
-        let text = render(&status(&["1 slot still to move"], moves), &nodes, Style::RICH);
+        let text = render(&status(&["1 slot still to migrate"], moves), &nodes, Style::RICH);
         assert!(text.contains("\x1b[33mnot settled\x1b[0m"), "{text}");
         assert!(text.contains("\x1b[33mdraining\x1b[0m"), "{text}");
         let gauge = "█".repeat(15) + &"░".repeat(15);

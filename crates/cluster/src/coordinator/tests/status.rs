@@ -41,7 +41,7 @@ fn moves_keep_it_from_being_settled() {
     world.process("a").obedient = false;
     world.start("b");
     let status = world.status();
-    assert_eq!(status.reasons, ["b is joining", "8192 slots still to move"]);
+    assert_eq!(status.reasons, ["b is joining", "8192 slots still to migrate"]);
     let under_way = BATCHES_IN_FLIGHT_PER_SOURCE * SLOTS_PER_BATCH_MAX;
     let planned = 8192 - under_way;
     let moves = MigrationProgress {
@@ -95,7 +95,7 @@ fn why_moves_pause_is_told_until_one_succeeds() {
         world.send("a", ToNameNode::Abort { attempt, reason, cause: AbortCause::TargetFull });
     }
     let told = "the last migration from a to b was aborted: no\\nroom".to_owned();
-    assert_eq!(world.status().reasons, ["b is joining", "8192 slots still to move", &told]);
+    assert_eq!(world.status().reasons, ["b is joining", "8192 slots still to migrate", &told]);
     world.process("a").obedient = true;
     world.run(4000);
     world.settle();

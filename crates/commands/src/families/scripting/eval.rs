@@ -80,13 +80,13 @@ const REPORTED_BYTES_STEP: usize = 64 * 1024;
 thread_local! {
     static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
     /// The memory of this thread's engine in bytes, as it was last added to [`ENGINES_BYTES`].
-    static REPORTED_BYTES: ReportedBytes = const { ReportedBytes(Cell::new(0)) };
+    static REPORTED_BYTES: EngineMemoryGauge = const { EngineMemoryGauge(Cell::new(0)) };
 }
 
 /// A thread's share of [`ENGINES_BYTES`], which ends with the thread.
-struct ReportedBytes(Cell<usize>);
+struct EngineMemoryGauge(Cell<usize>);
 
-impl Drop for ReportedBytes {
+impl Drop for EngineMemoryGauge {
     fn drop(&mut self) {
         ENGINES_BYTES.fetch_sub(self.0.get(), Ordering::Relaxed);
     }

@@ -12,8 +12,8 @@ use annulet_store::{DATABASES, Db};
 use crate::state::memory;
 use crate::state::node::Node;
 use crate::state::slot_stats::KeyCounts;
-use crate::state::stats::LocalCounters;
-use crate::state::unsharded_counts::UnshardedCounts;
+use crate::state::stats::ConnectionCounters;
+use crate::state::unsharded_db_sizes::UnshardedDbSizes;
 
 /// The metrics of a node at one time.
 pub(crate) struct MetricsSnapshot {
@@ -24,12 +24,12 @@ pub(crate) struct MetricsSnapshot {
     pub(super) port: u16,
     pub(super) now_micros: u64,
     /// Counts of all connections since the start of the node.
-    pub(super) tally: LocalCounters,
+    pub(super) tally: ConnectionCounters,
     allocator: OnceCell<AllocatorStats>,
     resident_bytes: OnceCell<u64>,
     slots: OnceCell<SlotTotals>,
     /// The unsharded databases of the whole cluster, if their owners were asked.
-    pub(crate) cluster_counts: Option<UnshardedCounts>,
+    pub(crate) cluster_counts: Option<UnshardedDbSizes>,
 }
 
 /// Sums over the slots of a node.
@@ -40,7 +40,7 @@ pub(super) struct SlotTotals {
     /// The node's part of each sharded database.
     pub(super) sharded: [KeyCounts; DATABASES as usize],
     /// The unsharded databases that the node serves.
-    pub(super) unsharded: UnshardedCounts,
+    pub(super) unsharded: UnshardedDbSizes,
 }
 
 impl MetricsSnapshot {
@@ -96,7 +96,7 @@ impl MetricsSnapshot {
     }
 
     /// Returns the unsharded databases of the cluster if their owners were asked, else those of this node.
-    pub(super) fn unsharded(&self) -> &UnshardedCounts {
+    pub(super) fn unsharded(&self) -> &UnshardedDbSizes {
         self.cluster_counts.as_ref().unwrap_or_else(|| &self.slots().unsharded)
     }
 

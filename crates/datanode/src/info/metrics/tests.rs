@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::config::Config;
 use crate::state::node::Node;
-use crate::state::stats::{CallCount, LocalCounters, Timing, add, set_worker};
+use crate::state::stats::{CallCount, ConnectionCounters, Timing, add, set_worker};
 use crate::state::workers::Workers;
 
 fn node() -> Arc<Node> {
@@ -69,7 +69,7 @@ fn a_node_that_has_not_joined_shows_metrics_too() {
 fn a_reset_lets_counters_begin_anew_in_info_and_for_prometheus_and_nothing_else() {
     let node = node();
     let count = || {
-        node.stats.add(0, &mut LocalCounters { commands: 5, ..LocalCounters::default() });
+        node.stats.add(0, &mut ConnectionCounters { commands: 5, ..ConnectionCounters::default() });
         add(&node.stats.slots_sent, 3);
         add(&node.stats.waiting, 1);
     };

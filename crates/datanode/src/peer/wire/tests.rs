@@ -82,7 +82,7 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     let Ok(Progress::Request { length, .. }) = parser.parse(bytes) else {
         panic!("no frame: {bytes:?}")
     };
-    let (id, table) = ResultTable::decode(parser.args(bytes)).expect("an answer");
+    let (id, table) = ForwardResponse::decode(parser.args(bytes)).expect("an answer");
     assert_eq!((id, table.replies_bytes()), (12, bytes.len() - length));
     assert_eq!(
         table.results(&bytes[length..]).collect::<Vec<_>>(),

@@ -15,15 +15,19 @@ pub(crate) const RECORD_BYTES: usize = 128;
 pub(crate) const KINDS: [ChannelKind; 3] =
     [ChannelKind::Named, ChannelKind::Pattern, ChannelKind::Sharded];
 /// The audiences, in the order of their codes.
-const AUDIENCES: [Audience; 4] =
-    [Audience::Channel, Audience::ShardChannel, Audience::ShardedEvent, Audience::UnshardedEvent];
+const AUDIENCES: [DeliveryScope; 4] = [
+    DeliveryScope::Channel,
+    DeliveryScope::ShardChannel,
+    DeliveryScope::ShardedEvent,
+    DeliveryScope::UnshardedEvent,
+];
 /// Arguments of a frame before its records, and of each record.
 const HEADER_ARGS: usize = 9;
 const RECORD_ARGS: usize = 4;
 
 /// Which subscribers of its channel a message is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Audience {
+pub(crate) enum DeliveryScope {
     /// PUBLISH: subscribers by name or pattern.
     Channel,
     /// SPUBLISH: subscribers by SSUBSCRIBE.
@@ -34,7 +38,7 @@ pub(crate) enum Audience {
     UnshardedEvent,
 }
 
-impl Audience {
+impl DeliveryScope {
     pub(crate) fn kind(self) -> ChannelKind {
         if self == Self::ShardChannel { ChannelKind::Sharded } else { ChannelKind::Named }
     }
@@ -43,7 +47,7 @@ impl Audience {
 /// A message of a client, or a keyspace event.
 #[derive(Debug)]
 pub(crate) struct Publication {
-    pub(crate) audience: Audience,
+    pub(crate) audience: DeliveryScope,
     pub(crate) channel: Vec<u8>,
     pub(crate) text: Vec<u8>,
 }
@@ -51,7 +55,8 @@ pub(crate) struct Publication {
 impl From<PubSubMessage> for Publication {
     fn from(PubSubMessage { kind, channel, text }: PubSubMessage) -> Self {
         let is_sharded = kind == ChannelKind::Sharded;
-        let audience = if is_sharded { Audience::ShardChannel } else { Audience::Channel };
+        let audience =
+            if is_sharded { DeliveryScope::ShardChannel } else { DeliveryScope::Channel };
         Self { audience, channel, text }
     }
 }
@@ -72,7 +77,7 @@ impl OutboundPublication {
 
 /// A change of the replica of a node's subscription counts.
 #[derive(Debug, Clone)]
-pub(crate) enum CountChange {
+pub(crate) enum SubscriptionDelta {
     /// Begins a snapshot: all counts are 0.
     Reset,
     /// Sets the number of subscribers of a channel or pattern.
@@ -81,7 +86,7 @@ pub(crate) enum CountChange {
     Barrier,
 }
 
-impl CountChange {
+impl SubscriptionDelta {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Set { name, .. } => RECORD_BYTES + name.len(),
@@ -107,7 +112,7 @@ pub(crate) struct MessageBatch {
     pub(crate) has_lost: bool,
     /// The lowest [`OutboundPublication::unwanted_at`] of the speculative messages that were dropped.
     pub(crate) skipped_at: Option<u64>,
-    pub(crate) changes: Vec<CountChange>,
+    pub(crate) changes: Vec<SubscriptionDelta>,
     pub(crate) messages: Vec<OutboundPublication>,
 }
 
@@ -129,9 +134,9 @@ impl MessageBatch {
         };
         for change in &self.changes {
             match change {
-                CountChange::Reset => record(b"R", None, b"", b""),
-                CountChange::Barrier => record(b"B", None, b"", b""),
-                CountChange::Set { kind, name, count } => {
+                SubscriptionDelta::Reset => record(b"R", None, b"", b""),
+                SubscriptionDelta::Barrier => record(b"B", None, b"", b""),
+                SubscriptionDelta::Set { kind, name, count } => {
                     record([b"S0", b"S1", b"S2"][*kind as usize], Some(*count), name, b"");
                 }
             }
@@ -159,11 +164,15 @@ impl MessageBatch {
         for at in (HEADER_ARGS..args.len()).step_by(RECORD_ARGS) {
             let (value, name, text) = (number(args.at(at + 1)), args.at(at + 2), args.at(at + 3));
             match args.at(at) {
-                b"R" => batch.changes.push(CountChange::Reset),
-                b"B" => batch.changes.push(CountChange::Barrier),
+                b"R" => batch.changes.push(SubscriptionDelta::Reset),
+                b"B" => batch.changes.push(SubscriptionDelta::Barrier),
                 [b'S', code @ ..] => {
                     let kind = *KINDS.get(number::<usize>(code)?)?;
-                    batch.changes.push(CountChange::Set { kind, name: name.into(), count: value? });
+                    batch.changes.push(SubscriptionDelta::Set {
+                        kind,
+                        name: name.into(),
+                        count: value?,
+                    });
                 }
                 [b'M', code @ ..] => {
                     let audience = *AUDIENCES.get(number::<usize>(code)?)?;

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::batch::{Acknowledgement, CountChange, MessageBatch, OutboundPublication, Publication};
+use super::batch::{
+    Acknowledgement, MessageBatch, OutboundPublication, Publication, SubscriptionDelta,
+};
 use super::table::ChannelTable;
 
 /// How long a lease lasts, from when the batch was sent whose acknowledgement grants it.
@@ -37,7 +39,7 @@ struct QueuedMessage {
 
 #[derive(Debug)]
 struct QueuedChange {
-    change: CountChange,
+    change: SubscriptionDelta,
     /// The version of the subscriptions after the change; 0 within a snapshot.
     version: u64,
     queued_ms: u64,
@@ -130,7 +132,7 @@ impl PubSubPeer {
     }
 
     /// Queues a change, which has given this node's subscriptions `version`.
-    pub(crate) fn queue_change(&mut self, change: CountChange, version: u64, now_ms: u64) {
+    pub(crate) fn queue_change(&mut self, change: SubscriptionDelta, version: u64, now_ms: u64) {
         self.changes_bytes += change.bytes();
         self.changes.push_back(QueuedChange { change, version, queued_ms: now_ms });
         self.stale_since_ms.get_or_insert(now_ms);
@@ -140,18 +142,18 @@ impl PubSubPeer {
     /// Replaces the queued changes by a snapshot of this node's subscriptions.
     pub(crate) fn queue_snapshot(
         &mut self,
-        counts: impl Iterator<Item = CountChange>,
+        counts: impl Iterator<Item = SubscriptionDelta>,
         version: u64,
         now_ms: u64,
     ) {
         (self.changes, self.changes_bytes) = (VecDeque::new(), 0);
-        self.queue_change(CountChange::Reset, 0, now_ms);
+        self.queue_change(SubscriptionDelta::Reset, 0, now_ms);
         for count in counts {
             // The peer does not know of this subscriber until the snapshot is complete.
             self.promised_version = version;
             self.queue_change(count, 0, now_ms);
         }
-        self.queue_change(CountChange::Barrier, version, now_ms);
+        self.queue_change(SubscriptionDelta::Barrier, version, now_ms);
     }
 
     /// Returns whether the queued changes take much more memory than a snapshot would.
@@ -179,7 +181,7 @@ impl PubSubPeer {
         self.silent_ms >= STALLED_MS
     }
 
-    pub(crate) fn is_given_up(&self) -> bool {
+    pub(crate) fn is_unreachable(&self) -> bool {
         self.silent_ms >= GIVE_UP_MS
     }
 
@@ -295,15 +297,17 @@ impl PubSubPeer {
         (self.delivered, self.is_publishing) = (batch.through, batch.is_publishing);
         for change in &batch.changes {
             match change {
-                CountChange::Reset => {
+                SubscriptionDelta::Reset => {
                     self.counts = ChannelTable::default();
                     (self.counts_version, self.lease_until_ms) = (Some(0), 0);
                 }
-                CountChange::Set { kind, name, count: 0 } => drop(self.counts.remove(*kind, name)),
-                CountChange::Set { kind, name, count } => {
+                SubscriptionDelta::Set { kind, name, count: 0 } => {
+                    self.counts.remove(*kind, name);
+                }
+                SubscriptionDelta::Set { kind, name, count } => {
                     self.counts.insert(*kind, Arc::clone(name), *count)
                 }
-                CountChange::Barrier => {}
+                SubscriptionDelta::Barrier => {}
             }
         }
         self.counts_version = self.counts_version.map(|version| version.max(batch.version));

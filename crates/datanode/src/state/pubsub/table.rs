@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use annulet_commands::{ChannelKind, Glob, Mode};
 
-use super::batch::{Audience, CountChange, KINDS, Publication, RECORD_BYTES};
+use super::batch::{DeliveryScope, KINDS, Publication, RECORD_BYTES, SubscriptionDelta};
 use super::mailbox::{Mailbox, PushMessage};
 
 /// A value for each channel and pattern that has subscribers.
@@ -77,9 +77,9 @@ impl ChannelTable<u64> {
 
 impl ChannelTable<Vec<Arc<Mailbox>>> {
     /// Returns the changes that turn an empty replica into one of this table.
-    pub(crate) fn counts(&self) -> impl Iterator<Item = CountChange> {
+    pub(crate) fn counts(&self) -> impl Iterator<Item = SubscriptionDelta> {
         KINDS.into_iter().flat_map(move |kind| {
-            self.of(kind).iter().map(move |(name, mailboxes)| CountChange::Set {
+            self.of(kind).iter().map(move |(name, mailboxes)| SubscriptionDelta::Set {
                 kind,
                 name: Arc::clone(name),
                 count: mailboxes.len() as u64,
@@ -91,17 +91,19 @@ impl ChannelTable<Vec<Arc<Mailbox>>> {
     pub(crate) fn deliver(&self, message: &Publication, origin: MessageOrigin) -> u64 {
         let Publication { audience, channel, text } = message;
         let hears = |mode: Mode| match (audience, mode) {
-            (Audience::Channel | Audience::ShardChannel, _) => true,
+            (DeliveryScope::Channel | DeliveryScope::ShardChannel, _) => true,
             // A cluster client subscribes to the events of every node.
-            (Audience::ShardedEvent, Mode::Cluster) => origin == MessageOrigin::Local,
-            (Audience::ShardedEvent, _) => mode == Mode::Standalone,
-            (Audience::UnshardedEvent, _) => mode == Mode::Unsharded,
+            (DeliveryScope::ShardedEvent, Mode::Cluster) => origin == MessageOrigin::Local,
+            (DeliveryScope::ShardedEvent, _) => mode == Mode::Standalone,
+            (DeliveryScope::UnshardedEvent, _) => mode == Mode::Unsharded,
         };
         let mut count = 0;
         for ChannelMatch { pattern, value } in self.matching(audience.kind(), channel) {
             let push = match (pattern, audience) {
                 (Some(pattern), _) => PushMessage::new(&[b"pmessage", pattern, channel, text]),
-                (None, Audience::ShardChannel) => PushMessage::new(&[b"smessage", channel, text]),
+                (None, DeliveryScope::ShardChannel) => {
+                    PushMessage::new(&[b"smessage", channel, text])
+                }
                 (None, _) => PushMessage::new(&[b"message", channel, text]),
             };
             for mailbox in value.iter().filter(|mailbox| mailbox.is_open() && hears(mailbox.mode)) {

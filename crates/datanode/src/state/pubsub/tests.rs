@@ -15,7 +15,7 @@ const MUCH_LATER_MS: u64 = u64::MAX / 2;
 
 struct TestNode {
     me: NodeRef,
-    channels: Channels,
+    channels: PubSubBroker,
 }
 
 /// Returns a publisher and a receiver that have not exchanged a batch yet.
@@ -23,7 +23,7 @@ fn strangers() -> [TestNode; 2] {
     let names =
         ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).expect("an id"), inc: Incarnation(1) });
     names.clone().map(|me| {
-        let channels = Channels::default();
+        let channels = PubSubBroker::default();
         channels.set_members(&me, &names.each_ref());
         TestNode { me, channels }
     })
@@ -45,7 +45,9 @@ impl TestNode {
 
     fn publish(&self, bytes: usize) -> u64 {
         let (channel, text) = (b"news".to_vec(), vec![b'x'; bytes]);
-        self.channels.publish(Publication { audience: Audience::Channel, channel, text }).remote
+        self.channels
+            .publish(Publication { audience: DeliveryScope::Channel, channel, text })
+            .remote
     }
 
     fn peer<T>(&self, change: impl FnOnce(&mut PubSubPeer, u64) -> T) -> T {

@@ -17,11 +17,11 @@ use annulet_store::{ClockShift, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
+use super::clock_offset::ClockOffset;
 use super::frames::{
     DataFrame, FinFrame, ImportOfferFrame, ImportRefusal, decode_watched, encode_mark, encode_ready,
 };
 use super::reservation::MemoryReservation;
-use super::sender_clock::SenderClock;
 use crate::peer::wire::LIMITS;
 use crate::state::lock_time::measured;
 use crate::state::memory::capacity::ImportCapacity;
@@ -58,7 +58,7 @@ pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), String
 }
 
 async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), String> {
-    let mut learner = Importer { node, batch: None, clock: SenderClock::default() };
+    let mut learner = Importer { node, batch: None, clock: ClockOffset::default() };
     let ended = learner.serve(&mut socket).await;
     learner.forget_unpromised();
     ended
@@ -67,7 +67,7 @@ async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), String> {
 struct Importer<'a> {
     node: &'a Node,
     batch: Option<BatchImport<'a>>,
-    clock: SenderClock,
+    clock: ClockOffset,
 }
 
 /// The slots that are being received.
@@ -170,7 +170,7 @@ impl Importer<'_> {
 
     fn learn(&mut self, learn: &ImportOfferFrame) -> Result<(), ImportRefusal> {
         self.forget_unpromised();
-        self.clock = SenderClock::default();
+        self.clock = ClockOffset::default();
         self.clock.heard(learn.now, now());
         let attempt = learn.attempt;
         let capacity = ImportCapacity::of(self.node);

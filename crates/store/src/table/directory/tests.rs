@@ -6,9 +6,9 @@ use annulet_ring::Slot;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::{ClockShift, Db, UnixMillis};
 use crate::entry::EntryRef;
 use crate::keyspace::Keyspace;
+use crate::primitives::{ClockShift, Db, UnixMillis};
 use crate::slot::{Entries, ExportProgress};
 
 const NOW: UnixMillis = UnixMillis(1_000);

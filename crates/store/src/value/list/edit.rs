@@ -9,7 +9,7 @@
 //!
 //! Lengths, positions and distances are LEB128.
 
-use crate::base::varint::{ByteReader, put_length};
+use crate::primitives::varint::{ByteReader, put_length};
 use crate::value::ByteStrings;
 
 /// One change of a list. Positions count from 0 at the head; positions beyond the end are ignored.

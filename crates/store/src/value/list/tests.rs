@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::ClockShift;
+use crate::primitives::ClockShift;
 
 /// The length of a member and its first byte. Each following byte is one higher.
 type HashSeed = (usize, u8);

@@ -9,7 +9,7 @@
 //!
 //! Lengths are LEB128. NaN scores are invalid.
 
-use crate::base::varint::{ByteReader, put_bytes};
+use crate::primitives::varint::{ByteReader, put_bytes};
 use crate::value::ByteStrings;
 
 /// One change of a sorted set. Edits identify members by name, not by position.

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
 
-use crate::base::cpu_cache::prefetch_all;
+use crate::primitives::cpu_cache::prefetch_all;
 use crate::value::capacity;
 use crate::value::tree::{self, Tree};
 

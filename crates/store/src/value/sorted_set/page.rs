@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::rows::{Row, Rows};
 use super::score::{ColumnBuffer, ScoreColumn};
 use super::separator::Separator;
-use crate::base::cpu_cache::prefetch_all;
+use crate::primitives::cpu_cache::prefetch_all;
 use crate::value::packed_strings::{
     self, InsertOrder, LENGTHS_BYTES_MAX, PackedSizes, PackedStrings,
 };

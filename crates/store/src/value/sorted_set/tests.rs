@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::ClockShift;
+use crate::primitives::ClockShift;
 use crate::value::ByteStrings;
 
 type Model = BTreeMap<Vec<u8>, f64>;

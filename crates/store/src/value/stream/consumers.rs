@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::StreamId;
 use super::id_map::IdMap;
-use crate::base::UnixMillis;
-use crate::base::heap::class_bytes;
+use crate::primitives::UnixMillis;
+use crate::primitives::heap::class_bytes;
 
 /// Bytes of the two counters of an `Arc`.
 const COUNTERS_BYTES: usize = 2 * size_of::<usize>();

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::base::varint::ByteReader;
+use crate::primitives::varint::ByteReader;
 
 /// An iterator over the fields of an entry in a request, an edit or a page.
 #[derive(Clone, Copy)]

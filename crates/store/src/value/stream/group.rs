@@ -8,8 +8,8 @@ use super::StreamId;
 use super::consumers::{Consumers, StreamConsumer};
 use super::id_lists::{StreamDeliveries, StreamDelivery, StreamIds};
 use super::id_map::{IdMap, Member};
-use crate::base::UnixMillis;
-use crate::base::heap::class_bytes;
+use crate::primitives::UnixMillis;
+use crate::primitives::heap::class_bytes;
 
 /// Bytes of the two counters of an `Arc`.
 const COUNTERS_BYTES: usize = 2 * size_of::<usize>();

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::base::varint::{ByteReader, put_number};
+use crate::primitives::varint::{ByteReader, put_number};
 
 /// The id of a stream entry. Ids are ordered by `ms`, then by `seq`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

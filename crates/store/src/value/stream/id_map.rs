@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::StreamId;
-use crate::base::heap::class_bytes;
+use crate::primitives::heap::class_bytes;
 use crate::value::tree::{Page, Tree};
 
 /// Maximum number of members in a page.

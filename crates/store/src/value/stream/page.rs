@@ -14,8 +14,8 @@ use std::ops::Range;
 
 use super::id::put_id;
 use super::{StreamFields, StreamId};
-use crate::base::heap::class_bytes;
-use crate::base::varint::{ByteReader, number_bytes, put_bytes, put_number};
+use crate::primitives::heap::class_bytes;
+use crate::primitives::varint::{ByteReader, number_bytes, put_bytes, put_number};
 use crate::value::tree::Page;
 
 /// Maximum number of entries in a page, as with Redis's default `stream-node-max-entries`.

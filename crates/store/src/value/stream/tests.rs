@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::UnixMillis;
+use crate::primitives::UnixMillis;
 use model::{Model, changes, id};
 
 /// Copies a stream in pieces of about `bytes_max` bytes.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::heap::class_bytes;
+use crate::primitives::heap::class_bytes;
 
 const PAGE_MEMBERS_MAX: usize = 4;
 

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::super::*;
 use super::time;
-use crate::base::UnixMillis;
+use crate::primitives::UnixMillis;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 

@@ -1,7 +1,7 @@
 //! The results of single edits and reads.
 
 use super::super::*;
-use crate::base::heap::class_bytes;
+use crate::primitives::heap::class_bytes;
 
 fn add(stream: &mut Stream, id: StreamId, pairs: &[&[u8]]) -> bool {
     stream.apply(StreamEdit::Add { id, fields: StreamFields::given(pairs) }) == 1

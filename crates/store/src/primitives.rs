@@ -1,15 +1,15 @@
 //! The lowest layer: time, databases, hashing, access statistics, allocation sizes and varints.
 //!
 //! Nothing here knows entries or slots' contents, takes a lock or reads a clock. All types are plain values except
-//! [`HeatModel`](heat_model::HeatModel), which all threads share through relaxed atomics: it only guides eviction.
+//! [`EvictionScorer`](eviction_scorer::EvictionScorer), which all threads share through relaxed atomics: it only guides eviction.
 //!
 //! Invariant: the hash of a key and every encoding are equal on all nodes of a cluster.
 
 pub(crate) mod access_stats;
 pub(crate) mod cpu_cache;
 pub(crate) mod db;
+pub(crate) mod eviction_scorer;
 pub mod heap;
-pub(crate) mod heat_model;
 pub(crate) mod key_hash;
 mod time;
 pub(crate) mod varint;

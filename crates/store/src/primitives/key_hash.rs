@@ -6,7 +6,7 @@ use annulet_ring::{SLOT_COUNT, Slot};
 use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
 
-use crate::base::Db;
+use crate::primitives::Db;
 
 /// DashMap leaves the top 7 bits to hashbrown's tags and selects the shard by the bits below them.
 const TAG_BITS: u32 = 7;

@@ -15,9 +15,9 @@ const FULL_PERCENT: u64 = 90;
 
 /// The key counts of the unsharded databases by number; `None` for a database that has not been counted.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct UnshardedCounts(pub(crate) [Option<KeyCounts>; DATABASES as usize]);
+pub(crate) struct UnshardedDbSizes(pub(crate) [Option<KeyCounts>; DATABASES as usize]);
 
-impl UnshardedCounts {
+impl UnshardedDbSizes {
     /// Counts the databases that this node serves. Does not wait for slow commands.
     pub(crate) fn count_local(&mut self, node: &Node) {
         for (db, counts) in databases().zip(&mut self.0) {

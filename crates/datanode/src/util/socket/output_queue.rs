@@ -18,7 +18,7 @@ const SLICES_MAX: usize = 32;
 ///
 /// Invariants: no segment is empty; `bytes` is their total length; `shared` of them are shared values.
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(super) struct OutputQueue {
     segments: VecDeque<Segment>,
     bytes: usize,
     shared: usize,
@@ -52,7 +52,7 @@ impl Segment {
     }
 }
 
-impl Backlog {
+impl OutputQueue {
     pub(super) fn is_empty(&self) -> bool {
         self.segments.is_empty()
     }
@@ -153,7 +153,7 @@ mod tests {
     fn whatever_one_write_takes_all_bytes_go_out_in_order() {
         let values: Vec<_> = (0..40_u8).map(|n| Arc::new(vec![n; 16_384 + 7])).collect();
         let mut expected = Vec::new();
-        let (mut backlog, mut output) = (Backlog::default(), BytesMut::new());
+        let (mut output_queue, mut output) = (OutputQueue::default(), BytesMut::new());
         for value in &values {
             let mut attached = Attachments::default();
             let mut reply = Reply::attaching(&mut output, &mut attached, Version::Resp2);
@@ -164,27 +164,27 @@ mod tests {
                 expected.extend_from_slice(value);
                 expected.extend_from_slice(b"\r\n");
             }
-            backlog.take_attached(&mut output, &mut attached);
-            backlog.take(&mut output);
+            output_queue.take_attached(&mut output, &mut attached);
+            output_queue.take(&mut output);
         }
         output.extend_from_slice(b":1\r\n");
         expected.extend_from_slice(b":1\r\n");
-        assert_eq!(backlog.bytes() + output.len(), expected.len());
+        assert_eq!(output_queue.bytes() + output.len(), expected.len());
         let mut sent = Vec::new();
         for writable in (1..=50_000).step_by(997).cycle() {
             let offered: Vec<u8> =
-                backlog.slices(&output).iter().flat_map(|s| s.to_vec()).collect();
+                output_queue.slices(&output).iter().flat_map(|s| s.to_vec()).collect();
             if offered.is_empty() {
                 break;
             }
             let taken = writable.min(offered.len());
             sent.extend_from_slice(&offered[..taken]);
-            let rest = backlog.sent(taken);
+            let rest = output_queue.sent(taken);
             output.advance(rest);
-            assert_eq!(backlog.bytes() + output.len(), expected.len() - sent.len());
+            assert_eq!(output_queue.bytes() + output.len(), expected.len() - sent.len());
         }
         assert!(sent == expected, "in order and whole");
-        assert!(backlog.is_empty());
+        assert!(output_queue.is_empty());
         assert!(values.iter().all(|value| Arc::strong_count(value) == 1), "nothing is kept");
     }
 }

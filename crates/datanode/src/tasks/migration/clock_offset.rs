@@ -11,11 +11,11 @@ const DELAY_MS_MAX: i64 = 30_000;
 /// clocks and by the delay, which may be seconds when buffers are full. The smallest difference has the least delay in
 /// it, and all deadlines are moved by it: they are late by the delay of the fastest frame, and never early (I11).
 #[derive(Debug, Default)]
-pub(super) struct SenderClock {
+pub(super) struct ClockOffset {
     ahead_ms: Option<i64>,
 }
 
-impl SenderClock {
+impl ClockOffset {
     /// Adds a reading of both clocks. Returns how to move deadlines from now on.
     pub(super) fn heard(&mut self, sender_now: UnixMillis, now: UnixMillis) -> ClockShift {
         let ahead_ms = now.0.wrapping_sub(sender_now.0).cast_signed();
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     /// Returns the deadline 100 s after the source's start, on a target whose clock is 50 s behind.
-    fn deadline(clock: &mut SenderClock, written_ms: u64, delay_ms: u64) -> u64 {
+    fn deadline(clock: &mut ClockOffset, written_ms: u64, delay_ms: u64) -> u64 {
         let (start, behind) = (1_000_000, 50_000);
         let written = UnixMillis(start + written_ms);
         let shift = clock.heard(written, UnixMillis(written.0 + delay_ms - behind));
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_deadline_is_late_by_the_delay_of_the_fastest_frame_and_no_more() {
-        let mut clock = SenderClock::default();
+        let mut clock = ClockOffset::default();
         assert_eq!(deadline(&mut clock, 0, 40), 40);
         assert_eq!(deadline(&mut clock, 10, 4_000), 40, "a frame that waited in buffers");
         assert_eq!(deadline(&mut clock, 4_100, 3), 3);
@@ -51,8 +51,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_set_counts_from_then_on() {
-        let mut clock = SenderClock::default();
-        let heard = |clock: &mut SenderClock, sender, now| {
+        let mut clock = ClockOffset::default();
+        let heard = |clock: &mut ClockOffset, sender, now| {
             clock.heard(UnixMillis(sender), UnixMillis(now)).shift(UnixMillis(sender + 10)).0
         };
         assert_eq!(heard(&mut clock, 1_000, 1_000), 1_010);

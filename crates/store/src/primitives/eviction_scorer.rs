@@ -15,8 +15,8 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering::Relaxed};
 
-use crate::base::UnixMillis;
-use crate::base::access_stats::AccessStats;
+use crate::primitives::UnixMillis;
+use crate::primitives::access_stats::AccessStats;
 
 /// Sixteenths in one doubling.
 const STEP: i64 = 16;
@@ -26,14 +26,14 @@ const HALF_LIFE_MIN: f64 = 0.5;
 const LFU_HALF_LIFE_MIN: f64 = 60.0;
 /// `GROWTH[d]` is 65536 * 16 * log2(1 + 2^(-d / 16)): what an access adds to the higher of two heats that differ by `d`.
 const GROWTHS: usize = 256;
-/// The value of [`HeatModel::bar`] before anything was evicted.
+/// The value of [`EvictionScorer::bar`] before anything was evicted.
 const NO_BAR: i32 = i32::MAX;
 /// Evictions between two adjustments of the half-life.
 const EVICTIONS_PER_ADJUSTMENT: u32 = 500;
 
 /// The parameters of the rule, and statistics of accesses. Shared by all slots of a node.
 #[derive(Debug)]
-pub(crate) struct HeatModel {
+pub(crate) struct EvictionScorer {
     /// Whether every access counts, instead of one per second.
     tracks_frequency: AtomicBool,
     /// How much an entry cools per second, in sixteenths of a doubling times 65536.
@@ -45,13 +45,13 @@ pub(crate) struct HeatModel {
     growth: [u32; GROWTHS],
 }
 
-impl Default for HeatModel {
-    fn default() -> HeatModel {
+impl Default for EvictionScorer {
+    fn default() -> EvictionScorer {
         let growth = |distance: usize| {
             let ratio = (-(distance as f64) / STEP as f64).exp2();
             (65536.0 * STEP as f64 * (1.0 + ratio).log2()).round() as u32
         };
-        HeatModel {
+        EvictionScorer {
             tracks_frequency: AtomicBool::new(false),
             cooling: AtomicU32::new(cooling(HALF_LIFE_MIN)),
             bar: AtomicI32::new(NO_BAR),
@@ -73,7 +73,7 @@ fn noise() -> u16 {
     (state >> 48) as u16
 }
 
-impl HeatModel {
+impl EvictionScorer {
     /// Sets whether every access counts, instead of one per second.
     pub(crate) fn track_frequency(&self, is_on: bool) {
         if self.tracks_frequency.swap(is_on, Relaxed) != is_on {
@@ -141,7 +141,7 @@ pub(crate) struct HeatTuner {
 impl HeatTuner {
     /// Counts an entry that the eviction has examined.
     #[inline]
-    pub(crate) fn seen(&mut self, heat: &HeatModel, access: AccessStats, coldness: i64) {
+    pub(crate) fn seen(&mut self, heat: &EvictionScorer, access: AccessStats, coldness: i64) {
         if coldness > i64::from(heat.bar.load(Relaxed)) {
             self.seen[usize::from(access.heat() > 0)] += 1.0;
         }
@@ -160,7 +160,7 @@ impl HeatTuner {
     }
 
     /// Adjusts the rule to the statistics.
-    pub(crate) fn adjust(&mut self, heat: &HeatModel) {
+    pub(crate) fn adjust(&mut self, heat: &EvictionScorer) {
         if self.factor == 0.0 {
             return;
         }
@@ -174,7 +174,7 @@ impl HeatTuner {
 
     /// Entries accessed once and entries accessed more often should be equally likely to be used again, per byte, just
     /// before their eviction. If the latter are used more, heat should last longer.
-    fn learn(&mut self, heat: &HeatModel) {
+    fn learn(&mut self, heat: &EvictionScorer) {
         for (sum, hits) in self.hits.iter_mut().zip(&heat.hits) {
             *sum += f64::from(hits.swap(0, Relaxed));
         }
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn an_entry_gets_hotter_with_each_second_in_which_it_is_used_and_cools_when_it_is_not() {
-        let heat = HeatModel::default();
+        let heat = EvictionScorer::default();
         heat.cooling.store(cooling(10.0), Relaxed);
         let mut access = AccessStats::at(UnixMillis(0));
         let mut before = 0;
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn the_half_life_follows_how_long_entries_stay() {
-        let (heat, mut heat_tuner) = (HeatModel::default(), HeatTuner::default());
+        let (heat, mut heat_tuner) = (EvictionScorer::default(), HeatTuner::default());
         for second in 100..5_100_u64 {
             let (old, now) =
                 (AccessStats::at(UnixMillis((second - 100) * SECOND)), UnixMillis(second * SECOND));

@@ -1,6 +1,6 @@
 //! Variable-length integers (LEB128: seven bits per byte, the lowest first) and length-prefixed byte strings.
 
-use crate::base::UnixMillis;
+use crate::primitives::UnixMillis;
 
 /// Appends a number.
 pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {

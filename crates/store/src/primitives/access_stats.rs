@@ -4,9 +4,9 @@
 //! [second of the last access: 24 bits, wraps after 194 days][heat: 8 bits]
 //! ```
 //! Heat is a logarithm of the number of accesses, in sixteenths of a doubling. It is 0 until the second access and
-//! falls with time: see [`HeatModel`](crate::base::heat_model::HeatModel).
+//! falls with time: see [`EvictionScorer`](crate::primitives::eviction_scorer::EvictionScorer).
 
-use crate::base::{ClockShift, UnixMillis};
+use crate::primitives::{ClockShift, UnixMillis};
 
 const HEAT_BITS: u32 = 8;
 const SECONDS_MASK: u32 = u32::MAX >> HEAT_BITS;

@@ -1,7 +1,7 @@
 //! The allocator: jemalloc with size classes that are multiples of 8 bytes.
 //!
 //! With a quantum of 8 (set in `.cargo/config.toml`) an entry of 40 bytes takes 40 bytes, not 48. But size classes are
-//! then aligned to their size only, while the Rust binding assumes 16. [`Heap`] corrects that. [`class_bytes`] returns
+//! then aligned to their size only, while the Rust binding assumes 16. [`AlignedAllocator`] corrects that. [`class_bytes`] returns
 //! the real size of an allocation, for memory accounting.
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -21,12 +21,12 @@ const PAGE_BYTES: usize = 4 * 1024;
 /// regions follow one another from the start of a page, so each is aligned to the largest power of two that divides the
 /// class. A multiple of 16 up to 64 is its own class, and all classes above 64 are multiples of 16.
 #[derive(Debug, Default)]
-pub struct Heap<A>(A);
+pub struct AlignedAllocator<A>(A);
 
-impl<A> Heap<A> {
+impl<A> AlignedAllocator<A> {
     /// Wraps `allocator`.
-    pub const fn new(allocator: A) -> Heap<A> {
-        Heap(allocator)
+    pub const fn new(allocator: A) -> AlignedAllocator<A> {
+        AlignedAllocator(allocator)
     }
 }
 
@@ -41,7 +41,7 @@ const fn padded(layout: Layout) -> Layout {
 // SAFETY: every call is forwarded to `A` with a size that is never smaller. `padded` is deterministic, so `A` sees the
 // same layout in `alloc` and `dealloc`. `pad_to_align` cannot overflow, since a size rounded up to its alignment is at
 // most `isize::MAX` for every layout.
-unsafe impl<A: GlobalAlloc> GlobalAlloc for Heap<A> {
+unsafe impl<A: GlobalAlloc> GlobalAlloc for AlignedAllocator<A> {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller promises a size above zero, and padding takes nothing away.
@@ -71,7 +71,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Heap<A> {
     }
 }
 
-/// Returns the bytes that [`Heap`] takes for an allocation with an alignment of at most 16.
+/// Returns the bytes that [`AlignedAllocator`] takes for an allocation with an alignment of at most 16.
 pub(crate) const fn allocated_bytes(layout: Layout) -> usize {
     class_bytes(padded(layout).size())
 }
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn every_size_has_every_alignment() {
-        let heap = Heap::new(Jemalloc);
+        let heap = AlignedAllocator::new(Jemalloc);
         for layout in layouts() {
             // Several allocations, since the first region of a page is always aligned.
             let several: [*mut u8; 5] = std::array::from_fn(|_| {
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn what_is_resized_keeps_alignment_and_contents() {
-        let heap = Heap::new(Jemalloc);
+        let heap = AlignedAllocator::new(Jemalloc);
         for layout in layouts() {
             // SAFETY: the size is above zero.
             let mut pointer = unsafe { heap.alloc_zeroed(layout) };
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_classes_are_those_of_the_allocator() {
-        let heap = Heap::new(Jemalloc);
+        let heap = AlignedAllocator::new(Jemalloc);
         let sizes = (1..100_000).chain((100_000..9_000_000).step_by(9_973));
         for size in sizes {
             let layout = Layout::from_size_align(size, 1).unwrap();
