@@ -57,7 +57,9 @@ impl Hash for LossHistory {
 impl Coordinator {
     /// Records the death of a member that owned `slots` slots. Logs `text`, as a warning if keys are lost.
     pub(super) fn record_death(&mut self, text: String, member: &Member, slots: usize) {
-        let keys = if slots > 0 { member.load.keys } else { 0 };
+        // The total may have been counted before the databases.
+        let unsharded_keys = member.load.databases.iter().map(|it| it.keys).sum();
+        let keys = if slots > 0 { member.load.keys.max(unsharded_keys) } else { 0 };
         match keys {
             0 => self.log_info(text),
             _ => self.log_warning(format!("{text}; {keys} keys are lost")),
