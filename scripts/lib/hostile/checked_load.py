@@ -108,17 +108,17 @@ class Worker(threading.Thread):
             if not (reply.startswith(ERRORS_OF_A_CRASH) and self.shared.crash_excuses(began, time.monotonic())):
                 self.shared.fault("a checked request failed", f"{words[0].decode()} on port {self.port}: {reply[:200]!r}")
         elif words[0] == b"SET":
-            self.know(key, value)
+            self.know(key, value, began)
         elif words[0] == b"INCR":
             count = int(reply[1:-2])
-            self.compare(key, count, {(before or 0) + 1 for before in key.may_be}, 1)
+            self.compare(key, count, {(before or 0) + 1 for before in key.may_be}, 1, began)
         else:
             found = None if reply in (b"$-1\r\n", b"_\r\n") else reply.split(b"\r\n", 1)[1][:-2]
             if key.counts and found is not None:
                 found = int(found)
-            self.compare(key, found, key.may_be, None)
+            self.compare(key, found, key.may_be, None, began)
 
-    def compare(self, key, found, expected, when_gone):
+    def compare(self, key, found, expected, when_gone, began):
         """`when_gone` is what is found when the key is gone."""
         if found not in expected:
             if found == when_gone and self.shared.may_vanish(key.slot, key.written_at):
@@ -128,11 +128,12 @@ class Worker(threading.Thread):
                 shown = " or ".join(sorted(map(str, expected)))
                 self.shared.fault(kind, f"{key.name.decode()} on port {self.port}: expected {shown}, found {found}")
         if key.counts or len(expected) > 1 or found not in expected:
-            self.know(key, found)
+            self.know(key, found, began)
 
-    def know(self, key, value):
+    def know(self, key, value, began):
         key.may_be = {value}
-        key.written_at = time.monotonic()
+        # Not the time of the reply: that of a killed node may be read after the node was replaced.
+        key.written_at = began
 
     def remember_unknown(self, key, words, value):
         """The write may have been done, or not."""

@@ -66,6 +66,13 @@ class CheckedLoad(unittest.TestCase):
         self.assertEqual(self.worker.vanished, 1)
         self.assertEqual(self.answer(self.worker.keys[2], b"GET", b"$-1\r\n"), ["an acknowledged write was lost"])
 
+    def test_a_reply_of_the_killed_node_may_be_read_after_it_was_replaced(self):
+        began = time.monotonic()
+        self.kill_owner(self.register)
+        self.shared.replaced_at.value = time.monotonic()
+        self.worker.judge(self.register, (b"SET", self.register.name), b"one", b"+OK\r\n", began)
+        self.assertEqual(self.answer(self.register, b"GET", b"$-1\r\n"), [])
+
     def test_what_was_written_after_a_node_was_replaced_must_stay(self):
         self.kill_owner(self.register)
         self.shared.replaced_at.value = time.monotonic()

@@ -75,6 +75,9 @@ fn a_value_of_512_mib_moves_and_other_slots_do_not_stand_still() {
     let set = Client::connect(first).call(&[b"SET".as_slice(), b"{large}", &value]);
     assert_eq!(set, Value::ok());
     fill(first, "k", 20_000);
+    wait::until("the pages of the growing receive buffer are released", DRAIN_TIMEOUT, || {
+        cluster.node(first).resident_kib() as usize * 1024 < LARGE_BYTES + MEMORY_SLACK_BYTES / 2
+    });
     let memory = PeakMemory::watch(cluster.node(first).pid());
     let small = keys_where("small", 1000, |other| other != slot);
 

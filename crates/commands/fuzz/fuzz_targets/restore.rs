@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use annulet_commands::{CommandTable, Context, Dispatcher, resolve};
+use annulet_commands::{Context, resolve};
 use annulet_resp::{OwnedArgs, Reply, Version};
 use annulet_store::{Db, Keyspace, UnixMillis};
 use bytes::BytesMut;
@@ -24,7 +24,9 @@ fn run<'w>(words: impl IntoIterator<Item = &'w [u8]>) -> BytesMut {
         let mut guard = keyspace.lock(db.slot_of(b"k"));
         let mut cx = Context::single(UnixMillis(1_700_000_000_000), db, guard.entries());
         let mut reply = Reply::new(&mut out, Version::Resp2);
-        CommandTable.call(&mut cx, spec, request.as_args(), &mut reply);
+        if let Err(error) = annulet_commands::run(&mut cx, spec, request.as_args(), &mut reply) {
+            reply.error(&error);
+        }
     });
     out
 }
