@@ -7,7 +7,7 @@
 //! A request waits as long as this node owns the slot. Then the node of the client sends it again with its original time
 //! of arrival, to the node that owns the slot by then.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,7 +176,9 @@ fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterStat
         }),
         Err(_) => {
             // No other client may see the elements before the offload begins. `WaiterGuard` ends the pause.
-            locked.invocation.node.pause(locked.guards[0].slot(), PauseMode::All);
+            let (node, slot) = (locked.invocation.node, locked.guards[0].slot());
+            node.pause(slot, PauseMode::All);
+            node.blocked.begin_offload(slot);
             WaiterState::Offloaded
         }
     }
@@ -193,7 +195,7 @@ fn retry(node: &Node, waiter: &Waiter) {
     let mut keys = VecDeque::new();
     if waiter.request.spec.takes_awaited() {
         keys.extend(waiter.request.keys());
-    } else {
+    } else if !waiter.request.keys().all(|key| node.blocked.defer(&key)) {
         try_serve(node, waiter, None, &mut keys);
     }
     serve_keys(node, keys);
@@ -202,7 +204,11 @@ fn retry(node: &Node, waiter: &Waiter) {
 fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
     while let Some(key) = keys.pop_front() {
         let (mut last, mut step) = (None, QueueStep::Next);
-        while let Some(waiter) = node.blocked.next(&key, last).filter(|_| step != QueueStep::Stop) {
+        // Checked after each request too, which may have been offloaded.
+        while !node.blocked.defer(&key)
+            && step != QueueStep::Stop
+            && let Some(waiter) = node.blocked.next(&key, last)
+        {
             last = Some(waiter.request.since);
             match step {
                 QueueStep::Next => step = try_serve(node, &waiter, Some(&key.1), &mut keys),
@@ -285,7 +291,10 @@ impl Drop for WaiterGuard<'_> {
         let state = std::mem::replace(&mut *self.waiter.state.lock(), WaiterState::Ended);
         self.node.blocked.remove(self.waiter);
         if let WaiterState::Offloaded = state {
-            serve_keys(self.node, self.waiter.request.keys().collect());
+            let (deferred, mut seen) =
+                (self.node.blocked.end_offload(self.waiter.slot), HashSet::new());
+            let keys = deferred.into_iter().chain(self.waiter.request.keys());
+            serve_keys(self.node, keys.filter(|key| seen.insert(key.clone())).collect());
             self.node.resume(self.waiter.slot, PauseMode::All);
         }
     }

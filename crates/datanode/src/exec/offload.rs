@@ -41,6 +41,10 @@ pub(crate) async fn run(
     let reads_snapshot =
         call.head.spec.reads_whole_values() && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {
+        if call.is_blocked {
+            // Its slot is paused, so no other slow command is admitted there.
+            return (None, Arc::clone(&node.busy.unblock_threads).acquire_owned().await);
+        }
         if reads_snapshot {
             return (None, Arc::clone(&node.busy.snapshot_threads).acquire_owned().await);
         }
@@ -99,10 +103,11 @@ pub(crate) async fn run(
         if let Some(mut turn) = turn {
             *turn = offloaded.next_turn_nanos();
         }
-        drop(permit);
-        drop(sender.send(result.map(|()| Completion { reply: out, report: invocation.report })));
+        // The permit goes with the reply, so that replies do not pile up before a worker that is behind.
+        let result = result.map(|()| Completion { reply: out, report: invocation.report });
+        drop(sender.send((result, permit)));
     });
-    let result = result.await.unwrap_or(Err(NotRun::Unavailable));
+    let result = result.await.map_or(Err(NotRun::Unavailable), |(result, _permit)| result);
     match &result {
         // The client may publish through another node as soon as it has the reply.
         Ok(done) if done.report.published > 0 => node.channels.arrived(done.report.published).await,

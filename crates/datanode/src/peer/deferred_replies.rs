@@ -264,7 +264,9 @@ async fn run_offloaded(
     deferred: &DeferredReplies,
 ) {
     let until = Cell::new(*deadline);
-    let mut work = pin!(frame.run_offloaded(node, pending, || until.get()));
+    // Backpressure: the link may have filled while the request waited for a thread.
+    let begin_before = || if deferred.has_room() { until.get() } else { 0 };
+    let mut work = pin!(frame.run_offloaded(node, pending, begin_before));
     loop {
         tokio::select! {
             biased;
@@ -273,12 +275,12 @@ async fn run_offloaded(
                 return;
             }
             done = &mut work => {
-                let answer = |out: &mut BytesMut| match &done {
-                    Some((index, reply)) => frame.answer_one(*index, reply, out),
-                    None => frame.answer_none(out),
-                };
+                let mut ready = deferred.ready.borrow_mut();
+                match done {
+                    Some((index, reply)) => frame.answer_one(index, reply, &mut ready),
+                    None => ready.add(frame.id, |out| frame.answer_none(out)),
+                }
                 *deadline = clock::boot_millis() + timeout_ms;
-                deferred.ready.borrow_mut().add(frame.id, answer);
                 deferred.wake.raise();
                 return;
             }

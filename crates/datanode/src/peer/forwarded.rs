@@ -16,6 +16,7 @@ use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::deferred_replies::fills_link;
+use super::fragments::FrameWriter;
 use super::scripts::fetch_and_offload;
 use super::wire::{
     FRAME_COMMANDS_MAX, ForwardRequest, ForwardStatus, LIMITS, ResultWriter, parse_request,
@@ -196,11 +197,13 @@ impl FrameHeader {
         Some((pending.indices.remove(place), done))
     }
 
-    /// Answers one request.
-    pub(super) fn answer_one(&self, index: u32, done: &Completion, out: &mut BytesMut) {
-        let (results, start) = (ResultWriter::begin(out, self.id, self.count), out.len());
-        out.extend_from_slice(&done.reply);
-        results.complete(out, index, start, &done.report);
+    /// Answers one request without copying its reply.
+    pub(super) fn answer_one(&self, index: u32, done: Completion, out: &mut FrameWriter) {
+        let (mut header, mut report) = (BytesMut::new(), BytesMut::new());
+        done.report.append_to(&mut report);
+        let status = ForwardStatus::ReplyWithReport { length: done.reply.len() + report.len() };
+        ResultWriter::begin(&mut header, self.id, self.count).set(&mut header, index, status);
+        out.add_vectored(self.id, [header, done.reply, report]);
     }
 
     /// Answers that no further request has ended, after which the sender waits on.

@@ -35,7 +35,10 @@ pub(super) struct FrameWriter {
 #[derive(Debug)]
 struct LargeFrame {
     id: u64,
-    bytes: BytesMut,
+    /// Its bytes, in the buffers in which they were written. None is empty.
+    buffers: VecDeque<BytesMut>,
+    /// Their total length.
+    len: usize,
     begun: bool,
 }
 
@@ -55,30 +58,47 @@ impl FrameWriter {
         let start = self.short.len();
         let written = write(&mut self.short);
         let length = self.short.len() - start;
-        if length <= PIECE_BYTES && self.long.is_empty() {
+        if length <= PIECE_BYTES && !self.long.iter().any(|long| long.id == id) {
             return written;
         }
-        match self.long.iter_mut().find(|long| long.id == id) {
-            Some(long) => long.bytes.extend_from_slice(&self.short.split_off(start)),
-            None if length <= PIECE_BYTES => return written,
-            None => {
-                let bytes = self.short.split_off(start);
-                self.long.push_back(LargeFrame { id, bytes, begun: false });
-            }
-        }
+        let bytes = self.short.split_off(start);
+        self.add_long(id, bytes);
         if length > PIECE_BYTES {
             // The short frames must not keep the memory of the long one alive.
             self.short = BytesMut::from(&self.short[..]);
         }
-        self.long_bytes += length;
         written
+    }
+
+    /// Adds one frame that consists of these buffers. A long one is not copied.
+    pub(super) fn add_vectored<const N: usize>(&mut self, id: u64, buffers: [BytesMut; N]) {
+        if buffers.iter().any(|buffer| buffer.len() > PIECE_BYTES) {
+            buffers.into_iter().for_each(|buffer| self.add_long(id, buffer));
+        } else {
+            self.add(id, |out| buffers.iter().for_each(|buffer| out.extend_from_slice(buffer)));
+        }
+    }
+
+    fn add_long(&mut self, id: u64, bytes: BytesMut) {
+        let len = bytes.len();
+        self.long_bytes += len;
+        match self.long.iter_mut().find(|long| long.id == id) {
+            _ if len == 0 => {}
+            Some(long) => {
+                long.buffers.push_back(bytes);
+                long.len += len;
+            }
+            None => {
+                self.long.push_back(LargeFrame { id, buffers: [bytes].into(), len, begun: false })
+            }
+        }
     }
 
     /// Removes a long frame that has not been sent completely. False: there is none for this request.
     pub(super) fn cancel(&mut self, id: u64) -> bool {
         let Some(at) = self.long.iter().position(|long| long.id == id) else { return false };
         let Some(long) = self.long.remove(at) else { return false };
-        self.long_bytes -= long.bytes.len();
+        self.long_bytes -= long.len;
         if long.begun {
             self.drop_request(id);
         }
@@ -113,15 +133,17 @@ impl FrameWriter {
     fn give(&mut self, output: &mut BytesMut) {
         std::mem::swap(output, &mut self.short);
         let Some(mut long) = self.long.pop_front() else { return };
-        let piece = long.bytes.len().min(PIECE_BYTES);
-        let left = long.bytes.len() - piece;
+        let Some(buffer) = long.buffers.front_mut() else { return };
+        let piece = buffer.len().min(PIECE_BYTES);
+        let left = long.len - piece;
         let (mut id, mut pending) = ([0; DIGITS_MAX], [0; DIGITS_MAX]);
         let (id, pending) = (decimal(&mut id, long.id), decimal(&mut pending, left as u64));
-        write_request(output, [b"PART", id, pending, &long.bytes[..piece]]);
+        write_request(output, [b"PART", id, pending, &buffer[..piece]]);
         self.long_bytes -= piece;
         if left > 0 {
-            long.bytes.advance(piece);
-            long.begun = true;
+            buffer.advance(piece);
+            long.buffers.pop_front_if(|buffer| buffer.is_empty());
+            (long.len, long.begun) = (left, true);
             self.long.insert(self.long.len().min(LONG_FRAMES_MAX - 1), long);
         }
     }
@@ -153,6 +175,8 @@ impl FrameAssembler {
         if left > LONG_FRAME_BYTES_MAX || bytes.len() + piece.len() > LONG_FRAME_BYTES_MAX {
             return None;
         }
+        // Growing step by step would copy the frame each time. Pages become resident only when they are written.
+        bytes.reserve(piece.len() + left);
         bytes.extend_from_slice(piece);
         Some((left == 0).then(|| self.0.swap_remove(at).1))
     }
@@ -200,6 +224,16 @@ mod tests {
     }
 
     #[test]
+    fn a_frame_of_several_buffers_arrives_as_one() {
+        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        for whole in [frame(b's', 30), frame(b'l', 3 * PIECE_BYTES)] {
+            outgoing.add_vectored(1, [&whole[..9], &whole[9..], &[]].map(BytesMut::from));
+            assert!(pass(&mut outgoing, &mut incoming, 9) == [whole]);
+            assert_eq!(outgoing.len(), 0);
+        }
+    }
+
+    #[test]
     fn short_frames_pass_long_ones_and_long_ones_take_turns() {
         let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
         let long = frame(b'l', 100 * PIECE_BYTES);
@@ -220,7 +254,7 @@ mod tests {
         let (long, last) = (frame(b'l', 3 * PIECE_BYTES), frame(b'z', 1));
         add(&mut outgoing, 1, &long);
         add(&mut outgoing, 1, &last);
-        let arrived = pass(&mut outgoing, &mut incoming, 4);
+        let arrived = pass(&mut outgoing, &mut incoming, 5);
         assert!(arrived == [[long, last].concat().as_slice()]);
     }
 

@@ -3,9 +3,11 @@
 use std::rc::Rc;
 
 use annulet_net::clock;
+use bytes::BytesMut;
 
 use super::connection_state::ConnectionState;
 use super::order::PendingCommand;
+use crate::exec::accounting::RequestArgs;
 use crate::exec::call::OwnedCall;
 use crate::peer::scripts;
 use crate::peer::wire::parse_request;
@@ -47,5 +49,14 @@ async fn run(shared: &ConnectionState, command: &PendingCommand) -> bool {
         () = shared.abandoned(), if !command.head.spec.is_write() => return true,
         done = work => done,
     };
-    done.map(|done| shared.answer(command, &done.report, &done.reply)).is_some()
+    let Some(done) = done else { return false };
+    shared.record(
+        command.head.spec,
+        RequestArgs::Encoded(&command.request),
+        &done.report,
+        &done.reply,
+    );
+    let reply = if shared.is_abandoned() { BytesMut::new() } else { done.reply };
+    shared.replies.borrow_mut().fill_owned(command.reply_index, reply);
+    true
 }

@@ -133,6 +133,17 @@ impl ReplyQueue {
         }
     }
 
+    /// Like [`fill`](Self::fill), but without a copy if the reply is the next to be sent.
+    pub(crate) fn fill_owned(&mut self, reply_index: ReplyIndex, mut reply: BytesMut) {
+        if self.is_next(reply_index)
+            && self.front.is_empty()
+            && self.segments.front() == Some(&Segment::Waiting)
+        {
+            std::mem::swap(&mut self.front, &mut reply);
+        }
+        self.fill(reply_index, &reply);
+    }
+
     /// Appends a part of the reply at `reply_index`, which must be the first in the queue; [`fill`](Self::fill) adds the
     /// rest.
     pub(crate) fn extend(&mut self, reply_index: ReplyIndex, part: &[u8]) {

@@ -78,6 +78,8 @@ struct BlockedQueues {
     /// Number of requests in each slot.
     slots: HashMap<Slot, usize>,
     arrivals: HashMap<Slot, Arc<tokio::sync::Mutex<()>>>,
+    /// For each slot with an offloaded request: the keys whose queues are served after it, in order.
+    ready_keys: HashMap<Slot, Vec<DbKey>>,
 }
 
 impl BlockedClients {
@@ -110,6 +112,22 @@ impl BlockedClients {
         if let Some(count @ 2..) = table.slots.remove(&waiter.slot) {
             table.slots.insert(waiter.slot, count - 1);
         }
+    }
+
+    /// Notes that a request of the slot is offloaded: no other is served until [`end_offload`](Self::end_offload).
+    pub(crate) fn begin_offload(&self, slot: Slot) {
+        self.0.lock().ready_keys.entry(slot).or_default();
+    }
+
+    /// Keeps a key for later and returns true, if a request of its slot is offloaded.
+    pub(crate) fn defer(&self, key: &DbKey) -> bool {
+        let slot = key.0.slot_of(&key.1);
+        self.0.lock().ready_keys.get_mut(&slot).map(|keys| keys.push(key.clone())).is_some()
+    }
+
+    /// Returns the keys that were [deferred](Self::defer), possibly with repetitions.
+    pub(crate) fn end_offload(&self, slot: Slot) -> Vec<DbKey> {
+        self.0.lock().ready_keys.remove(&slot).unwrap_or_default()
     }
 
     /// Returns whether a request is blocked in the slot.

@@ -41,6 +41,8 @@ type OffloadQueue = Arc<tokio::sync::Mutex<u64>>;
 pub(crate) struct BusySlots {
     pub(crate) snapshot_threads: Arc<Semaphore>,
     pub(crate) checkout_threads: Arc<Semaphore>,
+    /// For blocking commands with large replies. Their slots are paused while they wait, so they do not queue behind scripts.
+    pub(crate) unblock_threads: Arc<Semaphore>,
     /// Bytes by which running scripts and transactions have grown.
     pub(crate) uncommitted_bytes: AtomicU64,
     /// Until when such memory may still be being freed, in boot milliseconds.
@@ -138,6 +140,7 @@ impl Default for BusySlots {
         Self {
             snapshot_threads: Arc::new(Semaphore::new(SNAPSHOT_THREADS_MAX)),
             checkout_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
+            unblock_threads: Arc::new(Semaphore::new(CHECKOUT_THREADS_MAX)),
             uncommitted_bytes: AtomicU64::new(0),
             freeing_until_ms: AtomicU64::new(0),
             defers_scripts: AtomicBool::new(false),

@@ -425,7 +425,8 @@ async fn a_large_blocking_pop_is_offloaded_and_later_clients_get_what_is_left() 
         ];
         let rename = [("RENAME {b}new {b}z", "+OK\r\n")];
         check(&mut other, &[("ZUNIONSTORE {b}new 1 {b}one", ":60000\r\n")]).await;
-        let threads = take_all_threads(&member).await;
+        let threads =
+            member.node.busy.unblock_threads.acquire_many(CHECKOUT_THREADS_MAX as u32).await;
         check(&mut other, &rename[..usize::from(!has_to_wait)]).await;
         check(&mut large, &[("BZMPOP 0 1 {b}z MIN COUNT 59999", "")]).await;
         member.waits(1).await;
@@ -443,6 +444,30 @@ async fn a_large_blocking_pop_is_offloaded_and_later_clients_get_what_is_left() 
             other.receives(b":0\r\n").await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_large_blocking_pop_waits_for_no_script_and_is_not_overtaken_through_another_key() {
+    let member = with_sets().await;
+    let (mut large, mut small) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut other = Wire::to(&member.client).await;
+    check(&mut other, &[("ZUNIONSTORE {b}new 1 {b}one", ":60000\r\n")]).await;
+    check(&mut large, &[("BZMPOP 0 1 {b}z MIN COUNT 60000", "")]).await;
+    member.waits(1).await;
+    check(&mut small, &[("BZPOPMIN {b}z {b}second 0", "")]).await;
+    member.waits(2).await;
+    let held = member.node.busy.unblock_threads.acquire_many(CHECKOUT_THREADS_MAX as u32).await;
+    let steps = [
+        ("MULTI", "+OK\r\n"),
+        ("RENAME {b}new {b}z", "+QUEUED\r\n"),
+        ("ZADD {b}second 1 m", "+QUEUED\r\n"),
+        ("EXEC", "*2\r\n+OK\r\n:1\r\n"),
+    ];
+    check(&mut other, &steps).await;
+    let _threads = take_all_threads(&member).await;
+    drop(held);
+    large.receives(b"*2\r\n$4\r\n{b}z\r\n*60000\r\n").await;
+    small.receives(b"*3\r\n$9\r\n{b}second\r\n").await;
 }
 
 #[tokio::test]
@@ -496,4 +521,21 @@ async fn a_full_node_refuses_a_blocking_move_and_serves_one_that_waits_already()
     ];
     check(&mut late, &steps).await;
     early.receives(b"$1\r\nx\r\n").await;
+}
+
+#[tokio::test]
+async fn slow_reads_that_waited_for_a_thread_do_not_begin_while_their_link_is_full() {
+    let member = Member::new();
+    let (mut client, mut link) = (Wire::to(&member.client).await, Wire::link(&member).await);
+    check(&mut client, &[("SETRANGE b 999 x", ":1000\r\n")]).await;
+    let read = request(&[vec!["MGET"], vec!["b"; MEMBERS]].concat());
+    let threads = take_all_threads(&member).await;
+    for id in 1..=8 {
+        link.send(&forward_within("1000", id, &[&read])).await;
+    }
+    member.waits(8).await;
+    drop(threads);
+    member.waits(0).await;
+    let replies = member.node.stats.tally().hits / MEMBERS as u64;
+    assert!((1..=3).contains(&replies), "{replies} replies of 60 MB that nobody reads");
 }

@@ -115,6 +115,11 @@ impl Context<'_> {
         self.inspect(key).map_or(0, |entry| len(entry.value()))
     }
 
+    /// Returns the length of a string in bytes; 0 for any other key.
+    pub(crate) fn string_len(&mut self, key: &[u8]) -> usize {
+        self.inspect(key).and_then(|entry| entry.value().as_string().map(<[u8]>::len)).unwrap_or(0)
+    }
+
     /// Returns the memory of a key and its value in bytes; 0 if there is no such key.
     pub(crate) fn value_bytes(&mut self, key: &[u8]) -> usize {
         self.inspect(key).map_or(0, EntryRef::memory_bytes) as usize

@@ -271,7 +271,7 @@ impl Host for ScriptHost<'_, '_> {
         let outcome = spec.and_then(|spec| {
             let grows = spec.flags.contains(Flags::DENY_OOM) && !self.allows_oom;
             if grows && self.cx.nested()?.is_out_of_memory() {
-                self.supervisor.record(spec, args, None, b"-OOM");
+                self.supervisor.record(spec, args, None, b"-OOM command not allowed");
                 return Err(Error::OutOfMemory);
             }
             self.table.call(self.cx, spec, args, true, reply)

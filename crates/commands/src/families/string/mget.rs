@@ -11,6 +11,9 @@
 
 use crate::api::prelude::*;
 
+/// With more keys, a reply that is too large is refused before it is built: they may all name one value.
+const UNCHECKED_KEYS_MAX: usize = 1000;
+
 pub(crate) const SPEC: Spec = Spec {
     name: "mget",
     summary: "The string values of several keys.",
@@ -23,6 +26,11 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if args.len() > UNCHECKED_KEYS_MAX {
+        let bytes = args.iter().skip(1).map(|key| cx.string_len(key)).sum();
+        reply.check_room(bytes)?;
+        cx.budget(Cost::Bytes(bytes))?;
+    }
     reply.array(args.len() - 1);
     for key in args.iter().skip(1) {
         if cx.reply_string(key, reply).is_err() {

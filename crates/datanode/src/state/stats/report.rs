@@ -99,9 +99,11 @@ impl CallCount {
     }
 }
 
+/// As in Redis, the first word is a code only if more text follows.
 fn error_code(line: &[u8]) -> String {
     let word = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
-    let is_code = (1..=CODE_BYTES_MAX).contains(&word.len())
+    let is_code = word.len() < line.trim_ascii_end().len()
+        && (1..=CODE_BYTES_MAX).contains(&word.len())
         && word.iter().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(it));
     String::from_utf8_lossy(if is_code { word } else { b"ERR" }).into_owned()
 }
