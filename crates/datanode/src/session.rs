@@ -58,7 +58,7 @@ use self::connection_state::ConnectionState;
 use self::subscriptions::Subscriptions;
 use self::transaction::TransactionQueue;
 use crate::state::clients::{BufferUsage, Client};
-use crate::state::lifecycle::ClientPortState;
+use crate::state::lifecycle::{ClientPortState, DrainState};
 use crate::state::node::Node;
 use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
@@ -272,7 +272,11 @@ impl Connection {
 
     /// Returns whether the node closes all its clients, which do not expect that and may go on sending.
     fn is_node_closing(&self) -> bool {
-        *self.shared.node.client_ports.borrow() != ClientPortState::Open
+        let node = &self.shared.node;
+        // After a cancelled drain the ports are open again while earlier connections still close.
+        let is_drain_cancelled = matches!(*node.drain.borrow(), DrainState::Refused(_));
+        *node.client_ports.borrow() != ClientPortState::Open
+            || is_drain_cancelled && self.record.is_closing()
     }
 
     /// Drops the requests of a closing connection that will not run. Returns whether to read on: some clients read

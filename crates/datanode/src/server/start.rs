@@ -291,7 +291,7 @@ async fn open(
 }
 
 /// Accepts connections while the node serves clients, and gives them to the workers in turn.
-pub(crate) fn accept<S, F>(node: &Arc<Node>, listener: TcpListener, serve: S)
+pub(crate) fn accept<S, F>(node: &Arc<Node>, mut listener: TcpListener, serve: S)
 where
     S: Fn(Arc<Node>, std::rc::Rc<crate::state::workers::Worker>, TcpStream) -> F
         + Copy
@@ -300,9 +300,21 @@ where
     F: Future<Output = ()> + 'static,
 {
     let node = Arc::clone(node);
-    let mut service = node.client_ports.subscribe();
+    let (mut state, mut stop) = (node.client_ports.subscribe(), node.stop.subscribe());
+    let address = listener.local_addr().map(|it| it.to_string()).unwrap_or_default();
     let accept = async move {
-        while let Some(stream) = next_connection(&node, &listener).await {
+        loop {
+            let next = tokio::select! {
+                biased;
+                _ = state.wait_for(|state| *state != ClientPortState::Open) => None,
+                Some(stream) = next_connection(&node, &listener) => Some(stream),
+            };
+            let Some(stream) = next else {
+                // A load balancer tries another node when a connection is refused.
+                drop(listener);
+                listener = reopen(&mut state, &address).await;
+                continue;
+            };
             let Ok(stream) = DetachedStream::new(stream) else { continue };
             let served = Arc::clone(&node);
             let serve = move |worker| async move {
@@ -317,11 +329,23 @@ where
     tokio::spawn(async move {
         tokio::select! {
             biased;
-            // A load balancer tries another node when a connection is refused.
-            _ = service.wait_for(|service| *service != ClientPortState::Open) => {}
+            _ = stop.wait_for(|stop| *stop) => {}
             () = accept => {}
         }
     });
+}
+
+/// Waits until a drain is cancelled, and listens on a client port again.
+async fn reopen(state: &mut watch::Receiver<ClientPortState>, address: &str) -> TcpListener {
+    loop {
+        let _ = state.wait_for(|state| *state == ClientPortState::Open).await;
+        match tcp::listen(address) {
+            Ok(listener) => return listener,
+            Err(error) => NOT_ACCEPTED
+                .log(|others| tracing::warn!(%error, others, "a client port cannot be reopened")),
+        }
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
 }
 
 /// Accepts one connection; `None` when the node has stopped.

@@ -438,6 +438,11 @@ impl Clients {
         open.clients.values().for_each(|client| client.close());
     }
 
+    /// Admits new connections again after [`close_all`](Self::close_all).
+    pub(crate) fn reopen(&self) {
+        self.open.lock().closing = false;
+    }
+
     /// Wakes the tasks of all connections, so that they see a changed setting.
     pub(crate) fn wake_all(&self) {
         self.open.lock().clients.values().for_each(|client| client.wake());

@@ -49,9 +49,21 @@ async fn leave(node: &Node) {
     let mut state = node.drain.subscribe();
     while state.wait_for(is_leaving).await.is_ok() {
         let span = tracing::info_span!("drain", node = %node.me().id);
-        if until_empty(node).instrument(span.clone()).await {
-            return disconnect(node).instrument(span).await;
+        if !until_empty(node).instrument(span.clone()).await {
+            continue;
         }
+        // The node may get slots again, for instance when all others have died. One that is stopping repeats its drain.
+        let is_cancelled = |state: &DrainState| {
+            matches!(state, DrainState::Refused(_)) && !node.is_stopping.load(Ordering::Relaxed)
+        };
+        tokio::select! {
+            biased;
+            () = disconnect(node).instrument(span) => return,
+            _ = state.wait_for(is_cancelled) => {}
+        }
+        tracing::warn!("the drain is cancelled; serving clients again");
+        node.clients.reopen();
+        node.client_ports.send_replace(ClientPortState::Open);
     }
 }
 
