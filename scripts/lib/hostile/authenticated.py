@@ -148,7 +148,9 @@ def all_sent_before_reading(attack):
     count, value = attack.size(20_000, 500_000), b"p" * 800
     with attack.client() as client:
         client.socket.settimeout(10 * attack.shared.wait_seconds_max)
-        attack.set(client, b"pipeline", value)
+        # Without a time to live: the replies would become shorter in the middle of a long pipeline.
+        client.send(b"SET", b"pipeline", value)
+        client.read_line()
         expected = count * len(b"$800\r\n\r\n" + value)
         began, received = time.monotonic(), 0
         try:

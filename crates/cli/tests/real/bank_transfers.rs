@@ -60,8 +60,9 @@ fn transfer(port: u16, accounts: usize, by: TransferMethod) -> BackgroundTask<us
     BackgroundTask::start(run)
 }
 
-/// Reads all accounts in one transaction, again and again, and checks the sum. Returns how often.
-fn audit(port: u16, accounts: usize) -> BackgroundTask<usize> {
+/// Reads all accounts in one transaction, again and again, and checks the sum. Returns how often. With single commands it only
+/// causes the same load.
+fn audit(port: u16, accounts: usize, by: TransferMethod) -> BackgroundTask<usize> {
     BackgroundTask::start(move |stop| {
         let mut client = Client::connect(port + UNSHARDED);
         let names: Vec<_> = (0..accounts).map(account).collect();
@@ -69,11 +70,15 @@ fn audit(port: u16, accounts: usize) -> BackgroundTask<usize> {
         while !stop.load(Ordering::Relaxed) {
             let mut requests = vec![vec!["MULTI"]];
             requests.extend(names.iter().map(|name| vec!["GET", name]));
+            audits += 1;
+            if by == TransferMethod::Commands {
+                client.pipeline(&requests[1..]);
+                continue;
+            }
             requests.push(vec!["EXEC"]);
             let balances = client.pipeline(&requests).pop().expect("a reply to EXEC").items();
             let sum: i64 = balances.iter().map(|it| it.text().parse::<i64>().expect("money")).sum();
             assert_eq!(sum, MONEY * accounts as i64);
-            audits += 1;
         }
         audits
     })
@@ -111,7 +116,7 @@ fn money_that_is_moved_by_transactions_and_scripts_is_always_all_there() {
         .iter()
         .map(|&port| transfer(port, 50, TransferMethod::TransactionsAndScripts))
         .collect();
-    let audits = audit(stay[0], 50);
+    let audits = audit(stay[0], 50, TransferMethod::TransactionsAndScripts);
     resize(&mut cluster, leaver);
     assert!(audits.stop() > 0);
     assert!(transfers.into_iter().all(|it| it.stop() > 0));
@@ -127,7 +132,7 @@ fn money_is_all_there_when_the_node_that_holds_it_stood_still_for_a_second() {
         .iter()
         .map(|&port| transfer(port, 50, TransferMethod::TransactionsAndScripts))
         .collect();
-    let audits = audit(others[0], 50);
+    let audits = audit(others[0], 50, TransferMethod::TransactionsAndScripts);
     wait_for_transfer(others[1]);
     cluster.node(still).signal(Signal::STOP);
     std::thread::sleep(Duration::from_secs(1));
@@ -147,7 +152,7 @@ fn reads_elsewhere_are_about_as_fast_beside_transactions_as_beside_single_comman
         let stay: Vec<u16> = cluster.ports().into_iter().filter(|port| *port != leaver).collect();
         open(leaver, ACCOUNTS);
         let transfers: Vec<_> = stay.iter().map(|&port| transfer(port, ACCOUNTS, by)).collect();
-        let audits = (by != TransferMethod::Commands).then(|| audit(stay[0], ACCOUNTS));
+        let audits = audit(stay[0], ACCOUNTS, by);
         let reads = read(stay[1]);
         for _ in 0..3 {
             resize(&mut cluster, leaver);
@@ -156,7 +161,7 @@ fn reads_elsewhere_are_about_as_fast_beside_transactions_as_beside_single_comman
         }
         let mut took = reads.stop();
         let moved: usize = transfers.into_iter().map(BackgroundTask::stop).sum();
-        let audits = audits.map_or(0, BackgroundTask::stop);
+        let audits = audits.stop();
         eprintln!("{by:?}: {moved} transfers, {audits} audits; GET: {}", describe(took.clone()));
         took.sort_unstable();
         took[took.len() * 99 / 100]
