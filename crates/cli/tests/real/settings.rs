@@ -130,6 +130,9 @@ fn without_the_namenode_nothing_changes_and_the_client_is_told_so() {
     let port = cluster.ports()[0];
     let mut client = Client::connect(port);
     cluster.namenode().kill();
+    wait::until("the node has noticed", Duration::from_secs(20), || {
+        cluster.node(port).log().contains("no link to the NameNode")
+    });
     let requests = [vec!["CONFIG", "SET", "maxclients", "500"], vec!["PING"]];
     let mut replies = client.pipeline(&requests).into_iter();
     let refused = replies.next().expect("a reply");
