@@ -28,6 +28,8 @@ const STUCK_MS: u64 = 500;
 const CHECK_INTERVAL_MS: u64 = 50;
 /// Buffers that grow by this much at a time hold a large request.
 const LARGE_GROWTH_BYTES: usize = 64 * 1024;
+/// Large requests are signalled once they add up to 1/128 of the node's memory limit: a wake-up takes as long as a SET of 64 KiB.
+const LARGE_REQUESTS_SHARE: usize = 128;
 static EVICTED: LogRateLimiter = LogRateLimiter::new();
 /// The buffers of all clients may take 1/4 of the node's memory limit.
 const MEMORY_SHARE: u64 = 4;
@@ -130,8 +132,9 @@ pub(crate) struct Clients {
     evicted: AtomicU64,
     /// When all clients may be examined again because of the limit, in boot milliseconds.
     next_check_ms: AtomicU64,
-    /// Raised when the buffers of a client grow by much at a time.
-    large_request: Notify,
+    /// Bytes of large requests since `large_requests` was last raised.
+    large_request_bytes: AtomicUsize,
+    large_requests: Notify,
 }
 
 /// The memory of the buffers of many connections.
@@ -190,7 +193,8 @@ impl Clients {
             protected_bytes: AtomicU64::new(0),
             evicted: AtomicU64::new(0),
             next_check_ms: AtomicU64::new(0),
-            large_request: Notify::new(),
+            large_request_bytes: AtomicUsize::new(0),
+            large_requests: Notify::new(),
         }
     }
 
@@ -258,7 +262,7 @@ impl Clients {
             let bytes = usage.bytes - protected_bytes;
             stats::adjust(&account.bytes, buffers.bytes, bytes);
             if bytes >= buffers.bytes + LARGE_GROWTH_BYTES {
-                self.large_request.notify_one();
+                self.note_large_request(bytes - buffers.bytes);
             }
             (buffers.bytes, buffers.has_unread) = (bytes, usage.unsent_bytes > 0);
             buffers.changed_ms = clock::boot_millis();
@@ -277,10 +281,19 @@ impl Clients {
         }
     }
 
-    /// Waits until the buffers of a client have grown by much at a time: a large value is arriving, which will need
-    /// memory. For one task only.
-    pub(crate) async fn large_request(&self) {
-        self.large_request.notified().await;
+    fn note_large_request(&self, bytes: usize) {
+        let ceiling = self.authenticated.ceiling.load(Ordering::Relaxed);
+        let step = ceiling / LARGE_REQUESTS_SHARE * MEMORY_SHARE as usize;
+        if self.large_request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= step {
+            // What another worker adds just now is not counted, and is covered by this wake-up.
+            self.large_request_bytes.store(0, Ordering::Relaxed);
+            self.large_requests.notify_one();
+        }
+    }
+
+    /// Waits until large values are arriving that will need a noticeable part of the node's memory. For one task only.
+    pub(crate) async fn large_requests(&self) {
+        self.large_requests.notified().await;
     }
 
     fn account(&self, is_unauthenticated: bool) -> &BufferAccount {

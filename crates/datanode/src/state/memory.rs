@@ -320,7 +320,7 @@ pub(crate) async fn run_background_eviction(node: Arc<Node>) {
             _ = stop.wait_for(|stop| *stop) => return,
             () = tokio::time::sleep(notify::until(woken_at + pause.as_millis() as u64)) => {}
             () = node.memory.shortage.notified(), if is_idle => active_at = clock::boot_millis(),
-            () = node.clients.large_request() => {}
+            () = node.clients.large_requests() => {}
         }
         woken_at = clock::boot_millis();
         let max = node.memory.max();

@@ -24,15 +24,15 @@ fn the_client_with_the_largest_buffers_is_closed_when_all_together_take_too_much
 }
 
 #[test]
-fn strangers_have_a_small_account_of_their_own() {
+fn unauthenticated_clients_have_a_small_account_of_their_own() {
     let clients = Clients::new(10, 10, 1 << 20);
-    let (authenticated, stranger, other) =
+    let (authenticated, anonymous, other) =
         (client(&clients, true), client(&clients, false), client(&clients, false));
     let max = clients.buffer_bytes_max();
     clients.measured(&authenticated, requests(max - 10), false);
     clients.measured(&other, requests(max / 10), true);
-    clients.measured(&stranger, requests(max / 5), true);
-    assert!(stranger.is_evicted() && !authenticated.is_evicted() && !other.is_evicted());
+    clients.measured(&anonymous, requests(max / 5), true);
+    assert!(anonymous.is_evicted() && !authenticated.is_evicted() && !other.is_evicted());
     clients.measured(&other, requests(10), false);
     assert_eq!(clients.buffer_bytes(), max as u64, "it has shown the password");
     clients.forget(other.session().id);
@@ -54,9 +54,9 @@ fn blocked_clients_are_counted_while_the_registry_is_locked() {
 #[test]
 fn a_client_without_password_gives_its_place_to_a_newcomer() {
     let clients = Clients::new(2, 2, 1 << 20);
-    let (authenticated, stranger) = (client(&clients, true), client(&clients, false));
+    let (authenticated, anonymous) = (client(&clients, true), client(&clients, false));
     client(&clients, true);
-    assert!(stranger.is_evicted() && !authenticated.is_evicted());
+    assert!(anonymous.is_evicted() && !authenticated.is_evicted());
     let session = Session::new(9, "127.0.0.1:1".into(), String::new(), 0);
     assert!(clients.admit(&session).is_none(), "all have shown the password");
 }
@@ -84,4 +84,18 @@ fn one_large_read_is_sent_and_replies_to_writes_are_dropped_last() {
     assert_eq!((clients.evicted(), clients.buffer_bytes()), (2, 14 * max as u64));
     clients.measured(&last, replies(max, true), false);
     assert_eq!(clients.buffer_bytes(), 5 * max as u64, "they have a limit, too");
+}
+
+#[test]
+fn large_requests_wake_the_evictor_once_they_matter_to_the_memory_limit() {
+    let clients = Clients::new(10, 10, 1 << 30);
+    clients.follow_memory_limit((4 * LARGE_GROWTH_BYTES * LARGE_REQUESTS_SHARE) as u64);
+    let writer = client(&clients, true);
+    let wakes = [(); 8].map(|()| {
+        clients.measured(&writer, requests(LARGE_GROWTH_BYTES), false);
+        clients.measured(&writer, requests(0), false);
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        std::pin::pin!(clients.large_requests()).poll(&mut context).is_ready()
+    });
+    assert_eq!(wakes, [false, false, false, true, false, false, false, true]);
 }
