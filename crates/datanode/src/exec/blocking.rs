@@ -7,7 +7,7 @@
 //! A request waits as long as this node owns the slot. Then the node of the client sends it again with its original time
 //! of arrival, to the node that owns the slot by then.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -291,10 +291,9 @@ impl Drop for WaiterGuard<'_> {
         let state = std::mem::replace(&mut *self.waiter.state.lock(), WaiterState::Ended);
         self.node.blocked.remove(self.waiter);
         if let WaiterState::Offloaded = state {
-            let (deferred, mut seen) =
-                (self.node.blocked.end_offload(self.waiter.slot), HashSet::new());
-            let keys = deferred.into_iter().chain(self.waiter.request.keys());
-            serve_keys(self.node, keys.filter(|key| seen.insert(key.clone())).collect());
+            let mut keys = self.node.blocked.end_offload(self.waiter.slot);
+            keys.extend(self.waiter.request.keys());
+            serve_keys(self.node, keys.into_iter().collect());
             self.node.resume(self.waiter.slot, PauseMode::All);
         }
     }

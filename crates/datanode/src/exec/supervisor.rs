@@ -40,14 +40,16 @@ struct NodeSupervisor<'a> {
     reported_bytes: Cell<usize>,
     began_cpu_micros: u64,
     began_unix_micros: u64,
-    pending: RefCell<UncommittedEffects>,
+    pending: RefCell<PendingEffects>,
 }
 
-/// What takes effect only if the script or the transaction commits.
+/// What is kept until the script or the transaction ends.
 #[derive(Default)]
-struct UncommittedEffects {
+struct PendingEffects {
+    /// Published only if it commits.
     messages: Vec<PubSubMessage>,
     messages_bytes: usize,
+    /// Counted also after a rollback, unless it runs again.
     calls: NestedCalls,
 }
 
@@ -74,7 +76,7 @@ pub(super) fn run(
         annulet_commands::run(context, call.spec, call.args, reply)?;
         if reply.is_too_long() { Err(annulet_resp::reply_too_large()) } else { Ok(()) }
     });
-    let UncommittedEffects { messages, mut calls, .. } = supervisor.pending.take();
+    let PendingEffects { messages, mut calls, .. } = supervisor.pending.take();
     let is_slot_lost = offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost);
     match &outcome {
         // It runs again, and its commands count then.

@@ -8,6 +8,7 @@ use annulet_commands::Spec;
 use annulet_resp::{OwnedArgs, Version};
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::{Db, KeyChange};
+use indexmap::IndexSet;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -79,7 +80,7 @@ struct BlockedQueues {
     slots: HashMap<Slot, usize>,
     arrivals: HashMap<Slot, Arc<tokio::sync::Mutex<()>>>,
     /// For each slot with an offloaded request: the keys whose queues are served after it, in order.
-    ready_keys: HashMap<Slot, Vec<DbKey>>,
+    ready_keys: HashMap<Slot, IndexSet<DbKey>>,
 }
 
 impl BlockedClients {
@@ -122,11 +123,11 @@ impl BlockedClients {
     /// Keeps a key for later and returns true, if a request of its slot is offloaded.
     pub(crate) fn defer(&self, key: &DbKey) -> bool {
         let slot = key.0.slot_of(&key.1);
-        self.0.lock().ready_keys.get_mut(&slot).map(|keys| keys.push(key.clone())).is_some()
+        self.0.lock().ready_keys.get_mut(&slot).map(|keys| keys.insert(key.clone())).is_some()
     }
 
-    /// Returns the keys that were [deferred](Self::defer), possibly with repetitions.
-    pub(crate) fn end_offload(&self, slot: Slot) -> Vec<DbKey> {
+    /// Returns the keys that were [deferred](Self::defer), in order.
+    pub(crate) fn end_offload(&self, slot: Slot) -> IndexSet<DbKey> {
         self.0.lock().ready_keys.remove(&slot).unwrap_or_default()
     }
 
