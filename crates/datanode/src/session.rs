@@ -12,6 +12,7 @@
 //! - Replies leave in the order of their requests ([`replies`]).
 //! - The commands of one slot run in the order in which they were sent, however often its owner changes.
 //! - A write that may have run is never sent again: the client gets `-INDETERMINATE`.
+//! - A client may close without reading its replies: the writes that it has sent still run.
 //! - Each request is recorded in the statistics once, when its reply is final.
 
 mod barrier;
@@ -201,7 +202,7 @@ impl Connection {
             // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.
             let mut buffers = self.buffers.take();
             self.socket.borrow_from(&mut buffers.pool);
-            let worked = self.work(&mut buffers);
+            let has_more = self.work(&mut buffers);
             self.socket.return_to(&mut buffers.pool);
             self.buffers.replace(buffers);
             self.count();
@@ -209,14 +210,10 @@ impl Connection {
             if self.record.is_evicted() {
                 return self.close_evicted().await;
             }
-            match worked {
-                Ok(true) => {
-                    tokio::task::yield_now().await;
-                    self.batches = 0;
-                    continue;
-                }
-                Ok(false) => {}
-                Err(_) => return,
+            if has_more {
+                tokio::task::yield_now().await;
+                self.batches = 0;
+                continue;
             }
             if std::mem::take(&mut self.session.slowed_down) && !self.session.closing {
                 let delay_ms = self.shared.node.config.auth_failure_delay_ms;
@@ -250,10 +247,18 @@ impl Connection {
                 Ok(IoOutcome::Progress) => {}
                 // Requests before the end are still answered.
                 Ok(IoOutcome::Closed) => self.shared.hang_up(),
+                // A client that closes with unread replies resets the connection.
+                Err(_) if self.runs_on_after_reset() => self.shared.hang_up(),
                 Err(_) => return,
             }
         }
         self.finish().await;
+    }
+
+    /// Returns whether requests that were received may still write. Not so for a client with more unread replies than the kernel
+    /// buffers: backpressure may have left any number of its requests in the input.
+    fn runs_on_after_reset(&self) -> bool {
+        self.socket.unsent_bytes() == 0 && (self.has_written || !self.socket.input.is_empty())
     }
 
     /// Returns whether the client is owed no reply and no message.
@@ -414,7 +419,7 @@ impl Connection {
     }
 
     /// Runs the requests in the input, batch by batch, and writes the replies. True: there is more to do at once.
-    fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<bool> {
+    fn work(&mut self, buffers: &mut WorkerBuffers) -> bool {
         self.blocked = false;
         // No request may run behind a blocking command that was cancelled without a reply.
         self.session.closing |= self.record.is_closing();
@@ -428,19 +433,22 @@ impl Connection {
             let took_micros = now_micros.saturating_sub(*began_micros.get_or_insert(now_micros));
             self.shared.start_new(self.socket.unsent_bytes());
             self.shared.replies.borrow_mut().drain_into(&mut self.socket.output);
-            self.socket.write_ready()?;
+            if self.socket.write_ready().is_err() {
+                // The client is gone. Its requests run on, until a read finds the end of the connection.
+                self.socket.discard_output();
+            }
             self.shared.start_held_back(self.socket.unsent_bytes());
             // The request that the next one waits for may have ended at once; then nothing else would wake this task.
             let released = self.blocked && self.shared.is_idle();
             self.blocked &= !released;
             let has_room_again = std::mem::take(&mut self.full) && self.has_room();
             match more || released || has_room_again {
-                false => return Ok(false),
+                false => return false,
                 true if took_micros > TURN_MICROS_MAX => break,
                 true => {}
             }
         }
-        Ok(true)
+        true
     }
 
     /// Adds up the counters, and updates the fields that CLIENT LIST shows if they have changed.

@@ -54,6 +54,19 @@ fn a_killed_connection_ends_and_is_listed_no_more() {
 }
 
 #[test]
+fn a_pipeline_runs_to_its_end_when_its_client_closes_without_reading() {
+    let cluster = Cluster::start(2);
+    let port = cluster.ports()[0];
+    for key in key_of_each(&cluster).values() {
+        // Several batches, and few enough bytes to leave the client in one write.
+        Client::connect(port).send(&request(&["INCR", key]).repeat(500)).expect("it is sent");
+        wait::until("all of it has run", Duration::from_secs(20), || {
+            Client::connect(port).call(&["INCRBY", key, "0"]).integer() == 500
+        });
+    }
+}
+
+#[test]
 fn requests_whose_replies_are_not_wanted_run_and_are_not_answered() {
     let cluster = Cluster::start(3);
     let keys = key_of_each(&cluster);

@@ -153,6 +153,12 @@ impl Socket {
         self.attached.truncate(length);
     }
 
+    /// Drops all unsent bytes.
+    pub(crate) fn discard_output(&mut self) {
+        self.truncate_output(0);
+        self.output_queue = OutputQueue::default();
+    }
+
     /// Takes the worker's buffers where this connection has none of its own.
     pub(crate) fn borrow_from(&mut self, lender: &mut BufferPool) {
         if self.input.capacity() == 0 {
