@@ -12,7 +12,8 @@
 //! - Replies leave in the order of their requests ([`replies`]).
 //! - The commands of one slot run in the order in which they were sent, however often its owner changes.
 //! - A write that may have run is never sent again: the client gets `-INDETERMINATE`.
-//! - A client may close without reading its replies: the writes that it has sent still run.
+//! - A client may close without reading its replies: its requests still run. Once it is known to be gone they end at the first
+//!   that [may pop](annulet_commands::Spec::may_pop) or has to wait for its slot.
 //! - Each request is recorded in the statistics once, when its reply is final.
 
 mod barrier;
@@ -43,6 +44,7 @@ mod watch;
 
 use std::cell::RefCell;
 use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -133,6 +135,7 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
         batches: 0,
         usage: BufferUsage::default(),
         has_written: false,
+        is_reset: false,
         auth_deadline_ms: None,
         idle_timeout_s: 0,
     };
@@ -183,6 +186,8 @@ struct Connection {
     usage: BufferUsage,
     /// The client has sent a write since it last had all of its replies.
     has_written: bool,
+    /// The client has reset the connection, so no reply reaches it.
+    is_reset: bool,
     /// When the connection is closed unless it has authenticated, in boot milliseconds.
     auth_deadline_ms: Option<u64>,
     /// The setting `timeout` as the connection last read it, in seconds.
@@ -202,7 +207,7 @@ impl Connection {
             // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.
             let mut buffers = self.buffers.take();
             self.socket.borrow_from(&mut buffers.pool);
-            let has_more = self.work(&mut buffers);
+            let worked = self.work(&mut buffers);
             self.socket.return_to(&mut buffers.pool);
             self.buffers.replace(buffers);
             self.count();
@@ -210,10 +215,14 @@ impl Connection {
             if self.record.is_evicted() {
                 return self.close_evicted().await;
             }
-            if has_more {
-                tokio::task::yield_now().await;
-                self.batches = 0;
-                continue;
+            match worked {
+                Ok(true) => {
+                    tokio::task::yield_now().await;
+                    self.batches = 0;
+                    continue;
+                }
+                Ok(false) => {}
+                Err(_) => return,
             }
             if std::mem::take(&mut self.session.slowed_down) && !self.session.closing {
                 let delay_ms = self.shared.node.config.auth_failure_delay_ms;
@@ -248,16 +257,19 @@ impl Connection {
                 // Requests before the end are still answered.
                 Ok(IoOutcome::Closed) => self.shared.hang_up(),
                 // A client that closes with unread replies resets the connection.
-                Err(_) if self.runs_on_after_reset() => self.shared.hang_up(),
+                Err(_) if self.has_writes_left() && self.shared.may_outlive_client() => {
+                    self.is_reset = true;
+                    self.shared.hang_up();
+                }
                 Err(_) => return,
             }
         }
         self.finish().await;
     }
 
-    /// Returns whether requests that were received may still write. Not so for a client with more unread replies than the kernel
-    /// buffers: backpressure may have left any number of its requests in the input.
-    fn runs_on_after_reset(&self) -> bool {
+    /// Returns whether requests that were received may still write. Those of a client with more unread replies than the kernel
+    /// buffers do not count: backpressure may have left any number of them in the input.
+    fn has_writes_left(&self) -> bool {
         self.socket.unsent_bytes() == 0 && (self.has_written || !self.socket.input.is_empty())
     }
 
@@ -419,7 +431,7 @@ impl Connection {
     }
 
     /// Runs the requests in the input, batch by batch, and writes the replies. True: there is more to do at once.
-    fn work(&mut self, buffers: &mut WorkerBuffers) -> bool {
+    fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<bool> {
         self.blocked = false;
         // No request may run behind a blocking command that was cancelled without a reply.
         self.session.closing |= self.record.is_closing();
@@ -427,28 +439,36 @@ impl Connection {
         // The socket may have more once the input is used up.
         while self.batches < BATCHES_PER_TURN {
             self.batches += 1;
+            let had_backlog = self.socket.unsent_bytes() > 0;
             self.take_messages();
             let more = self.run_batch(buffers);
             let now_micros = self.session.active_at_micros;
             let took_micros = now_micros.saturating_sub(*began_micros.get_or_insert(now_micros));
             self.shared.start_new(self.socket.unsent_bytes());
             self.shared.replies.borrow_mut().drain_into(&mut self.socket.output);
-            if self.socket.write_ready().is_err() {
+            if let Err(error) = self.socket.write_ready() {
+                if had_backlog || !matches!(error.kind(), BrokenPipe | ConnectionReset) {
+                    return Err(error);
+                }
                 // The client is gone. Its requests run on, until a read finds the end of the connection.
+                self.is_reset = true;
                 self.socket.discard_output();
             }
             self.shared.start_held_back(self.socket.unsent_bytes());
+            if self.is_reset && !self.shared.may_outlive_client() {
+                return Err(ConnectionReset.into());
+            }
             // The request that the next one waits for may have ended at once; then nothing else would wake this task.
             let released = self.blocked && self.shared.is_idle();
             self.blocked &= !released;
             let has_room_again = std::mem::take(&mut self.full) && self.has_room();
             match more || released || has_room_again {
-                false => return false,
+                false => return Ok(false),
                 true if took_micros > TURN_MICROS_MAX => break,
                 true => {}
             }
         }
-        true
+        Ok(true)
     }
 
     /// Adds up the counters, and updates the fields that CLIENT LIST shows if they have changed.

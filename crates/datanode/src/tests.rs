@@ -283,27 +283,6 @@ async fn while_there_is_room_all_commands_of_a_client_wait_even_when_it_leaves()
 }
 
 #[tokio::test]
-async fn the_writes_of_a_client_run_although_its_connection_is_reset() {
-    let member = Member::new();
-    let mut gone = Wire::to(&member.client).await;
-    // KEYS and all behind it stay in the input until the first write has run.
-    gone.send(&[CLOSED, &request(&["KEYS", "*"]), &CLOSED.repeat(300)].concat()).await;
-    member.waits(1).await;
-    gone.0.set_zero_linger().expect("a socket");
-    drop(gone);
-    let mut other = Wire::to(&member.client).await;
-    // The worker sees the reset before this request.
-    other.send(OPEN).await;
-    other.receives(b"$-1\r\n").await;
-    member.thaw();
-    while member.node.clients.count() > 1 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    other.send(&request(&["STRLEN", "a"])).await;
-    other.receives(b":301\r\n").await;
-}
-
-#[tokio::test]
 async fn when_too_much_waits_what_another_node_forwards_goes_back_and_the_link_is_read_on() {
     let member = Member::new();
     let mut link = Wire::link(&member).await;

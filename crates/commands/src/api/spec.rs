@@ -208,6 +208,15 @@ impl Spec {
         matches!(self.group, Group::Scripting | Group::Transactions)
     }
 
+    /// Returns whether the command may remove data that is then only in its reply, or wait for such data. Scripts and
+    /// transactions may.
+    #[inline]
+    pub const fn may_pop(&self) -> bool {
+        self.flags.contains(Flags::ACCESS.and(Flags::DELETE))
+            || self.flags.contains(Flags::BLOCKING)
+            || self.runs_other_commands()
+    }
+
     /// Returns whether [`run`](crate::run) runs the command in `db`. An unsharded database is one slot, so KEYS and the like are atomic
     /// there.
     pub fn runs_on_locked_slots(&self, db: Db) -> bool {

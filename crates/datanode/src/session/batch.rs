@@ -105,7 +105,10 @@ impl Connection {
         let unsent_bytes = self.socket.unsent_bytes();
         // The batch ends when a request changes it.
         let authenticated = self.session.authenticated;
-        for (index, request) in buffers.requests.iter().enumerate() {
+        let may_pop = |request: &ParsedRequest| request.spec.is_some_and(Spec::may_pop);
+        let first_pop = self.is_reset.then(|| buffers.requests.iter().position(may_pop)).flatten();
+        let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
+        for (index, request) in runnable.iter().enumerate() {
             // For the first request this was checked by the caller.
             if index > 0 && (self.session.closing || self.is_paused()) {
                 break;
@@ -130,6 +133,8 @@ impl Connection {
                 break;
             }
         }
+        // Nothing is popped for a client that is gone, and no later request runs without the pop.
+        self.session.closing |= first_pop == Some(ran);
         let all_ran = ran == buffers.requests.len();
         if !all_ran {
             buffers.batch.put_back(&mut input);

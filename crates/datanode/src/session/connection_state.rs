@@ -120,6 +120,8 @@ pub(super) struct ConnectionState {
     taken: Signal,
     /// Whether the client has closed its sending side: nothing waits for elements any more, which nobody might read.
     has_hung_up: Cell<bool>,
+    /// Whether a command that [may pop](Spec::may_pop) was queued since the queues were last empty.
+    has_queued_pop: Cell<bool>,
     /// Whether the connection has ended: commands under way need no reply.
     is_abandoned: Cell<bool>,
     abandoned: Notify,
@@ -162,6 +164,7 @@ impl ConnectionState {
             barrier_bytes: Cell::new(0),
             taken: Signal::default(),
             has_hung_up: Cell::new(false),
+            has_queued_pop: Cell::new(false),
             is_abandoned: Cell::new(false),
             abandoned: Notify::new(),
             offload_permit: OnceCell::new(),
@@ -193,6 +196,13 @@ impl ConnectionState {
     /// Returns whether the client has closed its sending side.
     pub(super) fn has_hung_up(&self) -> bool {
         self.has_hung_up.get()
+    }
+
+    /// Returns whether the unfinished commands may still run when the client is gone. The data of a [pop](Spec::may_pop) would be
+    /// lost, and a write that waits for its slot might overwrite a later one of the same client on a new connection.
+    pub(super) fn may_outlive_client(&self) -> bool {
+        let is_unsafe = self.has_queued_pop.get() || self.retrying.get();
+        !self.is_blocked.get() && (!is_unsafe || self.order.borrow().is_empty())
     }
 
     /// Notes that the connection has ended.
@@ -336,6 +346,8 @@ impl ConnectionState {
         let reply_index = self.replies.borrow_mut().reserve();
         let head = request.head();
         let mut order = self.order.borrow_mut();
+        let had_pop = self.has_queued_pop.get() && !order.is_empty();
+        self.has_queued_pop.set(had_pop || head.spec.may_pop());
         let length = request.length();
         if let [slot] = slots[..]
             && self.mode != Mode::Cluster

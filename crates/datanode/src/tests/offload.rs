@@ -175,6 +175,53 @@ async fn a_client_has_one_turn_at_a_time_and_none_when_it_has_left() {
 }
 
 #[tokio::test]
+async fn after_a_reset_requests_run_up_to_the_first_that_may_pop_or_has_to_wait_for_its_slot() {
+    let member = Member::new();
+    add_sets(&member, ["{b}one", "{b}other"]).await;
+    let mut other = Wire::to(&member.client).await;
+    let slow = request(&["SINTERCARD", "2", "{b}one", "{b}other"]);
+    let (write, pop) = (request(&["APPEND", "{b}log", "x"]), request(&["GETDEL", "{b}log"]));
+    let script = request(&["EVAL", "return redis.call('GETDEL', KEYS[1])", "1", "{b}log"]);
+    // KEYS and all behind it stay in the input until the commands before it have run.
+    let (keys, many) = (request(&["KEYS", "none"]), write.repeat(300));
+    let cases: [(&[&[u8]], _, _); 5] = [
+        (&[&write, &keys, &many], 2, ":301\r\n"),
+        (&[&keys, &many, &pop, &write], 1, ":300\r\n"),
+        (&[&keys, &many, &script, &write], 1, ":300\r\n"),
+        (&[&keys, &many, CLOSED, &keys, &write], 1, ":300\r\n"),
+        (&[&write, &pop, &write], 4, ":0\r\n"),
+    ];
+    for (requests, queued, length) in cases {
+        let turns = take_all_threads(&member).await;
+        let mut gone = Wire::to(&member.client).await;
+        gone.send(&[&slow[..], &requests.concat()].concat()).await;
+        member.waits(queued).await;
+        gone.0.set_zero_linger().expect("a socket");
+        drop(gone);
+        // The only worker sees the reset before the second of these requests.
+        for _ in 0..2 {
+            other.send(OPEN).await;
+            other.receives(b"$-1\r\n").await;
+        }
+        drop(turns);
+        let closed = async {
+            while member.node.clients.count() > 1 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, closed).await.expect("the connection ends");
+        other
+            .send(&[request(&["STRLEN", "{b}log"]), request(&["SET", "{b}log", ""])].concat())
+            .await;
+        other.receives(&[length, "+OK\r\n"].concat().into_bytes()).await;
+    }
+    member.thaw();
+    member.waits(0).await;
+    other.send(&request(&["EXISTS", "a"])).await;
+    other.receives(b":0\r\n").await;
+}
+
+#[tokio::test]
 async fn a_stored_union_shows_its_sets_at_one_moment_however_often_they_change() {
     let member = with_sets().await;
     let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);

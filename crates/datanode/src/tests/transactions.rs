@@ -140,3 +140,19 @@ async fn a_forwarded_new_script_runs_as_soon_as_its_slot_opens() {
     member.thaw();
     link.receives(&answer(1, &[4], b":1\r\n")).await;
 }
+
+#[tokio::test]
+async fn a_command_that_waits_for_its_slot_does_not_run_after_its_connection_was_reset() {
+    let member = Member::new();
+    let mut gone = Wire::to(&member.client).await;
+    gone.send(CLOSED).await;
+    member.waits(1).await;
+    gone.0.set_zero_linger().expect("a socket");
+    drop(gone);
+    while member.node.clients.count() > 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    member.thaw();
+    member.waits(0).await;
+    call(&mut Wire::to(&member.client).await, &["EXISTS", "a"], ":0").await;
+}
