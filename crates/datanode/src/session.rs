@@ -61,7 +61,6 @@ use self::connection_state::ConnectionState;
 use self::subscriptions::Subscriptions;
 use self::transaction::TransactionQueue;
 use crate::state::clients::{BufferUsage, Client};
-use crate::state::lifecycle::{ClientPortState, DrainState};
 use crate::state::node::Node;
 use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
@@ -280,20 +279,11 @@ impl Connection {
 
     /// Closes the connection after its last reply.
     async fn finish(&mut self) {
-        match self.is_node_closing() {
+        match self.record.lingers() {
             true => Box::pin(self.socket.linger()).await,
             false => self.socket.finish().await,
         }
         self.count();
-    }
-
-    /// Returns whether the node closes all its clients, which do not expect that and may go on sending.
-    fn is_node_closing(&self) -> bool {
-        let node = &self.shared.node;
-        // After a cancelled drain the ports are open again while earlier connections still close.
-        let is_drain_cancelled = matches!(*node.drain.borrow(), DrainState::Refused(_));
-        *node.client_ports.borrow() != ClientPortState::Open
-            || is_drain_cancelled && self.record.is_closing()
     }
 
     /// Drops the requests of a closing connection that will not run. Returns whether to read on: some clients read
@@ -301,7 +291,7 @@ impl Connection {
     fn discard_input(&mut self) -> bool {
         self.socket.input.clear();
         self.parser = RequestParser::new(limits(&self.session));
-        self.is_node_closing()
+        self.record.lingers()
     }
 
     /// Returns how long the connection may still stay without authentication; `None` for an authenticated one.

@@ -290,7 +290,7 @@ async fn open(
     opened.send_replace(Some(outcome));
 }
 
-/// Accepts connections while the node serves clients, and gives them to the workers in turn.
+/// Accepts connections while the node serves clients, and gives each to the worker that has the fewest.
 pub(crate) fn accept<S, F>(node: &Arc<Node>, mut listener: TcpListener, serve: S)
 where
     S: Fn(Arc<Node>, std::rc::Rc<crate::state::workers::Worker>, TcpStream) -> F

@@ -50,6 +50,8 @@ pub(crate) struct Client {
     session: Mutex<Session>,
     /// The connection ends when the requests in progress are answered.
     closing: AtomicBool,
+    /// See [`Client::lingers`]. Set before `closing`, which publishes it.
+    lingers: AtomicBool,
     waker: Mutex<Option<Waker>>,
     buffers: Mutex<ClientBuffers>,
     unblock: Mutex<BlockState>,
@@ -94,6 +96,12 @@ impl Client {
     /// Whether the connection is to end.
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the connection gets a lingering close: the node closes all its clients, which do not expect that and may
+    /// go on sending.
+    pub(crate) fn lingers(&self) -> bool {
+        self.lingers.load(Ordering::Relaxed)
     }
 
     /// Ends the connection when the requests in progress are answered. A blocking command is cancelled without a reply.
@@ -418,6 +426,7 @@ impl Clients {
         let client = Arc::new(Client {
             session: Mutex::new(session.clone()),
             closing: AtomicBool::new(open.closing),
+            lingers: AtomicBool::new(open.closing),
             waker: Mutex::new(None),
             buffers: Mutex::new(ClientBuffers {
                 is_unauthenticated: !session.authenticated,
@@ -448,7 +457,10 @@ impl Clients {
     pub(crate) fn close_all(&self) {
         let mut open = self.open.lock();
         open.closing = true;
-        open.clients.values().for_each(|client| client.close());
+        for client in open.clients.values() {
+            client.lingers.store(true, Ordering::Relaxed);
+            client.close();
+        }
     }
 
     /// Admits new connections again after [`close_all`](Self::close_all).

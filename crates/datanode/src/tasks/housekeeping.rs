@@ -65,7 +65,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
         round += 1;
         // While slots migrate, the numbers of keys change fast, and `annulet status` and the drain port show them.
-        let is_leaving = !matches!(*node.drain.borrow(), DrainState::Staying);
+        let is_leaving =
+            !matches!(*node.drain.borrow(), DrainState::Staying | DrainState::Refused(_));
         let latest = node.view().version();
         if is_leaving || latest != version {
             version = latest;

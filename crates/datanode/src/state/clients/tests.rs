@@ -99,3 +99,15 @@ fn large_requests_wake_the_evictor_once_they_matter_to_the_memory_limit() {
     });
     assert_eq!(wakes, [false, false, false, true, false, false, false, true]);
 }
+
+#[test]
+fn only_connections_that_a_drain_has_closed_linger_also_after_it_is_cancelled() {
+    let clients = Clients::new(10, 10, 1 << 20);
+    let before = client(&clients, true);
+    clients.close_all();
+    let during = client(&clients, true);
+    clients.reopen();
+    let killed = client(&clients, true);
+    killed.close();
+    assert_eq!([before, during, killed].map(|client| client.lingers()), [true, true, false]);
+}
