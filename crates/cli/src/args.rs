@@ -1,8 +1,10 @@
 //! The command line: every command with its options and their help.
 
+use std::marker::PhantomData;
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use annulet_net::settings::SettingsTable;
+use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 /// An elastic cache cluster that speaks the Redis protocol.
 #[derive(Debug, Parser)]
@@ -74,6 +76,8 @@ pub(crate) struct NamenodeArgs {
     /// Directory for the file that says which node owns which slots [default: ./annulet-data]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
+    #[command(flatten)]
+    pub(crate) other: SettingFlags<annulet_namenode::Config>,
 }
 
 #[derive(Debug, Args)]
@@ -102,6 +106,53 @@ pub(crate) struct DatanodeArgs {
     /// Share of the slots compared with other nodes: 200 gets twice as many as 100 [default: 100]
     #[arg(long, value_name = "N")]
     pub(crate) weight: Option<u32>,
+    #[command(flatten)]
+    pub(crate) other: SettingFlags<annulet_datanode::Config>,
+}
+
+/// A flag for each setting of `C` that has none yet, as in `--maxmemory 2gb`. It must be the last field of its struct.
+#[derive(Debug, Default)]
+pub(crate) struct SettingFlags<C> {
+    /// The name of each setting, with its text if the flag is given.
+    pub(crate) values: Vec<(&'static str, Option<String>)>,
+    table: PhantomData<C>,
+}
+
+impl<C: SettingsTable> Args for SettingFlags<C> {
+    fn augment_args(mut command: clap::Command) -> clap::Command {
+        for setting in C::settings() {
+            if command.get_arguments().any(|flag| flag.get_long() == Some(setting.name())) {
+                continue;
+            }
+            let flag = Arg::new(setting.name())
+                .long(setting.name())
+                .aliases(setting.names[1..].iter().map(String::as_str))
+                .value_name("VALUE")
+                .allow_negative_numbers(true)
+                .help(setting.description)
+                .help_heading("Settings")
+                .hide_short_help(true);
+            command = command.arg(flag);
+        }
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl<C: SettingsTable> FromArgMatches for SettingFlags<C> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        // The fields before this one have taken their flags out of `matches`.
+        let text = |name| matches.try_get_one::<String>(name).ok().flatten().cloned();
+        let values = C::settings().iter().map(|it| (it.name(), text(it.name()))).collect();
+        Ok(Self { values, table: PhantomData })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|flags| *self = flags)
+    }
 }
 
 /// Options of all commands that ask the NameNode.

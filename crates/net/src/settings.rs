@@ -23,6 +23,8 @@ pub trait SettingsTable: Default + 'static {
 pub struct Setting<C> {
     /// The name and then the aliases, with hyphens.
     pub names: Vec<String>,
+    /// The doc comment of the setting, in one line.
+    pub description: &'static str,
     /// Returns the value as CONFIG GET shows it; empty if the setting has none.
     pub get: fn(&C) -> String,
     /// Parses and stores a value. After an error the struct is unchanged.
@@ -45,7 +47,7 @@ macro_rules! settings {
     (
         $(#[$doc:meta])*
         $visibility:vis struct $config:ident {
-            $($(#[$row_doc:meta])* $name:ident $(| $alias:ident)*: $type:ty = $default:expr, $parse:expr;)*
+            $($(#[doc = $row_doc:literal])* $name:ident $(| $alias:ident)*: $type:ty = $default:expr, $parse:expr;)*
         }
         internal {
             $($(#[$field_doc:meta])* $field:ident: $field_type:ty;)*
@@ -54,7 +56,7 @@ macro_rules! settings {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq)]
         $visibility struct $config {
-            $($(#[$row_doc])* pub $name: $type,)*
+            $($(#[doc = $row_doc])* pub $name: $type,)*
             $($(#[$field_doc])* pub $field: $field_type,)*
         }
 
@@ -71,6 +73,7 @@ macro_rules! settings {
                 static TABLE: LazyLock<Vec<Setting<$config>>> = LazyLock::new(|| {
                     vec![$(Setting::<$config> {
                         names: [stringify!($name) $(, stringify!($alias))*].map(|name| name.replace('_', "-")).into(),
+                        description: concat!($($row_doc),*).trim_start(),
                         get: |config| config.$name.to_text(),
                         set: |config, text| $parse(text).map(|value| config.$name = value.into()),
                     }),*]

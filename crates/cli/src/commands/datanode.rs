@@ -63,6 +63,7 @@ fn settings(args: &DatanodeArgs) -> CliResult<Config> {
         ("announce", args.announce.clone()),
         ("weight", args.weight.map(|weight| weight.to_string())),
     ];
+    let flags = [&flags, &args.other.values[..]].concat();
     let config = config::load("DATANODE", args.config.as_deref(), &flags)?;
     Ok(Config { secret: secret::load(args.secret_file.as_deref())?, ..config })
 }
@@ -139,40 +140,39 @@ pub(crate) fn redis_cli(address: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
+    use clap::Parser;
 
     use super::*;
+    use crate::args::{Cli, Command};
 
-    fn arguments(config: Option<PathBuf>) -> DatanodeArgs {
-        DatanodeArgs {
-            config,
-            listen: None,
-            namenode: None,
-            threads: None,
-            id: None,
-            announce: None,
-            secret_file: None,
-            weight: None,
-        }
+    fn settings_of(flags: &str) -> CliResult<Config> {
+        let cli = Cli::try_parse_from(format!("annulet datanode {flags}").split(' '));
+        let Command::Datanode(args) = cli.expect(flags).command else { panic!("another command") };
+        settings(&args)
     }
 
     #[test]
     fn flags_reach_the_settings() {
-        let args = DatanodeArgs {
-            listen: Some("127.0.0.1:9".to_owned()),
-            threads: Some(3),
-            weight: Some(50),
-            ..arguments(None)
-        };
-        let config = settings(&args).expect("good");
+        let config = settings_of("--listen 127.0.0.1:9 --threads 3 --weight 50").expect("good");
         assert_eq!((config.listen.as_str(), config.threads, config.weight), ("127.0.0.1:9", 3, 50));
+    }
+
+    #[test]
+    fn every_setting_has_a_flag_under_each_of_its_names() {
+        let flags = "--maxmemory 2gb --clients-max 7 --slowlog-log-slower-than -1";
+        let Config { maxmemory, maxclients, slowlog_log_slower_than, .. } =
+            settings_of(flags).expect("good");
+        assert_eq!((maxmemory.as_str(), maxclients, slowlog_log_slower_than), ("2gb", 7, -1));
+        let error = settings_of("--maxmemory-policy lru").expect_err("refused");
+        assert!(error.to_string().starts_with("--maxmemory-policy: argument(s) must"), "{error}");
     }
 
     #[test]
     fn a_wrong_setting_is_wrong_usage() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), "lisen = 'x'\n").expect("written");
-        let error = settings(&arguments(Some(file.path().to_owned()))).expect_err("refused");
+        let error =
+            settings_of(&format!("--config {}", file.path().display())).expect_err("refused");
         assert_eq!(error.exit_code(), 2);
         assert!(error.to_string().ends_with("did you mean listen?"), "{error}");
     }

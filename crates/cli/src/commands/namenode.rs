@@ -43,6 +43,7 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
 /// Reads the settings: the defaults, overridden by file, environment and flags.
 fn settings(args: &NamenodeArgs) -> CliResult<Config> {
     let flags = [("listen", args.listen.clone()), ("data_dir", args.data_dir.clone())];
+    let flags = [&flags, &args.other.values[..]].concat();
     let config = config::load("NAMENODE", args.config.as_deref(), &flags)?;
     let secret = secret::load(args.secret_file.as_deref())?;
     Ok(Config { secret, password_secret: secret::from_password(), ..config })
