@@ -211,7 +211,7 @@ fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
         {
             last = Some(waiter.request.since);
             match step {
-                QueueStep::Next => step = try_serve(node, &waiter, Some(&key.1), &mut keys),
+                QueueStep::Next => step = try_serve(node, &waiter, Some(&key), &mut keys),
                 _ => waiter.wake.notify_one(),
             }
         }
@@ -233,7 +233,7 @@ enum QueueStep {
 fn try_serve(
     node: &Node,
     waiter: &Waiter,
-    key: Option<&[u8]>,
+    key: Option<&DbKey>,
     keys: &mut VecDeque<DbKey>,
 ) -> QueueStep {
     let (mut state, call) = (waiter.state.lock(), call_of(&waiter.request));
@@ -244,8 +244,12 @@ fn try_serve(
     }
     let mut invocation = Invocation::new(node);
     let tried = admit(&mut invocation, &call, &[waiter.slot], |locked| {
+        // Offloads begin under this lock, so another thread may have begun one since the caller has checked.
+        if key.is_some_and(|key| node.blocked.defer(key)) {
+            return false;
+        }
         *state = run(locked, &waiter.request);
-        key.is_some_and(|key| locked.context(&call).exists(key))
+        key.is_some_and(|(_, key)| locked.context(&call).exists(key))
     });
     let Ok(has_more) = tried else {
         waiter.wake.notify_one();
