@@ -194,8 +194,8 @@ impl Client {
         ticket: Option<ReplyFuture>,
     ) -> Result<Value, Error> {
         let after = self.timeout;
-        let gave_up = ticket.map(ReplyFuture::cancel);
-        let (sent, waiting_for) = match gave_up {
+        let cancellation = ticket.map(ReplyFuture::cancel);
+        let (sent, waiting_for) = match cancellation {
             Some(CancelOutcome::Done(outcome)) => return outcome,
             Some(CancelOutcome::Sent) => {
                 (true, self.shared.route(|router| router.waiting_for(target)))

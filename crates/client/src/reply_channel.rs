@@ -1,6 +1,6 @@
 //! The two ends of one request: a [`ReplyFuture`] for the caller, a [`ReplySender`] that travels with the request.
 //!
-//! They agree, under one lock, on whether the request has been sent. So a caller that gives up knows for certain
+//! They agree, under one lock, on whether the request has been sent. So a caller that cancels knows for certain
 //! whether the request was sent, and if not, it never will be.
 
 use std::future::Future;
@@ -21,7 +21,7 @@ enum RequestStage {
     Sent,
     /// The outcome, until the caller takes it.
     Done(Outcome),
-    /// The caller has taken the outcome, or has given up.
+    /// The caller has taken the outcome, or has cancelled.
     Over,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct ReplyFuture(Arc<ReplyCell>);
 #[derive(Debug)]
 pub(crate) struct ReplySender(Arc<ReplyCell>);
 
-/// The state of a request when its caller gives up.
+/// The state of a request when its caller cancels.
 #[derive(Debug, PartialEq)]
 pub(crate) enum CancelOutcome {
     /// The outcome has just arrived.
@@ -108,7 +108,7 @@ impl Drop for ReplyFuture {
 }
 
 impl ReplySender {
-    /// Marks the request as sent; false when its caller has given up, and then it must not be sent.
+    /// Marks the request as sent; false when its caller has cancelled, and then it must not be sent.
     pub(crate) fn send(&self) -> bool {
         let mut state = self.0.state();
         match state.stage {
@@ -129,7 +129,7 @@ impl ReplySender {
         }
     }
 
-    /// Whether the caller has given up.
+    /// Whether the caller has cancelled.
     pub(crate) fn is_over(&self) -> bool {
         matches!(self.0.state().stage, RequestStage::Over)
     }
@@ -162,14 +162,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_that_gives_up_before_it_was_sent_knows_that_it_never_will_be() {
+    fn a_caller_that_cancels_before_it_was_sent_knows_that_it_never_will_be() {
         let (ticket, reply_sender) = pair();
         assert_eq!(ticket.cancel(), CancelOutcome::NeverSent);
         assert!(!reply_sender.send());
     }
 
     #[test]
-    fn a_caller_that_gives_up_afterwards_knows_that_it_may_have_run() {
+    fn a_caller_that_cancels_afterwards_knows_that_it_may_have_run() {
         let (ticket, reply_sender) = pair();
         assert!(reply_sender.send());
         assert_eq!(ticket.cancel(), CancelOutcome::Sent);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outcome_that_comes_before_the_caller_gives_up_is_not_lost() {
+    fn an_outcome_that_comes_before_the_caller_cancels_is_not_lost() {
         let (ticket, reply_sender) = pair();
         reply_sender.fulfil(Ok(Value::Integer(1)));
         assert_eq!(ticket.cancel(), CancelOutcome::Done(Ok(Value::Integer(1))));

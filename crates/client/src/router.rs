@@ -224,7 +224,7 @@ impl Router {
         self.routes.hints()
     }
 
-    /// Continues slot queues whose pause has ended, and drops requests whose callers have given up.
+    /// Continues slot queues whose pause has ended, and drops requests whose callers have cancelled.
     pub(crate) fn tick(&mut self) {
         for slot in std::mem::take(&mut self.resting) {
             self.slot_queues[slot.index()].tick();

@@ -30,5 +30,5 @@ mod util;
 pub use config::{Config, ConfigError, ListenAddresses, Password, ResolvedAddresses};
 pub use server::start::{DataNode, DrainError, StartError};
 #[cfg(annulet_sim)]
-pub use state::audit;
+pub use state::sim_hooks;
 pub use state::workers::Workers;

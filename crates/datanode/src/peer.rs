@@ -34,6 +34,6 @@ pub(crate) use self::exchange::{PeerResponse, PendingResponse, exchange};
 #[cfg(test)]
 pub(crate) use self::forwarded::DeferReason;
 #[cfg(test)]
-pub(crate) use self::forwarded::StalledSlots;
+pub(crate) use self::forwarded::DeferredSlots;
 pub(crate) use self::probe::has_staying_peer;
 pub(crate) use self::reachability::retry as retry_unreachable;

@@ -384,7 +384,7 @@ impl Connection {
 
     /// Reports a change in the memory of the buffers to the registry of clients.
     fn measure(&mut self) {
-        let held = self.socket.memory_bytes()
+        let bytes = self.socket.memory_bytes()
             + self.parser.memory_bytes()
             + self.shared.memory_bytes()
             // The registry of clients has copies of the names.
@@ -395,12 +395,8 @@ impl Connection {
         let replies = self.shared.replies.borrow();
         self.has_written &= unsent_bytes > 0 || !replies.is_empty() || self.queue.is_some();
         let reply_bytes = self.socket.output_memory_bytes() + replies.memory_bytes();
-        let usage = BufferUsage {
-            bytes: held,
-            reply_bytes,
-            unsent_bytes,
-            answers_writes: self.has_written,
-        };
+        let usage =
+            BufferUsage { bytes, reply_bytes, unsent_bytes, answers_writes: self.has_written };
         if usage != self.usage {
             self.usage = usage;
             self.shared.node.clients.measured(&self.record, usage, !self.session.authenticated);

@@ -6,8 +6,6 @@
 //! Lock order: a blocked request or the evictor, then slots in ascending order, then any one registry (busy slots, blocked clients,
 //! pub/sub, clients). No such lock is held across an `await`.
 
-#[cfg(annulet_sim)]
-pub mod audit;
 pub(crate) mod blocked_clients;
 pub(crate) mod busy_slots;
 pub(crate) mod clients;
@@ -21,6 +19,8 @@ pub(crate) mod paused_slots;
 pub(crate) mod pubsub;
 pub(crate) mod recently_migrated;
 pub(crate) mod settings;
+#[cfg(annulet_sim)]
+pub mod sim_hooks;
 pub(crate) mod slot_stats;
 pub(crate) mod stats;
 pub(crate) mod unreachable_peers;

@@ -165,15 +165,15 @@ async fn other_protocols_are_hung_up_on_before_anything_runs() {
 }
 
 #[tokio::test]
-async fn strangers_do_not_keep_anybody_out() {
+async fn unauthenticated_connections_do_not_keep_other_clients_out() {
     let (name_node, mut known) = start_with_secret().await;
     assert_eq!(known.call(&["AUTH", SECRET]).await.text(), "OK");
     let address = name_node.local_address().to_string();
-    let mut strangers = Vec::new();
+    let mut anonymous = Vec::new();
     for _ in 0..600 {
-        strangers.push(Client::connect(&address).await);
+        anonymous.push(Client::connect(&address).await);
     }
-    assert!(strangers[0].is_closed().await, "the oldest gives way");
+    assert!(anonymous[0].is_closed().await, "the oldest gives way");
     let mut late = Client::connect(&address).await;
     assert_eq!(late.call(&["AUTH", SECRET]).await.text(), "OK");
     assert_eq!(late.call(&["PING"]).await.text(), "PONG");

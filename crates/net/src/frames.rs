@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_arrive_whole_however_small_the_pieces_are() {
+    fn frames_arrive_whole_however_small_the_chunks_are() {
         runtime().block_on(async {
             let (client, server) = tokio::io::duplex(3);
             let send = tokio::spawn(async move {

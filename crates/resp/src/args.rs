@@ -173,7 +173,7 @@ impl DoubleEndedIterator for Iter<'_> {
     }
 }
 
-/// One request in a buffer of its own, for commands that outlive the read buffer: parked and forwarded ones.
+/// One request in a buffer of its own, for commands that outlive the read buffer: queued and forwarded ones.
 #[derive(Clone, Default)]
 pub struct OwnedArgs {
     bytes: Vec<u8>,

@@ -107,7 +107,7 @@ fn assert_fair(ring: &Ring, members: &[Member]) {
 }
 
 /// Checks that no node both gives and takes, so that there are as few migrations as possible.
-fn assert_few_moves(before: &Ring, after: &Ring) {
+fn assert_few_migrations(before: &Ring, after: &Ring) {
     let moved = moved(before, after);
     let (had, has) = (before.shares(), after.shares());
     let gain = |(id, share): (&NodeId, &usize)| share.saturating_sub(*had.get(id).unwrap_or(&0));
@@ -142,14 +142,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn shares_are_fair_and_moves_are_few(history in histories(1_u32..500)) {
+    fn shares_are_fair_and_migrations_are_few(history in histories(1_u32..500)) {
         let mut cluster = Cluster::default();
         for change in &history {
             cluster.change(change);
             let after = cluster.balanced();
             if !cluster.members.is_empty() {
                 assert_fair(&after, &cluster.members);
-                assert_few_moves(&cluster.ring, &after);
+                assert_few_migrations(&cluster.ring, &after);
                 assert_normalised(&after);
             }
             cluster.ring = after;

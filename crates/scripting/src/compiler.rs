@@ -1,7 +1,7 @@
 //! Compiles Lua text, never bytecode, in a way that can be stopped.
 //!
-//! Lua's compiler takes quadratic time for some texts, such as a long chain of `or`. So it reads the text in pieces, and the host
-//! is polled between them.
+//! Lua's compiler takes quadratic time for some texts, such as a long chain of `or`. So it reads the text in segments, and the
+//! host is polled between them.
 
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
@@ -13,7 +13,7 @@ const BYTECODE_MARKER: u8 = 27;
 /// The name of a chunk is cut off at this many bytes.
 const NAME_BYTES_MAX: usize = 1024;
 /// Bytes that are compiled between two polls.
-const PIECE_BYTES: usize = 256;
+const SEGMENT_BYTES: usize = 256;
 /// Length from which an ordinary text takes several milliseconds to compile, in bytes.
 const SLOW_TEXT_BYTES_MIN: usize = 256 << 10;
 /// The name in Lua's registry of its own `load`, which accepts bytecode.
@@ -37,13 +37,13 @@ pub(crate) fn compile(
     // `load`, exactly that string stays alive.
     let name = lua.create_string(until_nul(&name[..name.len().min(NAME_BYTES_MAX)]))?;
     let load: Function = lua.named_registry_value(LOAD)?;
-    let mut pieces = text.chunks(PIECE_BYTES);
+    let mut segments = text.chunks(SEGMENT_BYTES);
     let results = lua.scope(|scope| {
         let read = scope.create_function_mut(|lua, ()| {
-            if pieces.len() > 1 {
+            if segments.len() > 1 {
                 interrupt::poll(lua)?;
             }
-            pieces.next().map(|piece| lua.create_string(piece)).transpose()
+            segments.next().map(|segment| lua.create_string(segment)).transpose()
         })?;
         load.call::<(Option<Function>, Value)>((read, name))
     })?;

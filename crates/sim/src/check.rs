@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use annulet_datanode::audit::{self, ExecutedCommand};
+use annulet_datanode::sim_hooks::{self, ExecutedCommand};
 use annulet_ring::{Epoch, Slot};
 
 use crate::world::SimCluster;
@@ -104,11 +104,11 @@ pub(crate) fn list(writes: &[ExecutedWrite]) -> String {
 impl Checkers {
     /// Checks everything that has happened in one step of the simulation.
     pub(crate) fn step(&mut self, world: &SimCluster, now: Duration) {
-        for ran in audit::take_executed() {
+        for ran in sim_hooks::take_executed() {
             self.ownership.ran(world, &ran, &mut self.violations);
             self.note(&ran);
         }
-        for said in audit::take_migration_reports() {
+        for said in sim_hooks::take_migration_reports() {
             self.commits.record(said);
         }
         self.commits.observe(world, now, &mut self.violations);

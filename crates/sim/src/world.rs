@@ -6,7 +6,7 @@ use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulet_datanode::audit::NodeInspector;
+use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::NameNode;
 use annulet_net::sim::{self, Random};
@@ -68,7 +68,7 @@ pub(crate) struct Process {
     /// How often the process has started.
     pub(crate) boot: u32,
     pub(crate) runs: bool,
-    pub(crate) audit: Option<NodeInspector>,
+    pub(crate) inspector: Option<NodeInspector>,
     /// Whether a DataNode's ports are open, or the NameNode has started.
     pub(crate) ready: bool,
     /// Why the process has ended by itself, if it has.
@@ -177,7 +177,7 @@ async fn serve(world: &SimCluster, index: usize) -> Result<String, annulet_datan
         ..Config::default()
     };
     let node = DataNode::start(config, Workers::start(WORKERS)?)?;
-    world.change(node_host(index), |process| process.audit = Some(node.audit()));
+    world.change(node_host(index), |process| process.inspector = Some(node.inspector()));
     node.opened().await?;
     world.change(node_host(index), |process| process.ready = true);
     Ok(format!("{LEFT}{}", node.finished().await))

@@ -107,13 +107,13 @@ fn main() {
     let mut stream = entries(count);
     pending(&mut stream, count / 5);
     let mut copy = Stream::default();
-    time("copy by pieces of 64 KiB", count, || {
-        let (mut position, mut piece) = (Some(0), Vec::new());
+    time("copy by segments of 64 KiB", count, || {
+        let (mut position, mut segment) = (Some(0), Vec::new());
         while let Some(from) = position {
-            piece.clear();
-            position = stream.export_from(from, 64 * 1024, &mut piece);
-            let edit = Stream::decode(&piece, annulet_store::ClockShift::NONE);
-            copy.apply(edit.expect("a piece is an edit"));
+            segment.clear();
+            position = stream.export_from(from, 64 * 1024, &mut segment);
+            let edit = Stream::decode(&segment, annulet_store::ClockShift::NONE);
+            copy.apply(edit.expect("a segment is an edit"));
         }
     });
     time("add and trim to that length", 1_000_000, || {

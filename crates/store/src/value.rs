@@ -40,7 +40,7 @@ pub use hash_edit::{HashChange, HashEdit, HashRows};
 pub use list::{List, ListEdit, ListPositions, ListRange, ListView};
 pub use member_hash::set_member_seed;
 pub use set::{Set, SetView};
-pub use set_edit::{SetChange, SetEdit, SetMembers};
+pub use set_edit::{EncodedMembers, SetChange, SetEdit};
 pub use sorted_set::{
     ScoredMembers, SortedSet, SortedSetChange, SortedSetEdit, SortedSetRange, SortedSetView,
 };

@@ -14,7 +14,7 @@ PIPELINE = 8
 PAUSE_SECONDS = 0.005
 # A worker connects anew after so many pipelines: new clients must be served, too.
 PIPELINES_PER_CONNECTION = 300
-# What may be answered while a node is dead and its slots are served by nobody yet.
+# What may be answered while a node is dead and its slots are served by no node yet.
 ERRORS_OF_A_CRASH = (b"-TRYAGAIN", b"-INDETERMINATE", b"-CLUSTERDOWN")
 NOTHING = {None}
 

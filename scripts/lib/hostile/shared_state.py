@@ -37,7 +37,7 @@ class SharedState:
         self.reports.put(("fault", kind, text))
 
     def crash_excuses(self, began, ended):
-        """Whether a request of that time may have failed, since a node was killed and nobody served its slots yet."""
+        """Whether a request of that time may have failed, since a node was killed and no node served its slots yet."""
         killed, replaced = self.killed_at.value, self.replaced_at.value
         return killed and killed <= ended and (not replaced or began < replaced + 1)
 

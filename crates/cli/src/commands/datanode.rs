@@ -88,7 +88,7 @@ async fn leave(node: &DataNode, timeout: Duration) -> CliResult {
         Err(error @ DrainError::Timeout { .. }) => {
             Err(CliError::Failed(format!("stopped before the drain finished: {error}")))
         }
-        Err(error @ (DrainError::Refused(_) | DrainError::NameNodeAway { .. })) => {
+        Err(error @ (DrainError::Refused(_) | DrainError::NameNodeUnreachable { .. })) => {
             Err(CliError::Failed(format!(
                 "stopped without a drain; this node's keys are lost: {error}"
             )))

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dry_run_shows_shares_and_moves_and_says_that_nothing_was_changed() {
+    fn a_dry_run_shows_shares_and_migrations_and_says_that_nothing_was_changed() {
         let moves = serde_json::json!([
             {"from": "127.0.0.1:7002", "to": "127.0.0.1:7001", "slots": 2731},
         ]);

@@ -85,14 +85,14 @@ fn a_node_with_a_password_does_not_join_where_nobody_asks_for_one() {
 }
 
 #[test]
-fn the_peer_port_talks_to_nobody_without_the_secret() {
+fn the_peer_port_talks_to_no_node_without_the_secret() {
     let mut cluster = Cluster::start_with_secret(2, OURS);
     let port = cluster.ports()[0];
     let id = cluster.ask("TOPOLOGY")["cluster_id"].as_str().expect("an id").to_owned();
     let greeting =
         ["PEER", &PROTOCOL_VERSION.to_string(), &id, "stranger", &"0".repeat(32), "link"];
-    let mut stranger = Client::connect(port + PEER);
-    let answer = stranger.call(&greeting).items();
+    let mut anonymous = Client::connect(port + PEER);
+    let answer = anonymous.call(&greeting).items();
     assert_eq!(answer[1], Value::bulk("refused"), "{answer:?}");
     assert!(answer[2].text().contains("has a secret"), "{answer:?}");
     wait::until("the node has logged it", Duration::from_secs(5), || {
@@ -187,8 +187,8 @@ fn a_node_of_another_protocol_version_or_cluster_is_refused_with_the_reason_on_b
         (registration(PROTOCOL_VERSION, Some("another")), "the node belongs to cluster another"),
     ] {
         let (verb, body) = ToNameNode::Register(registration).encode();
-        let mut stranger = Client::connect(cluster.namenode_port());
-        let answer = stranger.call(&[verb.to_string(), body.to_string()]).items();
+        let mut anonymous = Client::connect(cluster.namenode_port());
+        let answer = anonymous.call(&[verb.to_string(), body.to_string()]).items();
         assert_eq!(answer[0], Value::bulk("REFUSED"));
         assert!(answer[1].text().contains(why), "{answer:?}");
         wait::until("the NameNode has logged it", Duration::from_secs(5), || {
@@ -212,7 +212,7 @@ fn outer_node(cluster: &mut Cluster, variables: &[(&str, &str)]) -> (u16, Proces
 }
 
 #[test]
-fn without_a_password_clients_of_other_machines_are_turned_away_as_redis_does_it() {
+fn without_a_password_clients_of_other_machines_are_refused_as_redis_does_it() {
     let mut cluster = Cluster::start_with_secret(1, OURS);
     let (port, _node) = outer_node(&mut cluster, &[]);
     for port in [port, port + CLUSTER] {

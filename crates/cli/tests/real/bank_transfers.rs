@@ -1,4 +1,4 @@
-//! Money that moves between accounts in an unsharded database, by transactions and by scripts: whoever reads all accounts in
+//! Money that moves between accounts in an unsharded database, by transactions and by scripts: a reader of all accounts in
 //! one transaction finds the right sum, while nodes join and leave, and while one of them stands still.
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -69,7 +69,7 @@ fn only_the_slots_of_the_leaver_move() {
 }
 
 #[test]
-fn annulet_drain_and_sigterm_move_everything_away_under_load() {
+fn annulet_drain_and_sigterm_migrate_all_slots_under_load() {
     let mut cluster = Cluster::start(4);
     let ports = cluster.ports();
     let stay = &ports[..2];

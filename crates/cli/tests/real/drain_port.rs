@@ -20,7 +20,7 @@ fn send(port: u16, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn garbage_long_lines_and_web_requests_on_the_drain_port_drain_nobody() {
+fn garbage_long_lines_and_web_requests_on_the_drain_port_drain_no_node() {
     let mut cluster = Cluster::start(2);
     let port = cluster.ports()[0];
     fill(port, "k", 500);

@@ -1,4 +1,4 @@
-//! Hashes move while they are written: many small ones, and one that is sent in pieces.
+//! Hashes move while they are written: many small ones, and one that is sent in segments.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -57,7 +57,7 @@ fn times_to_live_and_databases_move_with_their_keys() {
         assert_eq!(client.call(&["SELECT", database]), Value::ok());
         for number in 0..KEYS {
             let (key, value) = (format!("k:{number}"), format!("{number} in {database}"));
-            // One third lives long, one third expires soon after the move, one third never expires.
+            // One third lives long, one third expires soon after the migration, one third never expires.
             let ttl_ms = [LONG_MS, 4_000, 0][number % 3].to_string();
             let mut set = vec!["SET", &key, &value];
             if number % 3 < 2 {
@@ -93,7 +93,7 @@ fn times_to_live_and_databases_move_with_their_keys() {
 }
 
 #[test]
-fn after_a_join_the_source_holds_no_copy_and_gives_the_memory_back() {
+fn after_a_join_the_source_holds_no_migrated_keys_and_gives_the_memory_back() {
     const KEYS: usize = 40_000;
     let mut cluster = Cluster::start(1);
     let first = cluster.ports()[0];
@@ -115,7 +115,7 @@ fn after_a_join_the_source_holds_no_copy_and_gives_the_memory_back() {
     cluster.assert_keys(KEYS);
     let held = Client::connect(first + CLUSTER).call(&["DBSIZE"]).integer();
     assert!((19_000..21_000).contains(&held), "{held} keys");
-    // Memory is freed shortly after the hand-over.
+    // Memory is freed shortly after the migration.
     wait::until(
         &format!("the used memory falls by 40 % from {used}"),
         Duration::from_secs(10),

@@ -15,7 +15,7 @@ use crate::support::resp::request;
 use crate::support::{Client, Value, wait};
 
 const MIB: usize = 1 << 20;
-/// The memory that a move may need besides the data.
+/// The memory that a migration may need besides the data.
 const MEMORY_SLACK_BYTES: usize = 256 * MIB;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -48,7 +48,7 @@ pub(crate) fn describe(mut took: Vec<Duration>) -> String {
     format!("{} pairs, p50 {:?}, p99 {:?}, longest {:?}", took.len(), at(50), at(99), at(100))
 }
 
-fn given_up(port: u16) -> u64 {
+fn aborted(port: u16) -> u64 {
     info(port, "annulet_migrations_aborted")
 }
 
@@ -97,7 +97,7 @@ fn a_value_of_512_mib_moves_and_other_slots_do_not_stand_still() {
     let output = cluster.annulet(&["drain", "--stay", &address(before)]);
     assert!(output.status.success(), "{}", text(&output));
     assert_ne!(owner(&cluster), before);
-    eprintln!("drain: {:?}, {} moves given up on the way", began.elapsed(), given_up(before));
+    eprintln!("drain: {:?}, {} migrations aborted on the way", began.elapsed(), aborted(before));
     eprintln!("    other slots: {}", describe(looks.stop()));
 
     for (memory, name) in [(memory, "first"), (newcomer_memory, "second")] {
@@ -167,8 +167,8 @@ fn a_string_that_grows_as_fast_as_it_can_moves_in_the_end_and_loses_nothing() {
     let rate = BLOCKS as usize * BLOCK_BYTES / MIB;
     eprintln!(
         "drain from {asked:?} to {drained:?}, at {at} MiB; {rate} MiB in {ended:?}; slowest pipeline {slowest:?}; \
-         {} moves given up",
-        given_up(source),
+         {} migrations aborted",
+        aborted(source),
     );
     for (memory, port) in memory.into_iter().zip([source, other]) {
         let peak = memory.stop();
@@ -248,7 +248,7 @@ fn slots_that_are_written_a_hundred_thousand_times_a_second_move_and_lose_nothin
     let output = cluster.annulet(&["drain", "--stay", &address(source)]);
     let (took, after) = (began.elapsed(), written.load(Ordering::Relaxed));
     assert!(output.status.success(), "{}", text(&output));
-    let mut told = format!("moved in {took:?}, given up {}", given_up(source));
+    let mut told = format!("moved in {took:?}, aborted {}", aborted(source));
     let rate = (after - before) as f64 / took.as_secs_f64();
     let idle = before as f64;
     let _ = write!(told, "; {rate:.0} writes/s meanwhile, {idle:.0} in the second before");

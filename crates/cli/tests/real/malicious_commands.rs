@@ -99,7 +99,7 @@ fn wrong_replies(port: u16) -> String {
 }
 
 #[test]
-fn hostile_commands_are_answered_as_the_table_says_and_harm_nobody_else() {
+fn hostile_commands_are_answered_as_the_table_says_and_harm_no_other_client() {
     let mut cluster = Cluster::start_alone(2);
     let ports = cluster.ports();
     let memory = [0, 1].map(|index| PeakMemory::watch(cluster.node(ports[index]).pid()));

@@ -54,7 +54,7 @@ fn lengths_that_are_declared_and_never_sent_take_no_memory() {
 }
 
 #[test]
-fn a_storm_of_protocol_errors_keeps_nobody_else_waiting() {
+fn a_storm_of_protocol_errors_keeps_no_other_client_waiting() {
     const PATIENCE: Duration = Duration::from_secs(2);
     let mut cluster = Cluster::start_alone(1);
     let port = cluster.ports()[0];
@@ -83,7 +83,7 @@ fn a_storm_of_protocol_errors_keeps_nobody_else_waiting() {
 }
 
 #[test]
-fn strangers_on_the_port_for_nodes_are_sent_away_whatever_they_say() {
+fn unauthenticated_connections_to_the_peer_port_are_closed_whatever_they_send() {
     let mut cluster = Cluster::start(1);
     let port = cluster.ports()[0];
     let before = cluster.node(port).resident_kib() >> 10;
@@ -101,11 +101,11 @@ fn strangers_on_the_port_for_nodes_are_sent_away_whatever_they_say() {
         &large,
     ];
     for input in inputs {
-        let mut stranger = Client::connect(port + PEER);
+        let mut anonymous = Client::connect(port + PEER);
         // The connection may be closed before everything is sent.
-        let _ = stranger.send(input);
+        let _ = anonymous.send(input);
         let mut answer = Vec::new();
-        if let Err(error) = stranger.socket().read_to_end(&mut answer) {
+        if let Err(error) = anonymous.socket().read_to_end(&mut answer) {
             assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{}", input.escape_ascii());
         }
         let answer = String::from_utf8_lossy(&answer);
@@ -150,15 +150,15 @@ fn frames_that_lie_end_the_link_between_nodes_and_nothing_else() {
         b"*5\r\n$4\r\nSCAN\r\n$1\r\n1\r\n$1\r\n0\r\n$1\r\n9\r\n$1073741825\r\n".to_vec(),
     ];
     for frame in frames {
-        let mut stranger = Client::connect(port + PEER);
-        stranger.send(&greeting).expect("sent");
-        let welcome = stranger.read().expect("an answer").items();
+        let mut anonymous = Client::connect(port + PEER);
+        anonymous.send(&greeting).expect("sent");
+        let welcome = anonymous.read().expect("an answer").items();
         assert_eq!(welcome[1], Value::bulk("ok"), "{welcome:?}");
-        stranger.socket().write_all(&frame).expect("sent");
+        anonymous.socket().write_all(&frame).expect("sent");
         // The node may close the connection or answer, but must not hang.
-        stranger.socket().shutdown(std::net::Shutdown::Write).expect("closed");
+        anonymous.socket().shutdown(std::net::Shutdown::Write).expect("closed");
         let mut answer = Vec::new();
-        if let Err(error) = stranger.socket().read_to_end(&mut answer) {
+        if let Err(error) = anonymous.socket().read_to_end(&mut answer) {
             assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{}", frame.escape_ascii());
         }
         assert!(answer.len() < 10_000, "{} bytes", answer.len());

@@ -1,4 +1,4 @@
-//! A fault occurs at a certain message of a move: the move completes or is repeated, and acknowledged writes are lost
+//! A fault occurs at a certain message of a migration: it completes or is repeated, and acknowledged writes are lost
 //! only with the node that held them.
 //!
 //! A node drains while others take its slots; it and one of them are behind proxies that recognise the messages. Each
@@ -23,7 +23,7 @@ const TURN_OUT_TIMEOUT: Duration = Duration::from_secs(20);
 const PASSES: u32 = 3;
 const KEYS: usize = 3000;
 
-/// A message of a move.
+/// A message of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FaultPoint {
     /// NameNode to source.
@@ -172,7 +172,7 @@ fn a_connection_that_breaks_when_the_target_begins_to_learn_loses_nothing() {
 }
 
 #[test]
-fn a_target_that_dies_in_the_middle_of_a_copy_takes_only_with_it_what_was_its_own() {
+fn a_target_that_dies_during_a_migration_takes_only_with_it_what_was_its_own() {
     drain_with_fault(FaultPoint::Data, Fault::KillTarget);
 }
 
@@ -202,6 +202,6 @@ fn a_namenode_that_stands_still_between_source_and_target_loses_nothing() {
 }
 
 #[test]
-fn a_source_that_is_killed_and_back_in_the_middle_of_a_copy_owns_what_it_held_empty() {
+fn a_source_that_is_killed_and_back_during_a_migration_owns_what_it_held_empty() {
     drain_with_fault(FaultPoint::Data, Fault::RestartSource);
 }

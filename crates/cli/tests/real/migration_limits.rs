@@ -108,7 +108,7 @@ fn a_node_is_not_drained_when_the_others_cannot_evict_enough_for_its_keys() {
 }
 
 #[test]
-fn a_move_keeps_to_the_rate_that_its_source_is_given_and_the_status_shows_it() {
+fn a_migration_keeps_to_the_rate_that_its_source_is_given_and_the_status_shows_it() {
     const VALUES: usize = 160;
     const RATE: usize = 2 * MIB;
     let mut cluster = Cluster::start(1);

@@ -1,4 +1,4 @@
-//! The NameNode is started with a copy of its data that is older than the nodes' knowledge (R10).
+//! The NameNode is started with a backup of its data that is older than the nodes' knowledge (R10).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A cluster, and the paths of the NameNode's data and of a copy.
+/// A cluster, and the paths of the NameNode's data and of a backup.
 struct Fixture {
     cluster: Cluster,
     data: PathBuf,
@@ -39,7 +39,7 @@ impl Fixture {
         Self { cluster, data, copy: copied }
     }
 
-    /// Starts the NameNode with the copy, and waits until it has detected that and recovered.
+    /// Starts the NameNode with the backup, and waits until it has detected that and recovered.
     fn restore(&mut self) {
         self.cluster.namenode().kill();
         fs::remove_dir_all(&self.data).expect("the data");
@@ -51,7 +51,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_namenode_on_an_old_copy_learns_from_its_nodes_who_joined_and_left_since_and_nobody_notices() {
+fn a_namenode_on_a_backup_learns_of_later_joins_and_drains_and_no_client_notices() {
     let mut story = Fixture::begin();
     let leaver = story.cluster.ports()[0];
     let newcomer = story.cluster.add_node();
@@ -84,7 +84,7 @@ fn a_namenode_on_an_old_copy_learns_from_its_nodes_who_joined_and_left_since_and
 }
 
 #[test]
-fn a_namenode_on_an_old_copy_does_not_wait_for_ever_for_a_node_that_died_since() {
+fn a_namenode_on_a_backup_does_not_wait_for_ever_for_a_node_that_died_since() {
     let mut story = Fixture::begin();
     let victim = story.cluster.ports()[2];
     story.cluster.node(victim).kill();

@@ -1,4 +1,4 @@
-//! Requests in unusual pieces and forms, and malformed ones.
+//! Requests in unusual chunks and forms, and malformed ones.
 
 use std::io::{ErrorKind, Write};
 use std::time::{Duration, Instant};

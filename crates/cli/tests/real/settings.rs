@@ -23,7 +23,7 @@ fn wait_for(ports: &[u16], name: &str, value: &str) {
 }
 
 #[test]
-fn a_setting_of_a_sharded_port_holds_on_every_node_whoever_starts_again() {
+fn a_setting_of_a_sharded_port_holds_on_every_node_after_any_restart() {
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();
     assert_eq!(set(ports[0], "maxclients", "500"), Value::ok());

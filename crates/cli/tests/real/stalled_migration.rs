@@ -1,4 +1,4 @@
-//! Commands that wait for a slot whose hand-over is stuck, and clients that are not affected by them.
+//! Commands that wait for a slot whose migration is stuck, and clients that are not affected by them.
 
 use std::sync::mpsc;
 use std::time::Duration;

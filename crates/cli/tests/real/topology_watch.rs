@@ -74,9 +74,9 @@ fn for_programs_the_watch_prints_the_documents_of_the_namenode() {
 #[test]
 fn a_watch_without_a_cluster_ends_with_the_reason_and_the_way_out() {
     let cluster = Cluster::start_with_secret(1, "the secret of this story, which is long");
-    let mut stranger = crate::support::process::annulet();
+    let mut anonymous = crate::support::process::annulet();
     let namenode = cluster.namenode_address();
-    let output = stranger.args(["watch", "--namenode", &namenode]).output().expect("it starts");
+    let output = anonymous.args(["watch", "--namenode", &namenode]).output().expect("it starts");
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     assert!(text(&output).contains("give it by --secret-file"), "{}", text(&output));
 

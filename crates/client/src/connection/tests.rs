@@ -38,7 +38,7 @@ async fn hold(stream: DuplexStream) {
 }
 
 #[test]
-fn a_reply_in_many_pieces_is_one_reply() {
+fn a_reply_in_many_chunks_is_one_reply() {
     let peer = |mut stream: DuplexStream| async move {
         for byte in b"*2\r\n$4\r\nPONG\r\n:7\r\n" {
             write(&mut stream, &[*byte]).await;

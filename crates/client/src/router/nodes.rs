@@ -191,7 +191,7 @@ impl NodeTable {
         !self.stranded.is_empty()
     }
 
-    /// Drops stranded requests whose callers have given up.
+    /// Drops stranded requests whose callers have cancelled.
     pub(crate) fn purge_stranded(&mut self) {
         self.stranded.retain(|(_, request)| !request.reply_sender.is_over());
     }

@@ -87,7 +87,7 @@ impl SlotQueue {
         }
     }
 
-    /// Takes all waiting requests whose callers have not given up.
+    /// Takes all waiting requests whose callers have not cancelled.
     pub(crate) fn release(&mut self) -> impl Iterator<Item = Request> + use<> {
         let held = self.held.take().unwrap_or_default();
         held.requests.into_iter().filter(|request| !request.reply_sender.is_over())

@@ -74,7 +74,7 @@ fn what_is_no_document_is_no_message() {
 }
 
 #[test]
-fn a_document_that_somebody_has_asked_for_is_a_topology_and_a_change_alone_is_none() {
+fn a_requested_document_is_a_topology_and_a_change_alone_is_none() {
     let topology = Topology::from_json(whole(4, 1).to_string().as_bytes()).expect("a topology");
     assert_eq!(topology, new(&Topology::unknown(), &whole(4, 1)));
     assert_eq!(Topology::from_json(change(4, 5).to_string().as_bytes()), None);

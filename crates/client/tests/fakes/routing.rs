@@ -107,7 +107,7 @@ async fn a_gap_in_the_changes_is_healed_by_a_whole_document() {
 }
 
 #[tokio::test]
-async fn while_the_namenode_is_away_data_goes_on_and_then_changes_come_again() {
+async fn while_the_namenode_is_down_data_goes_on_and_then_changes_come_again() {
     let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
     let addresses = [low.address.as_str(), high.address.as_str()];
     let (namenode, client) = cluster_of(&[&low, &high], options()).await;
@@ -233,7 +233,7 @@ async fn datanode_of(namenode: &str) -> FakeNode {
 }
 
 #[tokio::test]
-async fn a_namenode_that_was_away_when_a_datanode_named_it_is_followed_when_it_is_back() {
+async fn a_namenode_that_was_down_when_a_datanode_named_it_is_followed_when_it_is_back() {
     let address = FakeNameNode::start(&whole(1, &["127.0.0.1:1"])).await.address.clone();
     let node = datanode_of(&address).await;
     let client = options().connect([&node.address]).await.expect("a DataNode knows the cluster");

@@ -160,7 +160,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Handles a migration that its source has given up; none of its slots is in doubt.
+    /// Handles a migration that its source has aborted; none of its slots is in doubt.
     pub(super) fn abort(
         &mut self,
         now_ms: u64,

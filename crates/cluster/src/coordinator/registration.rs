@@ -74,7 +74,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns why the registration is not valid, whoever sends it.
+    /// Returns why the registration is not valid, whichever node sends it.
     fn rejection_reason(
         &self,
         now_ms: u64,

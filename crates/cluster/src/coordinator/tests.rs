@@ -359,7 +359,7 @@ impl TestCluster {
                 assert_eq!(
                     process.view.owner(slot),
                     Some(&process.node),
-                    "asked to move a slot of somebody else"
+                    "asked to move a slot of another node"
                 );
             }
             if process.obedient {

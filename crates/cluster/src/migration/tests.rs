@@ -202,7 +202,7 @@ fn nothing_freezes_before_it_is_near_however_long_it_takes() {
 }
 
 #[test]
-fn a_target_that_stands_still_is_given_up_in_time() {
+fn a_target_that_stands_still_times_out() {
     let mut connecting = Fixture::new();
     let effects = connecting.tick();
     assert_eq!(connecting.now_ms, 1000 + ACCEPT_MS_MAX);

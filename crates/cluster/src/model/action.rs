@@ -91,7 +91,7 @@ pub(super) enum Action {
     DeclareDead(usize),
     NameNodeCrash,
     NameNodeStart,
-    /// The NameNode starts with a copy of its store that was made before the first migration.
+    /// The NameNode starts with a backup of its store that was made before the first migration.
     NameNodeStartOnBackup,
     /// Pauses end.
     Wait,

@@ -119,7 +119,7 @@ impl ModelCluster {
                 SlotEffect::DropData => node.content = SlotContent::default(),
                 SlotEffect::ImportLost => {
                     self.history
-                        .record_violation("I4: an owner does not hold the copy of its attempt");
+                        .record_violation("I4: an owner does not hold the import of its attempt");
                 }
                 SlotEffect::Wake | SlotEffect::Refuse => {}
             }

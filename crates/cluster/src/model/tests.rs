@@ -13,7 +13,7 @@ use crate::mutant::{self, Mutant};
 /// Two writes and no faults.
 const QUIET: FaultBudget = FaultBudget { writes: 2, ..NOTHING };
 
-/// The NameNode dies, and starts with a copy of its store that was made before the migration.
+/// The NameNode dies, and starts with a backup of its store that was made before the migration.
 const BACKUP: FaultBudget = FaultBudget {
     writes: 1,
     faults: 2,
@@ -107,17 +107,17 @@ fn no_single_fault_breaks_an_invariant() {
 fn a_name_node_on_a_backup_takes_nothing_from_an_owner_that_lives() {
     assert_clean("a backup", BACKUP);
     let late = FaultBudget { writes: 0, faults: 3, waits: 1, ..BACKUP };
-    assert_clean("a backup, and somebody stays away", late);
+    assert_clean("a backup, and a node is absent", late);
 }
 
 #[test]
 #[ignore = "the long form: scripts/model --long"]
 fn a_name_node_on_a_backup_survives_one_fault_more() {
     let late = FaultBudget { faults: 4, waits: 1, queries: 1, ..BACKUP };
-    assert_clean("a backup, and somebody stays away who asks again later", late);
+    assert_clean("a backup, and an absent node that asks again later", late);
     let dead = FaultBudget { faults: 3, crashes: 1, ..BACKUP };
     // More than three million states: searched in part, as the pairs below.
-    assert_clean_within("a backup, and somebody dies", dead, PAIR_STATES_MAX);
+    assert_clean_within("a backup, and a node dies", dead, PAIR_STATES_MAX);
 }
 
 /// Two faults of any kind are two faults of some pair of kinds: each pair is searched separately, with the memory for

@@ -71,9 +71,9 @@ pub(super) struct ModelCluster {
     pub(super) incarnations: u8,
     pub(super) name_node: Option<HashedRc<Coordinator>>,
     pub(super) stored: HashedRc<DurableState>,
-    /// A copy of the store from before the first migration.
+    /// A backup of the store from before the first migration.
     pub(super) copy: HashedRc<DurableState>,
-    /// Whether the NameNode was started with that copy.
+    /// Whether the NameNode was started with that backup.
     pub(super) restored: bool,
     pub(super) name_nodes: u8,
     pub(super) probes: Vec<(ProbeId, NodeRef)>,

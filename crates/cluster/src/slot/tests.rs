@@ -27,7 +27,7 @@ fn owner() -> Slot {
 }
 
 #[test]
-fn a_slot_is_handed_over_and_the_source_keeps_nothing() {
+fn a_slot_migrates_and_the_source_keeps_nothing() {
     let mut slot = owner();
     assert_eq!(
         step(
@@ -62,7 +62,7 @@ fn doubt_ends_by_a_higher_epoch_and_by_nothing_else() {
 }
 
 #[test]
-fn a_source_may_give_up_before_it_asked_and_serves_on() {
+fn a_source_may_abort_before_it_asked_and_serves_on() {
     for frozen in [false, true] {
         let mut slot = owner();
         step(
@@ -95,7 +95,7 @@ fn a_target_serves_what_it_learned_only_after_the_commit_of_its_attempt() {
 }
 
 #[test]
-fn a_half_copy_is_dropped_when_the_source_dies_and_the_target_inherits_the_slot() {
+fn a_partial_import_is_dropped_when_the_source_dies_and_the_target_inherits_the_slot() {
     let mut slot = Slot::default();
     step(&mut slot, SlotEvent::StartImport { attempt: attempt(1), epoch: Epoch(3) });
     assert_eq!(step(&mut slot, config(4, true, None)), [SlotEffect::DropData, SlotEffect::Wake]);
@@ -107,7 +107,7 @@ fn a_half_copy_is_dropped_when_the_source_dies_and_the_target_inherits_the_slot(
 }
 
 #[test]
-fn an_owner_without_the_copy_of_its_attempt_is_never_silent() {
+fn an_owner_without_the_import_of_its_attempt_is_never_silent() {
     let mut nothing = Slot::new(Epoch(3), SlotState::None);
     assert_eq!(
         step(&mut nothing, config(4, true, Some(1))),
@@ -166,7 +166,7 @@ fn a_newer_attempt_replaces_a_learner_and_an_older_one_does_not() {
 }
 
 #[test]
-fn nobody_learns_from_a_source_that_is_behind() {
+fn no_target_imports_from_a_source_that_is_behind() {
     let mut slot = Slot::new(Epoch(9), SlotState::None);
     assert_eq!(
         step(&mut slot, SlotEvent::StartImport { attempt: attempt(1), epoch: Epoch(8) }),
@@ -197,7 +197,7 @@ fn a_source_in_doubt_that_missed_the_life_and_death_of_its_target_begins_empty()
         let target = Box::new(target());
         Slot::new(Epoch(3), SlotState::InDoubt { attempt: attempt(1), target })
     };
-    // Committed at 4, given back at 5 because the target died: writes in between are lost, and this copy is void.
+    // Committed at 4, given back at 5 because the target died: writes in between are lost, and this import is void.
     let anew = SlotEvent::Config { epoch: Epoch(5), mine: true, attempt: None, began: Epoch(5) };
     let mut slot = doubt();
     assert_eq!(
@@ -205,7 +205,7 @@ fn a_source_in_doubt_that_missed_the_life_and_death_of_its_target_begins_empty()
         [SlotEffect::StopLog, SlotEffect::DropData, SlotEffect::Wake]
     );
     assert_eq!(slot, Slot::new(Epoch(5), SlotState::Owner));
-    // Not committed: given up twice.
+    // Not committed: aborted twice.
     let aborted = SlotEvent::Config { epoch: Epoch(5), mine: true, attempt: None, began: Epoch(3) };
     let mut slot = doubt();
     assert_eq!(step(&mut slot, aborted), [SlotEffect::StopLog, SlotEffect::Wake]);

@@ -28,10 +28,10 @@ impl<'n> LockedSlots<'_, 'n> {
     #[inline(always)]
     pub(super) fn run(&mut self, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), NotRun> {
         #[cfg(annulet_sim)]
-        let before = crate::state::audit::sequences(self.guards);
+        let before = crate::state::sim_hooks::sequences(self.guards);
         let result = self.invocation.invoke(call, &mut context(self.guards, call), reply);
         #[cfg(annulet_sim)]
-        self.audit(call, before);
+        self.sim_record(call, before);
         result
     }
 
@@ -44,11 +44,11 @@ impl<'n> LockedSlots<'_, 'n> {
         step: impl FnOnce(&mut SlotContext<'_>) -> T,
     ) -> T {
         #[cfg(annulet_sim)]
-        let before = crate::state::audit::sequences(self.guards);
+        let before = crate::state::sim_hooks::sequences(self.guards);
         let (entries, Call { now, db, .. }) = (self.guards[0].entries(), *call);
         let result = step(&mut SlotContext { now, db, random, position, entries });
         #[cfg(annulet_sim)]
-        self.audit(call, before);
+        self.sim_record(call, before);
         result
     }
 
@@ -96,9 +96,9 @@ impl<'n> LockedSlots<'_, 'n> {
     }
 
     #[cfg(annulet_sim)]
-    pub(super) fn audit(&mut self, call: &Call<'_>, before: Vec<u64>) {
+    pub(super) fn sim_record(&mut self, call: &Call<'_>, before: Vec<u64>) {
         for (guard, before) in self.guards.iter_mut().zip(before) {
-            crate::state::audit::ran(
+            crate::state::sim_hooks::ran(
                 self.invocation.node,
                 guard,
                 before,

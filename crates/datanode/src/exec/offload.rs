@@ -142,7 +142,7 @@ fn run_checked_out(
     let is_awaited = node.busy.remove(offloaded);
     let mut locked = LockedSlots { guards: &mut guards, invocation };
     #[cfg(annulet_sim)]
-    locked.audit(call, before);
+    locked.sim_record(call, before);
     locked.defer_work();
     drop(guards);
     // Blocked clients come before the commands that have waited.

@@ -52,9 +52,9 @@ pub(crate) enum DeferReason {
 /// Slots on which a request of the frame could not run: no later one may run there before it, even if the slot is open
 /// by then.
 #[derive(Debug, Default)]
-pub(crate) struct StalledSlots(SmallVec<[(Slot, DeferReason); 4]>);
+pub(crate) struct DeferredSlots(SmallVec<[(Slot, DeferReason); 4]>);
 
-impl StalledSlots {
+impl DeferredSlots {
     /// Returns why no further request may run on one of the slots. A request that was sent back has precedence over one
     /// that waits: a later one must not wait here, or it would run first.
     pub(crate) fn before(&self, slots: &[Slot]) -> Option<DeferReason> {
@@ -80,7 +80,7 @@ pub(super) struct PendingRequests {
     /// Number of the last message that those which have run now have published; 0 if none.
     published: u64,
     /// The slots on which the requests wait.
-    stalled: StalledSlots,
+    deferred: DeferredSlots,
 }
 
 impl PendingRequests {
@@ -100,7 +100,7 @@ impl PendingRequests {
 
     /// Returns whether a request waits for a slot that [will reopen](Node::will_reopen).
     pub(super) fn may_extend_deadline(&self, node: &Node) -> bool {
-        self.stalled.0.iter().any(|(slot, _)| node.will_reopen(*slot))
+        self.deferred.0.iter().any(|(slot, _)| node.will_reopen(*slot))
     }
 
     /// Returns whether a request takes long, for [`FrameHeader::run_offloaded`].
@@ -247,7 +247,7 @@ impl FrameHeader {
                 _ => slots_of(spec, self.db, args),
             };
             is_over |= start - first >= REPLIES_BYTES_MAX || fills_link(node, start - first);
-            let reason = match pending.stalled.before(&slots) {
+            let reason = match pending.deferred.before(&slots) {
                 Some(reason) => reason,
                 None if is_over => DeferReason::Full,
                 None => match run::execute_buffered(node, &call, &slots, out, self.version) {
@@ -271,7 +271,7 @@ impl FrameHeader {
                     Err(NotRun::NotOwner | NotRun::Unavailable) => DeferReason::Unavailable,
                 },
             };
-            pending.stalled.add(&slots, reason);
+            pending.deferred.add(&slots, reason);
             match reason {
                 DeferReason::Unavailable | DeferReason::NeedsOffload => {
                     let start = pending.requests.len();

@@ -1,7 +1,7 @@
 //! Sends frames over a peer link. Long frames are cut into fragments that alternate with short frames, so that no request
 //! and no answer waits for a large value.
 //!
-//! A piece is a frame `PART id left bytes`: `left` is the number of bytes that follow in later fragments. `DROP id` says
+//! A fragment is a frame `PART id left bytes`: `left` is the number of bytes that follow in later fragments. `DROP id` says
 //! that the answer to a request is not needed any more, whether all of it has arrived or not.
 
 use std::collections::VecDeque;
@@ -14,12 +14,12 @@ use super::wire::{DIGITS_MAX, LIMITS, decimal};
 use crate::util::parse::number;
 use crate::util::socket::Socket;
 
-/// Size of a piece. Longer frames are cut.
-const PIECE_BYTES: usize = 64 * 1024;
+/// Size of a fragment. Longer frames are cut.
+const FRAGMENT_BYTES: usize = 64 * 1024;
 /// The largest number of long frames that are sent concurrently; the next one begins when one of them has ended.
 const LONG_FRAMES_MAX: usize = 4;
-/// Pieces that are written before other tasks of the worker get their turn.
-const PIECES_PER_TURN: usize = 8;
+/// Fragments that are written before other tasks of the worker get their turn.
+const FRAGMENTS_PER_TURN: usize = 8;
 /// The longest frame that arrives in fragments, with the replies behind it.
 const LONG_FRAME_BYTES_MAX: usize = 2 * LIMITS.request_bytes_max;
 
@@ -58,12 +58,12 @@ impl FrameWriter {
         let start = self.short.len();
         let written = write(&mut self.short);
         let length = self.short.len() - start;
-        if length <= PIECE_BYTES && !self.long.iter().any(|long| long.id == id) {
+        if length <= FRAGMENT_BYTES && !self.long.iter().any(|long| long.id == id) {
             return written;
         }
         let bytes = self.short.split_off(start);
         self.add_long(id, bytes);
-        if length > PIECE_BYTES {
+        if length > FRAGMENT_BYTES {
             // The short frames must not keep the memory of the long one alive.
             self.short = BytesMut::from(&self.short[..]);
         }
@@ -72,7 +72,7 @@ impl FrameWriter {
 
     /// Adds one frame that consists of these buffers. A long one is not copied.
     pub(super) fn add_vectored<const N: usize>(&mut self, id: u64, buffers: [BytesMut; N]) {
-        if buffers.iter().any(|buffer| buffer.len() > PIECE_BYTES) {
+        if buffers.iter().any(|buffer| buffer.len() > FRAGMENT_BYTES) {
             buffers.into_iter().for_each(|buffer| self.add_long(id, buffer));
         } else {
             self.add(id, |out| buffers.iter().for_each(|buffer| out.extend_from_slice(buffer)));
@@ -116,7 +116,7 @@ impl FrameWriter {
     /// # Errors
     /// When the connection is broken.
     pub(super) fn write(&mut self, socket: &mut Socket) -> io::Result<bool> {
-        for _ in 0..PIECES_PER_TURN {
+        for _ in 0..FRAGMENTS_PER_TURN {
             if socket.output.is_empty() {
                 socket.trim();
                 self.give(&mut socket.output);
@@ -129,19 +129,19 @@ impl FrameWriter {
         Ok(true)
     }
 
-    /// Moves the next frames to the empty `output`: all short ones, and a piece of a long one.
+    /// Moves the next frames to the empty `output`: all short ones, and a fragment of a long one.
     fn give(&mut self, output: &mut BytesMut) {
         std::mem::swap(output, &mut self.short);
         let Some(mut long) = self.long.pop_front() else { return };
         let Some(buffer) = long.buffers.front_mut() else { return };
-        let piece = buffer.len().min(PIECE_BYTES);
-        let left = long.len - piece;
+        let fragment = buffer.len().min(FRAGMENT_BYTES);
+        let left = long.len - fragment;
         let (mut id, mut pending) = ([0; DIGITS_MAX], [0; DIGITS_MAX]);
         let (id, pending) = (decimal(&mut id, long.id), decimal(&mut pending, left as u64));
-        write_request(output, [b"PART", id, pending, &buffer[..piece]]);
-        self.long_bytes -= piece;
+        write_request(output, [b"PART", id, pending, &buffer[..fragment]]);
+        self.long_bytes -= fragment;
         if left > 0 {
-            buffer.advance(piece);
+            buffer.advance(fragment);
             long.buffers.pop_front_if(|buffer| buffer.is_empty());
             (long.len, long.begun) = (left, true);
             self.long.insert(self.long.len().min(LONG_FRAMES_MAX - 1), long);
@@ -154,7 +154,7 @@ impl FrameWriter {
 pub(super) struct FrameAssembler(Vec<(u64, BytesMut)>);
 
 impl FrameAssembler {
-    /// Adds a piece, and returns the frame if it was the last one. `None`: the piece breaks the protocol.
+    /// Adds a fragment, and returns the frame if it was the last one. `None`: the fragment breaks the protocol.
     pub(super) fn take(&mut self, args: Args<'_>) -> Option<Option<BytesMut>> {
         let id = number(args.get(1)?)?;
         let at = self.0.iter().position(|(known, _)| *known == id);
@@ -162,7 +162,7 @@ impl FrameAssembler {
             self.0.retain(|(known, _)| *known != id);
             return Some(None);
         }
-        let (left, piece): (usize, _) = (number(args.get(2)?)?, args.get(3)?);
+        let (left, fragment): (usize, _) = (number(args.get(2)?)?, args.get(3)?);
         let at = match at {
             Some(at) => at,
             None if self.0.len() >= LONG_FRAMES_MAX => return None,
@@ -172,12 +172,12 @@ impl FrameAssembler {
             }
         };
         let bytes = &mut self.0[at].1;
-        if left > LONG_FRAME_BYTES_MAX || bytes.len() + piece.len() > LONG_FRAME_BYTES_MAX {
+        if left > LONG_FRAME_BYTES_MAX || bytes.len() + fragment.len() > LONG_FRAME_BYTES_MAX {
             return None;
         }
         // Growing step by step would copy the frame each time. Pages become resident only when they are written.
-        bytes.reserve(piece.len() + left);
-        bytes.extend_from_slice(piece);
+        bytes.reserve(fragment.len() + left);
+        bytes.extend_from_slice(fragment);
         Some((left == 0).then(|| self.0.swap_remove(at).1))
     }
 }
@@ -199,11 +199,11 @@ mod tests {
         for _ in 0..turns {
             let (mut output, mut parser) = (BytesMut::new(), RequestParser::new(LIMITS));
             outgoing.give(&mut output);
-            assert!(output.len() < 2 * PIECE_BYTES, "nothing waits for long");
+            assert!(output.len() < 2 * FRAGMENT_BYTES, "nothing waits for long");
             while let Ok(Progress::Request { length, .. }) = parser.parse(&output) {
                 let args = parser.args(&output);
                 match args.name() {
-                    b"PART" | b"DROP" => frames.extend(incoming.take(args).expect("a piece")),
+                    b"PART" | b"DROP" => frames.extend(incoming.take(args).expect("a fragment")),
                     _ => frames.push(output[..length].into()),
                 }
                 output.advance(length);
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_frame_of_several_buffers_arrives_as_one() {
         let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
-        for whole in [frame(b's', 30), frame(b'l', 3 * PIECE_BYTES)] {
+        for whole in [frame(b's', 30), frame(b'l', 3 * FRAGMENT_BYTES)] {
             outgoing.add_vectored(1, [&whole[..9], &whole[9..], &[]].map(BytesMut::from));
             assert!(pass(&mut outgoing, &mut incoming, 9) == [whole]);
             assert_eq!(outgoing.len(), 0);
@@ -236,8 +236,8 @@ mod tests {
     #[test]
     fn short_frames_pass_long_ones_and_long_ones_take_turns() {
         let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
-        let long = frame(b'l', 100 * PIECE_BYTES);
-        let (shorter, short) = (frame(b'm', 2 * PIECE_BYTES), frame(b's', 10));
+        let long = frame(b'l', 100 * FRAGMENT_BYTES);
+        let (shorter, short) = (frame(b'm', 2 * FRAGMENT_BYTES), frame(b's', 10));
         add(&mut outgoing, 1, &long);
         assert_eq!(pass(&mut outgoing, &mut incoming, 10), Vec::<BytesMut>::new());
         add(&mut outgoing, 2, &short);
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn frames_of_one_request_keep_their_order() {
         let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
-        let (long, last) = (frame(b'l', 3 * PIECE_BYTES), frame(b'z', 1));
+        let (long, last) = (frame(b'l', 3 * FRAGMENT_BYTES), frame(b'z', 1));
         add(&mut outgoing, 1, &long);
         add(&mut outgoing, 1, &last);
         let arrived = pass(&mut outgoing, &mut incoming, 5);
@@ -262,7 +262,7 @@ mod tests {
     fn no_more_long_frames_are_under_way_than_the_other_side_takes() {
         let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
         for id in 0..3 * LONG_FRAMES_MAX as u64 {
-            add(&mut outgoing, id, &frame(b'l', 2 * PIECE_BYTES));
+            add(&mut outgoing, id, &frame(b'l', 2 * FRAGMENT_BYTES));
         }
         assert_eq!(
             pass(&mut outgoing, &mut incoming, 9 * LONG_FRAMES_MAX).len(),
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn a_long_frame_that_is_taken_back_leaves_nothing_on_either_side() {
         let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
-        add(&mut outgoing, 1, &frame(b'l', 3 * PIECE_BYTES));
+        add(&mut outgoing, 1, &frame(b'l', 3 * FRAGMENT_BYTES));
         assert!(pass(&mut outgoing, &mut incoming, 1).is_empty());
         assert_eq!(incoming.0.len(), 1);
         assert!(outgoing.cancel(1) && !outgoing.cancel(1));

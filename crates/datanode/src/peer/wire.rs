@@ -8,7 +8,7 @@
 //! | `PEER ok id incarnation` or `PEER refused reason` | callee | accepts or refuses the connection |
 //! | `FWD id db resp budget-ms version count requests` | caller | run those of these requests whose slots the callee owns |
 //! | `RES id table`, then replies | callee | the outcome of each request |
-//! | `PART id left bytes`, `DROP id` | both | a piece of a long frame; the answer is not needed any more |
+//! | `PART id left bytes`, `DROP id` | both | a fragment of a long frame; the answer is not needed any more |
 //! | `GATHER id db slots request` | caller | run this on those of the slots that the callee owns |
 //! | `GATHERED id more\|last slots result` | callee | the slots on which it ran, and the result |
 //! | `BLOCK id db resp since random budget-ms request` | caller | run this blocking command, and wait; the answer is GATHERED |

@@ -94,10 +94,10 @@ async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: PeerGreeting) -> Re
     match greeting.purpose {
         LinkPurpose::Migration => migration::target::start(node, socket).await,
         LinkPurpose::Link => {
-            let socket = socket.park().map_err(|error| error.to_string())?;
+            let socket = socket.detach().map_err(|error| error.to_string())?;
             let serve = move |_| async move {
                 // Fails only if the connection has broken on its way to the worker.
-                if let Ok(socket) = socket.wake() {
+                if let Ok(socket) = socket.attach() {
                     serve_link(&inbound.0, socket, greeting.node).await;
                 }
             };

@@ -61,7 +61,7 @@ pub enum DrainError {
     Refused(String),
     /// There is no link to the NameNode, which alone can give the slots to others.
     #[error("the NameNode at {namenode} is down, and only it can place this node's slots")]
-    NameNodeAway {
+    NameNodeUnreachable {
         /// The NameNode's address.
         namenode: String,
     },
@@ -136,8 +136,8 @@ impl DataNode {
 
     /// Returns a handle to read this node's state for as long as the node lives.
     #[cfg(annulet_sim)]
-    pub fn audit(&self) -> crate::state::audit::NodeInspector {
-        crate::state::audit::NodeInspector(Arc::downgrade(&self.node))
+    pub fn inspector(&self) -> crate::state::sim_hooks::NodeInspector {
+        crate::state::sim_hooks::NodeInspector(Arc::downgrade(&self.node))
     }
 
     /// Waits until the client ports are open.
@@ -217,7 +217,7 @@ impl DataNode {
             return Some(DrainError::Refused(reason.clone()));
         }
         let namenode = self.node.config.namenode.clone();
-        (!self.node.has_namenode()).then_some(DrainError::NameNodeAway { namenode })
+        (!self.node.has_namenode()).then_some(DrainError::NameNodeUnreachable { namenode })
     }
 
     /// Waits until the node has left the cluster and nothing needs it any more. Returns one line that says so.

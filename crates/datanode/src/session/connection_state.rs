@@ -118,7 +118,7 @@ pub(super) struct ConnectionState {
     barrier_bytes: Cell<usize>,
     /// Raised when the client may have read replies.
     taken: Signal,
-    /// Whether the client has closed its sending side: nothing waits for elements any more, which nobody might read.
+    /// Whether the client has closed its sending side: nothing waits for elements any more, which might stay unread.
     has_hung_up: Cell<bool>,
     /// Whether a command that [may pop](Spec::may_pop) was queued since the queues were last empty.
     has_queued_pop: Cell<bool>,

@@ -127,10 +127,10 @@ async fn scan_for_cluster_client(
     Ok(WaitReason::Unavailable)
 }
 
-/// Returns the last of the consecutive slots from `first` on that this node has migrated away lately; `None` if `first` is
+/// Returns the last of the consecutive slots from `first` on that this node has migrated recently; `None` if `first` is
 /// not one.
 fn end_of_migrated(node: &Node, first: Slot) -> Option<Slot> {
     let now_ms = clock::boot_millis();
     let slots = (first.get()..).map_while(Slot::new);
-    slots.take_while(|&slot| node.migration.recently_migrated.lately(slot, now_ms)).last()
+    slots.take_while(|&slot| node.migration.recently_migrated.contains(slot, now_ms)).last()
 }

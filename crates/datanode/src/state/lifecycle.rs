@@ -1,6 +1,6 @@
 //! The states of a node between its start and its stop: link to the NameNode, drain, client ports.
 
-use annulet_cluster::message::ToNameNode;
+use annulet_cluster::message::ToNameNode::{self, Leave};
 
 /// The state of the link to the NameNode.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub(crate) enum ControlLinkState {
     /// The link is up.
     Linked,
     /// The link is broken.
-    Away,
+    Unreachable,
     /// The NameNode refuses this node, which has never served a slot: it cannot start.
     Refused(String),
 }
@@ -22,8 +22,8 @@ pub(crate) enum DrainState {
     #[default]
     Staying,
     /// The NameNode has been asked.
-    Asked { stay: bool },
-    /// The slots are moving. About `evicts_bytes` bytes of keys will be evicted, for which the other nodes have no
+    Requested { stay: bool },
+    /// The slots migrate. About `evicts_bytes` bytes of keys will be evicted, for which the other nodes have no
     /// room.
     Leaving { stay: bool, evicts_bytes: u64 },
     /// The NameNode refused, with its reason.
@@ -36,7 +36,7 @@ impl DrainState {
     /// Whether the node stays up without slots afterwards.
     pub(crate) fn stays(&self) -> bool {
         match *self {
-            Self::Asked { stay } | Self::Leaving { stay, .. } | Self::Drained { stay } => stay,
+            Self::Requested { stay } | Self::Leaving { stay, .. } | Self::Drained { stay } => stay,
             Self::Staying | Self::Refused(_) => false,
         }
     }
@@ -45,7 +45,7 @@ impl DrainState {
     pub(crate) fn is_over(&self) -> bool {
         match self {
             Self::Refused(_) | Self::Drained { .. } => true,
-            Self::Staying | Self::Asked { .. } | Self::Leaving { .. } => false,
+            Self::Staying | Self::Requested { .. } | Self::Leaving { .. } => false,
         }
     }
 
@@ -54,7 +54,7 @@ impl DrainState {
         let is_known = match *self {
             Self::Leaving { stay: known, .. } => known == stay,
             Self::Drained { stay: known } => !known,
-            Self::Staying | Self::Asked { .. } | Self::Refused(_) => false,
+            Self::Staying | Self::Requested { .. } | Self::Refused(_) => false,
         };
         if !is_known {
             *self = Self::Leaving { stay, evicts_bytes };
@@ -65,7 +65,7 @@ impl DrainState {
     /// The request that has to be repeated on a new link, because the NameNode may not have received it on the old one.
     pub(crate) fn pending_request(&self) -> Option<ToNameNode> {
         match *self {
-            Self::Asked { stay } | Self::Leaving { stay, .. } => Some(ToNameNode::Leave { stay }),
+            Self::Requested { stay } | Self::Leaving { stay, .. } => Some(Leave { stay }),
             Self::Staying | Self::Refused(_) | Self::Drained { .. } => None,
         }
     }

@@ -1,15 +1,15 @@
-//! The slots that this node has migrated away lately.
+//! The slots that this node has migrated recently.
 //!
 //! A cluster client scans the nodes one after another. It would miss a slot that moves meanwhile from a node that it
-//! has yet to scan to one that it has scanned. So the cluster port of a node also scans slots that the node has given
+//! has yet to scan to one that it has scanned. So the cluster port of a node also scans slots that the node has migrated
 //! away within the last hour (decision 0018).
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use annulet_ring::{SLOT_COUNT, Slot};
 
-/// How long a slot can still be scanned at the node that has given it away, in milliseconds.
-pub(crate) const GIVEN_AWAY_SHOWN_MS: u64 = 60 * 60 * 1000;
+/// How long a slot can still be scanned at the node that has migrated it, in milliseconds.
+pub(crate) const RETENTION_MS: u64 = 60 * 60 * 1000;
 
 /// The time at which each slot was migrated away.
 pub(crate) struct RecentlyMigrated {
@@ -32,9 +32,9 @@ impl RecentlyMigrated {
     }
 
     /// Whether the slot, if another node owns it, belonged to this one within the last hour.
-    pub(crate) fn lately(&self, slot: Slot, now_ms: u64) -> bool {
+    pub(crate) fn contains(&self, slot: Slot, now_ms: u64) -> bool {
         let at = u64::from(self.at[slot.index()].load(Ordering::Relaxed));
-        at > 0 && now_ms < at * 1000 + GIVEN_AWAY_SHOWN_MS
+        at > 0 && now_ms < at * 1000 + RETENTION_MS
     }
 }
 
@@ -43,14 +43,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_remembered_for_an_hour_after_it_was_given_away() {
-        let (given, slot) = (RecentlyMigrated::default(), Slot::FIRST);
-        assert!(!given.lately(slot, 0) && !given.lately(slot, 5_000));
-        given.note(slot, 5_000);
-        assert!(given.lately(slot, 5_000) && given.lately(slot, 5_000 + GIVEN_AWAY_SHOWN_MS - 1));
-        assert!(!given.lately(slot, 6_000 + GIVEN_AWAY_SHOWN_MS));
-        assert!(!given.lately(Slot::LAST, 5_000));
-        given.note(slot, 9_000_000);
-        assert!(given.lately(slot, 9_000_000), "it may come back and be given away again");
+    fn a_slot_is_remembered_for_an_hour_after_it_has_migrated() {
+        let (recent, slot) = (RecentlyMigrated::default(), Slot::FIRST);
+        assert!(!recent.contains(slot, 0) && !recent.contains(slot, 5_000));
+        recent.note(slot, 5_000);
+        assert!(recent.contains(slot, 5_000) && recent.contains(slot, 5_000 + RETENTION_MS - 1));
+        assert!(!recent.contains(slot, 6_000 + RETENTION_MS));
+        assert!(!recent.contains(Slot::LAST, 5_000));
+        recent.note(slot, 9_000_000);
+        assert!(recent.contains(slot, 9_000_000), "it may come back and migrate again");
     }
 }

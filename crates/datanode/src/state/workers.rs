@@ -23,7 +23,7 @@ const TASKS_QUEUED_MAX: usize = 1024;
 const BEHIND_MS: u64 = 20;
 
 /// Number of threads that migrate slots: one of them sends or receives more than a million small keys a second.
-const MOVERS: usize = 2;
+const MIGRATION_THREADS: usize = 2;
 
 type Task = Box<dyn FnOnce(Rc<Worker>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
@@ -51,7 +51,7 @@ impl Worker {
 #[derive(Debug)]
 pub struct Workers {
     serving: Vec<TaskQueue>,
-    moving: Vec<TaskQueue>,
+    migrating: Vec<TaskQueue>,
 }
 
 /// The sending side of one worker's task queue.
@@ -74,19 +74,19 @@ impl Workers {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             given => given,
         };
-        let mut workers = Self { serving: Vec::new(), moving: Vec::new() };
+        let mut workers = Self { serving: Vec::new(), migrating: Vec::new() };
         for index in 0..threads {
             let (queue, tasks) = TaskQueue::new();
             let taken_ms = Arc::clone(&queue.taken_ms);
             task::thread(&format!("annulet-worker-{index}"), move || work(index, tasks, taken_ms))?;
             workers.serving.push(queue);
         }
-        for index in 0..MOVERS {
+        for index in 0..MIGRATION_THREADS {
             let (queue, tasks) = TaskQueue::new();
             let taken_ms = Arc::clone(&queue.taken_ms);
             let work = move || work(threads + index, tasks, taken_ms);
-            task::background_thread(&format!("annulet-mover-{index}"), work)?;
-            workers.moving.push(queue);
+            task::background_thread(&format!("annulet-migration-{index}"), work)?;
+            workers.migrating.push(queue);
         }
         Ok(Arc::new(workers))
     }
@@ -105,12 +105,12 @@ impl Workers {
         TaskQueue::spawn(&self.serving, serve).await;
     }
 
-    /// Runs the sending or receiving side of a migration on the mover with the fewest tasks.
-    pub(crate) async fn spawn_moving<T>(&self, work: impl FnOnce() -> T + Send + 'static)
+    /// Runs the sending or receiving side of a migration on the migration thread with the fewest tasks.
+    pub(crate) async fn spawn_migration<T>(&self, work: impl FnOnce() -> T + Send + 'static)
     where
         T: Future<Output = ()> + 'static,
     {
-        TaskQueue::spawn(&self.moving, |_| work()).await;
+        TaskQueue::spawn(&self.migrating, |_| work()).await;
     }
 }
 

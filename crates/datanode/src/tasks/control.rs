@@ -97,7 +97,7 @@ pub(crate) async fn run(
             DisconnectReason::Refused(reason) | DisconnectReason::Broken(reason) => reason,
         };
         if joined {
-            control_link.send_replace(ControlLinkState::Away);
+            control_link.send_replace(ControlLinkState::Unreachable);
             // Commands stop waiting without a deadline for slots in doubt.
             node.changed();
         }

@@ -32,10 +32,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn request(node: &Node, stay: bool) {
     let asked = node.drain.send_if_modified(|state| match state {
         DrainState::Staying | DrainState::Refused(_) | DrainState::Drained { stay: true } => {
-            *state = DrainState::Asked { stay };
+            *state = DrainState::Requested { stay };
             true
         }
-        DrainState::Asked { .. }
+        DrainState::Requested { .. }
         | DrainState::Leaving { .. }
         | DrainState::Drained { stay: false } => false,
     });
@@ -153,7 +153,7 @@ async fn report_progress(node: &Node, stream: &mut TcpStream) -> std::io::Result
                 stream.shutdown().await?;
                 return Ok(true);
             }
-            DrainState::Staying | DrainState::Asked { .. } | DrainState::Leaving { .. } => {}
+            DrainState::Staying | DrainState::Requested { .. } | DrainState::Leaving { .. } => {}
         }
         let progress = describe(node, &now);
         if progress != last_progress {
@@ -193,7 +193,7 @@ fn describe(node: &Node, state: &DrainState) -> String {
     let moving = stats::get(&node.migration.slots_leaving);
     match state {
         DrainState::Staying => format!("serving: {slots} slots, {keys} keys"),
-        DrainState::Asked { .. } => "waiting for the NameNode's permission".to_owned(),
+        DrainState::Requested { .. } => "waiting for the NameNode's permission".to_owned(),
         DrainState::Leaving { evicts_bytes, .. } => {
             let left = format!("draining: {slots} slots ({moving} migrating) and {keys} keys left");
             match evicts_bytes.div_ceil(1_000_000) {

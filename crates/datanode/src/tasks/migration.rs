@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | `SCRIPT text` | source | a script that clients may name by its SHA1 |
 //! | `LEARN attempt now-ms overcommit (epoch:slots sizes)...` | source | an export of these slots begins |
-//! | `LEARNING` or `REFUSED cause reason` | target | the target is ready for the copy, or refuses it |
+//! | `LEARNING` or `REFUSED cause reason` | target | the target is ready for the import, or refuses it |
 //! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |
 //! | `MARK number` | source | asks the target to confirm everything up to here |
 //! | `MARKED number` | target | everything before that mark is applied |
@@ -18,7 +18,7 @@ mod backpressure;
 mod clock_offset;
 mod export;
 mod frames;
-mod freeze_queue;
+mod freeze_permit;
 mod reservation;
 pub(crate) mod source;
 pub(crate) mod target;

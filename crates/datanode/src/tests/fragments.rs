@@ -2,28 +2,28 @@
 
 use super::*;
 
-const PIECE_BYTES: usize = 64 * 1024;
+const FRAGMENT_BYTES: usize = 64 * 1024;
 
 /// Cuts a long frame into the fragments in which it is sent.
 fn cut(id: u64, frame: &[u8]) -> Vec<Vec<u8>> {
     let mut left = frame.len();
-    let pieces = frame.chunks(PIECE_BYTES).map(|piece| {
-        left -= piece.len();
+    let fragments = frame.chunks(FRAGMENT_BYTES).map(|part| {
+        left -= part.len();
         let mut bytes = bytes::BytesMut::new();
         let (id, left) = (id.to_string(), left.to_string());
-        annulet_resp::write_request(&mut bytes, [b"PART", id.as_bytes(), left.as_bytes(), piece]);
+        annulet_resp::write_request(&mut bytes, [b"PART", id.as_bytes(), left.as_bytes(), part]);
         bytes.to_vec()
     });
-    pieces.collect()
+    fragments.collect()
 }
 
 #[tokio::test]
-async fn a_large_value_travels_in_pieces_and_short_requests_pass_it() {
+async fn a_large_value_travels_in_fragments_and_short_requests_pass_it() {
     let member = Member::new();
     let mut link = Wire::link(&member).await;
-    let value = "v".repeat(3 * PIECE_BYTES);
-    let pieces = cut(1, &forward(1, &[&request(&["SET", "b", &value])]));
-    let (first, rest) = pieces.split_first().expect("some");
+    let value = "v".repeat(3 * FRAGMENT_BYTES);
+    let fragments = cut(1, &forward(1, &[&request(&["SET", "b", &value])]));
+    let (first, rest) = fragments.split_first().expect("some");
     link.send(first).await;
     link.send(&forward(2, &[OPEN])).await;
     link.receives(&answer(2, &[5], b"$-1\r\n")).await;
@@ -42,7 +42,7 @@ async fn a_large_value_travels_in_pieces_and_short_requests_pass_it() {
 async fn a_long_request_that_is_taken_back_does_not_run() {
     let member = Member::new();
     let mut link = Wire::link(&member).await;
-    let value = "v".repeat(2 * PIECE_BYTES);
+    let value = "v".repeat(2 * FRAGMENT_BYTES);
     link.send(&cut(1, &forward(1, &[&request(&["SET", "b", &value])]))[0]).await;
     link.send(&request(&["DROP", "1"])).await;
     link.send(&forward(2, &[OPEN])).await;

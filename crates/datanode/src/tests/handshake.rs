@@ -47,24 +47,24 @@ async fn a_node_whose_workers_are_busy_answers_probes_and_lets_others_in() {
 }
 
 #[tokio::test]
-async fn whoever_only_asks_whether_the_node_is_there_is_soon_left_without_an_answer() {
+async fn a_connection_that_only_probes_is_soon_closed() {
     let member = Member::new();
     for flood in [b"PROBE\r\n".repeat(5000), b"*1\r\n$100000\r\n".to_vec(), vec![b'x'; 5000]] {
-        let mut stranger = Wire::to(&member.peer).await;
-        stranger.send(&flood).await;
-        assert!(stranger.ends().await < 2000);
+        let mut anonymous = Wire::to(&member.peer).await;
+        anonymous.send(&flood).await;
+        assert!(anonymous.ends().await < 2000);
     }
     member.answers_probes().await;
 }
 
 #[tokio::test]
-async fn strangers_who_hold_many_connections_do_not_keep_a_node_out() {
+async fn many_unauthenticated_connections_do_not_keep_a_node_out() {
     let member = Member::new();
-    let mut strangers = Vec::new();
+    let mut anonymous = Vec::new();
     for _ in 0..300 {
-        strangers.push(Wire::to(&member.peer).await);
+        anonymous.push(Wire::to(&member.peer).await);
     }
-    assert_eq!(strangers[0].ends().await, 0, "the oldest makes room");
+    assert_eq!(anonymous[0].ends().await, 0, "the oldest makes room");
     member.answers_probes().await;
     let _link = Wire::link(&member).await;
 }

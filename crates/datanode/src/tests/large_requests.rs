@@ -58,7 +58,7 @@ async fn a_long_request_that_has_to_wait_for_its_turn_is_not_damaged() {
 }
 
 #[tokio::test]
-async fn a_reply_that_nobody_reads_takes_little_memory_however_long_it_is() {
+async fn an_unread_reply_takes_little_memory_however_long_it_is() {
     let member = Member::new();
     let (mut greedy, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
     let value = "x".repeat(15_000);

@@ -90,7 +90,7 @@ async fn each_of_several_long_commands_in_a_frame_is_answered() {
 }
 
 #[tokio::test]
-async fn a_node_waits_on_for_a_long_command_and_what_it_has_given_up_does_not_run_later() {
+async fn a_node_waits_on_for_a_long_command_and_what_it_has_cancelled_does_not_run_later() {
     let member = with_sets().await;
     let (mut link, mut client) = (Wire::link(&member).await, Wire::to(&member.client).await);
     let turns = take_all_threads(&member).await;

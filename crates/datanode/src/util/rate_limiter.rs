@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_keeps_to_it_sends_as_much_as_the_rate_allows() {
+    fn a_sender_that_obeys_it_sends_as_much_as_the_rate_allows() {
         let rate = RateLimiter::new(1_000_000);
         let (mut now, mut sent) = (50_000, 0);
         while now < 60_000 {
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_nobody_waits() {
+    fn without_a_limit_no_sender_waits() {
         let rate = RateLimiter::new(0);
         rate.take(u64::MAX, 1);
         assert_eq!(rate.wait_ms(1), 0);

@@ -113,7 +113,7 @@ impl Socket {
     ///
     /// # Errors
     /// When it is broken.
-    pub(crate) fn park(mut self) -> io::Result<DetachedSocket> {
+    pub(crate) fn detach(mut self) -> io::Result<DetachedSocket> {
         debug_assert!(
             self.attached.is_empty() && self.output_queue.is_empty(),
             "only the output is taken along"
@@ -160,26 +160,26 @@ impl Socket {
     }
 
     /// Takes the worker's buffers where this connection has none of its own.
-    pub(crate) fn borrow_from(&mut self, lender: &mut BufferPool) {
+    pub(crate) fn borrow_from(&mut self, pool: &mut BufferPool) {
         if self.input.capacity() == 0 {
-            self.input = std::mem::take(&mut lender.input);
+            self.input = std::mem::take(&mut pool.input);
         }
         if self.output.capacity() == 0 {
-            self.output = std::mem::take(&mut lender.output);
+            self.output = std::mem::take(&mut pool.output);
         }
     }
 
     /// Returns the buffers to the worker; unfinished data moves to buffers of the connection.
-    pub(crate) fn return_to(&mut self, lender: &mut BufferPool) {
+    pub(crate) fn return_to(&mut self, pool: &mut BufferPool) {
         if self.input.is_empty() {
-            give_back(&mut self.input, &mut lender.input);
+            give_back(&mut self.input, &mut pool.input);
         } else if self.input.len() <= COPIED_REST_BYTES_MAX {
             let rest = rest_of(&mut self.input);
-            give_back(&mut self.input, &mut lender.input);
+            give_back(&mut self.input, &mut pool.input);
             self.input = rest;
         }
         self.move_to_backlog();
-        give_back(&mut self.output, &mut lender.output);
+        give_back(&mut self.output, &mut pool.output);
     }
 
     /// Moves unsent output to the backlog.
@@ -344,7 +344,7 @@ impl DetachedSocket {
     ///
     /// # Errors
     /// When it is broken.
-    pub(crate) fn wake(self) -> io::Result<Socket> {
+    pub(crate) fn attach(self) -> io::Result<Socket> {
         let Self { stream, input, output } = self;
         Ok(Socket { input, output, ..Socket::new(stream.attach()?) })
     }

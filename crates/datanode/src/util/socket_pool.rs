@@ -10,7 +10,7 @@ use super::socket::{DetachedSocket, Socket};
 /// Idle connections kept for each target.
 const IDLE_PER_TARGET_MAX: usize = 8;
 
-/// Idle connections by target, in a deterministic order. They are parked, since the next batch may run on another
+/// Idle connections by target, in a deterministic order. They are detached, since the next batch may run on another
 /// thread.
 #[derive(Default)]
 pub(crate) struct SocketPool {
@@ -20,14 +20,14 @@ pub(crate) struct SocketPool {
 impl SocketPool {
     /// Takes an idle connection to `target`.
     pub(crate) fn take(&self, target: &NodeRef) -> Option<Socket> {
-        let parked = self.idle.lock().get_mut(target)?.pop()?;
-        parked.wake().ok()
+        let detached = self.idle.lock().get_mut(target)?.pop()?;
+        detached.attach().ok()
     }
 
     /// Keeps a connection on which no batch is in progress.
     pub(crate) fn put(&self, target: NodeRef, socket: Socket) {
         // Fails only for a broken connection.
-        let Ok(socket) = socket.park() else { return };
+        let Ok(socket) = socket.detach() else { return };
         let mut idle = self.idle.lock();
         let sockets = idle.entry(target).or_default();
         if sockets.len() < IDLE_PER_TARGET_MAX {

@@ -12,7 +12,7 @@ use turmoil::net::tcp;
 pub(super) use turmoil::net::lookup_host;
 
 /// The largest write to a connection. turmoil counts segments of any size; with this limit a connection has the
-/// capacity of a real one, and long messages arrive in pieces.
+/// capacity of a real one, and long messages arrive in chunks.
 const SEGMENT_BYTES_MAX: usize = 4096;
 
 /// A port that is not open yet. On a simulated host no other process could take it.

@@ -1,7 +1,7 @@
 //! Multibulk requests: `*<count>\r\n`, then `$<length>\r\n<bytes>\r\n` for each argument.
 //!
 //! Nearly all requests arrive whole and have short lines: [`read_whole`] reads these and no others. [`Multibulk`] reads
-//! all of them, in pieces if need be.
+//! all of them, in chunks if need be.
 
 use memchr::memchr;
 

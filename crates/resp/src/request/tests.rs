@@ -44,11 +44,11 @@ impl Connection {
     }
 }
 
-fn outcome<'a>(limits: Limits, pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
+fn outcome<'a>(limits: Limits, chunks: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
     let mut connection = Connection::new(limits);
     let mut end = Ok(());
-    for piece in pieces {
-        if let Err(error) = connection.feed(piece) {
+    for chunk in chunks {
+        if let Err(error) = connection.feed(chunk) {
             let again = connection.parser.parse(&connection.buffer);
             assert_eq!(again, Err(error), "an error is repeated");
             end = Err(error);
@@ -65,8 +65,8 @@ fn every_cut(limits: Limits, input: &[u8]) -> Outcome {
     assert_eq!(outcome(limits, input.chunks(1)), whole, "byte by byte: {}", input.escape_ascii());
     for cut in 0..=input.len() {
         let (first, second) = input.split_at(cut);
-        let pieces = outcome(limits, [first, second]);
-        assert_eq!(pieces, whole, "cut at {cut}: {}", input.escape_ascii());
+        let chunks = outcome(limits, [first, second]);
+        assert_eq!(chunks, whole, "cut at {cut}: {}", input.escape_ascii());
     }
     whole
 }
@@ -260,9 +260,9 @@ fn a_line_without_an_end_is_refused_at_the_limit() {
         assert_eq!(input.len(), header + 65_537);
         for chunk_bytes in [1, 7, 16_384, usize::MAX] {
             let found = outcome(limits, input.chunks(chunk_bytes));
-            assert_eq!(found.end, Err(error), "in pieces of {chunk_bytes}");
+            assert_eq!(found.end, Err(error), "in chunks of {chunk_bytes}");
             let shorter = outcome(limits, input[..input.len() - 1].chunks(chunk_bytes));
-            assert_eq!(shorter.end, Ok(()), "in pieces of {chunk_bytes}");
+            assert_eq!(shorter.end, Ok(()), "in chunks of {chunk_bytes}");
         }
     }
 }
@@ -387,7 +387,7 @@ mod properties {
     }
 
     /// Cuts `input` at random places.
-    fn pieces<'a>(input: &'a [u8], cuts: &[Index]) -> Vec<&'a [u8]> {
+    fn chunks<'a>(input: &'a [u8], cuts: &[Index]) -> Vec<&'a [u8]> {
         let mut ends: Vec<usize> = cuts.iter().map(|cut| cut.index(input.len() + 1)).collect();
         ends.push(input.len());
         ends.sort_unstable();
@@ -433,7 +433,7 @@ mod properties {
             for request in &requests {
                 write_request(&mut out, request.iter().map(Vec::as_slice));
             }
-            let found = outcome(Limits::default(), pieces(&out, &cuts));
+            let found = outcome(Limits::default(), chunks(&out, &cuts));
             let expected: Vec<_> = requests
                 .iter()
                 .map(|request| (RequestFormat::Multibulk, OwnedArgs::from_iter(request)))
@@ -449,7 +449,7 @@ mod properties {
                 .map(|word| format!("\"{word}\""))
                 .collect();
             let line = quoted.join(" ") + "\r\n";
-            let found = outcome(Limits::default(), pieces(line.as_bytes(), &cuts));
+            let found = outcome(Limits::default(), chunks(line.as_bytes(), &cuts));
             let expected = vec![(RequestFormat::Inline, OwnedArgs::from_iter(&words))];
             prop_assert_eq!(found, Outcome { requests: expected, end: Ok(()) });
         }
@@ -461,7 +461,7 @@ mod properties {
         ) {
             for limits in [Limits::default(), SMALL] {
                 let whole = outcome(limits, [&input[..]]);
-                prop_assert_eq!(&outcome(limits, pieces(&input, &cuts)), &whole);
+                prop_assert_eq!(&outcome(limits, chunks(&input, &cuts)), &whole);
                 prop_assert_eq!(&outcome(limits, input.chunks(1)), &whole);
             }
         }

@@ -30,7 +30,7 @@ fn the_first_members_get_one_arc_each() {
 }
 
 #[test]
-fn without_members_nobody_owns_anything() {
+fn without_members_no_slot_has_an_owner() {
     assert_eq!(balance(&Ring::new(), &[]), Ring::new());
     assert_eq!(balance(&ring(&[(7, "a")]), &[]), Ring::new());
 }

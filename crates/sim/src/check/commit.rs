@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::migration::ImportReceipt;
-use annulet_datanode::audit::MigrationReport;
+use annulet_datanode::sim_hooks::MigrationReport;
 use annulet_ring::{NodeRef, Slot};
 
 use super::Violations;
@@ -56,8 +56,8 @@ impl CommitChecker {
             }
         }
         for (&host, process) in world.processes.borrow().iter() {
-            let Some(audit) = &process.audit else { continue };
-            let (missing, process) = (audit.migration_slots_lost(), (host, process.boot));
+            let Some(inspector) = &process.inspector else { continue };
+            let (missing, process) = (inspector.migration_slots_lost(), (host, process.boot));
             if missing > self.missing.insert(process, missing).unwrap_or(0) {
                 violations.add(format!(
                     "I4: at {now:?} process {process:?} owns slots whose copies it does not hold"
@@ -67,7 +67,7 @@ impl CommitChecker {
     }
 
     fn check(&self, world: &SimCluster, commit: &Commit) -> Result<(), String> {
-        let ready = self.ready.get(&commit.attempt).ok_or("nobody was ready")?;
+        let ready = self.ready.get(&commit.attempt).ok_or("no target was ready")?;
         let ImportReceipt { target, digest, .. } = &ready.promise;
         if commit.owner.as_ref() != Some(target) {
             return Err(format!("{target} was ready"));
@@ -90,7 +90,7 @@ impl CommitChecker {
 fn process_of(world: &SimCluster, node: &NodeRef) -> Option<(u32, u32)> {
     let processes = world.processes.borrow();
     let is_it = |process: &crate::world::Process| {
-        process.audit.as_ref().and_then(|audit| audit.me()).as_ref() == Some(node)
+        process.inspector.as_ref().and_then(|inspector| inspector.me()).as_ref() == Some(node)
     };
     processes.iter().find_map(|(&host, process)| is_it(process).then_some((host, process.boot)))
 }

@@ -26,14 +26,14 @@ impl FreezeChecker {
     ) {
         let budget = Duration::from_millis(FREEZE_MS_MAX) + SLACK;
         for (&host, process) in world.processes.borrow().iter() {
-            let Some(audit) = &process.audit else { continue };
+            let Some(inspector) = &process.inspector else { continue };
             // Slots are frozen only for a batch with the freeze permit; it is followed until they are open again.
             let is_open = self.0.range((host, Slot::FIRST)..=(host, Slot::LAST)).next().is_none();
-            if audit.slots_in_doubt() == 0 && is_open {
+            if inspector.slots_in_doubt() == 0 && is_open {
                 continue;
             }
             let mut batches = BTreeSet::new();
-            audit.slots(|slot, role, _| match role.state() {
+            inspector.slots(|slot, role, _| match role.state() {
                 SlotState::Frozen { attempt, .. } => {
                     batches.insert(*attempt);
                     let since = *self.0.entry((host, slot)).or_insert(now);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulet_datanode::audit::ExecutedCommand;
+use annulet_datanode::sim_hooks::ExecutedCommand;
 use annulet_ring::{Epoch, Incarnation, NodeRef, Slot};
 
 use super::Violations;
@@ -108,8 +108,8 @@ impl OwnershipChecker {
     ) {
         let processes = world.processes.borrow();
         let running = processes.iter().filter_map(|(&host, process)| {
-            let audit = process.audit.as_ref()?;
-            Some(((host, process.boot), audit, audit.changes()?, audit.me()?))
+            let inspector = process.inspector.as_ref()?;
+            Some(((host, process.boot), inspector, inspector.changes()?, inspector.me()?))
         });
         let running: Vec<_> = running.collect();
         let same =
@@ -119,9 +119,9 @@ impl OwnershipChecker {
         }
         let mut writers: BTreeMap<Slot, (NodeRef, Epoch)> = BTreeMap::new();
         let mut content = world.disk.content();
-        for (process, audit, changes, me) in &running {
+        for (process, inspector, changes, me) in &running {
             self.seen.insert(*process, *changes);
-            audit.slots(|slot, role, _| {
+            inspector.slots(|slot, role, _| {
                 self.note_shown(process.0, slot, role.serves(), now);
                 let highest = self.epochs.entry((*process, slot)).or_default();
                 if role.epoch() < *highest {

@@ -17,7 +17,7 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
     }
     let content = world.disk.content();
     let Some(stored) = &content.stored else { return false };
-    let running = processes.values().filter_map(|process| process.audit.as_ref()?.me());
+    let running = processes.values().filter_map(|process| process.inspector.as_ref()?.me());
     let running: BTreeSet<NodeRef> = running.collect();
     let members: BTreeSet<NodeRef> =
         stored.members.values().map(|member| member.info.node.clone()).collect();
@@ -32,10 +32,10 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
         owner.is_some() && stored.ring.owner(slot) == owner.map(|owner| &owner.id)
     });
     in_place
-        && processes.values().filter_map(|process| process.audit.as_ref()).all(|audit| {
-            let Some(me) = audit.me() else { return true };
+        && processes.values().filter_map(|process| process.inspector.as_ref()).all(|inspector| {
+            let Some(me) = inspector.me() else { return true };
             let mut fits = true;
-            audit.slots(|slot, role, entries| {
+            inspector.slots(|slot, role, entries| {
                 let record = &stored.slots[slot];
                 fits &= match record.owner.as_ref() == Some(&me) {
                     true => *role.state() == SlotState::Owner && role.epoch() == record.epoch,
@@ -50,7 +50,7 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
 pub(crate) fn leftovers(world: &SimCluster) -> Vec<String> {
     let mut lines = Vec::new();
     for (host, process) in world.processes.borrow().iter() {
-        let left = process.audit.iter().flat_map(|audit| audit.leftovers());
+        let left = process.inspector.iter().flat_map(|inspector| inspector.leftovers());
         lines.extend(left.map(|(what, count)| format!("{count} {what} on host {host}")));
     }
     lines

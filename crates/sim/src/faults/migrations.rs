@@ -49,9 +49,9 @@ impl ActiveMigrations {
         let processes = world.processes.borrow();
         for &index in nodes {
             let process = processes.get(&node_host(index));
-            let Some(audit) = process.and_then(|process| process.audit.as_ref()) else { continue };
+            let Some(node) = process.and_then(|it| it.inspector.as_ref()) else { continue };
             let (mut gives, mut takes) = (false, false);
-            audit.slots(|_, role, _| {
+            node.slots(|_, role, _| {
                 let stage = match role.state() {
                     SlotState::Exporting { .. } => MigrationStage::Exporting,
                     SlotState::Frozen { .. } => MigrationStage::Frozen,

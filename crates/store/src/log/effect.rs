@@ -50,7 +50,7 @@ pub enum Effect<'a> {
         /// The new bytes.
         part: &'a [u8],
     },
-    /// Announces the final length of a string that is sent in pieces, so that memory can be reserved. Changes nothing.
+    /// Announces the final length of a string that is sent in segments, so that memory can be reserved. Changes nothing.
     Reserve {
         /// The database.
         db: Db,

@@ -7,7 +7,7 @@
 //! - nothing behind the cursor.
 //!
 //! A write adds an effect to the log only if it changes something that was already sent. Values of any size are sent in
-//! pieces, and the export never starts over when a table or a value grows.
+//! segments, and the export never starts over when a table or a value grows.
 
 use crate::entry::{Entry, Value};
 use crate::log::Effect;
@@ -20,14 +20,14 @@ use crate::slot::{ChangeKind, Entries};
 use crate::table::scan_position::SCAN_POSITIONS;
 use crate::value::AnyCollection;
 
-/// Values longer than this are sent in pieces.
-pub(crate) const PIECE_BYTES_MAX: usize = 64 * 1024;
+/// Values longer than this are sent in segments.
+pub(crate) const SEGMENT_BYTES_MAX: usize = 64 * 1024;
 
-/// Largest piece of a value with a long key. Every piece repeats the key, so pieces are at least as long as the key.
-const PIECE_OF_LONG_KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Largest segment of a value with a long key. Every segment repeats the key, so segments are at least as long as the key.
+const SEGMENT_OF_LONG_KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-pub(crate) fn piece_bytes(key: &[u8]) -> usize {
-    key.len().clamp(PIECE_BYTES_MAX, PIECE_OF_LONG_KEY_BYTES_MAX)
+pub(crate) fn segment_bytes(key: &[u8]) -> usize {
+    key.len().clamp(SEGMENT_BYTES_MAX, SEGMENT_OF_LONG_KEY_BYTES_MAX)
 }
 
 /// Whether an export has more to send.
@@ -337,7 +337,7 @@ impl Entries<'_> {
         match effect {
             Effect::Put { db, key, value, .. } => {
                 partials.remove(db, key, budget);
-                if value.len() > PIECE_BYTES_MAX {
+                if value.len() > SEGMENT_BYTES_MAX {
                     partials.set(db, key, PartialValue::String { sent: 0 }, budget);
                     return Ok(());
                 }
@@ -347,7 +347,7 @@ impl Entries<'_> {
                     // The partly sent value will include the suffix.
                     return Ok(());
                 }
-                if suffix.len() > PIECE_BYTES_MAX {
+                if suffix.len() > SEGMENT_BYTES_MAX {
                     partials.set(
                         db,
                         key,
@@ -360,9 +360,9 @@ impl Entries<'_> {
             Effect::WriteAt { db, key, offset, part } => {
                 let sent = partials.sent_of_string(db, key).unwrap_or(usize::MAX);
                 let part = &part[..part.len().min(sent.saturating_sub(offset))];
-                let piece_bytes = piece_bytes(key);
-                return part.chunks(piece_bytes).enumerate().try_for_each(|(number, part)| {
-                    let offset = offset + number * piece_bytes;
+                let segment_bytes = segment_bytes(key);
+                return part.chunks(segment_bytes).enumerate().try_for_each(|(number, part)| {
+                    let offset = offset + number * segment_bytes;
                     log.push(Effect::WriteAt { db, key, offset, part }, budget)
                 });
             }

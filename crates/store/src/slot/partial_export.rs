@@ -1,8 +1,8 @@
 //! Large values that have been sent to the target of an export in part.
 //!
-//! A string is sent in pieces from its entry while it changes; writes to the part already sent are logged. A collection
+//! A string is sent in segments from its entry while it changes; writes to the part already sent are logged. A collection
 //! is sent from a clone, which shares its pages until the collection changes; later changes follow after the last
-//! piece.
+//! segment.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -13,10 +13,10 @@ use crate::log::Effect;
 use crate::log::backlog::{Backlog, SlotLogBudget};
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::{Db, UnixMillis};
-use crate::slot::export::{ChunkWriter, PIECE_BYTES_MAX, piece_bytes};
+use crate::slot::export::{ChunkWriter, SEGMENT_BYTES_MAX, segment_bytes};
 use crate::value::AnyCollection;
 
-/// Minimum free room in a chunk for starting a piece, unless the chunk is empty.
+/// Minimum free room in a chunk for starting a segment, unless the chunk is empty.
 const ROOM_BYTES_MIN: usize = 4 * 1024;
 
 /// The progress of sending one large value.
@@ -35,7 +35,7 @@ pub(crate) struct PartialCollection {
     expires_at: Option<UnixMillis>,
     /// The access statistics of the key; `None` if it was written during the export.
     access: Option<AccessStats>,
-    /// The position of the next piece; `None` when all members have been sent.
+    /// The position of the next segment; `None` when all members have been sent.
     position: Option<u64>,
     sent_bytes: u64,
     /// Changes made since the clone was taken.
@@ -47,10 +47,10 @@ impl PartialValue {
     pub(crate) fn of(entry: &Entry) -> Option<PartialValue> {
         match entry.value() {
             Value::String(value) => {
-                (value.len() > PIECE_BYTES_MAX).then_some(PartialValue::String { sent: 0 })
+                (value.len() > SEGMENT_BYTES_MAX).then_some(PartialValue::String { sent: 0 })
             }
             Value::Packed(..) => None,
-            Value::Large(members) => (members.heap_bytes() > PIECE_BYTES_MAX as u64)
+            Value::Large(members) => (members.heap_bytes() > SEGMENT_BYTES_MAX as u64)
                 .then(|| PartialCollection::new(members.clone(), entry.expires_at()))
                 .map(|partial| PartialCollection { access: Some(entry.access()), ..partial })
                 .map(|partial| PartialValue::Collection(Box::new(partial))),
@@ -70,7 +70,7 @@ impl PartialCollection {
         }
     }
 
-    /// Writes the next piece of a large value. Returns false when it does not fit.
+    /// Writes the next segment of a large value. Returns false when it does not fit.
     fn write(
         &mut self,
         db: Db,
@@ -84,7 +84,7 @@ impl PartialCollection {
             }
             let room = chunk.room_bytes().saturating_sub(key.len());
             let mut edit = Vec::new();
-            let next = self.clone.export_from(from, room.clamp(1, PIECE_BYTES_MAX), &mut edit);
+            let next = self.clone.export_from(from, room.clamp(1, SEGMENT_BYTES_MAX), &mut edit);
             let put = Effect::Edit { db, key, of: self.clone.type_of(), edit: &edit };
             let expires_at = self.expires_at.filter(|_| next.is_none());
             let expire = expires_at.map(|at| Effect::Expire { db, key, at });
@@ -142,7 +142,7 @@ impl PartialValues {
         self.flush(None, budget);
     }
 
-    /// Returns how many bytes of a string have been sent, `None` if it is not being sent in pieces.
+    /// Returns how many bytes of a string have been sent, `None` if it is not being sent in segments.
     pub(crate) fn sent_of_string(&self, db: Db, key: &[u8]) -> Option<usize> {
         match self.get(db, key)? {
             PartialValue::String { sent } => Some(*sent),
@@ -154,12 +154,12 @@ impl PartialValues {
         if self.0.is_empty() { None } else { self.0.get(&name(db, key)) }
     }
 
-    /// Returns whether a collection of this key is being sent in pieces.
+    /// Returns whether a collection of this key is being sent in segments.
     pub(crate) fn has_collection(&self, db: Db, key: &[u8]) -> bool {
         matches!(self.get(db, key), Some(PartialValue::Collection(_)))
     }
 
-    /// Returns the log of later changes, if the key's collection is being sent in pieces.
+    /// Returns the log of later changes, if the key's collection is being sent in segments.
     pub(crate) fn deferred_log(&mut self, db: Db, key: &[u8]) -> Option<&mut Backlog> {
         if self.0.is_empty() {
             return None;
@@ -194,7 +194,7 @@ impl PartialValues {
         self.0.iter().map(|(name, partial)| unsent((&name[..], partial))).sum()
     }
 
-    /// Writes the next pieces. `string` returns the entry of a string. Returns false when a piece does not fit.
+    /// Writes the next segments. `string` returns the entry of a string. Returns false when a segment does not fit.
     pub(crate) fn write<'e>(
         &mut self,
         chunk: &mut ChunkWriter<'_>,
@@ -223,22 +223,22 @@ impl PartialValues {
     }
 }
 
-/// Writes the rest of a string after its first `sent` bytes. Returns false when the next piece does not fit.
+/// Writes the rest of a string after its first `sent` bytes. Returns false when the next segment does not fit.
 fn write_string(entry: &Entry, sent: &mut usize, chunk: &mut ChunkWriter<'_>) -> bool {
     let (db, key, value) = (entry.db(), entry.key(), entry.string());
     while *sent < value.len() {
         let rest = &value[*sent..];
-        let piece = &rest[..rest.len().min(piece_bytes(key))];
+        let segment = &rest[..rest.len().min(segment_bytes(key))];
         let effect = match *sent {
-            0 => Effect::Put { db, key, value: piece, expires_at: entry.expires_at() },
-            _ => Effect::Append { db, key, suffix: piece },
+            0 => Effect::Put { db, key, value: segment, expires_at: entry.expires_at() },
+            _ => Effect::Append { db, key, suffix: segment },
         };
-        let is_first_of_many = *sent == 0 && piece.len() < rest.len();
+        let is_first_of_many = *sent == 0 && segment.len() < rest.len();
         let reserve = is_first_of_many.then_some(Effect::Reserve { db, key, length: rest.len() });
         if !chunk.put(iter::once(effect).chain(reserve).chain([Effect::access(entry.access())])) {
             return false;
         }
-        *sent += piece.len();
+        *sent += segment.len();
     }
     true
 }

@@ -4,7 +4,7 @@ use super::Collection;
 use super::members::{Members, MembersView};
 use super::packed_rows;
 use super::row_edit::{NewDeadline, RowEdit};
-use super::set_edit::{SetChange, SetEdit, SetMembers};
+use super::set_edit::{EncodedMembers, SetChange, SetEdit};
 use crate::primitives::ClockShift;
 
 /// A set. Small sets keep their members in insertion order, or in ascending order while all are integers.
@@ -133,9 +133,9 @@ impl Collection for Set {
 
     fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
         let start = out.len();
-        SetEdit::AddMany(SetMembers::default()).encode(out);
+        SetEdit::AddMany(EncodedMembers::default()).encode(out);
         self.0.view().export(position, |row| {
-            SetMembers::push(out, row.key);
+            EncodedMembers::push(out, row.key);
             out.len() - start < bytes_max
         })
     }

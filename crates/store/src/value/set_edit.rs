@@ -15,9 +15,9 @@ pub enum SetEdit<'a> {
     /// Removes a member.
     Remove(&'a [u8]),
     /// Adds several members.
-    AddMany(SetMembers<'a>),
+    AddMany(EncodedMembers<'a>),
     /// Removes several members.
-    RemoveMany(SetMembers<'a>),
+    RemoveMany(EncodedMembers<'a>),
 }
 
 /// The number of members that an edit has added or removed.
@@ -31,18 +31,18 @@ const REMOVE_MANY: u8 = 4;
 
 /// Encoded members of a set.
 #[derive(Clone, Copy, Debug)]
-pub struct SetMembers<'a>(ByteReader<'a>);
+pub struct EncodedMembers<'a>(ByteReader<'a>);
 
-impl Default for SetMembers<'_> {
+impl Default for EncodedMembers<'_> {
     fn default() -> Self {
-        SetMembers::new(&[])
+        EncodedMembers::new(&[])
     }
 }
 
-impl<'a> SetMembers<'a> {
+impl<'a> EncodedMembers<'a> {
     /// Wraps members that [`push`](Self::push) has written. Ignores everything after the first invalid byte.
     pub fn new(members: &'a [u8]) -> Self {
-        SetMembers(ByteReader(members))
+        EncodedMembers(ByteReader(members))
     }
 
     /// Appends a member to `members`.
@@ -60,8 +60,8 @@ impl<'a> SetMembers<'a> {
 impl<'a> SetEdit<'a> {
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         let (kind, one, many) = match self {
-            SetEdit::Add(member) => (ADD, Some(member), SetMembers::default()),
-            SetEdit::Remove(member) => (REMOVE, Some(member), SetMembers::default()),
+            SetEdit::Add(member) => (ADD, Some(member), EncodedMembers::default()),
+            SetEdit::Remove(member) => (REMOVE, Some(member), EncodedMembers::default()),
             SetEdit::AddMany(members) => (ADD_MANY, None, members),
             SetEdit::RemoveMany(members) => (REMOVE_MANY, None, members),
         };
@@ -72,7 +72,7 @@ impl<'a> SetEdit<'a> {
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = ByteReader(bytes);
         let kind = reader.byte()?;
-        let members = SetMembers(reader);
+        let members = EncodedMembers(reader);
         let first = reader.bytes();
         let is_one = first.is_some() && reader.is_empty();
         while !reader.is_empty() {

@@ -18,7 +18,7 @@ fn check(entries: &mut Entries<'_>, bytes_max: usize) {
 }
 
 #[test]
-fn the_first_piece_of_a_large_value_fits_with_its_announcement() {
+fn the_first_segment_of_a_large_value_fits_with_its_announcement() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();

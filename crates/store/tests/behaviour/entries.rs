@@ -118,7 +118,7 @@ fn a_large_value_that_leaves_its_slot_is_freed_when_the_slot_is_unlocked() {
 }
 
 #[test]
-fn whoever_holds_a_shared_value_sees_none_of_the_writes_after_it() {
+fn a_holder_of_a_shared_value_sees_none_of_the_writes_after_it() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
@@ -171,7 +171,7 @@ fn a_part_of_a_value_is_written_over_and_nothing_beyond_its_end() {
         assert_eq!(entry.value().as_string(), Some(&expected[..]));
         assert_eq!(entry.expires_at(), Some(UnixMillis(DAWN.0 + 100)));
     }
-    assert_eq!(*held, vec![b'a'; 10_000], "what somebody else holds stays as it is");
+    assert_eq!(*held, vec![b'a'; 10_000], "a shared value stays as it is");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn flushing_one_database_leaves_the_others() {
 }
 
 #[test]
-fn a_database_is_flushed_in_pieces_where_others_have_keys() {
+fn a_database_is_flushed_in_chunks_where_others_have_keys() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
@@ -251,14 +251,14 @@ fn a_database_is_flushed_in_pieces_where_others_have_keys() {
         entries.put(DAWN, db((number % 2) as u8), &key(number), b"v", None);
     }
     sent(&mut entries);
-    let (mut position, mut pieces, mut flushed) = (Some(0), 0, 0);
+    let (mut position, mut chunks, mut flushed) = (Some(0), 0, 0);
     while let Some(at) = position {
-        let piece;
-        (piece, position) = entries.flush_some(db(1), at);
-        assert!(piece.len() < 16 * 1024);
-        (pieces, flushed) = (pieces + 1, flushed + piece.len());
+        let chunk;
+        (chunk, position) = entries.flush_some(db(1), at);
+        assert!(chunk.len() < 16 * 1024);
+        (chunks, flushed) = (chunks + 1, flushed + chunk.len());
     }
-    assert!(pieces >= 4, "{pieces} pieces");
+    assert!(chunks >= 4, "{chunks} chunks");
     assert_eq!((flushed, entries.len(db(0)), entries.len(db(1))), (30_000, 30_000, 0));
     let log = sent(&mut entries);
     let deleted = Effect::decode(&log)
@@ -283,7 +283,7 @@ fn a_slot_that_was_large_gives_its_table_back_and_keeps_what_is_left() {
 }
 
 #[test]
-fn detaching_takes_everything_and_ends_its_copy() {
+fn detaching_takes_everything_and_ends_its_export() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();

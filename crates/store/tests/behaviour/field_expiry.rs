@@ -93,7 +93,7 @@ fn fields_of_one_hash_among_many_keys_expire_within_a_minute() {
 }
 
 #[test]
-fn a_copy_has_the_fields_that_the_owner_has_and_removes_them_by_itself_later() {
+fn a_target_has_the_fields_that_the_owner_has_and_removes_them_by_itself_later() {
     let (source, target) = (keyspace(), keyspace());
     let mut guard = source.lock(slot());
     let mut entries = guard.entries();

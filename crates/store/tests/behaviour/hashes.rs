@@ -139,13 +139,13 @@ fn check(hash: &Hash, model: &Model) {
     }
 }
 
-/// Copies the hash in pieces of about 1,000 bytes.
+/// Copies the hash in segments of about 1,000 bytes.
 fn check_copy(hash: &Hash, model: &Model) {
     let (mut copy, mut position) = (Hash::default(), Some(0));
     while let Some(from) = position {
-        let mut piece = Vec::new();
-        position = hash.export_from(from, 1000, &mut piece);
-        let edit = Hash::decode(&piece, ClockShift::NONE).unwrap();
+        let mut segment = Vec::new();
+        position = hash.export_from(from, 1000, &mut segment);
+        let edit = Hash::decode(&segment, ClockShift::NONE).unwrap();
         let HashEdit::SetMany(rows) = edit else { panic!("{edit:?}") };
         let rows = rows.iter().count();
         assert_eq!(copy.apply(edit).added, rows, "nothing is copied twice");

@@ -92,7 +92,7 @@ fn an_empty_slot_is_copied_at_once() {
 }
 
 #[test]
-fn a_table_that_grows_and_shrinks_all_the_time_does_not_make_the_copy_begin_again() {
+fn a_table_that_grows_and_shrinks_all_the_time_does_not_restart_the_export() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
@@ -177,7 +177,7 @@ fn half_sent(test: impl FnOnce(&mut Entries<'_>, &mut Entries<'_>)) {
 }
 
 #[test]
-fn a_large_value_is_sent_in_pieces_whatever_happens_to_it_meanwhile() {
+fn a_large_value_is_sent_in_segments_whatever_happens_to_it_meanwhile() {
     half_sent(|_, _| {});
     half_sent(|entries, _| {
         entries.append(DAWN, db(0), &key(1), b"more");
@@ -223,7 +223,7 @@ fn a_large_write_leaves_nothing_in_the_log_but_is_to_be_sent() {
 }
 
 #[test]
-fn a_copy_ends_when_more_changes_than_may_wait() {
+fn an_export_ends_when_more_changes_than_may_wait() {
     let limits = LogLimits { slot_bytes_max: 1_000, total_bytes_max: 1_500 };
     let keyspace = Keyspace::new(0xa11e7, |_| ()).with_log_limits(limits);
     let mut guard = keyspace.lock(slot());
@@ -351,7 +351,7 @@ fn watched_keys_stay_watched_at_the_next_owner() {
 }
 
 #[test]
-fn nothing_changes_behind_a_complete_copy() {
+fn nothing_changes_behind_a_complete_export() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();

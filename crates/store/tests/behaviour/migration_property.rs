@@ -76,7 +76,7 @@ fn step() -> impl Strategy<Value = Step> {
             16 => 0..40_usize,
             2 => 3_900..4_200_usize,
             2 => 9_000..9_002_usize,
-            // Around the size above which values are sent in pieces.
+            // Around the size above which values are sent in segments.
             1 => 65_530..65_540_usize,
             1 => 70_000..200_000_usize,
         ]
@@ -247,7 +247,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_happens_during_the_copy_the_target_ends_with_the_same_entries(
+    fn whatever_happens_during_the_export_the_target_ends_with_the_same_entries(
         steps in prop::collection::vec(step(), 0..300),
     ) {
         // Different seeds, so that the tables of source and target have different orders.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulet_store::ClockShift;
-use annulet_store::value::{Collection, Set, SetEdit, SetMembers};
+use annulet_store::value::{Collection, EncodedMembers, Set, SetEdit};
 use proptest::prelude::*;
 
 type Model = BTreeSet<Vec<u8>>;
@@ -57,8 +57,8 @@ fn run(set: &mut Set, model: &mut Model, step: &Step) {
         Step::AddMany(from, count) | Step::RemoveMany(from, count) => {
             let members = (*from..from + count).map(numbered);
             let mut bytes = Vec::new();
-            members.clone().for_each(|member| SetMembers::push(&mut bytes, &member));
-            let many = SetMembers::new(&bytes);
+            members.clone().for_each(|member| EncodedMembers::push(&mut bytes, &member));
+            let many = EncodedMembers::new(&bytes);
             match step {
                 Step::AddMany(..) => {
                     let expected = members.filter(|member| model.insert(member.clone())).count();
@@ -99,13 +99,13 @@ fn check(set: &Set, model: &Model) {
     }
 }
 
-/// Copies the set in pieces of about 500 bytes.
+/// Copies the set in segments of about 500 bytes.
 fn check_copy(set: &Set, model: &Model) {
     let (mut copy, mut position) = (Set::default(), Some(0));
     while let Some(from) = position {
-        let mut piece = Vec::new();
-        position = set.export_from(from, 500, &mut piece);
-        let edit = Set::decode(&piece, ClockShift::NONE).unwrap();
+        let mut segment = Vec::new();
+        position = set.export_from(from, 500, &mut segment);
+        let edit = Set::decode(&segment, ClockShift::NONE).unwrap();
         let SetEdit::AddMany(members) = edit else { panic!("{edit:?}") };
         assert_eq!(copy.apply(edit).0, members.iter().count(), "nothing is copied twice");
     }

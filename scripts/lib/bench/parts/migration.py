@@ -17,7 +17,7 @@ joining, which counts from its open port until the cluster is settled, at Valkey
 share all cores. `freeze` is how long writes to a slot had to wait at its source while it changed hands. Beside a second
 join, a client sends GETs and SETs one at a time; `probe` is the 99th percentile of those whose slots stay where they
 are, in the two seconds before the join and while slots move, and its ratio says what those notice who have nothing to do
-with the move. `resident` is the most that a process took beyond what it holds afterwards or held before. `stolen` is the
+with the migration. `resident` is the most that a process took beyond what it holds afterwards or held before. `stolen` is the
 share of the cores' time that the host of a virtual machine gave to others meanwhile: times of milliseconds say nothing
 about a server when it is not near 0."""
 COLUMNS = (Column("keys_per_s", "keys/s", "{:,.0f}"), Column("seconds", "s", "{:.2f}"),
@@ -143,7 +143,7 @@ class Probe:
             self._failed = why
 
     def stop(self, began, ended):
-        """The figures of a move in that time. Those of moved slots are left out."""
+        """The figures of a migration in that time. Those of moved slots are left out."""
         self._goes_on = False
         self._thread.join()
         if self._failed:

@@ -78,7 +78,7 @@ async fn a_server_that_is_still_taking_a_request_owes_no_reply_to_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_owes_a_reply_is_given_up_however_much_more_it_takes() {
+async fn a_server_that_owes_a_reply_times_out_however_much_more_it_takes() {
     let Fixture { shared, mut session, near, mut far, _open } = Fixture::new();
     let (reader, writer) = tokio::io::split(near);
     let start = Instant::now();
@@ -98,7 +98,7 @@ async fn a_server_that_owes_a_reply_is_given_up_however_much_more_it_takes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_takes_nothing_more_of_a_request_is_given_up() {
+async fn a_server_that_takes_nothing_more_of_a_request_times_out() {
     let Fixture { shared, mut session, near, far, _open } = Fixture::new();
     let _ticket = write(&shared, 2 * STREAM_BYTES);
     let (reader, writer) = tokio::io::split(near);

@@ -141,7 +141,7 @@ fn two_drains_at_once_leave_everything_to_those_who_stay() {
 }
 
 #[test]
-fn the_crash_of_a_bystander_leaves_the_moves_of_the_others_as_they_are() {
+fn the_crash_of_a_bystander_leaves_the_migrations_of_the_others_as_they_are() {
     let mut world = TestCluster::of(&["a", "b", "c"]);
     world.hold_after(20);
     world.start("d");

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_drained_node_has_given_everything_away_and_is_gone() {
+fn a_drained_node_has_migrated_all_slots_and_is_gone() {
     let mut world = TestCluster::of(&["a", "b", "c"]);
     let others = (world.owned("a"), world.owned("b"));
     world.drain("c", false).unwrap();
@@ -53,7 +53,7 @@ fn a_node_drains_itself_and_asking_twice_is_harmless() {
         }));
     }
     assert_eq!(world.state("b"), Some(MemberState::Draining));
-    assert_eq!(world.drain("b", false), Ok(()), "whoever asks too follows the same drain");
+    assert_eq!(world.drain("b", false), Ok(()), "a second request follows the same drain");
     assert_eq!(world.state("b"), Some(MemberState::Draining));
 }
 
@@ -163,7 +163,7 @@ fn a_join_and_a_drain_at_the_same_time_end_well() {
 }
 
 #[test]
-fn a_drain_that_nobody_has_memory_for_is_called_off_with_the_reason() {
+fn a_drain_that_no_node_has_memory_for_is_called_off_with_the_reason() {
     let mut world = TestCluster::of(&["a", "b"]);
     world.process("b").obedient = false;
     world.process("b").inbox.clear();

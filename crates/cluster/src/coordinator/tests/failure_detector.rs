@@ -113,7 +113,7 @@ fn a_mute_node_with_a_link_is_suspected_and_lives_if_it_answers() {
 }
 
 #[test]
-fn the_death_of_a_target_voids_its_moves_and_the_source_keeps_the_slots() {
+fn the_death_of_a_target_voids_its_migrations_and_the_source_keeps_the_slots() {
     let mut world = TestCluster::of(&["a"]);
     world.process("a").obedient = false;
     world.start("b");
@@ -160,7 +160,7 @@ fn probes_that_ran_out_of_time_while_the_name_node_stood_still_prove_nothing() {
 }
 
 #[test]
-fn a_name_node_that_stood_still_accuses_nobody_at_once() {
+fn a_name_node_that_stood_still_suspects_no_node_at_once() {
     let mut world = TestCluster::of(&["a", "b"]);
     world.now_ms += 20_000;
     world.step(Event::Tick);
@@ -180,7 +180,7 @@ pub(super) fn silence(world: &mut TestCluster, names: &[&str], silent: bool) {
 }
 
 #[test]
-fn a_name_node_that_is_cut_off_from_most_members_declares_nobody_dead() {
+fn a_name_node_that_is_cut_off_from_most_members_declares_no_node_dead() {
     let mut world = TestCluster::of(&["a", "b", "c", "d", "e"]);
     let before = world.stored.clone();
     silence(&mut world, &["a", "b", "c"], true);

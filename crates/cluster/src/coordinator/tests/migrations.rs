@@ -43,7 +43,7 @@ fn a_busy_source_gives_smaller_batches() {
         world.send("a", ToNameNode::Heartbeat { sequence: 1000, version: 2, load });
         let at_epoch = world.process("a").at_epoch(&slots);
         commit(&mut world, attempt, target.clone(), at_epoch);
-        let (attempt, _, slots) = world.process("a").migrations().last().expect("a move").clone();
+        let (attempt, _, slots) = world.process("a").migrations().last().expect("a batch").clone();
         (attempt, slots)
     };
     let next = commit_next(BUSY_COMMANDS_PER_SECOND, (attempt, slots));
@@ -65,7 +65,7 @@ fn a_source_that_has_not_said_how_busy_it_is_is_taken_for_busy() {
 }
 
 #[test]
-fn a_commit_gives_the_whole_batch_to_the_target_and_everybody_is_told() {
+fn a_commit_gives_the_whole_batch_to_the_target_and_every_node_is_told() {
     let (mut world, attempt, target, slots) = under_way();
     let at_epoch = world.process("a").at_epoch(&slots);
     let publications = world.publications;
@@ -147,7 +147,7 @@ fn a_commit_of_an_unknown_attempt_ends_the_doubt_of_its_sender() {
 }
 
 #[test]
-fn a_commit_of_slots_that_belong_to_somebody_else_changes_nothing_there() {
+fn a_commit_of_slots_that_belong_to_another_node_changes_nothing_there() {
     let (mut world, attempt, target, slots) = under_way();
     let at_epoch = world.process("a").at_epoch(&slots);
     world.send(
@@ -201,7 +201,7 @@ fn a_query_after_the_commit_is_answered_by_the_commit() {
 }
 
 #[test]
-fn a_move_that_is_given_up_voids_its_attempt_and_waits_twice_as_long_each_time() {
+fn an_aborted_migration_voids_its_attempt_and_waits_twice_as_long_each_time() {
     let (mut world, .., slots) = under_way();
     let mut begun = 0;
     for expected_ms in [1000, 2000, 4000] {
@@ -243,7 +243,7 @@ fn a_success_ends_the_growth_of_the_pause() {
 }
 
 #[test]
-fn slots_of_a_move_that_was_given_up_go_behind_all_others_and_one_by_one() {
+fn slots_of_an_aborted_migration_go_behind_all_others_and_one_by_one() {
     let (mut world, attempt, _, failed_slots) = under_way();
     let others = world.process("a").migrations()[1..].to_vec();
     let begun = world.process("a").migrations().len();
@@ -286,7 +286,7 @@ fn of_slots_in_trouble_the_one_that_failed_last_goes_last() {
 }
 
 #[test]
-fn an_abort_of_somebody_elses_attempt_is_ignored() {
+fn an_abort_of_another_nodes_attempt_is_ignored() {
     let (mut world, attempt, _, slots) = under_way();
     world.send(
         "b",
@@ -340,7 +340,7 @@ fn a_change_of_members_keeps_what_is_under_way_and_replans_the_rest() {
 }
 
 #[test]
-fn a_move_that_never_ends_is_mentioned_once() {
+fn a_migration_that_never_ends_is_mentioned_once() {
     let (mut world, ..) = under_way();
     world.run(MIGRATION_OVERDUE_MS * 2);
     assert_eq!(
@@ -388,7 +388,7 @@ fn a_target_takes_so_many_batches_at_a_time_and_every_source_has_its_turn() {
 }
 
 #[test]
-fn nobody_sends_to_a_target_that_is_full_until_its_pause_is_over() {
+fn no_source_sends_to_a_target_that_is_full_until_its_pause_is_over() {
     let (mut world, names) = six_sources();
     let mut attempts: Vec<(&str, AttemptId)> = Vec::new();
     for name in names {

@@ -52,7 +52,7 @@ fn a_new_weight_moves_what_the_dry_run_said_and_lasts_as_long_as_the_process() {
 }
 
 #[test]
-fn a_rebalance_ends_the_pause_after_a_move_that_was_given_up() {
+fn a_rebalance_ends_the_pause_after_an_aborted_migration() {
     let mut world = TestCluster::of(&["a"]);
     world.process("a").obedient = false;
     world.start("b");

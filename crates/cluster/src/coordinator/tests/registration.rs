@@ -65,7 +65,7 @@ fn a_node_that_comes_back_gets_the_whole_configuration_and_keeps_its_slots() {
 }
 
 #[test]
-fn moves_of_a_source_that_comes_back_are_void_and_planned_anew() {
+fn migrations_of_a_source_that_comes_back_are_void_and_planned_anew() {
     let mut world = TestCluster::of(&["a"]);
     world.process("a").obedient = false;
     world.start("b");
@@ -131,7 +131,7 @@ fn a_process_that_restarts_at_once_takes_its_own_place_empty_and_nothing_moves()
 }
 
 #[test]
-fn moves_from_and_to_the_old_incarnation_are_void() {
+fn migrations_from_and_to_the_old_incarnation_are_void() {
     for restarted in ["a", "b"] {
         let mut world = TestCluster::of(&["a"]);
         world.process("a").obedient = false;

@@ -61,7 +61,7 @@ fn settings_outlive_the_namenode_and_changes_wait_until_all_are_back() {
 }
 
 #[test]
-fn what_nodes_obey_counts_and_not_an_old_copy_of_the_store() {
+fn what_nodes_obey_counts_and_not_a_backup_of_the_store() {
     let mut world = TestCluster::of(&["a", "b"]);
     change(&mut world, "a", &[("maxclients", "5"), ("x", "1")]);
     let copy = world.stored.clone();

@@ -3,8 +3,8 @@
 use super::failure_detector::silence;
 use super::*;
 
-/// Creates a cluster of three in which `c` joined after a copy of the store had been made; returns the copy too.
-fn with_old_copy() -> (TestCluster, DurableState) {
+/// Creates a cluster of three in which `c` joined after a backup of the store was made; returns the backup too.
+fn with_backup() -> (TestCluster, DurableState) {
     let mut world = TestCluster::of(&["a", "b"]);
     let copy = world.stored.clone();
     world.start("c");
@@ -40,7 +40,7 @@ fn a_namenode_whose_store_was_emptied_takes_its_cluster_over_from_the_nodes() {
     }
 }
 
-/// Starts the NameNode with a copy, which was started `starts` times before.
+/// Starts the NameNode with a backup, which was started `starts` times before.
 fn restore(world: &mut TestCluster, copy: DurableState, starts: u64) {
     world.stored = copy;
     world.stored.generation.0 += starts;
@@ -61,9 +61,9 @@ fn assert_nothing_is_lost(world: &TestCluster, before: &[Option<NodeRef>]) {
 }
 
 #[test]
-fn what_the_nodes_hold_counts_and_not_the_old_copy_however_often_it_was_started() {
+fn what_the_nodes_hold_counts_and_not_the_backup_however_often_it_was_started() {
     for starts in [0, 10] {
-        let (mut world, copy) = with_old_copy();
+        let (mut world, copy) = with_backup();
         let (before, epochs) = (owners(&world), world.stored.slots.clone());
         restore(&mut world, copy, starts);
         for name in ["a", "b", "c"] {
@@ -82,7 +82,7 @@ fn what_the_nodes_hold_counts_and_not_the_old_copy_however_often_it_was_started(
 
 #[test]
 fn nothing_is_decided_before_more_than_half_of_the_members_have_said_what_they_know() {
-    let (mut world, copy) = with_old_copy();
+    let (mut world, copy) = with_backup();
     let before = owners(&world);
     restore(&mut world, copy.clone(), 0);
     world.connect("c");
@@ -104,8 +104,8 @@ fn nothing_is_decided_before_more_than_half_of_the_members_have_said_what_they_k
 }
 
 #[test]
-fn what_nobody_holds_starts_again_empty_when_its_owner_says_so() {
-    let (mut world, copy) = with_old_copy();
+fn what_no_node_holds_starts_again_empty_when_its_owner_says_so() {
+    let (mut world, copy) = with_backup();
     let lost = world.owned("c");
     world.kill("c");
     restore(&mut world, copy, 0);
@@ -118,7 +118,8 @@ fn what_nobody_holds_starts_again_empty_when_its_owner_says_so() {
 }
 
 #[test]
-fn members_that_left_since_the_copy_was_made_are_not_waited_for_even_if_their_machines_are_gone() {
+fn members_that_left_since_the_backup_was_made_are_not_waited_for_even_if_their_machines_are_gone()
+{
     let mut world = TestCluster::of(&["a", "b", "c", "d"]);
     let copy = world.stored.clone();
     for name in ["b", "c", "d"] {
@@ -155,7 +156,7 @@ fn half_of_the_owners_are_enough_when_the_others_have_failed_their_trials() {
 
 #[test]
 fn a_process_that_took_the_place_of_another_meanwhile_speaks_for_it() {
-    let (mut world, copy) = with_old_copy();
+    let (mut world, copy) = with_backup();
     restore(&mut world, copy, 0);
     world.kill("b");
     world.connect("a");
@@ -186,7 +187,7 @@ fn the_process_that_took_the_place_of_another_since_is_waited_for_though_the_oth
 }
 
 #[test]
-fn an_owner_that_the_copy_does_not_name_is_tried_like_a_member_when_it_stays_away() {
+fn an_owner_that_the_backup_does_not_name_is_probed_like_a_member_when_it_does_not_register() {
     let mut world = TestCluster::of(&["a", "b"]);
     let copy = world.stored.clone();
     world.kill("b");
@@ -194,7 +195,7 @@ fn an_owner_that_the_copy_does_not_name_is_tried_like_a_member_when_it_stays_awa
     world.settle();
     world.start("c");
     world.settle();
-    // The successor of `b`, and `c`, which the copy does not know, die as well.
+    // The successor of `b`, and `c`, which the backup does not know, die as well.
     silence(&mut world, &["b"], true);
     world.kill("c");
     restore(&mut world, copy, 0);
@@ -230,7 +231,7 @@ fn a_successor_with_another_address_is_let_in_and_keeps_its_slots() {
 }
 
 #[test]
-fn a_newcomer_is_waited_for_even_if_nobody_else_knows_that_it_owns_something() {
+fn a_newcomer_is_waited_for_even_if_no_other_node_knows_that_it_owns_something() {
     let mut world = TestCluster::of(&["a", "c"]);
     let copy = world.stored.clone();
     for name in ["a", "c"] {
@@ -257,7 +258,7 @@ fn a_newcomer_is_waited_for_even_if_nobody_else_knows_that_it_owns_something() {
 
 #[test]
 fn two_name_nodes_on_copies_of_one_store_are_never_obeyed_at_the_same_time() {
-    let (mut world, _) = with_old_copy();
+    let (mut world, _) = with_backup();
     let copy = world.stored.clone();
     let before = owners(&world);
     world.restart_name_node();
@@ -281,7 +282,7 @@ fn two_name_nodes_on_copies_of_one_store_are_never_obeyed_at_the_same_time() {
 }
 
 /// A NameNode with a stale store: a slot has moved from `a` to `b`, which only `b` knows; `a` is in doubt.
-fn with_a_move_that_only_the_target_knows_of() -> (TestCluster, Slot) {
+fn with_a_migration_that_only_the_target_knows_of() -> (TestCluster, Slot) {
     let mut world = TestCluster::of(&["a"]);
     world.process("a").obedient = false;
     world.start("b");
@@ -305,10 +306,10 @@ fn connect_and_ask(world: &mut TestCluster, slot: Slot) {
 
 #[test]
 fn nothing_is_decided_after_a_start_before_all_members_are_back() {
-    let (mut world, slot) = with_a_move_that_only_the_target_knows_of();
+    let (mut world, slot) = with_a_migration_that_only_the_target_knows_of();
     connect_and_ask(&mut world, slot);
     world.run(2 * GRACE_MS);
-    assert_eq!(world.epoch(slot), Epoch(1), "it knows nothing that shows the copy to be old");
+    assert_eq!(world.epoch(slot), Epoch(1), "it knows nothing that shows the backup to be old");
     world.connect("b");
     assert!(world.has_note("the store is stale"));
     world.connect("a");
@@ -318,9 +319,8 @@ fn nothing_is_decided_after_a_start_before_all_members_are_back() {
 }
 
 #[test]
-fn a_member_that_lives_and_stays_away_is_waited_for_so_long_and_its_epochs_are_never_issued_again()
-{
-    let (mut world, slot) = with_a_move_that_only_the_target_knows_of();
+fn a_member_that_lives_but_is_absent_is_waited_for_so_long_and_its_epochs_are_never_issued_again() {
+    let (mut world, slot) = with_a_migration_that_only_the_target_knows_of();
     let known = world.process("b").view.epoch(slot);
     connect_and_ask(&mut world, slot);
     world.run(RECOVERY_WAIT_MS);
@@ -342,7 +342,7 @@ fn a_member_that_lives_and_stays_away_is_waited_for_so_long_and_its_epochs_are_n
 }
 
 #[test]
-fn a_member_that_died_while_the_name_node_was_away_is_replaced_after_the_grace() {
+fn a_member_that_died_while_the_name_node_was_down_is_replaced_after_the_grace() {
     let mut world = TestCluster::of(&["a", "b"]);
     world.restart_name_node();
     world.process("a").running = false;

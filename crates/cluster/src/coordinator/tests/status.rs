@@ -36,7 +36,7 @@ fn an_empty_cluster_and_a_forming_one_are_not_settled() {
 }
 
 #[test]
-fn moves_keep_it_from_being_settled() {
+fn migrations_keep_it_from_being_settled() {
     let mut world = TestCluster::of(&["a"]);
     world.process("a").obedient = false;
     world.start("b");
@@ -86,7 +86,7 @@ fn members_that_cannot_reach_each_other_are_named_while_the_cluster_is_settled()
 }
 
 #[test]
-fn why_moves_pause_is_told_until_one_succeeds() {
+fn why_migrations_pause_is_told_until_one_succeeds() {
     let mut world = TestCluster::of(&["a"]);
     world.process("a").obedient = false;
     world.start("b");

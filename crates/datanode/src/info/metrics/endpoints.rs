@@ -56,7 +56,7 @@ fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
     }
     match *node.drain.borrow() {
         DrainState::Staying | DrainState::Refused(_) => None,
-        DrainState::Asked { .. } | DrainState::Leaving { .. } => Some("draining".to_owned()),
+        DrainState::Requested { .. } | DrainState::Leaving { .. } => Some("draining".to_owned()),
         DrainState::Drained { .. } => Some("drained".to_owned()),
     }
 }

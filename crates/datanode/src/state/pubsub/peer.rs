@@ -27,7 +27,7 @@ const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// After this long without an acknowledgement no client waits for the arrival of its messages any more.
 const STALLED_MS: u64 = 1000;
 /// After this long without an acknowledgement a full queue is dropped.
-pub(crate) const GIVE_UP_MS: u64 = 3000;
+pub(crate) const SILENCE_TIMEOUT_MS: u64 = 3000;
 /// This long after its last message the peer is told that no more are on their way.
 pub(crate) const IDLE_MS: u64 = 50;
 
@@ -182,7 +182,7 @@ impl PubSubPeer {
     }
 
     pub(crate) fn is_unreachable(&self) -> bool {
-        self.silent_ms >= GIVE_UP_MS
+        self.silent_ms >= SILENCE_TIMEOUT_MS
     }
 
     /// Returns whether the replica of the peer's counts is complete.

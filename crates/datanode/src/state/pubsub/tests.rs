@@ -5,7 +5,7 @@ use annulet_resp::{Reply, RequestParser, Version};
 use annulet_ring::{Incarnation, NodeId};
 use bytes::BytesMut;
 
-use super::peer::{GIVE_UP_MS, QUEUE_BYTES_MAX};
+use super::peer::{QUEUE_BYTES_MAX, SILENCE_TIMEOUT_MS};
 use super::*;
 use crate::peer::wire::LIMITS;
 use crate::state::clients::Clients;
@@ -19,7 +19,7 @@ struct TestNode {
 }
 
 /// Returns a publisher and a receiver that have not exchanged a batch yet.
-fn strangers() -> [TestNode; 2] {
+fn unsynced_nodes() -> [TestNode; 2] {
     let names =
         ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).expect("an id"), inc: Incarnation(1) });
     names.clone().map(|me| {
@@ -87,7 +87,7 @@ fn received(mailbox: &Mailbox) -> usize {
 
 #[test]
 fn a_full_queue_holds_publishers_back_and_every_message_arrives_once() {
-    let [a, b] = strangers();
+    let [a, b] = unsynced_nodes();
     let mailbox = b.subscribe();
     b.flush(&a);
     (0..20).for_each(|_| assert_eq!(a.publish(QUEUE_BYTES_MAX / 16), 1));
@@ -98,8 +98,8 @@ fn a_full_queue_holds_publishers_back_and_every_message_arrives_once() {
 }
 
 #[test]
-fn a_node_without_subscribers_holds_nobody_back_and_gets_nothing_under_a_lease() {
-    let [a, b] = strangers();
+fn a_node_without_subscribers_holds_no_publisher_back_and_gets_nothing_under_a_lease() {
+    let [a, b] = unsynced_nodes();
     b.flush(&a);
     (0..20).for_each(|_| assert_eq!(a.publish(QUEUE_BYTES_MAX / 16), 0));
     assert!(!a.channels.is_full());
@@ -110,7 +110,7 @@ fn a_node_without_subscribers_holds_nobody_back_and_gets_nothing_under_a_lease()
 
 #[test]
 fn a_subscription_that_a_paused_node_has_not_acknowledged_gets_its_messages() {
-    let [a, b] = strangers();
+    let [a, b] = unsynced_nodes();
     b.flush(&a);
     let mailbox = b.subscribe();
     assert!(!b.confirm(0) && b.confirm(MUCH_LATER_MS), "only when the lease is over");
@@ -126,7 +126,7 @@ fn a_subscription_that_a_paused_node_has_not_acknowledged_gets_its_messages() {
 
 #[test]
 fn a_subscriber_is_not_affected_by_messages_from_before_its_subscription() {
-    let [a, b] = strangers();
+    let [a, b] = unsynced_nodes();
     a.publish(1);
     a.publish(QUEUE_BYTES_MAX);
     let mailbox = b.subscribe();
@@ -138,11 +138,11 @@ fn a_subscriber_is_not_affected_by_messages_from_before_its_subscription() {
 
 #[test]
 fn messages_for_a_silent_node_are_counted_as_lost_and_its_subscribers_closed_at_the_gap() {
-    let [a, b] = strangers();
+    let [a, b] = unsynced_nodes();
     let mailbox = b.subscribe();
     b.flush(&a);
     a.publish(QUEUE_BYTES_MAX);
-    a.peer(|peer, _| peer.silent_ms = GIVE_UP_MS);
+    a.peer(|peer, _| peer.silent_ms = SILENCE_TIMEOUT_MS);
     assert_eq!((a.channels.is_full(), stats::get(&a.channels.lost_messages)), (false, 1));
     a.publish(1);
     a.flush(&b);
@@ -152,7 +152,7 @@ fn messages_for_a_silent_node_are_counted_as_lost_and_its_subscribers_closed_at_
 #[test]
 fn subscribers_are_closed_when_a_node_dies_while_it_publishes_or_their_own_starts_over() {
     for (is_idle, inc, stays_open) in [(true, 1, true), (false, 1, false), (true, 2, false)] {
-        let [a, b] = strangers();
+        let [a, b] = unsynced_nodes();
         let mailbox = b.subscribe();
         b.flush(&a);
         a.publish(1);
@@ -167,7 +167,7 @@ fn subscribers_are_closed_when_a_node_dies_while_it_publishes_or_their_own_start
 
 #[test]
 fn a_snapshot_replaces_changes_that_pile_up_and_a_replica_that_was_lost() {
-    let [a, b] = strangers();
+    let [a, b] = unsynced_nodes();
     let (mailbox, name) = (b.subscribe(), vec![b'n'; 100_000]);
     for _ in 0..100 {
         b.channels.subscribe(ChannelKind::Named, &name, &mailbox);

@@ -72,7 +72,7 @@ impl<'a> Backpressure<'a> {
         self.slots.iter().any(|writes| writes.pause.is_some())
     }
 
-    /// Resumes all writes, since the batch is given up.
+    /// Resumes all writes, since the batch is aborted.
     pub(super) fn release(&mut self) {
         self.slots.clear();
     }

@@ -24,7 +24,7 @@ const FREEZE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// A batch of several slots is aborted when one has been busy for this long, in milliseconds. The NameNode then migrates them one
 /// by one, so that only the busy slot waits.
 const BUSY_MS_MAX: u64 = 1000;
-/// A batch of one slot is aborted then, before its target gives up. It takes one of the few places for batches meanwhile.
+/// A batch of one slot is aborted then, before its target times out. It takes one of the few places for batches meanwhile.
 const SINGLE_BUSY_MS_MAX: u64 = 10_000;
 
 /// The slots of a batch that are being sent.
@@ -96,7 +96,7 @@ impl<'a> BatchExport<'a> {
         Ok(())
     }
 
-    /// Begins a round, in which each slot sends its copy or its changes once.
+    /// Begins a round, in which each slot sends its entries or its changes once.
     pub(super) fn begin_round(&mut self) {
         (self.next, self.round_bytes) = (0, 0);
     }

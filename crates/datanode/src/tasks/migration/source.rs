@@ -17,7 +17,7 @@ use tracing::Instrument;
 use super::backpressure::Backpressure;
 use super::export::BatchExport;
 use super::frames::{ImportRefusal, TargetResponse};
-use super::freeze_queue::FreezeTicket;
+use super::freeze_permit::FreezeTicket;
 use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::peer::{open, scripts};
 use crate::state::lifecycle::ControlLinkState;
@@ -35,7 +35,7 @@ const PAUSE_POLL_MS: u64 = 1;
 const BACKPRESSURE_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a busy slot is checked.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How long sending CANCEL may take. The target also learns from the configuration that the batch was given up.
+/// How long sending CANCEL may take. The target also learns from the configuration that the batch was aborted.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts to move a batch of slots to `target`, as the NameNode has asked. The target may exceed its memory limit by
@@ -51,7 +51,7 @@ pub(crate) fn start(
     tokio::spawn(async move {
         let span = tracing::info_span!("migration", %attempt);
         workers
-            .spawn_moving(move || {
+            .spawn_migration(move || {
                 run(node, attempt, target, slots, overcommit_bytes).instrument(span)
             })
             .await;
@@ -163,7 +163,7 @@ impl SourceTask<'_> {
                 let frozen = stream.freeze();
                 #[cfg(annulet_sim)]
                 if let MigrationEvent::Finished { digest } = frozen {
-                    crate::state::audit::sent(self.attempt, digest);
+                    crate::state::sim_hooks::sent(self.attempt, digest);
                 }
                 return Some(frozen);
             }

@@ -33,7 +33,7 @@ use crate::util::socket::{IoOutcome, Socket};
 /// Bytes that are read before other connections of the thread get their turn.
 const TURN_BYTES_MAX: usize = 64 * 1024;
 /// How long a source may be silent in the middle of a batch. It is longer than the source waits for the target, so that
-/// by then the source has given up, whether the connection shows it or not.
+/// by then the source has aborted, whether the connection shows it or not.
 const SILENCE_MAX: Duration = Duration::from_millis(STALL_MS_MAX + 5_000);
 /// The least memory that an entry takes, with its bucket in the table.
 const ENTRY_BYTES_MIN: u64 = 16;
@@ -42,18 +42,18 @@ const EXPECTED_KEYS_MAX: u64 = 1 << 20;
 
 /// Serves a connection that brings copies of slots, on a thread for migrations, until it ends.
 pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), String> {
-    let socket = socket.park().map_err(|error| error.to_string())?;
+    let socket = socket.detach().map_err(|error| error.to_string())?;
     let (ended, end) = oneshot::channel();
     let learner = Arc::clone(node);
     let work = async move || {
-        let served = match socket.wake() {
+        let served = match socket.attach() {
             Ok(socket) => serve(&learner, socket).await,
             Err(error) => Err(error.to_string()),
         };
         // Fails only if the caller has stopped waiting.
         let _ = ended.send(served);
     };
-    node.workers.spawn_moving(work).await;
+    node.workers.spawn_migration(work).await;
     end.await.unwrap_or(Ok(()))
 }
 
@@ -295,7 +295,7 @@ impl Importer<'_> {
         let (attempt, digest) = (batch.attempt, batch.digest.0);
         let promise = ImportReceipt { attempt, target: self.node.me(), digest };
         #[cfg(annulet_sim)]
-        crate::state::audit::ready(&promise, &batch.sealed);
+        crate::state::sim_hooks::ready(&promise, &batch.sealed);
         Ok(Some(promise))
     }
 
@@ -306,7 +306,7 @@ impl Importer<'_> {
         self.forget_all();
     }
 
-    /// Drops the batch, which the source has given up.
+    /// Drops the batch, which the source has aborted.
     fn forget_all(&mut self) {
         let Some(batch) = self.batch.take() else { return };
         if !batch.open.is_empty() {

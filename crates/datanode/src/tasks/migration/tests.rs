@@ -90,7 +90,7 @@ impl Member {
     }
 
     /// Waits for an ABORT and returns its reason.
-    async fn gives_up(&mut self) -> String {
+    async fn aborts(&mut self) -> String {
         match self.says().await {
             ToNameNode::Abort { reason, .. } => reason,
             other => panic!("{other:?} instead of ABORT"),

@@ -123,7 +123,7 @@ fn check(list: &List, model: &[Vec<u8>]) {
     }
 }
 
-/// Copies the list in pieces, as when its slot moves to another node.
+/// Copies the list in segments, as when its slot migrates to another node.
 fn export(list: &List, bytes_max: usize) -> List {
     let (mut copy, mut position, mut edit) = (List::default(), Some(0), Vec::new());
     while let Some(from) = position {

@@ -138,7 +138,7 @@ fn check(set: &SortedSet, model: &Model) {
     }
 }
 
-/// Copies the set in pieces, as when its slot moves to another node.
+/// Copies the set in segments, as when its slot migrates to another node.
 fn export(set: &SortedSet, bytes_max: usize) -> SortedSet {
     let (mut copy, mut position, mut edit) = (SortedSet::default(), Some(0), Vec::new());
     while let Some(from) = position {

@@ -18,19 +18,19 @@ pub(super) fn export_from(
     out: &mut Vec<u8>,
 ) -> Option<u64> {
     let end = out.len().saturating_add(bytes_max);
-    let mut piece = EditWriter { out, end, first: position, position };
-    piece.out.push(SEVERAL);
-    while let Some(page) = stream.entries.page_at(piece.position as usize) {
-        let members = page.end as u64 - piece.position;
-        piece.put(StreamEdit::AddPage { page: StreamPage(page.bytes) }, members);
-        if piece.is_full() {
-            return Some(piece.position);
+    let mut writer = EditWriter { out, end, first: position, position };
+    writer.out.push(SEVERAL);
+    while let Some(page) = stream.entries.page_at(writer.position as usize) {
+        let members = page.end as u64 - writer.position;
+        writer.put(StreamEdit::AddPage { page: StreamPage(page.bytes) }, members);
+        if writer.is_full() {
+            return Some(writer.position);
         }
     }
     let mut start = stream.len();
     for group in stream.groups() {
-        if !piece.group(group, &mut start) {
-            return Some(piece.position);
+        if !writer.group(group, &mut start) {
+            return Some(writer.position);
         }
     }
     let counters = StreamEdit::SetCounters {
@@ -38,7 +38,7 @@ pub(super) fn export_from(
         entries_added: stream.entries_added(),
         max_deleted_id: stream.max_deleted_id(),
     };
-    piece.put(counters, 0);
+    writer.put(counters, 0);
     None
 }
 

@@ -10,7 +10,7 @@ use super::*;
 use crate::primitives::UnixMillis;
 use model::{Model, changes, id};
 
-/// Copies a stream in pieces of about `bytes_max` bytes.
+/// Copies a stream in segments of about `bytes_max` bytes.
 fn copied(stream: &Stream, bytes_max: usize) -> Stream {
     let mut copy = Stream::default();
     let mut position = Some(0);
@@ -18,7 +18,7 @@ fn copied(stream: &Stream, bytes_max: usize) -> Stream {
         let mut bytes = Vec::new();
         position = stream.export_from(from, bytes_max, &mut bytes);
         assert!(position.is_none_or(|next| next > from), "{from} to {position:?}");
-        copy.apply(Stream::decode(&bytes, ClockShift::NONE).expect("a piece is an edit"));
+        copy.apply(Stream::decode(&bytes, ClockShift::NONE).expect("a segment is an edit"));
     }
     copy
 }

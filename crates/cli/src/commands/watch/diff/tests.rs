@@ -43,7 +43,7 @@ fn pair(version: u64) -> Topology {
 }
 
 #[test]
-fn the_watch_begins_with_who_is_there_and_what_nobody_serves() {
+fn the_watch_begins_with_who_is_there_and_what_no_node_serves() {
     let lines = |topology: &Topology| -> Vec<String> {
         describe_topology(topology).iter().map(|line| line.render(Style::PLAIN)).collect()
     };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use proptest::prelude::*;
 
 use super::*;
-use crate::peer::{DeferReason, StalledSlots};
+use crate::peer::{DeferReason, DeferredSlots};
 
 const NODES: usize = 3;
 const SLOTS: u16 = 3;
@@ -146,7 +146,7 @@ impl World {
         may_wait: bool,
     ) -> (Verdicts, Option<Travelling>) {
         let (mut verdicts, mut rest) = (Vec::new(), Vec::new());
-        let mut stopped = StalledSlots::default();
+        let mut stopped = DeferredSlots::default();
         for (index, number) in frame.commands {
             let known = self.commands[number];
             let slots = slots(&[known.slot]);

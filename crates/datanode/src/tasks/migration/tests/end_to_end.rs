@@ -10,7 +10,7 @@ fn pair() -> (Member, Member) {
     (source, target)
 }
 
-/// Limits the writer: on a busy machine it might run more than the copy, which would never catch up.
+/// Limits the writer: on a busy machine it might run more than the export, which would never catch up.
 const WRITES_MAX: usize = 30_000;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_cluster::coordinator::BUSY_COMMANDS_PER_SECOND;
 
 use super::*;
-use crate::tasks::migration::freeze_queue::{FreezeTicket, STAND_BACK_MS_MAX};
+use crate::tasks::migration::freeze_permit::{EXPORT_PAUSE_MS_MAX, FreezeTicket};
 
 struct World {
     source: Member,
@@ -43,7 +43,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_move_that_is_asked_for_twice_is_made_once() {
+async fn a_migration_that_is_requested_twice_runs_once() {
     let world = World::new();
     world.start(ATTEMPT);
     let mut hand = world.called().await;
@@ -58,7 +58,7 @@ async fn a_move_that_is_asked_for_twice_is_made_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closed_slots_make_copies_of_a_busy_node_stand_back_until_their_turn_is_over() {
+async fn frozen_slots_pause_the_exports_of_a_busy_node_until_the_permit_is_released() {
     let world = World::new();
     let node = &world.source.node;
     for (pace, stand_back) in
@@ -77,7 +77,7 @@ async fn closed_slots_make_copies_of_a_busy_node_stand_back_until_their_turn_is_
         let before_ms = clock::boot_millis();
         turn.pause_other_exports();
         let until_ms = crate::state::stats::get(&node.migration.exports_paused_until_ms);
-        let allowed_ms = before_ms..=clock::boot_millis() + STAND_BACK_MS_MAX;
+        let allowed_ms = before_ms..=clock::boot_millis() + EXPORT_PAUSE_MS_MAX;
         assert_eq!(allowed_ms.contains(&until_ms), stand_back, "{until_ms} is not {allowed_ms:?}");
         turn.withdraw();
         assert_eq!(crate::state::stats::get(&node.migration.slots_in_doubt), 0);
@@ -86,7 +86,7 @@ async fn closed_slots_make_copies_of_a_busy_node_stand_back_until_their_turn_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_copy_stands_back_as_long_as_it_has_to() {
+async fn an_initial_export_pauses_as_long_as_it_has_to() {
     let world = World::new();
     world.source.node.migration.exports_paused_until_ms.store(u64::MAX, Relaxed);
     world.start(ATTEMPT);
@@ -101,7 +101,7 @@ async fn a_first_copy_stands_back_as_long_as_it_has_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_gives_up_says_so() {
+async fn the_side_that_aborts_reports_it() {
     let mut world = World::new();
     world.start(ATTEMPT);
     let mut hand = world.called().await;
@@ -109,7 +109,7 @@ async fn whoever_gives_up_says_so() {
     hand.send(&["LEARNING"]).await;
     hand.until("DATA").await;
     hand.send(&["REFUSED", "trouble", "no"]).await;
-    assert_eq!(world.source.gives_up().await, "the target refused: no");
+    assert_eq!(world.source.aborts().await, "the target refused: no");
     world.is_cancelled(&mut hand).await;
 }
 
@@ -137,18 +137,18 @@ async fn nothing_freezes_before_the_target_has_marked_what_was_sent() {
     };
     encode_ready(&promise, &mut hand.0.output);
     hand.flush().await;
-    assert!(world.source.gives_up().await.contains("acknowledged"), "a wrong digest is no promise");
+    assert!(world.source.aborts().await.contains("acknowledged"), "a wrong digest is no promise");
     world.is_cancelled(&mut hand).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_is_given_up_with_the_link_to_the_namenode() {
+async fn a_batch_is_aborted_with_the_link_to_the_namenode() {
     let mut world = World::new();
     world.start(ATTEMPT);
     let mut hand = world.called().await;
     hand.until("LEARN").await;
-    world.source.node.control_link.send_replace(ControlLinkState::Away);
-    assert!(world.source.gives_up().await.contains("NameNode"));
+    world.source.node.control_link.send_replace(ControlLinkState::Unreachable);
+    assert!(world.source.aborts().await.contains("NameNode"));
     world.is_cancelled(&mut hand).await;
     world.source.node.control_link.send_replace(ControlLinkState::Linked);
     world.start(NEXT);
@@ -156,8 +156,8 @@ async fn a_batch_is_given_up_with_the_link_to_the_namenode() {
     hand.until("LEARN").await;
     hand.send(&["LEARNING"]).await;
     hand.until("MARK").await;
-    world.source.node.control_link.send_replace(ControlLinkState::Away);
-    assert!(world.source.gives_up().await.contains("NameNode"));
+    world.source.node.control_link.send_replace(ControlLinkState::Unreachable);
+    assert!(world.source.aborts().await.contains("NameNode"));
     world.is_cancelled(&mut hand).await;
 }
 
@@ -192,7 +192,7 @@ async fn writes_that_outrun_a_migration_wait_until_it_ends_and_those_of_other_sl
     until("writes wait", || waits("{a}")).await;
     assert!(!waits("{b}"));
     hand.send(&["REFUSED", "trouble", "no"]).await;
-    world.source.gives_up().await;
+    world.source.aborts().await;
     assert!(!waits("{a}"));
 }
 
@@ -209,7 +209,7 @@ async fn a_log_that_overflows_ends_the_batch_and_a_drain_pauses_writes_for_the_n
         (0..2).for_each(|_| world.source.put(&format!("{{a}}{number}"), &value));
     }
     hand.send(&["MARKED", "1"]).await;
-    let reason = world.source.gives_up().await;
+    let reason = world.source.aborts().await;
     assert!(reason.contains("faster than"), "{reason}");
     world.is_cancelled(&mut hand).await;
     assert_eq!(world.source.node.keyspace().log_bytes(), 0);

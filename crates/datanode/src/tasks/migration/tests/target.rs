@@ -62,7 +62,7 @@ async fn a_mark_comes_back_when_everything_before_it_is_applied() {
         assert_eq!(target.get("{a}").as_deref(), Some(value));
     }
     hand.send(&["CANCEL"]).await;
-    until("the copy is forgotten", || target.keys() == 0).await;
+    until("the import is forgotten", || target.keys() == 0).await;
     assert_eq!(target.state(Slot::of_key(b"{a}")), SlotState::None);
 }
 
@@ -141,7 +141,7 @@ async fn a_source_that_is_gone_before_all_is_promised_leaves_nothing_behind() {
     let is_sealed = || matches!(target.state(slot), SlotState::Importing { sealed: true, .. });
     until("the first of two slots is complete", is_sealed).await;
     drop(hand);
-    until("its copy is forgotten", || target.state(slot) == SlotState::None).await;
+    until("its import is forgotten", || target.state(slot) == SlotState::None).await;
     assert_eq!(
         (target.keys(), crate::state::stats::get(&target.node.migration.slots_arriving)),
         (0, 0)
@@ -197,7 +197,7 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
     }
     let refused = hand.next().await.expect("an answer");
     assert_eq!(refused.as_args().at(1), b"full");
-    until("the copy is forgotten", || target.keys() == 0).await;
+    until("the import is forgotten", || target.keys() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! The turn to close slots for writes, which one batch of a node has at a time.
+//! The permit to freeze slots, which one batch of a node holds at a time.
 
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,7 +11,7 @@ use crate::state::node::Node;
 use crate::state::stats;
 
 /// The longest time for which initial exports pause for closed slots, in milliseconds.
-pub(super) const STAND_BACK_MS_MAX: u64 = 100;
+pub(super) const EXPORT_PAUSE_MS_MAX: u64 = 100;
 
 /// Permission to freeze the slots of a batch and commit them, until it is dropped.
 pub(super) struct FreezePermit<'a> {
@@ -30,7 +30,7 @@ impl<'a> FreezePermit<'a> {
     /// node, where no client waits for them.
     fn pause_other_exports(&self) {
         if stats::get(&self.node.stats.pace) > BUSY_COMMANDS_PER_SECOND {
-            let until_ms = clock::boot_millis() + STAND_BACK_MS_MAX;
+            let until_ms = clock::boot_millis() + EXPORT_PAUSE_MS_MAX;
             self.node.migration.exports_paused_until_ms.store(until_ms, Relaxed);
         }
     }
@@ -43,30 +43,30 @@ impl Drop for FreezePermit<'_> {
     }
 }
 
-/// A batch's place in the line for its turn.
+/// A batch's position in the queue for the permit.
 #[derive(Default)]
 pub(super) enum FreezeTicket<'a> {
     #[default]
-    NotAsked,
+    NotRequested,
     Waiting(Pin<Box<dyn Future<Output = FreezePermit<'a>> + Send + 'a>>),
     Granted(FreezePermit<'a>),
 }
 
 impl<'a> FreezeTicket<'a> {
-    /// Joins the line with a batch of `slots` slots.
+    /// Joins the queue with a batch of `slots` slots.
     pub(super) fn ask(&mut self, node: &'a Node, slots: usize) {
         *self = Self::Waiting(Box::pin(FreezePermit::wait(node, slots)));
     }
 
-    /// Leaves the line, or gives the turn to the next batch.
+    /// Leaves the queue, or releases the permit to the next batch.
     pub(super) fn withdraw(&mut self) {
-        *self = Self::NotAsked;
+        *self = Self::NotRequested;
     }
 
     /// Pauses initial exports, since the slots of the batch are about to be closed.
     pub(super) fn pause_other_exports(&self) {
-        if let Self::Granted(turn) = self {
-            turn.pause_other_exports();
+        if let Self::Granted(permit) = self {
+            permit.pause_other_exports();
         }
     }
 
@@ -74,11 +74,11 @@ impl<'a> FreezeTicket<'a> {
         matches!(self, Self::Granted(_))
     }
 
-    /// Waits for the batch's turn. Never ends if the batch has not joined the line. Cancel safe.
+    /// Waits for the permit. Never ends if the batch has not joined the queue. Cancel safe.
     pub(super) async fn granted(&mut self) {
         match self {
-            Self::Waiting(turn) => *self = Self::Granted(turn.await),
-            Self::NotAsked | Self::Granted(_) => std::future::pending().await,
+            Self::Waiting(permit) => *self = Self::Granted(permit.await),
+            Self::NotRequested | Self::Granted(_) => std::future::pending().await,
         }
     }
 }

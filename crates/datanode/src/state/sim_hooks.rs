@@ -131,7 +131,7 @@ impl NodeInspector {
         self.0.upgrade().map_or(0, |node| stats::get(&node.migration.slots_in_doubt))
     }
 
-    /// The number of slots that the node came to own without the copy it should have had.
+    /// The number of slots that the node came to own without the entries it should have imported.
     pub fn migration_slots_lost(&self) -> u64 {
         self.0.upgrade().map_or(0, |node| stats::get(&node.stats.migration_slots_lost))
     }
