@@ -84,6 +84,7 @@ mod tests {
     #[test]
     fn flags_reach_the_settings() {
         let args = NamenodeArgs {
+            other: Default::default(),
             config: None,
             listen: Some("127.0.0.1:9".to_owned()),
             data_dir: Some("d".to_owned()),
