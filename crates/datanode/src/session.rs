@@ -12,7 +12,7 @@
 //! - Replies leave in the order of their requests ([`replies`]).
 //! - The commands of one slot run in the order in which they were sent, however often its owner changes.
 //! - A write that may have run is never sent again: the client gets `-INDETERMINATE`.
-//! - A client may close without reading its replies: its requests still run. Once it is known to be gone they end at the first
+//! - A client may close without reading its replies: its writes still run. Once it is known to be gone they end at the first
 //!   that [may pop](annulet_commands::Spec::may_pop) or has to wait for its slot.
 //! - Each request is recorded in the statistics once, when its reply is final.
 
@@ -234,6 +234,10 @@ impl Connection {
             if ending && self.has_sent_all() {
                 break;
             }
+            if ending && self.is_reset && !self.has_written && !self.shared.in_barrier.get() {
+                // Only reads are left.
+                return;
+            }
             self.shared.rest();
             let read = !self.shared.has_hung_up()
                 && if ending { self.discard_input() } else { self.may_read(has_room) };
@@ -373,8 +377,8 @@ impl Connection {
         if has_room && !self.blocked {
             return true;
         }
-        if self.shared.is_blocked.get() && !self.shared.node.clients.is_memory_short() {
-            // The end of the connection is seen only behind all of its requests.
+        if self.shared.is_blocked.get() {
+            // The end of the connection is seen only behind all of its requests. `maxmemory-clients` limits them.
             return true;
         }
         // Some clients read replies only after they have sent all of their requests.

@@ -119,6 +119,16 @@ impl Member {
         stats::adjust(&self.node.stats.waiting_bytes, before, now);
     }
 
+    /// Waits until this many clients are connected.
+    async fn has_clients(&self, count: usize) {
+        let has_clients = async {
+            while self.node.clients.count() != count {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, has_clients).await.expect("a connection stays open");
+    }
+
     /// Waits until this many commands wait, of clients and of the other node's frames.
     async fn waits(&self, commands: u64) {
         let waits = async {

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use annulet_commands::{PubSub, Run, Spec};
+use annulet_commands::{Flags, PubSub, Run, Spec};
 use annulet_net::{LogRateLimiter, clock};
 use annulet_resp::{
     Args, Batch, Error, ForeignProtocol, Limits, Progress, ProtocolError, RequestParser,
@@ -41,7 +41,7 @@ pub(crate) struct WorkerBuffers {
 
 /// A parsed request.
 struct ParsedRequest {
-    /// The command's row; `None` when its name or number of arguments is wrong.
+    /// The command's row; `None` when its name or number of arguments is wrong, or the request is [skipped](skip_reads).
     spec: Option<&'static Spec>,
     /// The slot of the command's first key.
     slot: Option<Slot>,
@@ -86,6 +86,18 @@ pub(super) enum BatchFlow {
     Hold,
 }
 
+/// Marks the reads of a client that is gone as skipped. Returns the index of the first request that may pop.
+#[cold]
+fn skip_reads(requests: &mut [ParsedRequest]) -> Option<usize> {
+    for (index, request) in requests.iter_mut().enumerate() {
+        if request.spec.is_some_and(Spec::may_pop) {
+            return Some(index);
+        }
+        request.spec.take_if(|spec| spec.flags.contains(Flags::READ));
+    }
+    None
+}
+
 impl Connection {
     /// Runs up to one batch of requests from the input. True: there may be more in it.
     pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
@@ -105,8 +117,7 @@ impl Connection {
         let unsent_bytes = self.socket.unsent_bytes();
         // The batch ends when a request changes it.
         let authenticated = self.session.authenticated;
-        let may_pop = |request: &ParsedRequest| request.spec.is_some_and(Spec::may_pop);
-        let first_pop = self.is_reset.then(|| buffers.requests.iter().position(may_pop)).flatten();
+        let first_pop = if self.is_reset { skip_reads(&mut buffers.requests) } else { None };
         let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
         for (index, request) in runnable.iter().enumerate() {
             // For the first request this was checked by the caller.
@@ -285,6 +296,7 @@ impl Connection {
                 self.reject(annulet_commands::find(command.as_bytes()), &error)
             }
             Err(error) => self.reject(None, &error),
+            // A skipped read.
             Ok(_) => {}
         }
         BatchFlow::Continue

@@ -196,3 +196,21 @@ async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_wri
     (50..90).for_each(|key| put(db, &[key], LIMIT / 64));
     assert!(memory::evict_to_fit(node, db, None));
 }
+
+#[tokio::test]
+async fn the_close_of_a_blocked_client_is_seen_behind_a_long_pipeline_while_buffers_are_short() {
+    let member = Member::with(Config { maxmemory_clients: LIMIT, ..Config::default() });
+    let writes = |count| request(&["SET", "b", &"x".repeat(1000)]).repeat(count);
+    let (mut other, mut gone) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    other.send(&[request(&["MULTI"]), writes(4000)].concat()).await;
+    other.receives(&[&b"+OK\r\n"[..], &b"+QUEUED\r\n".repeat(4000)].concat()).await;
+    gone.send(&request(&["BLPOP", "b", "0"])).await;
+    member.waits(1).await;
+    assert!(member.node.clients.is_memory_short());
+    gone.send(&writes(1200)).await;
+    drop(gone);
+    member.has_clients(1).await;
+    other.send(&[request(&["DISCARD"]), request(&["RPUSH", "b", "job"])].concat()).await;
+    other.send(&request(&["LLEN", "b"])).await;
+    other.receives(b"+OK\r\n:1\r\n:1\r\n").await;
+}

@@ -182,13 +182,15 @@ async fn after_a_reset_requests_run_up_to_the_first_that_may_pop_or_has_to_wait_
     let slow = request(&["SINTERCARD", "2", "{b}one", "{b}other"]);
     let (write, pop) = (request(&["APPEND", "{b}log", "x"]), request(&["GETDEL", "{b}log"]));
     let script = request(&["EVAL", "return redis.call('GETDEL', KEYS[1])", "1", "{b}log"]);
-    // KEYS and all behind it stay in the input until the commands before it have run.
-    let (keys, many) = (request(&["KEYS", "none"]), write.repeat(300));
-    let cases: [(&[&[u8]], _, _); 5] = [
-        (&[&write, &keys, &many], 2, ":301\r\n"),
-        (&[&keys, &many, &pop, &write], 1, ":300\r\n"),
-        (&[&keys, &many, &script, &write], 1, ":300\r\n"),
-        (&[&keys, &many, CLOSED, &keys, &write], 1, ":300\r\n"),
+    // PUBLISH and all behind it stay in the input until the commands before it have run.
+    let (barrier, many) = (request(&["PUBLISH", "c", ""]), write.repeat(300));
+    let (read, blocking) = (request(&["HGETALL", "none"]), request(&["BLPOP", "none", "0"]));
+    let cases: [(&[&[u8]], _, _); 6] = [
+        (&[&barrier, &many, &blocking, &write], 1, ":300\r\n"),
+        (&[&write, &barrier, &read, &many], 2, ":301\r\n"),
+        (&[&barrier, &many, &pop, &write], 1, ":300\r\n"),
+        (&[&barrier, &many, &script, &write], 1, ":300\r\n"),
+        (&[&barrier, &many, CLOSED, &barrier, &write], 1, ":300\r\n"),
         (&[&write, &pop, &write], 4, ":0\r\n"),
     ];
     for (requests, queued, length) in cases {
@@ -204,17 +206,16 @@ async fn after_a_reset_requests_run_up_to_the_first_that_may_pop_or_has_to_wait_
             other.receives(b"$-1\r\n").await;
         }
         drop(turns);
-        let closed = async {
-            while member.node.clients.count() > 1 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, closed).await.expect("the connection ends");
+        member.has_clients(1).await;
         other
             .send(&[request(&["STRLEN", "{b}log"]), request(&["SET", "{b}log", ""])].concat())
             .await;
         other.receives(&[length, "+OK\r\n"].concat().into_bytes()).await;
     }
+    assert!(
+        member.node.stats.calls.figures().iter().all(|it| it.name != "hgetall"),
+        "it is skipped"
+    );
     member.thaw();
     member.waits(0).await;
     other.send(&request(&["EXISTS", "a"])).await;

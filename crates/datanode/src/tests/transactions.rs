@@ -149,9 +149,7 @@ async fn a_command_that_waits_for_its_slot_does_not_run_after_its_connection_was
     member.waits(1).await;
     gone.0.set_zero_linger().expect("a socket");
     drop(gone);
-    while member.node.clients.count() > 0 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    member.has_clients(0).await;
     member.thaw();
     member.waits(0).await;
     call(&mut Wire::to(&member.client).await, &["EXISTS", "a"], ":0").await;
