@@ -12,18 +12,15 @@ use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotMap
 use crate::message::{AttemptId, Config, MemberInfo, SlotsConfig};
 use crate::settings::Settings;
 
-/// One slot of the view.
+/// One slot of the view, without its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct SlotOwnership {
     epoch: Epoch,
-    /// Index into `owners`.
-    owner: Option<u16>,
     attempt: Option<AttemptId>,
     began: Epoch,
 }
 
-const UNOWNED: SlotOwnership =
-    SlotOwnership { epoch: Epoch(0), owner: None, attempt: None, began: Epoch(0) };
+const UNOWNED: SlotOwnership = SlotOwnership { epoch: Epoch(0), attempt: None, began: Epoch(0) };
 
 /// The cluster as of one topology version.
 #[derive(Debug, Clone, Hash)]
@@ -34,6 +31,8 @@ pub struct View {
     members: Arc<[MemberInfo]>,
     /// Nodes that are owners; a crashed one may be here without being a member any more.
     owners: Vec<NodeRef>,
+    /// Indices into `owners`. Apart from `slots`, so that the lookup for each forwarded request stays in the processor's cache.
+    owner_indices: SlotMap<Option<u16>>,
     slots: SlotMap<SlotOwnership>,
     unowned: usize,
     settings: Settings,
@@ -96,6 +95,7 @@ impl Default for View {
             version: 0,
             members: Arc::from([]),
             owners: Vec::new(),
+            owner_indices: SlotMap::filled(None),
             slots: SlotMap::filled(UNOWNED),
             unowned: SLOT_COUNT,
             settings: Settings::default(),
@@ -129,12 +129,12 @@ impl View {
         for change in &config.slots {
             let owner = change.owner.as_ref().map(|node| next.intern(node));
             for slot in change.slots.iter() {
-                let before = next.slots[slot];
-                if change.epoch > before.epoch {
+                if change.epoch > next.slots[slot].epoch {
+                    let before = std::mem::replace(&mut next.owner_indices[slot], owner);
                     next.unowned += usize::from(owner.is_none());
-                    next.unowned -= usize::from(before.owner.is_none());
+                    next.unowned -= usize::from(before.is_none());
                     let SlotsConfig { epoch, attempt, began, .. } = *change;
-                    next.slots[slot] = SlotOwnership { epoch, owner, attempt, began };
+                    next.slots[slot] = SlotOwnership { epoch, attempt, began };
                 }
             }
         }
@@ -154,8 +154,7 @@ impl View {
     fn compact(&mut self, newest: usize) -> u16 {
         let mut kept = Vec::new();
         let mut place = vec![None; self.owners.len()];
-        let in_use = self.slots.iter_mut().filter_map(|entry| entry.owner.as_mut());
-        for owner in in_use {
+        for owner in self.owner_indices.iter_mut().flatten() {
             let old = usize::from(*owner);
             *owner = *place[old].get_or_insert_with(|| {
                 kept.push(self.owners[old].clone());
@@ -204,7 +203,7 @@ impl View {
 
     /// Returns the owner of a slot.
     pub fn owner(&self, slot: Slot) -> Option<&NodeRef> {
-        self.slots[slot].owner.map(|index| &self.owners[usize::from(index)])
+        self.owner_indices[slot].map(|index| &self.owners[usize::from(index)])
     }
 
     /// Returns the owner of a slot with its addresses, if it is a member.
@@ -222,7 +221,8 @@ impl View {
     pub fn decisions(&self) -> Vec<SlotsConfig> {
         let mut groups: BTreeMap<_, SlotSet> = BTreeMap::new();
         for slot in Slot::all().filter(|&slot| self.slots[slot].epoch > Epoch::default()) {
-            let SlotOwnership { epoch, owner, attempt, began } = self.slots[slot];
+            let SlotOwnership { epoch, attempt, began } = self.slots[slot];
+            let owner = self.owner_indices[slot];
             groups.entry((epoch, owner, attempt, began)).or_default().insert(slot);
         }
         let config = |((epoch, owner, attempt, began), slots): ((_, Option<u16>, _, _), _)| {
@@ -339,7 +339,8 @@ mod tests {
         for n in 0..100_u64 {
             let next = node(&format!("n{n}"));
             let index = view.intern(&next);
-            view.slots[slot(7)] = SlotOwnership { epoch: Epoch(n), owner: Some(index), ..UNOWNED };
+            view.slots[slot(7)].epoch = Epoch(n);
+            view.owner_indices[slot(7)] = Some(index);
             assert_eq!(view.owner(slot(7)), Some(&next));
         }
         assert_eq!(view.owner(slot(8)), Some(&node("first")));

@@ -9,7 +9,7 @@ use annulet_ring::Slot;
 
 use crate::keyspace::Keyspace;
 use crate::primitives::Db;
-use crate::primitives::cpu_cache::prefetch;
+use crate::primitives::cpu_cache::{CACHE_LINE_BYTES, prefetch};
 use crate::table::bucket::EntryTable;
 use crate::table::directory::table_hash;
 use crate::table::prefetch::{DIRECTORY, control, prefetch_bucket, prefetch_candidate};
@@ -29,7 +29,10 @@ impl<S> Keyspace<S> {
     /// Prefetches the lock of the slot, the head of its table and its counters (stage 1).
     pub fn prefetch_slot(&self, slot: Slot) {
         prefetch(&raw const self.map.shards()[slot.index()]);
-        prefetch(&raw const self.slot_data[slot.index()]);
+        // Every lock guard reads both lines, and not every processor fetches them as a pair.
+        let slot_data = &raw const self.slot_data[slot.index()];
+        prefetch(slot_data);
+        prefetch(slot_data.wrapping_byte_add(CACHE_LINE_BYTES));
     }
 
     /// Prefetches the control bytes and the bucket where the search for a key begins (stage 2). Locks the slot only if

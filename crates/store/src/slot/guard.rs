@@ -20,8 +20,7 @@ use crate::table::tables::Tables;
 
 /// Data of one slot outside DashMap, protected by the lock of the slot's shard.
 ///
-/// Takes two cache lines. The first has what a read needs: the table's address, a companion of up to 40 bytes, and
-/// whether the slot is exported. Aligned to 128 bytes, since processors fetch lines in pairs.
+/// Takes two cache lines, with a companion of up to 40 bytes. Aligned to 128 bytes, since some processors fetch lines in pairs.
 #[repr(C, align(128))]
 pub(crate) struct SlotData<S> {
     /// Readable without the lock.
@@ -152,7 +151,7 @@ impl<'a, S> SlotGuard<'a, S> {
         (self.hash, self.shared)
     }
 
-    /// Returns whether the entries are [checked out](Self::check_out). Reads only the slot's first cache line.
+    /// Returns whether the entries are [checked out](Self::check_out).
     #[inline]
     pub fn is_checked_out(&self) -> bool {
         // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.

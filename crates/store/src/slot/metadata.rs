@@ -9,8 +9,6 @@ use crate::slot::undo::UndoLog;
 use crate::slot::watch::{KeyChange, WatchedKeys};
 
 /// The counters of one slot, and its export if one is under way.
-///
-/// The order of the fields matters: reads need only the first eight bytes, which share a cache line with the companion.
 #[derive(Default)]
 #[repr(C)]
 pub(crate) struct SlotMetadata {
