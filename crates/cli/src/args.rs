@@ -92,7 +92,7 @@ pub(crate) struct DatanodeArgs {
     #[arg(long, value_name = "HOST:PORT", env = "ANNULET_NAMENODE", value_parser = host_port)]
     pub(crate) namenode: Option<String>,
     /// Worker threads; 0 = one per core [default: 0]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", alias = "io-threads")]
     pub(crate) threads: Option<usize>,
     /// Name of this node in the cluster [default: its announced address]
     #[arg(long, value_name = "ID")]
@@ -261,6 +261,23 @@ mod tests {
     #[test]
     fn the_definition_is_sound() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_setting_has_a_flag_under_each_of_its_names() {
+        fn check<C: SettingsTable>(server: &str) {
+            for name in C::settings().iter().flat_map(|setting| &setting.names) {
+                let parsed = Cli::try_parse_from(["annulet", server, &format!("--{name}"), "1"]);
+                let kind = parsed.err().map(|error| error.kind());
+                assert_ne!(
+                    kind,
+                    Some(clap::error::ErrorKind::UnknownArgument),
+                    "{server} --{name}"
+                );
+            }
+        }
+        check::<annulet_datanode::Config>("datanode");
+        check::<annulet_namenode::Config>("namenode");
     }
 
     #[test]

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_has_a_flag_under_each_of_its_names() {
+    fn flags_from_the_table_reach_the_settings_and_errors_name_them() {
         let flags = "--maxmemory 2gb --clients-max 7 --slowlog-log-slower-than -1";
         let Config { maxmemory, maxclients, slowlog_log_slower_than, .. } =
             settings_of(flags).expect("good");
