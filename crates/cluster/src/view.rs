@@ -12,15 +12,15 @@ use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotMap
 use crate::message::{AttemptId, Config, MemberInfo, SlotsConfig};
 use crate::settings::Settings;
 
-/// One slot of the view, without its owner.
+/// The NameNode's latest decision about a slot, without the owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct SlotOwnership {
+struct SlotDecision {
     epoch: Epoch,
     attempt: Option<AttemptId>,
     began: Epoch,
 }
 
-const UNOWNED: SlotOwnership = SlotOwnership { epoch: Epoch(0), attempt: None, began: Epoch(0) };
+const UNOWNED: SlotDecision = SlotDecision { epoch: Epoch(0), attempt: None, began: Epoch(0) };
 
 /// The cluster as of one topology version.
 #[derive(Debug, Clone, Hash)]
@@ -33,7 +33,7 @@ pub struct View {
     owners: Vec<NodeRef>,
     /// Indices into `owners`. Apart from `slots`, so that the lookup for each forwarded request stays in the processor's cache.
     owner_indices: SlotMap<Option<u16>>,
-    slots: SlotMap<SlotOwnership>,
+    slots: SlotMap<SlotDecision>,
     unowned: usize,
     settings: Settings,
 }
@@ -134,7 +134,7 @@ impl View {
                     next.unowned += usize::from(owner.is_none());
                     next.unowned -= usize::from(before.is_none());
                     let SlotsConfig { epoch, attempt, began, .. } = *change;
-                    next.slots[slot] = SlotOwnership { epoch, attempt, began };
+                    next.slots[slot] = SlotDecision { epoch, attempt, began };
                 }
             }
         }
@@ -221,7 +221,7 @@ impl View {
     pub fn decisions(&self) -> Vec<SlotsConfig> {
         let mut groups: BTreeMap<_, SlotSet> = BTreeMap::new();
         for slot in Slot::all().filter(|&slot| self.slots[slot].epoch > Epoch::default()) {
-            let SlotOwnership { epoch, attempt, began } = self.slots[slot];
+            let SlotDecision { epoch, attempt, began } = self.slots[slot];
             let owner = self.owner_indices[slot];
             groups.entry((epoch, owner, attempt, began)).or_default().insert(slot);
         }
