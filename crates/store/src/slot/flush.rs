@@ -72,7 +72,8 @@ impl Entries<'_> {
         DetachedEntries::of(entries)
     }
 
-    /// Removes the entries of `db`, or of all databases, from one table. The tables before it keep their numbers.
+    /// Removes the entries of `db`, or of all databases, from one table. A merge may follow, which raises the number
+    /// of no table, so a caller that counts down misses no entry.
     fn take_from_table(
         &mut self,
         number: usize,

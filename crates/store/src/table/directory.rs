@@ -5,6 +5,8 @@
 //! All entries of a table share the first bits of their scan positions. The table chooses buckets by the bits after
 //! those (see [`table_hash`]), so a range of scan positions is a block of neighbouring home buckets, as in a single table.
 
+use std::ops::Range;
+
 use crate::entry::Entry;
 use crate::table::bucket::{self, EntryTable};
 use crate::table::prefetch;
@@ -14,8 +16,8 @@ use crate::table::scan_position::{BLOCK_BUCKETS, SCAN_POSITIONS, position_of};
 pub(crate) const TABLE_BUCKETS_MAX: usize = if cfg!(test) { 256 } else { 8 * 1024 };
 /// Entries that the largest table holds: hashbrown keeps one bucket of eight empty.
 pub(crate) const TABLE_ENTRIES_MAX: usize = TABLE_BUCKETS_MAX / 8 * 7;
-/// Two tables are merged when the result has at least this many buckets for each entry.
-const MERGE_BUCKETS_PER_ENTRY: usize = 4;
+/// Neighbouring tables are merged when they have at most this many entries together.
+const MERGED_ENTRIES_MAX: usize = TABLE_BUCKETS_MAX / 4;
 /// Largest number of leading bits that the positions of a table share. A table at this depth grows instead of being
 /// split.
 const DEPTH_MAX: u32 = 20;
@@ -40,6 +42,16 @@ impl Table {
         let rehash = |entry: &Entry| table_hash(rehash(entry), depth);
         bucket::insert(&mut self.rows, table_hash(hash, depth), entry, rehash);
     }
+}
+
+/// Neighbouring tables that one table can replace.
+struct MergeableTables {
+    /// Their indices in the directory.
+    numbers: Range<usize>,
+    /// The depth of the table that replaces them.
+    depth: u32,
+    /// The number of their entries.
+    entries: usize,
 }
 
 /// Returns whether the table must be split before the next insertion.
@@ -162,33 +174,45 @@ impl TableDirectory {
         self.tables.splice(number..=number, tables);
     }
 
-    /// Merges a table with the other half of the table from which it was split, if both are almost empty. Returns
-    /// whether it did.
+    /// Merges a table with its neighbours if they are almost empty together. Returns whether it did.
+    ///
+    /// Undoes as many splits as possible at once: after a flush or an expiry scan, no further removal may come to merge
+    /// the rest.
     pub(crate) fn merge(
         &mut self,
         number: usize,
         generation: &mut u32,
         rehash: impl Fn(&Entry) -> u64,
     ) -> bool {
-        let Some(Table { start, depth: depth @ 1.., .. }) = self.tables.get(number) else {
-            return false;
-        };
-        let (length, depth) = (SCAN_POSITIONS >> depth, *depth);
-        let low = if start & length == 0 { number } else { number - 1 };
-        let Some([one, other]) = self.tables.get_mut(low..low + 2) else { return false };
-        let entries = one.rows.len() + other.rows.len();
-        if one.depth != other.depth || entries * MERGE_BUCKETS_PER_ENTRY > TABLE_BUCKETS_MAX {
+        let Some(table) = self.tables.get(number) else { return false };
+        if table.rows.len() > MERGED_ENTRIES_MAX {
             return false;
         }
-        let halves = [drain(&mut one.rows, &rehash), drain(&mut other.rows, &rehash)];
-        let merged = Table { start: one.start, depth: depth - 1, ..Table::default() };
-        *one = with_room(merged, entries);
-        for (hash, entry) in halves.into_iter().flatten() {
-            one.insert(hash, entry, &rehash);
+        let widest =
+            (0..table.depth).rev().map_while(|depth| self.mergeable(table.start, depth)).last();
+        let Some(MergeableTables { numbers, depth, entries }) = widest else { return false };
+        let start = self.tables[numbers.start].start;
+        let table = Table { start, depth, generation: next(generation), ..Table::default() };
+        let mut merged = with_room(table, entries);
+        for table in &mut self.tables[numbers.clone()] {
+            for (hash, entry) in drain(&mut table.rows, &rehash) {
+                merged.insert(hash, entry, &rehash);
+            }
         }
-        one.generation = next(generation);
-        self.tables.remove(low + 1);
+        self.tables.splice(numbers, [merged]);
         true
+    }
+
+    /// Returns the tables whose positions share `depth` leading bits with `position`, if they have few enough entries to
+    /// be merged. `depth` must be below that of the table of `position`.
+    fn mergeable(&self, position: u64, depth: u32) -> Option<MergeableTables> {
+        let length = SCAN_POSITIONS >> depth;
+        let start = position & !(length - 1);
+        let numbers = self.number(start)..self.number(start + length - 1) + 1;
+        let entries = self.tables[numbers.clone()].iter().try_fold(0, |entries, table| {
+            Some(entries + table.rows.len()).filter(|entries| *entries <= MERGED_ENTRIES_MAX)
+        })?;
+        Some(MergeableTables { numbers, depth, entries })
     }
 
     /// Shrinks a table that is almost empty after deletions. Returns whether it did.

@@ -183,6 +183,39 @@ impl Run<'_> {
     }
 }
 
+/// Few removals follow, or none, so the mass removal itself must merge tables over several levels.
+#[test]
+fn a_mass_removal_leaves_one_table_for_the_few_keys_that_stay() {
+    type Removal = fn(&mut Entries<'_>);
+    let removals: [(&str, Removal); 3] = [
+        ("flush", |entries| drop(entries.flush(Some(db(0))))),
+        ("flush in steps", |entries| {
+            let mut position = Some(0);
+            while let Some(at) = position {
+                position = entries.flush_some(db(0), at).1;
+            }
+        }),
+        ("expiry", |entries| {
+            entries.expire_due(UnixMillis(LATER.0 + 100_000), usize::MAX);
+        }),
+    ];
+    for (name, remove) in removals {
+        for keys in [300, 844, 5_000] {
+            let keyspace = Keyspace::new(0, |_| ());
+            let mut guard = keyspace.lock(slot());
+            let mut entries = guard.entries();
+            for number in 0..keys {
+                entries.put(NOW, db(0), &key(number), b"goes", Some(LATER));
+            }
+            entries.put(NOW, db(4), &key(0), b"stays", None);
+            assert!(entries.tables.directory.is_some());
+            remove(&mut entries);
+            assert_eq!(contents(&entries).len(), 1, "{name} of {keys} keys");
+            assert_eq!(entries.tables.count(), 1, "tables after {name} of {keys} keys");
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
