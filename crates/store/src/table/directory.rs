@@ -176,8 +176,8 @@ impl TableDirectory {
 
     /// Merges a table with its neighbours if they are almost empty together. Returns whether it did.
     ///
-    /// Undoes as many splits as possible at once: after a flush or an expiry scan, no further removal may come to merge
-    /// the rest.
+    /// Undoes as many splits as possible at once. Only a removal triggers a merge, so tables that a flush or an expiry
+    /// scan left unmerged could stay for ever.
     pub(crate) fn merge(
         &mut self,
         number: usize,
