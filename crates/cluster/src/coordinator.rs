@@ -7,7 +7,7 @@
 //!               register               its share has arrived            drain             no slot is left
 //!   (unknown) -----------> Joining ---------------------------> Active -------> Draining -----------------> (gone)
 //!                             \______________ drain ________________________________^  \___ stay ___> Drained
-//!                    three probes fail, in any state: dead, its slots go, empty, to the ring successors
+//!                    three probes fail, in any state: dead, its slots go to their replicas, or empty to the ring successors
 //! ```
 //!
 //! Invariants
@@ -16,12 +16,14 @@
 //! - a slot changes its owner only by a commit of the old one, or when the old one is dead, or when there was none;
 //! - a commit names the attempt, the target with its incarnation, and the epoch of every slot, or it is void (R1);
 //! - an incarnation that was declared dead, or that has left, never returns (R9);
-//! - no member is declared dead because of silence alone: three probes have to fail.
+//! - no member is declared dead because of silence alone: three probes have to fail;
+//! - only an in-sync replica is promoted, and the last copy of a replicated slot is given up only when it is known to be gone (R8).
 
 mod drain;
 mod durable_state;
 mod empty_store;
 mod event;
+mod failover;
 mod failure_detector;
 mod member;
 mod migrations;
@@ -31,6 +33,7 @@ mod placement;
 mod plan;
 mod rebalance;
 mod registration;
+mod replicas;
 mod settings;
 mod slot_table;
 mod stale_store;
@@ -39,9 +42,10 @@ mod step_output;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use annulet_ring::{Epoch, Generation, NodeId, Ring, SLOT_COUNT};
+use annulet_ring::{Epoch, Generation, NodeId, Ring, SLOT_COUNT, SlotMap};
 
 use crate::message::{ClusterId, ToNameNode};
+use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 
 pub use durable_state::{
@@ -51,6 +55,7 @@ pub use durable_state::{
 pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
 pub use node_losses::{LossTotals, NodeLoss};
 pub use rebalance::{PlannedMigration, RebalancePlan, SlotShare};
+pub use replicas::ReplicationStatus;
 pub use status::{DatabaseRow, DepartedRow, MigrationProgress, NodeRow, Status};
 
 use failure_detector::PendingProbes;
@@ -128,11 +133,18 @@ pub struct Options {
     pub bootstrap_nodes: usize,
     /// How often members send heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
+    /// The number of replicas and their mode, unless CONFIG SET has changed them.
+    pub replication: ReplicationPolicy,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { bootstrap_ms: 1000, bootstrap_nodes: 0, heartbeat_ms: 200 }
+        Self {
+            bootstrap_ms: 1000,
+            bootstrap_nodes: 0,
+            heartbeat_ms: 200,
+            replication: ReplicationPolicy::default(),
+        }
     }
 }
 
@@ -163,6 +175,8 @@ pub struct Coordinator {
     slots: SlotTable,
     /// The target owners of all slots.
     ring: Ring,
+    /// The target replicas of all slots; `None` if slots should have none, and before the first plan.
+    replica_targets: Option<SlotMap<Vec<NodeId>>>,
     bootstrap: BootstrapState,
     plan: MigrationPlan,
     probes: PendingProbes,
@@ -201,6 +215,7 @@ impl Coordinator {
             takeovers: BTreeMap::new(),
             slots: SlotTable::new(stored.slots),
             ring: stored.ring,
+            replica_targets: None,
             bootstrap: BootstrapState::new(is_new),
             plan: MigrationPlan::default(),
             probes: PendingProbes::default(),
@@ -227,6 +242,7 @@ impl Coordinator {
             Event::LinkLost { link } => self.lose_link(now_ms, link),
             Event::ProbeAnswered { probe, outcome } => self.probe_answered(now_ms, probe, outcome),
             Event::Drain { request, id, stay } => self.drain_requested(request, &id, stay),
+            Event::Forget { request, id } => self.forget_requested(request, &id),
             Event::Rebalance { request, weights, dry_run } => {
                 self.rebalance_requested(request, &weights, dry_run)
             }
@@ -240,7 +256,7 @@ impl Coordinator {
         }
         if !self.are_decisions_paused() {
             self.finish_bootstrap(now_ms);
-            self.promote();
+            self.activate_joined_members();
             self.finish_drains();
             self.start_migrations(now_ms);
         }
@@ -251,6 +267,7 @@ impl Coordinator {
     fn tick(&mut self, now_ms: u64) {
         self.suspect(now_ms);
         self.probe_takeovers(now_ms);
+        self.promote_returned_replicas();
         self.log_overdue_migrations(now_ms);
     }
 
@@ -269,8 +286,11 @@ impl Coordinator {
             ToNameNode::Heartbeat { sequence, version, load } => {
                 self.heartbeat(link, &node, sequence, version, load)
             }
-            // Sources in doubt repeat their requests.
-            ToNameNode::Commit { .. } | ToNameNode::Abort { .. } | ToNameNode::Query { .. }
+            // Their senders repeat these requests.
+            ToNameNode::Commit { .. }
+            | ToNameNode::Abort { .. }
+            | ToNameNode::Query { .. }
+            | ToNameNode::RemoveReplica { .. }
                 if self.are_decisions_paused() => {}
             ToNameNode::Commit { attempt, target, slots } => {
                 self.commit(now_ms, link, &node, attempt, &target, &slots)
@@ -279,6 +299,9 @@ impl Coordinator {
                 self.abort(now_ms, &node, attempt, &reason, cause)
             }
             ToNameNode::Query { attempt, slots } => self.query(link, &node, attempt, &slots),
+            ToNameNode::RemoveReplica { replica, slots, reason } => {
+                self.replica_removal_requested(now_ms, &node, &replica, &slots, &reason)
+            }
             ToNameNode::Leave { stay } => self.leave(link, &node.id, stay),
             ToNameNode::Change { number, settings } => {
                 self.change_requested(link, number, settings)

@@ -9,6 +9,7 @@ pub mod migration;
 #[cfg(test)]
 mod model;
 pub mod mutant;
+pub mod replication;
 pub mod settings;
 pub mod slot;
 pub mod view;

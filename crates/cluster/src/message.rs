@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Slot, SlotSet};
+use annulet_ring::{Epoch, FailureDomain, Generation, NodeId, NodeRef, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
+use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
-pub const PROTOCOL_VERSION: u32 = 9;
+pub const PROTOCOL_VERSION: u32 = 10;
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;
@@ -63,6 +64,9 @@ pub struct Registration {
     pub addresses: Addresses,
     /// The node's share of the slots relative to other members; 100 is usual.
     pub weight: u32,
+    /// Where the node runs.
+    #[serde(flatten)]
+    pub domain: FailureDomain,
     /// Process id, for people.
     pub pid: u32,
     /// Software version, for people.
@@ -137,12 +141,15 @@ pub struct MemberInfo {
     pub state: MemberState,
     /// The node's share of the slots relative to other members.
     pub weight: u32,
+    /// Where the node runs.
+    #[serde(flatten)]
+    pub domain: FailureDomain,
     /// The node's process id.
     pub pid: u32,
 }
 
-/// Slots with one epoch and one owner.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+/// Slots with one epoch, one owner and the same replicas.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SlotsConfig {
     /// The slots.
     pub slots: SlotSet,
@@ -159,6 +166,12 @@ pub struct SlotsConfig {
     /// before are void, also if their node is the owner again: it may not have received the decisions in between.
     #[serde(default)]
     pub began: Epoch,
+    /// The in-sync replicas. A slot that has some and no owner waits for one of them to return.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<NodeRef>,
+    /// The epoch at which a replica was last promoted; 0 if none was since `began`.
+    #[serde(default)]
+    pub failover: Epoch,
 }
 
 /// A committed configuration: complete, or the difference to an earlier version.
@@ -179,6 +192,9 @@ pub struct Config {
     /// The settings of the whole cluster: all, or those that have changed.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
+    /// The number of replicas and their mode, in every configuration.
+    #[serde(default)]
+    pub replication: ReplicationPolicy,
 }
 
 /// The load of a node, sent with each heartbeat. `NODES` shows all of it.
@@ -231,6 +247,11 @@ pub struct Load {
     /// Whether the process ends soon, so that keys which do not move are lost.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_stopping: bool,
+    /// Bytes of changes that the node's slowest replica has not acknowledged.
+    pub replication_lag_bytes: u64,
+    /// Whether the node holds replies for its replicas, and these have everything that it acknowledged before it did so.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replicates_synchronously: bool,
 }
 
 /// The memory of the keys that a node cannot evict. Slots are placed by it.
@@ -299,6 +320,19 @@ pub struct SlotsAtEpoch {
     pub epoch: Epoch,
 }
 
+/// What the target of a migration receives, and becomes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MigrationKind {
+    /// The target receives the entries and becomes the owner.
+    #[default]
+    Move,
+    /// The target receives the entries and becomes an in-sync replica.
+    FullSync,
+    /// The target is an in-sync replica. It receives no entries and becomes the owner.
+    Switchover,
+}
+
 /// Why a migration was aborted, as far as the NameNode acts on it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -352,6 +386,15 @@ pub enum ToNameNode {
         attempt: AttemptId,
         /// The slots in doubt.
         slots: Vec<SlotsAtEpoch>,
+    },
+    /// `REMOVE_REPLICA`: a replica cannot follow these slots. From their owner or from the replica, until a CONFIG shows the removal.
+    RemoveReplica {
+        /// The replica.
+        replica: NodeRef,
+        /// The slots.
+        slots: SlotSet,
+        /// The reason as text for the log.
+        reason: String,
     },
     /// `LEAVE`: the node asks to be drained.
     Leave {
@@ -414,7 +457,9 @@ pub enum ToNode {
     Migrate {
         /// The attempt.
         attempt: AttemptId,
-        /// The node that takes the slots over.
+        /// What the target becomes.
+        kind: MigrationKind,
+        /// The node that receives the slots.
         target: NodeRef,
         /// The slots of the batch.
         slots: SlotSet,

@@ -10,6 +10,8 @@ pub enum Mutant {
     M1,
     /// A source in doubt that gets no answer serves its slots again.
     M2,
+    /// A promoted replica serves before the leases that it has granted have ended.
+    M4,
     /// A migration is aborted without a new epoch.
     M5,
     /// The NameNode publishes decisions before they are durable.
@@ -20,6 +22,10 @@ pub enum Mutant {
     M12,
     /// A source in doubt answers reads before it knows who owns the slot.
     M13,
+    /// A promoted replica goes on acknowledging the frames of the former owner.
+    M14,
+    /// Versions of a slot are compared without their terms.
+    M15,
 }
 
 impl Mutant {

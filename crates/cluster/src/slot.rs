@@ -1,4 +1,5 @@
-//! The state of one slot on one node: whether it may be read and written, and the progress of a migration.
+//! The state of one slot on one node: whether it may be read and written, the progress of a migration, and whom a replica
+//! follows.
 //!
 //! ```text
 //!   source:  Owner --StartExport--> Exporting --Freeze--> Frozen --PrepareCommit--> InDoubt
@@ -9,19 +10,23 @@
 //!              ^                        |                   |
 //!              +---- DiscardImport -----+-------------------+
 //!
-//!   any state --Config with a higher epoch--> Owner if it names this node, else None
+//!   any state --Config with a higher epoch--> Owner, Replica or None, as it names this node
+//!
+//!   Replica --Config of a failover--> Promoting --Activate--> Owner
 //! ```
 //!
 //! Invariants
 //! - only `Owner` and `Exporting` write; only they and `Frozen` read (I1, I2);
 //! - the epoch of a slot never falls (I3);
 //! - `InDoubt` ends only by a configuration with a higher epoch (R2);
-//! - the entries of an importing slot are never visible, and survive only the commit of its own attempt (R13).
+//! - the entries of an importing slot are never visible, and survive only the commit of its own attempt (R13);
+//! - a replica applies the records of one term only, in the order of their sequence numbers (R17).
 
 use annulet_ring::{Epoch, NodeRef};
 
 use crate::message::{AttemptId, SlotsConfig};
 use crate::mutant::{self, Mutant};
+use crate::replication::SlotVersion;
 
 /// The state of a slot on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -35,6 +40,18 @@ pub enum SlotState {
         attempt: AttemptId,
         /// The import is complete, and its checksum matches that of the source.
         sealed: bool,
+    },
+    /// An in-sync replica; clients do not see its entries.
+    Replica {
+        /// The term whose records it applies, or, until it is attached, an epoch that no term of a later owner is at or below.
+        term: Epoch,
+        /// Whether an owner has attached it to its replication stream.
+        is_attached: bool,
+    },
+    /// The owner by a failover. Serves nothing until the former owner's lease has ended.
+    Promoting {
+        /// The term of the content: see [`SlotVersion::term`].
+        term: Option<Epoch>,
     },
     /// Serves reads and writes.
     Owner,
@@ -72,6 +89,43 @@ pub enum Access {
     NotOwner,
 }
 
+/// What a configuration makes of a node for a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// The node holds no copy.
+    None,
+    /// The node is an in-sync replica.
+    Replica,
+    /// The node is the owner.
+    Owner,
+}
+
+/// A decision of the NameNode about a slot, as it concerns one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Assignment {
+    /// The decision's epoch.
+    pub epoch: Epoch,
+    /// The role of this node, with this incarnation.
+    pub role: Role,
+    /// The attempt whose commit made the owner.
+    pub attempt: Option<AttemptId>,
+    /// The epoch at which the slot last became empty: entries from before are void.
+    pub began: Epoch,
+    /// The epoch of the slot's latest failover.
+    pub failover: Epoch,
+}
+
+/// What a replica does with a record of a replication stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordAction {
+    /// The record continues this copy.
+    Apply,
+    /// The record is outdated: this node is not an in-sync replica any more, or follows a later term.
+    Skip,
+    /// The record does not continue this copy. It must not be acknowledged while this node is an in-sync replica of the slot.
+    Diverged,
+}
+
 /// The state and the epoch of one slot on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Slot {
@@ -86,16 +140,9 @@ const _: () =
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SlotEvent {
     /// A committed decision of the NameNode.
-    Config {
-        /// The configuration's epoch.
-        epoch: Epoch,
-        /// Whether the configuration names this node, with this incarnation, as the owner.
-        mine: bool,
-        /// The attempt whose commit made that node the owner.
-        attempt: Option<AttemptId>,
-        /// The epoch at which the slot last became empty: entries from before are void.
-        began: Epoch,
-    },
+    Config(Assignment),
+    /// The leases that this node granted before its promotion have ended.
+    Activate,
     /// The NameNode asks to move the slot.
     StartExport {
         /// The attempt.
@@ -146,8 +193,13 @@ impl SlotEvent {
             true => owner.id == me.id,
             false => owner == me,
         });
-        let SlotsConfig { epoch, attempt, began, .. } = *decision;
-        Self::Config { epoch, mine, attempt, began }
+        let role = match (mine, decision.replicas.contains(me)) {
+            (true, _) => Role::Owner,
+            (false, true) => Role::Replica,
+            (false, false) => Role::None,
+        };
+        let SlotsConfig { epoch, attempt, began, failover, .. } = *decision;
+        Self::Config(Assignment { epoch, role, attempt, began, failover })
     }
 }
 
@@ -163,6 +215,11 @@ pub enum SlotEffect {
     /// This node is the owner by an attempt whose import it does not hold: the entries are lost. This can happen only
     /// if a rule is broken, so it is counted and logged as an error.
     ImportLost,
+    /// This node was replaced as the owner without its consent: replies that wait for replicas must never be sent.
+    Deposed,
+    /// This node is promoted: [fence](crate::replication::LeaseGrants::fence) the former owner, and answer with
+    /// [`SlotEvent::Activate`] when its lease has ended.
+    Fence,
     /// Wake commands that wait for this slot.
     Wake,
     /// The event does not fit the state; nothing was changed.
@@ -189,7 +246,11 @@ impl Slot {
     pub fn serves(&self) -> bool {
         match self.state {
             SlotState::Owner | SlotState::Exporting { .. } | SlotState::Frozen { .. } => true,
-            SlotState::None | SlotState::Importing { .. } | SlotState::InDoubt { .. } => false,
+            SlotState::None
+            | SlotState::Importing { .. }
+            | SlotState::Replica { .. }
+            | SlotState::Promoting { .. }
+            | SlotState::InDoubt { .. } => false,
         }
     }
 
@@ -199,6 +260,8 @@ impl Slot {
             SlotState::Owner | SlotState::Exporting { .. } => true,
             SlotState::None
             | SlotState::Importing { .. }
+            | SlotState::Replica { .. }
+            | SlotState::Promoting { .. }
             | SlotState::Frozen { .. }
             | SlotState::InDoubt { .. } => false,
         }
@@ -211,17 +274,26 @@ impl Slot {
             SlotState::InDoubt { .. } if !write && mutant::is(Mutant::M13) => Access::Run,
             SlotState::Owner | SlotState::Exporting { .. } => Access::Run,
             SlotState::Frozen { .. } if !write => Access::Run,
-            SlotState::Frozen { .. } | SlotState::InDoubt { .. } => Access::Wait,
-            SlotState::Importing { .. } | SlotState::None => Access::NotOwner,
+            SlotState::Frozen { .. } | SlotState::InDoubt { .. } | SlotState::Promoting { .. } => {
+                Access::Wait
+            }
+            SlotState::Importing { .. } | SlotState::Replica { .. } | SlotState::None => {
+                Access::NotOwner
+            }
         }
     }
 
     /// Handles one event: changes the state and appends the effects.
     pub fn step(&mut self, event: SlotEvent, effects: &mut Vec<SlotEffect>) {
         match event {
-            SlotEvent::Config { epoch, mine, attempt, began } => {
-                self.configure(epoch, began, mine, attempt, effects);
-            }
+            SlotEvent::Config(assignment) => self.configure(assignment, effects),
+            SlotEvent::Activate => match self.state {
+                SlotState::Promoting { .. } => {
+                    self.state = SlotState::Owner;
+                    effects.push(SlotEffect::Wake);
+                }
+                _ => effects.push(SlotEffect::Refuse),
+            },
             SlotEvent::StartExport { attempt, target, epoch } => match self.state {
                 SlotState::Owner if epoch == self.epoch => {
                     self.state = SlotState::Exporting { attempt, target: Box::new(target) };
@@ -272,44 +344,87 @@ impl Slot {
         }
     }
 
-    fn configure(
-        &mut self,
-        epoch: Epoch,
-        began: Epoch,
-        mine: bool,
-        by: Option<AttemptId>,
-        effects: &mut Vec<SlotEffect>,
-    ) {
+    fn configure(&mut self, assignment: Assignment, effects: &mut Vec<SlotEffect>) {
+        let Assignment { epoch, role, attempt: by, began, failover } = assignment;
         let is_newer = epoch > self.epoch || epoch == self.epoch && mutant::is(Mutant::M5);
         if !is_newer {
             return;
         }
-        // Else the slot was lost with another owner meanwhile, and this node has missed both decisions.
-        let is_continued = began <= self.epoch;
-        self.epoch = epoch;
+        // This node may have missed any number of decisions, so they are judged against the epoch that it knew.
+        let known = std::mem::replace(&mut self.epoch, epoch);
+        let is_continued = began <= known;
+        let is_promoted = role == Role::Owner && failover > known;
         let before = std::mem::take(&mut self.state);
-        let keeps = match &before {
-            SlotState::Owner
-            | SlotState::Exporting { .. }
-            | SlotState::Frozen { .. }
-            | SlotState::InDoubt { .. } => mine && is_continued,
-            SlotState::Importing { attempt, sealed } => mine && *sealed && by == Some(*attempt),
-            SlotState::None => true,
+        let keeps = is_continued
+            && match (&before, role) {
+                (SlotState::None, _) | (_, Role::None) => false,
+                (SlotState::Importing { attempt, sealed }, Role::Owner) => {
+                    *sealed && (is_promoted || by == Some(*attempt))
+                }
+                (SlotState::Importing { sealed, .. }, Role::Replica) => *sealed,
+                (SlotState::Replica { .. } | SlotState::InDoubt { .. }, _) => true,
+                (_, role) => role == Role::Owner,
+            };
+        let is_deposed = match &before {
+            SlotState::Owner | SlotState::Exporting { .. } | SlotState::Frozen { .. } => !keeps,
+            SlotState::InDoubt { attempt, .. } => !keeps && by != Some(*attempt),
+            _ => false,
         };
         if let SlotState::Exporting { .. } | SlotState::Frozen { .. } | SlotState::InDoubt { .. } =
             &before
         {
             effects.push(SlotEffect::StopLog);
         }
-        if !keeps {
+        effects.extend(is_deposed.then_some(SlotEffect::Deposed));
+        if !keeps && before != SlotState::None {
             effects.push(SlotEffect::DropData);
         }
-        let holds = !matches!(before, SlotState::None) && keeps;
-        if mine && by.is_some() && !holds {
+        if role == Role::Owner && by.is_some() && !keeps {
             effects.push(SlotEffect::ImportLost);
         }
-        self.state = if mine { SlotState::Owner } else { SlotState::None };
+        effects.extend(is_promoted.then_some(SlotEffect::Fence));
+        self.state = match (role, before) {
+            (Role::None, _) => SlotState::None,
+            (Role::Replica, replica @ SlotState::Replica { .. }) if keeps => replica,
+            (Role::Replica, _) => {
+                let term = known.max(Epoch(began.0.saturating_sub(1)));
+                SlotState::Replica { term, is_attached: false }
+            }
+            (Role::Owner, SlotState::Replica { term, is_attached }) if is_promoted => {
+                SlotState::Promoting { term: (keeps && is_attached).then_some(term) }
+            }
+            (Role::Owner, _) if is_promoted => SlotState::Promoting { term: None },
+            (Role::Owner, promoting @ SlotState::Promoting { .. }) if keeps => promoting,
+            (Role::Owner, _) => SlotState::Owner,
+        };
         effects.push(SlotEffect::Wake);
+    }
+
+    /// Handles the record with which an owner begins a `term`. `base` is the version of the owner's content, and `sequence` the
+    /// sequence number of this copy. The owner's decision, which makes this node a replica at the epoch `term`, must have been applied.
+    pub fn attach(&mut self, term: Epoch, base: SlotVersion, sequence: u64) -> RecordAction {
+        match self.state {
+            SlotState::Replica { term: followed, is_attached } if term > followed => {
+                if !base.matches(SlotVersion { term: is_attached.then_some(followed), sequence }) {
+                    return RecordAction::Diverged;
+                }
+                self.state = SlotState::Replica { term, is_attached: true };
+                RecordAction::Apply
+            }
+            _ => RecordAction::Skip,
+        }
+    }
+
+    /// Returns what to do with changes that an owner has made in `term`, after the write with the sequence number `base`. `sequence`
+    /// is the sequence number of this copy.
+    pub fn check_record(&self, term: Epoch, base: u64, sequence: u64) -> RecordAction {
+        match self.state {
+            SlotState::Replica { term: followed, is_attached: true } if term == followed => {
+                if base == sequence { RecordAction::Apply } else { RecordAction::Diverged }
+            }
+            SlotState::Replica { term: followed, .. } if term > followed => RecordAction::Diverged,
+            _ => RecordAction::Skip,
+        }
     }
 
     /// Starts an import. A newer attempt replaces an older one. An owner never imports, and no node imports from a
@@ -317,6 +432,8 @@ impl Slot {
     fn start_import(&mut self, attempt: AttemptId, epoch: Epoch, effects: &mut Vec<SlotEffect>) {
         match &self.state {
             SlotState::None if epoch >= self.epoch => {}
+            // The source has received a decision that takes this node out of the in-sync replicas.
+            SlotState::Replica { .. } if epoch > self.epoch => effects.push(SlotEffect::DropData),
             SlotState::Importing { attempt: older, .. }
                 if epoch >= self.epoch && *older < attempt =>
             {

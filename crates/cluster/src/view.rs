@@ -10,17 +10,19 @@ use std::sync::Arc;
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotMap, SlotSet};
 
 use crate::message::{AttemptId, Config, MemberInfo, SlotsConfig};
+use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 
 /// The NameNode's latest decision about a slot, without the owner.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct SlotDecision {
     epoch: Epoch,
     attempt: Option<AttemptId>,
     began: Epoch,
+    failover: Epoch,
+    /// `None` instead of an empty list, so that a view without replicas is cheap to clone.
+    replicas: Option<Arc<[NodeRef]>>,
 }
-
-const UNOWNED: SlotDecision = SlotDecision { epoch: Epoch(0), attempt: None, began: Epoch(0) };
 
 /// The cluster as of one topology version.
 #[derive(Debug, Clone, Hash)]
@@ -35,7 +37,10 @@ pub struct View {
     owner_indices: SlotMap<Option<u16>>,
     slots: SlotMap<SlotDecision>,
     unowned: usize,
+    /// The number of slots without an owner that wait for a replica.
+    awaiting_replica: usize,
     settings: Settings,
+    replication: ReplicationPolicy,
 }
 
 /// A configuration that cannot be applied to a view.
@@ -96,9 +101,11 @@ impl Default for View {
             members: Arc::from([]),
             owners: Vec::new(),
             owner_indices: SlotMap::filled(None),
-            slots: SlotMap::filled(UNOWNED),
+            slots: SlotMap::filled(SlotDecision::default()),
             unowned: SLOT_COUNT,
+            awaiting_replica: 0,
             settings: Settings::default(),
+            replication: ReplicationPolicy::default(),
         }
     }
 }
@@ -126,15 +133,22 @@ impl View {
         next.version = next.version.max(config.version);
         next.members = config.members.clone().into();
         next.settings.learn(&config.settings);
+        next.replication = config.replication;
         for change in &config.slots {
+            let SlotsConfig { epoch, attempt, began, failover, .. } = *change;
+            let replicas = (!change.replicas.is_empty()).then(|| change.replicas.as_slice().into());
+            let decision = SlotDecision { epoch, attempt, began, failover, replicas };
             let owner = change.owner.as_ref().map(|node| next.intern(node));
             for slot in change.slots.iter() {
                 if change.epoch > next.slots[slot].epoch {
                     let before = std::mem::replace(&mut next.owner_indices[slot], owner);
                     next.unowned += usize::from(owner.is_none());
                     next.unowned -= usize::from(before.is_none());
-                    let SlotsConfig { epoch, attempt, began, .. } = *change;
-                    next.slots[slot] = SlotDecision { epoch, attempt, began };
+                    let replaced = std::mem::replace(&mut next.slots[slot], decision.clone());
+                    next.awaiting_replica +=
+                        usize::from(owner.is_none() && decision.replicas.is_some());
+                    next.awaiting_replica -=
+                        usize::from(before.is_none() && replaced.replicas.is_some());
                 }
             }
         }
@@ -217,17 +231,32 @@ impl View {
         self.slots[slot].epoch
     }
 
+    /// Returns the epoch at which a slot last became empty.
+    pub fn began(&self, slot: Slot) -> Epoch {
+        self.slots[slot].began
+    }
+
+    /// Returns the in-sync replicas of a slot.
+    pub fn replicas(&self, slot: Slot) -> &[NodeRef] {
+        self.slots[slot].replicas.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the number of replicas that slots should have, and their mode.
+    pub fn replication(&self) -> ReplicationPolicy {
+        self.replication
+    }
+
     /// Returns all slots with an epoch, grouped by their properties.
     pub fn decisions(&self) -> Vec<SlotsConfig> {
         let mut groups: BTreeMap<_, SlotSet> = BTreeMap::new();
         for slot in Slot::all().filter(|&slot| self.slots[slot].epoch > Epoch::default()) {
-            let SlotDecision { epoch, attempt, began } = self.slots[slot];
-            let owner = self.owner_indices[slot];
-            groups.entry((epoch, owner, attempt, began)).or_default().insert(slot);
+            groups.entry((&self.slots[slot], self.owner_indices[slot])).or_default().insert(slot);
         }
-        let config = |((epoch, owner, attempt, began), slots): ((_, Option<u16>, _, _), _)| {
+        let config = |((decision, owner), slots): ((&SlotDecision, Option<u16>), _)| {
+            let SlotDecision { epoch, attempt, began, failover, .. } = *decision;
+            let replicas = decision.replicas.as_deref().unwrap_or_default().to_vec();
             let owner = owner.map(|index| self.owners[usize::from(index)].clone());
-            SlotsConfig { slots, epoch, owner, attempt, began }
+            SlotsConfig { slots, epoch, owner, attempt, began, replicas, failover }
         };
         groups.into_iter().map(config).collect()
     }
@@ -240,6 +269,11 @@ impl View {
     /// Whether every slot has an owner.
     pub fn is_complete(&self) -> bool {
         self.unowned == 0
+    }
+
+    /// Whether every slot has an owner, or a replica that it waits for: the cluster has formed.
+    pub fn is_assigned(&self) -> bool {
+        self.unowned == self.awaiting_replica
     }
 
     /// Returns the number of slots without an owner.
@@ -268,7 +302,7 @@ mod tests {
     ) -> Config {
         let slots: SlotSet = slots.parse().expect("valid slots");
         let (epoch, owner, began) = (Epoch(epoch), owner.map(node), Epoch(1));
-        let slots = vec![SlotsConfig { slots, epoch, owner, attempt: None, began }];
+        let slots = vec![SlotsConfig { slots, epoch, owner, began, ..SlotsConfig::default() }];
         Config {
             generation: Generation(1),
             instance: 7,
@@ -277,6 +311,7 @@ mod tests {
             slots,
             members: Vec::new(),
             settings: Settings::default(),
+            replication: ReplicationPolicy::default(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Distribution of keys: slots and sets of them, node identities, epochs, the ring and its planner.
+//! Distribution of keys: slots and sets of them, node identities, epochs, the ring, its planner, and the
+//! placement of replicas.
 //!
 //! A key hashes to one of 16384 slots, the ring determines which node should own a slot, and the planner changes the
 //! ring when members come and go, with as few moved slots as possible. Everything here is pure: the same arguments give
@@ -8,6 +9,7 @@ mod database;
 mod epoch;
 mod node;
 mod plan;
+mod replica_placement;
 mod ring;
 mod slot;
 mod slot_map;
@@ -18,6 +20,7 @@ pub use database::DATABASES;
 pub use epoch::{Epoch, Generation};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
 pub use plan::{Member, SlotMigration, balance, migrations, without_crashed};
+pub use replica_placement::{FailureDomain, Isolation, ReplicaCandidate, place_replicas};
 pub use ring::{Ring, RingSegment};
 pub use slot::{InvalidSlot, SLOT_COUNT, Slot};
 pub use slot_map::SlotMap;

@@ -10,12 +10,14 @@ mod evict;
 mod eviction_threshold;
 mod prefetch;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulet_ring::{SLOT_COUNT, Slot};
 use dashmap::{DashMap, RwLockWriteGuard};
 
 use crate::entry::Entry;
+use crate::log::ChangeSink;
 use crate::log::backlog::{LogLimits, SlotLogBudget};
 use crate::primitives::key_hash::KeyHasher;
 use crate::primitives::{DbKind, UnixMillis};
@@ -62,6 +64,11 @@ impl<S> Keyspace<S> {
             shared: SharedState { backlogs: SlotLogBudget::new(limits), ..self.shared },
             ..self
         }
+    }
+
+    /// Sets the receiver of the changes of [replicated](SlotGuard::set_replicated) slots.
+    pub fn with_change_sink(self, sink: Arc<dyn ChangeSink>) -> Keyspace<S> {
+        Keyspace { shared: SharedState { sink: Some(sink), ..self.shared }, ..self }
     }
 
     /// Returns the bytes that wait in the logs of all slots.

@@ -2,7 +2,7 @@
 //!
 //! - [`Keyspace`]: a concurrent map with 16384 shards, one per slot; [`Keyspace::lock`] returns a [`SlotGuard`].
 //! - [`Entries`]: reads and writes of the entries of one locked slot.
-//! - [`Effect`]: the binary encoding of writes, for migrating slots between nodes.
+//! - [`Effect`]: the binary encoding of writes, for migrating and replicating slots.
 //!
 //! Layers, each of which imports only from later ones: `keyspace`, `slot`, `log`, `table`, `entry`, `value`, `primitives`.
 //!
@@ -24,7 +24,9 @@ pub use entry::{EntryRef, Value};
 pub use keyspace::{
     EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, KeyHash, Keyspace,
 };
-pub use log::{CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow};
+pub use log::{
+    ChangeRecord, ChangeSink, CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow,
+};
 pub use primitives::{ClockShift, DATABASES, Db, DbKind, UnixMillis, heap};
 pub use slot::{
     ChangeKind, CollectionEditor, Entries, ExportProgress, KeyChange, OwnedEntries, ScanStep,

@@ -3,11 +3,11 @@
 //! A [`SlotGuard`] lends [`Entries`], which has all reads and writes. A write takes these steps:
 //! 1. It removes the key if that has expired ([`expiry`]).
 //! 2. It takes a sequence number and tells the slot's observers: WATCH and keyspace notifications ([`watch`]), a running
-//!    [`export`] and the [`undo`] log. Without observers this is one test.
+//!    [`export`], [replication](replicate) and the [`undo`] log. Without observers this is one test.
 //! 3. It changes the table and the counters ([`metadata`]).
 //!
-//! When the guard is dropped, it adds the change of memory to the node's total ([`shared`]), unlocks, and then frees large
-//! values. A migration target writes through [`import`], which skips steps 1 and 2.
+//! When the guard is dropped, it seals the change record, adds the change of memory to the node's total ([`shared`]), unlocks, and then frees large
+//! values. Migration targets and replicas write through [`import`], which skips steps 1 and 2.
 //!
 //! Threads: one thread at a time has the entries of a slot, under its lock or through a [`checkout`]. The time of its next
 //! expiry scan and the address of its table are hints that any thread reads.
@@ -28,6 +28,7 @@ pub(crate) mod guard;
 mod import;
 mod metadata;
 mod partial_export;
+mod replicate;
 mod scan;
 pub(crate) mod shared;
 mod snapshot;

@@ -83,13 +83,14 @@ impl Coordinator {
         others.map(|(_, member)| missing(member.load.free_bytes)).sum()
     }
 
-    /// Lets members leave that own no slots any more, as soon as every other connected member has applied the
+    /// Lets members leave that hold no slots any more, as soon as every other connected member has applied the
     /// configuration that says so: after that no one asks them for a key.
     pub(super) fn finish_drains(&mut self) {
         let version = self.version + u64::from(self.output.is_topology_change());
         let mut emptied = Vec::new();
         for (id, member) in &mut self.members {
-            let is_empty = self.slots.owned(id) == 0 && !self.plan.touches(id);
+            let is_empty =
+                self.slots.owned(id) + self.slots.replicated(id) == 0 && !self.plan.touches(id);
             if member.info.state == MemberState::Draining && is_empty {
                 emptied.push((id.clone(), *member.empty_at_version.get_or_insert(version)));
             }

@@ -25,6 +25,19 @@ pub struct SlotRecord {
     /// The epoch at which the slot was last given to a node without a migration.
     #[serde(default)]
     pub began: Epoch,
+    /// The in-sync replicas: in sync mode each has every acknowledged write (I14).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<NodeRef>,
+    /// The epoch at which a replica was last promoted; 0 if none was since `began`.
+    #[serde(default)]
+    pub failover: Epoch,
+}
+
+impl SlotRecord {
+    /// Returns the nodes that have a copy of the slot: the owner, then the replicas.
+    pub fn holders(&self) -> impl Iterator<Item = &NodeRef> {
+        self.owner.iter().chain(&self.replicas)
+    }
 }
 
 /// The durable record of one member.

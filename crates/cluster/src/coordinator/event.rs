@@ -70,6 +70,13 @@ pub enum Event {
         /// Whether the node stays a member without slots.
         stay: bool,
     },
+    /// An administrator gives up a failed node, and with it the slots of which it has the last copy.
+    Forget {
+        /// Answered with [`AdminReply::Forget`].
+        request: RequestId,
+        /// The node.
+        id: NodeId,
+    },
     /// An administrator asks for a new plan, perhaps with other weights.
     Rebalance {
         /// Answered with [`AdminReply::Rebalance`].
@@ -137,6 +144,8 @@ pub enum Effect {
 pub enum AdminReply {
     /// The drain has begun, or the reason why it has not.
     Drain(Result<(), String>),
+    /// The number of slots that start empty, or the reason why the node stays a member.
+    Forget(Result<usize, String>),
     /// What moves, or would move, or the reason why nothing does.
     Rebalance(Result<RebalancePlan, String>),
     /// Whether the cluster is settled.

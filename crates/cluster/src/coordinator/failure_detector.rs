@@ -1,8 +1,8 @@
-//! Detects dead members by heartbeats and three probes, and handles their death.
+//! Detects dead members by heartbeats and three probes.
 
 use std::collections::BTreeMap;
 
-use annulet_ring::{NodeId, NodeRef, without_crashed};
+use annulet_ring::{NodeId, NodeRef};
 
 use super::{
     Coordinator, Effect, GRACE_MS, HealthCheck, LinkId, PROCESS_STALL_MS, ProbeId, ProbeOutcome,
@@ -44,6 +44,11 @@ impl Coordinator {
             member.load = load;
             member.health_check = None;
             member.absence_noted = false;
+            member.heard_slots = self.slots.owned(&node.id);
+            if member.awaited_at_ms.take().is_some() {
+                self.log_info(format!("{node}: is back"));
+                self.replan();
+            }
         }
         self.send(link, ToNode::Grant { sequence });
     }
@@ -211,7 +216,7 @@ impl Coordinator {
             (true, true) => {}
         }
         for (id, reason) in condemned {
-            self.declare_dead(&id, &reason);
+            self.handle_failure(now_ms, &id, &reason);
         }
     }
 
@@ -223,27 +228,5 @@ impl Coordinator {
             self.members.iter().partition(|(_, member)| member.is_reached_since(began_ms));
         let silent_owners = silent.iter().filter(|(id, _)| self.slots.owned(id) > 0).count();
         reached.len() >= silent_owners
-    }
-
-    /// Declares a member dead. Its slots go, empty, to the ring successors at once, its migrations are void, and a
-    /// rebalance is planned.
-    fn declare_dead(&mut self, id: &NodeId, reason: &str) {
-        let Some(member) = self.members.remove(id) else { return };
-        let node = member.node().clone();
-        if let Some(link) = member.link {
-            self.links.remove(&link);
-            self.then(Effect::CloseLink(link));
-        }
-        self.remove_member(&node, true);
-        self.abort_migrations_of(&node);
-        let slots = self.slots.slots_of(Some(&node));
-        let text = format!(
-            "{node}: dead: {reason}; its {} slots go, empty, to their ring successors",
-            slots.len()
-        );
-        self.record_death(text, &member, slots.len());
-        self.set_ring(without_crashed(&self.ring, id));
-        self.assign(&slots);
-        self.replan();
     }
 }

@@ -27,6 +27,11 @@ pub(super) struct Member {
     pub(super) health_check: Option<HealthCheck>,
     /// Whether the log already says that the node is running but not connected.
     pub(super) absence_noted: bool,
+    /// Set while the node has failed its health check and stays a member because it has the last copy of some slots: when that was
+    /// last checked.
+    pub(super) awaited_at_ms: Option<u64>,
+    /// The number of slots that the node owned at its last heartbeat.
+    pub(super) heard_slots: usize,
     /// The topology version at which a node that drains had no slots any more.
     pub(super) empty_at_version: Option<u64>,
 }
@@ -46,6 +51,8 @@ impl Member {
             trusted_until_ms,
             health_check: None,
             absence_noted: false,
+            awaited_at_ms: None,
+            heard_slots: 0,
             empty_at_version: None,
         }
     }
@@ -57,7 +64,7 @@ impl Member {
     /// Whether the node should have a share of the slots.
     pub(super) fn has_share(&self) -> bool {
         match self.info.state {
-            MemberState::Joining | MemberState::Active => true,
+            MemberState::Joining | MemberState::Active => self.awaited_at_ms.is_none(),
             MemberState::Draining | MemberState::Drained => false,
         }
     }

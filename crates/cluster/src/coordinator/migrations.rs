@@ -9,9 +9,9 @@ use super::plan::MigrationBatch;
 use super::{
     BATCH_BYTES, BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET,
     BUSY_COMMANDS_PER_SECOND, Coordinator, DRAIN_BACKOFF_MAX_MS, LinkId, MIGRATION_BACKOFF_MAX_MS,
-    MIGRATION_OVERDUE_MS, SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX, SlotRecord,
+    MIGRATION_OVERDUE_MS, SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX,
 };
-use crate::message::{AbortCause, AttemptId, Load, SlotsAtEpoch, ToNode};
+use crate::message::{AbortCause, AttemptId, Load, MigrationKind, SlotsAtEpoch, ToNode};
 use crate::mutant::{self, Mutant};
 
 impl Coordinator {
@@ -57,8 +57,15 @@ impl Coordinator {
         };
         let slots_max = slots_per_batch(&source.load, self.slots.owned(&pair.0));
         let Some(link) = source.link else { return };
-        let slots = self.plan.take_waiting(&pair, slots_max);
-        debug_assert!(!slots.is_empty(), "only pairs with slots are chosen");
+        let mut slots = self.plan.take_waiting(&pair, slots_max);
+        // A batch is of one kind: that of its first slot.
+        let kind_of = |slot| self.next_migration(slot).map(|next| next.kind);
+        let Some(kind) = slots.iter().find_map(kind_of) else { return };
+        let others: SlotSet = slots.iter().filter(|&slot| kind_of(slot) != Some(kind)).collect();
+        if !others.is_empty() {
+            slots.difference_with(&others);
+            self.plan.waiting.entry(pair).or_default().union_with(&others);
+        }
         let overcommit_bytes = self.overcommit_bytes(source, target, &slots);
         self.plan.attempts += 1;
         let attempt =
@@ -66,17 +73,24 @@ impl Coordinator {
         let (source, target) = (source.node().clone(), target.node().clone());
         let message = ToNode::Migrate {
             attempt,
+            kind,
             target: target.clone(),
             slots: slots.clone(),
             overcommit_bytes,
         };
-        let batch =
-            MigrationBatch { source, target, slots, started_ms: now_ms, overdue_noted: false };
+        let batch = MigrationBatch {
+            kind,
+            source,
+            target,
+            slots,
+            started_ms: now_ms,
+            overdue_noted: false,
+        };
         self.plan.under_way.insert(attempt, batch);
         self.send(link, message);
     }
 
-    /// Handles a request to commit: all slots of the batch get the new owner, or none.
+    /// Handles a request to commit: all slots of the batch get the new owner or replica, or none.
     pub(super) fn commit(
         &mut self,
         now_ms: u64,
@@ -94,9 +108,17 @@ impl Coordinator {
         }
         let Some(batch) = self.plan.under_way.remove(&attempt) else { return };
         for slot in batch.slots.iter() {
-            let before = self.slots.get(slot).clone();
-            let (owner, attempt) = (Some(target.clone()), Some(attempt));
-            self.decide(slot, SlotRecord { owner, attempt, ..before });
+            let mut record = self.slots.get(slot).clone();
+            if batch.kind == MigrationKind::FullSync {
+                record.replicas.push(target.clone());
+            } else {
+                // The source has everything, so the number of copies does not fall.
+                record.replicas.retain(|replica| replica != target);
+                record.replicas.extend(record.owner.replace(target.clone()));
+                record.attempt = Some(attempt);
+            }
+            self.remove_surplus_replicas(slot, &mut record);
+            self.decide(slot, record);
         }
         self.plan.done += batch.slots.len();
         self.plan.reset_backoff(&batch.pair());
@@ -107,12 +129,12 @@ impl Coordinator {
             "slots {}: {sender} -> {target} committed by migration {attempt} after {took_ms} ms ({done} of {total})",
             batch.slots
         ));
-        if done == total {
-            self.log_info(format!("all {total} slots have migrated"));
-        }
-        // The plan may have changed since the batch was started.
-        if batch.slots.iter().any(|slot| self.ring.owner(slot) != Some(&target.id)) {
+        // The slots may need a replica next, or the plan has changed since the batch was started.
+        if batch.slots.iter().any(|slot| self.next_migration(slot).is_some()) {
             self.plan_migrations();
+        }
+        if self.plan.done == self.plan.total {
+            self.log_info(format!("all {total} slots have migrated"));
         }
     }
 

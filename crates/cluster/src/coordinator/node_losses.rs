@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
+use annulet_ring::{Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Coordinator, Member};
@@ -21,7 +22,7 @@ pub struct NodeLoss {
     pub seconds_ago: u64,
     /// Number of slots that became empty.
     pub slots: usize,
-    /// Keys of both keyspaces in the node's last heartbeat; `None` if it died before it reached this NameNode.
+    /// Keys of both keyspaces in the node's last heartbeat, or with replicas the share of them in `slots`; `None` if it died before it reached this NameNode.
     pub keys: Option<u64>,
     /// The unsharded databases that had keys in the node's last heartbeat.
     pub databases: Vec<u8>,
@@ -34,6 +35,8 @@ pub struct LossTotals {
     pub dead_nodes: u64,
     /// Number of keys in their last heartbeats.
     pub lost_keys: u64,
+    /// Number of slots whose last copy was lost.
+    pub lost_slots: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -55,16 +58,26 @@ impl Hash for LossHistory {
 }
 
 impl Coordinator {
-    /// Records the death of a member that owned `slots` slots. Logs `text`, as a warning if keys are lost.
-    pub(super) fn record_death(&mut self, text: String, member: &Member, slots: usize) {
+    /// Records the death of a member that had the last copy of the slots `lost`. Logs `text`, as a warning if keys are lost.
+    pub(super) fn record_death(&mut self, text: String, member: &Member, lost: &SlotSet) {
+        let (slots, is_replicated) = (lost.len(), self.replication().replicas > 0);
         // The total may have been counted before the databases.
         let unsharded_keys = member.load.databases.iter().map(|it| it.keys).sum();
-        let keys = if slots > 0 { member.load.keys.max(unsharded_keys) } else { 0 };
+        let mut keys = if slots > 0 { member.load.keys.max(unsharded_keys) } else { 0 };
+        if is_replicated {
+            keys = keys.saturating_mul(slots as u64).div_ceil(member.heard_slots.max(1) as u64);
+        }
         match keys {
+            _ if is_replicated && slots > 0 => {
+                self.log_warning(format!("{text}; about {keys} keys are lost"))
+            }
             0 => self.log_info(text),
             _ => self.log_warning(format!("{text}; {keys} keys are lost")),
         }
-        let databases = member.load.databases.iter().filter(|it| it.keys > 0 && slots > 0);
+        let databases = member.load.databases.iter().filter(|it| {
+            let is_lost = Slot::of_database(it.db).is_some_and(|slot| lost.contains(slot));
+            it.keys > 0 && slots > 0 && (is_lost || !is_replicated)
+        });
         let loss = NodeLoss {
             node: member.node().id.to_string(),
             seconds_ago: 0,
@@ -76,6 +89,7 @@ impl Coordinator {
         latest.push_front(LossRecord { at_ms: self.last_tick_ms, loss });
         latest.truncate(LOSSES_MAX);
         totals.dead_nodes += 1;
+        totals.lost_slots += slots as u64;
         totals.lost_keys = totals.lost_keys.saturating_add(keys);
     }
 

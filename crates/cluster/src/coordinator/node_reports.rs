@@ -80,13 +80,21 @@ impl Coordinator {
     pub(super) fn merge_report(&mut self, registration: &Registration) {
         self.recovery.reporters.insert(registration.node.id.clone());
         self.recovery.settings.learn(&registration.settings);
-        for SlotsConfig { slots, epoch, owner, attempt, began } in &registration.known {
+        for SlotsConfig { slots, epoch, owner, attempt, began, replicas, failover } in
+            &registration.known
+        {
             for slot in slots.iter() {
                 let known = self.recovery.known.get(&slot).unwrap_or_else(|| self.slots.get(slot));
                 let speaks_for_itself = owner.as_ref() == Some(&registration.node);
                 if *epoch > known.epoch || (*epoch == known.epoch && speaks_for_itself) {
-                    let (epoch, attempt, began) = (*epoch, *attempt, *began);
-                    let record = SlotRecord { epoch, owner: owner.clone(), attempt, began };
+                    let record = SlotRecord {
+                        epoch: *epoch,
+                        owner: owner.clone(),
+                        attempt: *attempt,
+                        began: *began,
+                        replicas: replicas.clone(),
+                        failover: *failover,
+                    };
                     self.recovery.known.insert(slot, record);
                 }
             }

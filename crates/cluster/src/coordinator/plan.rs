@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{NodeId, NodeRef, Ring, Slot, SlotSet, migrations};
+use annulet_ring::{NodeId, NodeRef, Ring, Slot, SlotSet};
 
 use super::placement::Placement;
 use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Decision, MIGRATION_BACKOFF_FIRST_MS};
-use crate::message::{AbortCause, AttemptId, MemberState, ToNode};
+use crate::message::{AbortCause, AttemptId, MemberState, MigrationKind, ToNode};
 
 /// A target counts as permanently full when its backoff has grown to this length: after three refusals in a row.
 const FULL_BACKOFF_MS: u64 = DRAIN_BACKOFF_MAX_MS;
@@ -60,6 +60,7 @@ pub(super) struct MigrationPlan {
 /// Slots that are moving from one node to another under one attempt.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct MigrationBatch {
+    pub(super) kind: MigrationKind,
     pub(super) source: NodeRef,
     pub(super) target: NodeRef,
     pub(super) slots: SlotSet,
@@ -153,6 +154,13 @@ impl MigrationPlan {
     /// Returns the number of slots that are being moved.
     pub(super) fn moving(&self) -> usize {
         self.under_way.values().map(|batch| batch.slots.len()).sum()
+    }
+
+    /// Returns the slots of the migrations in progress.
+    pub(super) fn moving_slots(&self) -> SlotSet {
+        let mut slots = SlotSet::new();
+        self.under_way.values().for_each(|batch| slots.union_with(&batch.slots));
+        slots
     }
 
     /// Whether a migration to or from this node is in progress.
@@ -276,7 +284,9 @@ impl Coordinator {
         }
         self.plan.placement = placement;
         self.set_ring(ring);
-        self.assign(&self.slots.slots_of(None));
+        self.place_replicas();
+        self.assign(&self.slots.slots_where(|record| record.holders().next().is_none()));
+        self.trim_replicas();
         self.plan_migrations();
     }
 
@@ -297,7 +307,7 @@ impl Coordinator {
     /// does not move to the target of an earlier plan only to move on from there.
     pub(super) fn projected_ring(&self) -> Ring {
         let mut arriving: BTreeMap<Slot, &NodeId> = BTreeMap::new();
-        for batch in self.plan.under_way.values() {
+        for batch in self.plan.under_way.values().filter(|it| it.kind != MigrationKind::FullSync) {
             arriving.extend(batch.slots.iter().map(|slot| (slot, &batch.target.id)));
         }
         Ring::of_owners(|slot| {
@@ -318,24 +328,20 @@ impl Coordinator {
         for slot in slots.iter() {
             let member = self.ring.owner(slot).and_then(|id| self.members.get(id));
             let owner = member.map(|member| member.node().clone());
-            if owner.is_some() || self.slots.get(slot).owner.is_some() {
+            if owner.is_some() || self.slots.get(slot).holders().next().is_some() {
                 self.assign_empty(slot, owner);
             }
         }
     }
 
-    /// Computes the waiting migrations: the difference between ring and slot table, without the migrations in progress.
+    /// Computes the waiting migrations: the difference between the targets and the slot table, without the migrations in progress.
     pub(super) fn plan_migrations(&mut self) {
         let was_idle = self.plan.done >= self.plan.total;
-        let mut busy = SlotSet::new();
-        for batch in self.plan.under_way.values() {
-            busy.union_with(&batch.slots);
-        }
-        let owner = |slot: Slot| self.slots.get(slot).owner.as_ref().map(|node| &node.id);
+        let busy = self.plan.moving_slots();
         let mut waiting: BTreeMap<(&NodeId, &NodeId), SlotSet> = BTreeMap::new();
-        for step in migrations(owner, &self.ring) {
-            if let Some(from) = step.from.filter(|_| !busy.contains(step.slot)) {
-                waiting.entry((from, step.to)).or_default().insert(step.slot);
+        for slot in Slot::all().filter(|&slot| !busy.contains(slot)) {
+            if let Some(next) = self.next_migration(slot) {
+                waiting.entry((next.source, next.target)).or_default().insert(slot);
             }
         }
         let waiting = waiting.into_iter();
@@ -358,11 +364,11 @@ impl Coordinator {
     }
 
     /// Makes members active whose share has arrived.
-    pub(super) fn promote(&mut self) {
+    pub(super) fn activate_joined_members(&mut self) {
         if self.bootstrap != BootstrapState::Done {
             return;
         }
-        let mut promoted = Vec::new();
+        let mut activated = Vec::new();
         let on_the_way: BTreeSet<&NodeId> = self
             .plan
             .waiting
@@ -373,10 +379,10 @@ impl Coordinator {
         for (id, member) in &mut self.members {
             if member.info.state == MemberState::Joining && !on_the_way.contains(id) {
                 member.info.state = MemberState::Active;
-                promoted.push(member.info.clone());
+                activated.push(member.info.clone());
             }
         }
-        for info in promoted {
+        for info in activated {
             self.put_member(&info, false);
             self.log_info(format!(
                 "{}: active with {} slots",

@@ -209,6 +209,7 @@ impl Coordinator {
         member.acknowledged = 0;
         member.health_check = None;
         member.absence_noted = false;
+        member.awaited_at_ms = None;
         let replaced = member.link.replace(link).filter(|&old| old != link);
         // If the connection had registered as another node, it is not that one's link any more.
         if let Some(other) =
@@ -301,8 +302,8 @@ impl Coordinator {
         }
     }
 
-    /// Replaces a dead process by the new one (R9). That takes its place on the ring and its slots, empty, under higher
-    /// epochs; no slot has to move.
+    /// Replaces a dead process by the new one (R9). Replicas take over the old one's slots. The new process gets the others,
+    /// empty, under higher epochs.
     fn replace(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let Some(member) = self.members.remove(&registration.node.id) else { return };
         let old = member.node().clone();
@@ -312,15 +313,15 @@ impl Coordinator {
         }
         self.remove_member(&old, true);
         self.abort_migrations_of(&old);
-        let slots = self.slots.slots_of(Some(&old));
+        let slots = self.release_copies(&old);
         for slot in slots.iter() {
             self.assign_empty(slot, Some(registration.node.clone()));
         }
         let text = format!(
-            "{old}: dead, replaced by a new process; its {} slots start again empty",
+            "{old}: dead, replaced by a new process; its {} slots without another copy start again empty",
             slots.len()
         );
-        self.record_death(text, &member, slots.len());
+        self.record_death(text, &member, &slots);
         self.admit(now_ms, link, registration);
     }
 
@@ -336,6 +337,7 @@ pub(super) fn member_info(registration: &Registration) -> MemberInfo {
         addresses: registration.addresses.clone(),
         state: MemberState::Joining,
         weight: registration.weight,
+        domain: registration.domain.clone(),
         pid: registration.pid,
     }
 }

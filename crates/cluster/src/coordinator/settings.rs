@@ -59,9 +59,14 @@ impl Coordinator {
     fn change(&mut self, settings: BTreeMap<String, String>) -> Result<(), String> {
         let text: Vec<_> =
             settings.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
+        let before = self.replication();
+        settings.iter().try_for_each(|(name, value)| before.with(name, value).map(drop))?;
         self.settings.set(settings, self.version_floor() + 1)?;
         self.publish_settings();
         self.log_info(format!("cluster settings changed: {}", text.join(", ")));
+        if self.replication().replicas != before.replicas {
+            self.replan();
+        }
         Ok(())
     }
 

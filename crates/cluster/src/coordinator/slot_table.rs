@@ -1,4 +1,4 @@
-//! The slot table: the owner and the epoch of each slot.
+//! The slot table: the owner, the replicas and the epoch of each slot.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,18 @@ pub(super) struct SlotTable {
     records: SlotMap<SlotRecord>,
     /// Number of slots of each owner; never 0.
     owned: BTreeMap<NodeId, usize>,
+    /// Number of slots of each replica; never 0.
+    replicated: BTreeMap<NodeId, usize>,
 }
 
 impl SlotTable {
     pub(super) fn new(records: SlotMap<SlotRecord>) -> Self {
-        let mut owned = BTreeMap::new();
-        for owner in records.iter().filter_map(|record| record.owner.as_ref()) {
-            *owned.entry(owner.id.clone()).or_default() += 1;
+        let (mut owned, mut replicated) = (BTreeMap::new(), BTreeMap::new());
+        for record in records.iter() {
+            count(&mut owned, record.owner.as_slice());
+            count(&mut replicated, &record.replicas);
         }
-        Self { records, owned }
+        Self { records, owned, replicated }
     }
 
     pub(super) fn get(&self, slot: Slot) -> &SlotRecord {
@@ -29,17 +32,26 @@ impl SlotTable {
     }
 
     pub(super) fn set(&mut self, slot: Slot, record: SlotRecord) {
+        count(&mut self.owned, record.owner.as_slice());
+        count(&mut self.replicated, &record.replicas);
         let before = std::mem::replace(&mut self.records[slot], record);
-        if let Some(owner) = before.owner {
-            let left = self.owned.get(&owner.id).map_or(0, |count| count - 1);
-            match left {
-                0 => self.owned.remove(&owner.id),
-                left => self.owned.insert(owner.id, left),
-            };
-        }
-        if let Some(owner) = &self.records[slot].owner {
-            *self.owned.entry(owner.id.clone()).or_default() += 1;
-        }
+        discount(&mut self.owned, before.owner.as_slice());
+        discount(&mut self.replicated, &before.replicas);
+    }
+
+    /// Returns the number of slots of which a node is an in-sync replica.
+    pub(super) fn replicated(&self, id: &NodeId) -> usize {
+        self.replicated.get(id).copied().unwrap_or(0)
+    }
+
+    /// Returns whether any slot has a replica.
+    pub(super) fn has_replicas(&self) -> bool {
+        !self.replicated.is_empty()
+    }
+
+    /// Returns the slots whose records meet a condition.
+    pub(super) fn slots_where(&self, is_meant: impl Fn(&SlotRecord) -> bool) -> SlotSet {
+        Slot::all().filter(|&slot| is_meant(self.get(slot))).collect()
     }
 
     /// Returns the number of slots that a node owns.
@@ -50,11 +62,6 @@ impl SlotTable {
     /// Returns the number of slots with an owner.
     pub(super) fn assigned(&self) -> usize {
         self.owned.values().sum()
-    }
-
-    /// Returns the slots of a node, or with `None` those without an owner.
-    pub(super) fn slots_of(&self, owner: Option<&NodeRef>) -> SlotSet {
-        Slot::all().filter(|&slot| self.get(slot).owner.as_ref() == owner).collect()
     }
 
     /// Returns the highest epoch of all slots.
@@ -74,7 +81,22 @@ impl SlotTable {
             owner: record.owner.clone(),
             attempt: record.attempt,
             began: record.began,
+            replicas: record.replicas.clone(),
+            failover: record.failover,
         };
         groups.into_iter().map(config).collect()
+    }
+}
+
+fn count(counts: &mut BTreeMap<NodeId, usize>, nodes: &[NodeRef]) {
+    nodes.iter().for_each(|node| *counts.entry(node.id.clone()).or_default() += 1);
+}
+
+fn discount(counts: &mut BTreeMap<NodeId, usize>, nodes: &[NodeRef]) {
+    for node in nodes {
+        match counts.get_mut(&node.id) {
+            Some(count @ 2..) => *count -= 1,
+            Some(_) | None => _ = counts.remove(&node.id),
+        }
     }
 }

@@ -242,11 +242,14 @@ impl Coordinator {
         self.recovery.reporters.clear();
         self.recovery.owners.clear();
         self.skip_epochs();
-        for (slot, record) in std::mem::take(&mut self.recovery.known) {
+        for (slot, mut record) in std::mem::take(&mut self.recovery.known) {
             let lives = |owner: &NodeRef| {
                 self.members.get(&owner.id).is_some_and(|member| member.node() == owner)
             };
-            match record.owner.as_ref().is_some_and(lives) {
+            record.owner.take_if(|owner| !lives(owner));
+            record.replicas.retain(lives);
+            let has_copy = record.holders().next().is_some();
+            match has_copy {
                 true => self.decide(slot, record),
                 false => self.assign_empty(slot, None),
             }

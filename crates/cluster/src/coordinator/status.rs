@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::failure_detector::ProbePurpose;
 use super::plan::BootstrapState;
 use super::{
-    AdminReply, Coordinator, DepartedNode, Effect, NodeLoss, ProbeId, RequestId,
+    AdminReply, Coordinator, DepartedNode, Effect, NodeLoss, ProbeId, ReplicationStatus, RequestId,
     STATUS_REQUESTS_MAX,
 };
 use crate::message::{Addresses, ClusterId, DatabaseLoad, Load, MemberState, RecentErrors};
@@ -35,6 +35,9 @@ pub struct Status {
     pub slots_assigned: usize,
     /// Progress of migrations.
     pub moves: MigrationProgress,
+    /// Copies and their lag.
+    #[serde(default)]
+    pub replication: ReplicationStatus,
     /// The unsharded databases that have an owner, by number.
     #[serde(default)]
     pub databases: Vec<DatabaseRow>,
@@ -89,6 +92,9 @@ pub struct NodeRow {
     pub state: MemberState,
     /// Number of slots that the node owns.
     pub slots: usize,
+    /// Number of slots of which the node is an in-sync replica.
+    #[serde(default)]
+    pub replica_slots: usize,
     /// The node's load, from its last heartbeat.
     #[serde(flatten)]
     pub load: Load,
@@ -193,6 +199,7 @@ impl Coordinator {
             members: self.members.len(),
             slots_assigned: self.slots.assigned(),
             moves: self.migration_progress(),
+            replication: self.replication_status(),
             databases: self.databases(),
             losses: self.recent_losses(),
             settings: self.settings.overrides(),
@@ -222,7 +229,7 @@ impl Coordinator {
         let lost = |from: &NodeId, to: &NodeId| {
             self.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
         };
-        let mut warnings = Vec::new();
+        let mut warnings = self.replication_warnings();
         let has_cluster_port = |member: &super::Member| !member.info.addresses.cluster.is_empty();
         let serves_cluster_clients = self.members.values().any(has_cluster_port);
         for (from, member) in &self.members {
@@ -287,12 +294,13 @@ impl Coordinator {
                 MemberState::Draining => {
                     reasons.push(format!(
                         "{id} is draining; {} slots are left on it",
-                        self.slots.owned(id)
+                        self.slots.owned(id) + self.slots.replicated(id)
                     ));
                 }
                 MemberState::Active | MemberState::Drained => {}
             }
         }
+        reasons.extend(self.replication_unsettled_reasons());
         for id in self.takeovers.keys() {
             reasons.push(format!("a new process claims the id {id}"));
         }
@@ -346,6 +354,7 @@ impl Coordinator {
             id: member.info.node.id.to_string(),
             state: member.info.state,
             slots: self.slots.owned(&member.info.node.id),
+            replica_slots: self.slots.replicated(&member.info.node.id),
             load: Load { databases: databases_of(&member.info.node.id), ..member.load.clone() },
             heartbeat_age_ms: member.heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms)),
             connected: member.link.is_some(),

@@ -53,10 +53,26 @@ impl Coordinator {
         self.slots.set(slot, SlotRecord { epoch, ..record });
     }
 
-    /// Gives a slot, empty, to `owner`: copies of it that nodes hold are void.
+    /// Gives a slot, empty, to `owner`: copies of it that nodes hold are void. Empty replicas are in sync at once.
     pub(super) fn assign_empty(&mut self, slot: Slot, owner: Option<NodeRef>) {
         let epoch = self.next_epoch(slot);
-        self.slots.set(slot, SlotRecord { epoch, owner, attempt: None, began: epoch });
+        let targets = self.target_replicas(slot).iter().filter_map(|id| self.members.get(id));
+        let is_replica = |node: &&NodeRef| owner.as_ref().is_some_and(|owner| owner != *node);
+        let replicas = targets.map(super::Member::node).filter(is_replica).cloned().collect();
+        self.slots.set(
+            slot,
+            SlotRecord { epoch, owner, began: epoch, replicas, ..SlotRecord::default() },
+        );
+    }
+
+    /// Makes an in-sync replica the owner of a slot. The former owner's copy is void.
+    pub(super) fn promote(&mut self, slot: Slot, replica: NodeRef) {
+        let (epoch, mut record) = (self.next_epoch(slot), self.slots.get(slot).clone());
+        record.replicas.retain(|it| *it != replica);
+        self.slots.set(
+            slot,
+            SlotRecord { epoch, owner: Some(replica), attempt: None, failover: epoch, ..record },
+        );
     }
 
     /// Raises the epoch of a slot without changing its owner, so that migrations of it are void.
@@ -208,6 +224,7 @@ impl Coordinator {
             slots: self.slots.config(slots),
             members: self.members.values().map(|member| member.info.clone()).collect(),
             settings: self.settings.since(from_version.unwrap_or_default()),
+            replication: self.replication(),
         }
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AbortCause, AttemptId, Config, Load, MalformedMessage, Refusal, SlotsAtEpoch, ToNameNode,
-    ToNode,
+    AbortCause, AttemptId, Config, Load, MalformedMessage, MigrationKind, Refusal, SlotsAtEpoch,
+    ToNameNode, ToNode,
 };
 use annulet_ring::{Generation, NodeRef, SlotSet};
 
@@ -38,6 +38,13 @@ struct AbortBody {
 struct QueryBody {
     attempt: AttemptId,
     slots: Vec<SlotsAtEpoch>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct RemoveReplicaBody {
+    replica: NodeRef,
+    slots: SlotSet,
+    reason: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -75,6 +82,8 @@ struct RefusedBody {
 #[derive(Serialize, Deserialize)]
 struct MigrateBody {
     attempt: AttemptId,
+    #[serde(default)]
+    kind: MigrationKind,
     target: NodeRef,
     slots: SlotSet,
     #[serde(default)]
@@ -112,6 +121,9 @@ impl ToNameNode {
                 ("ABORT", json(&AbortBody { attempt, reason, cause }))
             }
             Self::Query { attempt, slots } => ("QUERY", json(&QueryBody { attempt, slots })),
+            Self::RemoveReplica { replica, slots, reason } => {
+                ("REMOVE_REPLICA", json(&RemoveReplicaBody { replica, slots, reason }))
+            }
             Self::Leave { stay } => ("LEAVE", json(&LeaveBody { stay })),
             Self::Change { number, settings } => {
                 ("CHANGE", json(&ConfigChangeBody { number, settings }))
@@ -142,6 +154,10 @@ impl ToNameNode {
                 let QueryBody { attempt, slots } = parse(verb, body)?;
                 Self::Query { attempt, slots }
             }
+            b"REMOVE_REPLICA" => {
+                let RemoveReplicaBody { replica, slots, reason } = parse(verb, body)?;
+                Self::RemoveReplica { replica, slots, reason }
+            }
             b"LEAVE" => Self::Leave { stay: parse::<LeaveBody>(verb, body)?.stay },
             b"CHANGE" => {
                 let ConfigChangeBody { number, settings } = parse(verb, body)?;
@@ -164,8 +180,8 @@ impl ToNode {
                 ("REFUSED", json(&RefusedBody { refusal, reason }))
             }
             Self::Config(config) => ("CONFIG", json(&config)),
-            Self::Migrate { attempt, target, slots, overcommit_bytes } => {
-                ("MOVE", json(&MigrateBody { attempt, target, slots, overcommit_bytes }))
+            Self::Migrate { attempt, kind, target, slots, overcommit_bytes } => {
+                ("MOVE", json(&MigrateBody { attempt, kind, target, slots, overcommit_bytes }))
             }
             Self::Grant { sequence } => ("GRANT", json(&GrantBody { sequence })),
             Self::Leaving { refused, stay, evicts_bytes } => {
@@ -195,8 +211,9 @@ impl ToNode {
             }
             b"CONFIG" => Self::Config(parse(verb, body)?),
             b"MOVE" => {
-                let MigrateBody { attempt, target, slots, overcommit_bytes } = parse(verb, body)?;
-                Self::Migrate { attempt, target, slots, overcommit_bytes }
+                let MigrateBody { attempt, kind, target, slots, overcommit_bytes } =
+                    parse(verb, body)?;
+                Self::Migrate { attempt, kind, target, slots, overcommit_bytes }
             }
             b"GRANT" => Self::Grant { sequence: parse::<GrantBody>(verb, body)?.sequence },
             b"LEAVING" => {

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use annulet_ring::Slot;
 
 use crate::primitives::key_hash::KeyHasher;
+use crate::slot::entries::WriteOutput;
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::metadata::{Checkout, SlotMetadata};
 use crate::slot::shared::SharedState;
 use crate::slot::{Entries, SlotGuard};
 use crate::table::DetachedEntries;
 use crate::table::bucket::EntryTable;
-use crate::table::detached::Garbage;
 use crate::table::directory::TableDirectory;
 use crate::table::prefetch::TableAddress;
 use crate::table::tables::Tables;
@@ -35,7 +35,7 @@ pub struct OwnedEntries<'k> {
     metadata: SlotMetadata,
     table_address: TableAddress,
     next_expiry: AtomicU64,
-    garbage: Option<Box<Garbage>>,
+    output: WriteOutput,
 }
 
 impl<'k> OwnedEntries<'k> {
@@ -51,7 +51,7 @@ impl<'k> OwnedEntries<'k> {
             metadata: SlotMetadata::default(),
             table_address: TableAddress::default(),
             next_expiry: AtomicU64::new(NO_EXPIRY),
-            garbage: None,
+            output: WriteOutput::default(),
         }
     }
 
@@ -70,7 +70,7 @@ impl<'k> OwnedEntries<'k> {
             table_address: &self.table_address,
             next_expiry: &self.next_expiry,
             shared: self.shared,
-            garbage: &mut self.garbage,
+            output: &mut self.output,
         }
     }
 
@@ -93,6 +93,7 @@ impl<'k, S> SlotGuard<'k, S> {
     /// not be checked out already, and stays so until [`check_in`](Self::check_in) or [`detach`](Self::detach).
     #[must_use = "the entries are lost unless they are checked in"]
     pub fn check_out(&mut self) -> OwnedEntries<'k> {
+        self.seal(&[]);
         self.publish_memory();
         let mut owned = OwnedEntries::empty(self);
         let mut slot = self.entries();
@@ -107,7 +108,8 @@ impl<'k, S> SlotGuard<'k, S> {
         owned
     }
 
-    /// Puts checked-out entries back. The large values that were removed from them become this guard's garbage.
+    /// Puts checked-out entries back. The large values that were removed from them become this guard's garbage, and
+    /// their changes its change record.
     ///
     /// # Errors
     /// Returns the entries, to be freed, if [`detach`](Self::detach) has revoked their checkout. The slot does not change then.
@@ -117,7 +119,9 @@ impl<'k, S> SlotGuard<'k, S> {
         let result = match checkout.filter(|checkout| Some(checkout.id) == owned.checkout_id) {
             None => Err(owned.entries().detach()),
             Some(checkout) => {
+                owned.metadata.set_replicated(slot.metadata.is_replicated());
                 owned.swap_with(&mut slot);
+                slot.output.record = owned.output.record.take();
                 slot.table_address.set(&slot.tables);
                 // `Keyspace::expire_promptly` may have asked for a scan meanwhile.
                 let hint = owned.next_expiry.load(Relaxed);
@@ -130,7 +134,8 @@ impl<'k, S> SlotGuard<'k, S> {
                 Ok(())
             }
         };
-        for detached in owned.garbage.take().into_iter().flat_map(|garbage| garbage.detached) {
+        for detached in owned.output.garbage.take().into_iter().flat_map(|garbage| garbage.detached)
+        {
             slot.discard_all(detached);
         }
         result

@@ -1,4 +1,4 @@
-//! Changes of collections (hashes, lists, sets, sorted sets, streams). Every change is logged for the target of an export.
+//! Changes of collections (hashes, lists, sets, sorted sets, streams). Every change is logged for replicas and the target of an export.
 
 use std::mem::ManuallyDrop;
 
@@ -173,7 +173,7 @@ impl Entries<'_> {
             return;
         }
         let mut bytes = Vec::new();
-        if self.is_exporting() {
+        if self.is_exporting() || self.metadata.is_replicated() {
             T::encode(edit, &mut bytes);
         }
         self.record(Effect::Edit { db, key, of: T::TYPE, edit: &bytes });

@@ -12,6 +12,7 @@ use crate::primitives::key_hash::KeyHasher;
 use crate::primitives::{Db, UnixMillis};
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::metadata::{ExportStage, SlotMetadata};
+use crate::slot::replicate::OpenRecord;
 use crate::slot::shared::SharedState;
 use crate::slot::undo::WriteKind;
 use crate::table::DetachedEntries;
@@ -23,7 +24,7 @@ use crate::table::tables::{Tables, parts_of};
 ///
 /// Every key that is passed in must belong to this slot. An expired entry counts as missing; the first access removes
 /// it, counts it as expired and logs it as deleted, unless an export of the slot is complete. Every write has a sequence
-/// number, and is logged while the slot is exported.
+/// number, and is logged while the slot is exported or replicated.
 pub struct Entries<'b> {
     pub(crate) slot: Slot,
     pub(crate) hash: &'b KeyHasher,
@@ -32,8 +33,16 @@ pub struct Entries<'b> {
     pub(crate) table_address: &'b TableAddress,
     pub(crate) next_expiry: &'b AtomicU64,
     pub(crate) shared: &'b SharedState,
-    /// Large entries that were removed, to be freed when the slot has been unlocked.
-    pub(crate) garbage: &'b mut Option<Box<Garbage>>,
+    pub(crate) output: &'b mut WriteOutput,
+}
+
+/// What the writes under one lock leave for the time of the unlock.
+#[derive(Default)]
+pub(crate) struct WriteOutput {
+    /// Large entries that were removed, to be freed after the unlock.
+    pub(crate) garbage: Option<Box<Garbage>>,
+    /// The changes of a replicated slot, to be sealed before the unlock.
+    pub(crate) record: Option<Box<OpenRecord>>,
 }
 
 impl Entries<'_> {
@@ -47,7 +56,7 @@ impl Entries<'_> {
             table_address: self.table_address,
             next_expiry: self.next_expiry,
             shared: self.shared,
-            garbage: self.garbage,
+            output: self.output,
         }
     }
 
@@ -364,13 +373,13 @@ impl Entries<'_> {
         if let Some(entry) = entry
             && entry.is_slow_to_free()
         {
-            self.garbage.get_or_insert_default().add(entry);
+            self.output.garbage.get_or_insert_default().add(entry);
         }
     }
 
     /// Frees removed entries when the slot has been unlocked.
     pub fn discard_all(&mut self, entries: DetachedEntries) {
-        self.garbage.get_or_insert_default().detached.push(entries);
+        self.output.garbage.get_or_insert_default().detached.push(entries);
     }
 
     pub(crate) fn take(&mut self, index: usize) -> Option<Entry> {

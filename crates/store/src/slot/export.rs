@@ -307,6 +307,7 @@ impl Entries<'_> {
         let is_removal = matches!(effect, Effect::Delete { .. });
         let kind = if is_removal { ChangeKind::Removed } else { ChangeKind::Changed };
         self.note_change(effect.identity(), kind);
+        self.replicate(effect);
         match self.metadata.stage() {
             ExportStage::None => {}
             ExportStage::Running => self.log_effect(effect),
@@ -400,6 +401,9 @@ impl Entries<'_> {
         self.metadata.sequence += 1;
         self.save_key(db, key, WriteKind::Replace);
         self.note_change(Some((db, key)), ChangeKind::Changed);
+        if let Some(effects) = self.open_record() {
+            write_members(members, db, key, expires_at, effects);
+        }
         let Some(mut export) = self.metadata.take_export() else { return };
         if !export.has_overflowed && self.is_sent(&export, Some((db, key))) {
             export.added_bytes += members.heap_bytes();

@@ -44,12 +44,13 @@ impl Entries<'_> {
         )
     }
 
-    /// Removes everything because the slot has migrated to another node. Ends an export and resets the sequence number.
+    /// Removes everything because the slot has migrated to another node. Ends export and replication, and resets the sequence number.
     pub fn detach(&mut self) -> DetachedEntries {
         self.commit();
         self.stop_export();
         self.metadata.sequence = 0;
-        self.metadata.set_watched(None);
+        self.metadata.set_replicated(false);
+        self.clear_watchers();
         self.metadata.set_changed(None);
         self.take_all(None)
     }

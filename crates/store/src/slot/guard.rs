@@ -9,11 +9,11 @@ use dashmap::RwLockWriteGuard;
 
 use crate::primitives::key_hash::KeyHasher;
 use crate::slot::Entries;
+use crate::slot::entries::WriteOutput;
 use crate::slot::metadata::SlotMetadata;
 use crate::slot::shared::SharedState;
 use crate::table::DetachedEntries;
 use crate::table::bucket::EntryTable;
-use crate::table::detached::Garbage;
 use crate::table::directory::TableDirectory;
 use crate::table::prefetch::TableAddress;
 use crate::table::tables::Tables;
@@ -87,7 +87,7 @@ pub struct SlotGuard<'a, S> {
     /// Bytes of the entries that the keyspace's total includes, and the generation of the tables that it includes.
     before: (u64, u32),
     /// Declared after `rows`, so it is dropped after the slot is unlocked.
-    garbage: Option<Box<Garbage>>,
+    output: WriteOutput,
     /// Makes the guard neither `Send` nor `Sync`.
     one_thread: PhantomData<*const ()>,
 }
@@ -112,7 +112,7 @@ impl<'a, S> SlotGuard<'a, S> {
             next_expiry,
             shared,
             before,
-            garbage: None,
+            output: WriteOutput::default(),
             one_thread: PhantomData,
         }
     }
@@ -137,13 +137,13 @@ impl<'a, S> SlotGuard<'a, S> {
     /// Takes out large entries that were removed. Without this call they are freed when this slot is unlocked. A caller
     /// that holds several locks drops them after the last lock.
     pub fn take_garbage(&mut self) -> Vec<DetachedEntries> {
-        self.garbage.take().map_or_else(Vec::new, |garbage| garbage.detached)
+        self.output.garbage.take().map_or_else(Vec::new, |garbage| garbage.detached)
     }
 
     /// Returns whether there is something to [take out](Self::take_garbage).
     #[inline]
     pub fn has_garbage(&self) -> bool {
-        self.garbage.is_some()
+        self.output.garbage.is_some()
     }
 
     /// Returns the hash function and the counters of the keyspace.
@@ -156,6 +156,13 @@ impl<'a, S> SlotGuard<'a, S> {
     pub fn is_checked_out(&self) -> bool {
         // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
         unsafe { &*self.slot_data.parts.get() }.metadata.is_checked_out()
+    }
+
+    /// Returns whether the slot is [replicated](Self::set_replicated).
+    #[inline]
+    pub fn is_replicated(&self) -> bool {
+        // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
+        unsafe { &*self.slot_data.parts.get() }.metadata.is_replicated()
     }
 
     /// Returns the entries of the slot, which must not be checked out.
@@ -178,7 +185,7 @@ impl<'a, S> SlotGuard<'a, S> {
             table_address: &self.slot_data.table_address,
             next_expiry: self.next_expiry,
             shared: self.shared,
-            garbage: &mut self.garbage,
+            output: &mut self.output,
         };
         (entries, companion)
     }
@@ -209,6 +216,9 @@ impl<'a, S> SlotGuard<'a, S> {
 
 impl<S> Drop for SlotGuard<'_, S> {
     fn drop(&mut self) {
+        if self.output.record.is_some() {
+            self.seal(&[]);
+        }
         self.publish_memory();
     }
 }

@@ -1,4 +1,4 @@
-//! The target's side of migrating a slot: applies the effects that the source sends.
+//! Applies the effects that another node sends, on a migration target or a replica.
 
 use crate::log::{CorruptEffects, Effect};
 use crate::primitives::access_stats::AccessStats;

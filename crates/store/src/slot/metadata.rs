@@ -15,8 +15,8 @@ pub(crate) struct SlotMetadata {
     /// Changes whenever entries may have changed their buckets, which invalidates remembered bucket indices.
     pub(crate) generation: u32,
     stage: ExportStage,
-    /// Whether there are watchers, collected changes or an undo log.
-    is_watched: bool,
+    /// The bits [`WATCHED`] and [`REPLICATED`].
+    observers: u8,
     has_undo: bool,
     is_checked_out: bool,
     /// The sequence number of the latest write. Continues when the slot migrates to another node.
@@ -29,6 +29,11 @@ pub(crate) struct SlotMetadata {
     pub(crate) expired_total: u64,
     cold: Option<Box<ColdMetadata>>,
 }
+
+/// The slot has watchers, collected changes or an undo log.
+const WATCHED: u8 = 1;
+/// The slot's changes form change records.
+const REPLICATED: u8 = 2;
 
 const _: () =
     assert!(size_of::<SlotMetadata>() == 8 + 5 * 8, "with the companion, two cache lines");
@@ -185,10 +190,23 @@ impl SlotMetadata {
         }
     }
 
-    /// Returns whether changes need not be recorded: the slot has no export, watcher, collected changes or undo log.
+    /// Returns whether changes need not be recorded: the slot has no export, replica, watcher, collected changes or undo log.
     #[inline]
     pub(crate) fn is_unobserved(&self) -> bool {
-        self.stage == ExportStage::None && !self.is_watched
+        self.stage == ExportStage::None && self.observers == 0
+    }
+
+    #[inline]
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.observers & REPLICATED != 0
+    }
+
+    pub(crate) fn set_replicated(&mut self, is_replicated: bool) {
+        self.set_observer(REPLICATED, is_replicated);
+    }
+
+    fn set_observer(&mut self, bit: u8, is_set: bool) {
+        self.observers = if is_set { self.observers | bit } else { self.observers & !bit };
     }
 
     /// Returns the watchers of keys, if there are any.
@@ -231,7 +249,8 @@ impl SlotMetadata {
 
     pub(crate) fn set_undo(&mut self, undo: Box<UndoLog>) {
         self.cold.get_or_insert_default().undo = Some(undo);
-        (self.has_undo, self.is_watched) = (true, true);
+        self.has_undo = true;
+        self.set_observer(WATCHED, true);
     }
 
     pub(crate) fn take_undo(&mut self) -> Option<Box<UndoLog>> {
@@ -255,7 +274,9 @@ impl SlotMetadata {
         let cold = ColdMetadata { unsharded, checkout: Some(checkout), ..ColdMetadata::default() };
         SlotMetadata {
             generation: self.generation,
+            observers: self.observers & REPLICATED,
             is_checked_out: true,
+            sequence: self.sequence,
             entry_bytes: self.entry_bytes,
             expired_total: self.expired_total,
             cold: Some(Box::new(cold)),
@@ -281,7 +302,7 @@ impl SlotMetadata {
 
     fn note_watchers(&mut self) {
         let has_watchers = |cold: &ColdMetadata| cold.watched.is_some() || cold.changed.is_some();
-        self.is_watched = self.has_undo || self.cold.as_deref().is_some_and(has_watchers);
+        self.set_observer(WATCHED, self.has_undo || self.cold.as_deref().is_some_and(has_watchers));
         self.drop_cold_if_unused();
     }
 

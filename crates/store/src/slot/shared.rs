@@ -1,7 +1,9 @@
 //! State that all slots of a keyspace share: used memory, the backlogs of exports and the eviction rule.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use crate::log::ChangeSink;
 use crate::log::backlog::SlotLogBudget;
 use crate::primitives::DbKind;
 use crate::primitives::eviction_scorer::EvictionScorer;
@@ -15,6 +17,8 @@ const PART_BYTES_MAX: i64 = 16 * 1024;
 #[derive(Debug, Default)]
 pub(crate) struct SharedState {
     pub(crate) backlogs: SlotLogBudget,
+    /// Takes the change records of replicated slots.
+    pub(crate) sink: Option<Arc<dyn ChangeSink>>,
     /// The eviction rule of each kind of databases.
     pub(crate) heats: [EvictionScorer; 2],
     pub(crate) used: MemoryCounter,

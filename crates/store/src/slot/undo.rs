@@ -6,6 +6,7 @@
 //! the tables into the log, and nothing needs to be saved after it.
 //!
 //! An export sends nothing while the log is open, so a rollback resets it too, and the target never sees the undone writes.
+//! Nor does a replica: the change record is sealed only afterwards.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,6 +41,8 @@ pub(crate) struct UndoLog {
     /// The original watchers of each key whose watchers have changed.
     pub(super) watchers: BTreeMap<(Db, Box<[u8]>), Vec<WatchToken>>,
     pub(super) export: Option<Box<ExportState>>,
+    /// The length of the open change record.
+    record_bytes: usize,
     sequence: u64,
     expired_total: u64,
 }
@@ -141,6 +144,7 @@ impl Entries<'_> {
         debug_assert!(!self.metadata.has_undo(), "an undo log is open already");
         self.metadata.set_undo(Box::new(UndoLog {
             export: self.metadata.export().cloned().map(Box::new),
+            record_bytes: self.open_record_bytes(),
             sequence: self.metadata.sequence,
             expired_total: self.metadata.expired_total,
             ..UndoLog::default()
@@ -148,10 +152,12 @@ impl Entries<'_> {
     }
 
     /// Returns the memory in bytes that the undo log takes beyond [`used_bytes`](Self::used_bytes), including the removed values
-    /// that it keeps. The pages that it no longer shares with a large collection are estimated. Takes constant time.
+    /// that it keeps and the open change record. The pages that it no longer shares with a large collection are estimated. Takes constant time.
     pub fn undo_bytes(&self) -> u64 {
         let table_bytes = |undo: &UndoLog| undo.keys.capacity() * size_of::<SavedKey>();
-        self.metadata.undo().map_or(0, |undo| undo.bytes + table_bytes(undo) as u64)
+        let bytes =
+            |undo: &UndoLog| undo.bytes + (table_bytes(undo) + self.open_record_bytes()) as u64;
+        self.metadata.undo().map_or(0, bytes)
     }
 
     /// Closes the undo log, if one is open, and keeps the writes. A large log becomes garbage.
@@ -189,6 +195,9 @@ impl Entries<'_> {
         }
         if let Some(export) = undo.export {
             self.reset_export(export);
+        }
+        if let Some(record) = &mut self.output.record {
+            record.0.truncate(undo.record_bytes);
         }
         self.take_changes();
         self.metadata.sequence = undo.sequence;

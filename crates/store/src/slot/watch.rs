@@ -194,6 +194,11 @@ impl Entries<'_> {
         }
     }
 
+    /// Removes all watchers, so that their transactions fail.
+    pub fn clear_watchers(&mut self) {
+        self.metadata.set_watched(None);
+    }
+
     /// Registers the watchers from [`export_watchers`](Self::export_watchers); `None` if the bytes are malformed.
     pub fn import_watchers(&mut self, mut bytes: &[u8]) -> Option<()> {
         while let Some((&db, rest)) = bytes.split_first() {

@@ -1,0 +1,166 @@
+//! What follows when a member fails: its replicas are promoted, and it is declared dead unless it has the last copy of a replicated slot.
+//!
+//! Silence does not prove that a copy is gone, and neither does a refused connection, which a firewall can cause. An owner and its
+//! replica that are cut off together go on acknowledging writes. So such slots wait until a copy returns, every holder has restarted
+//! empty, or an administrator gives the holders up (R8).
+
+use annulet_ring::{NodeId, NodeRef, SLOT_COUNT, SlotSet, without_crashed};
+
+use super::{AdminReply, Coordinator, Effect, RequestId, SlotRecord};
+
+/// How often the slots of a failed member are checked for a copy that has returned, in milliseconds.
+const RECHECK_MS: u64 = 50;
+
+impl Coordinator {
+    /// Handles a member that has failed its health check, in every step for as long as it stays a member.
+    pub(super) fn handle_failure(&mut self, now_ms: u64, id: &NodeId, reason: &str) {
+        let Some(member) = self.members.get(id) else { return };
+        if member.awaited_at_ms.is_some_and(|checked_ms| now_ms < checked_ms + RECHECK_MS) {
+            return;
+        }
+        let node = member.node().clone();
+        let suspected_ms = member.health_check.as_ref().map_or(now_ms, |check| check.began_ms);
+        let has_changed = self.fail_over(&node, suspected_ms);
+        let is_replicated = self.replication().replicas > 0;
+        let awaited = self.slots.slots_where(|record| {
+            (is_replicated || !record.replicas.is_empty()) && record.holders().any(|it| *it == node)
+        });
+        if awaited.is_empty() {
+            self.declare_dead(id, reason);
+            return;
+        }
+        let is_new =
+            self.members.get_mut(id).is_some_and(|it| it.awaited_at_ms.replace(now_ms).is_none());
+        if is_new {
+            self.log_warning(format!(
+                "{node}: failed: {reason}; {} of its slots have no other copy that answers, and wait for one; \"annulet forget {id}\" gives its data up",
+                awaited.len()
+            ));
+            self.abort_migrations_of(&node);
+        }
+        if is_new || has_changed {
+            self.replan();
+        }
+    }
+
+    /// Takes a failed node out of the slots that have a copy on a node which was heard after the suspicion began: a node that failed at
+    /// the same moment must not count. Returns whether there were any.
+    fn fail_over(&mut self, failed: &NodeRef, suspected_ms: u64) -> bool {
+        let mut changed = SlotSet::new();
+        let mut promoted = 0;
+        for slot in self.slots.slots_where(|record| record.holders().any(|it| it == failed)).iter()
+        {
+            let is_up = |node: &&NodeRef| {
+                self.members.get(&node.id).is_some_and(|member| {
+                    member.can_migrate() && member.heard_ms.is_some_and(|ms| ms >= suspected_ms)
+                })
+            };
+            let record = self.slots.get(slot);
+            let Some(survivor) = record.holders().find(is_up).cloned() else { continue };
+            if record.owner.as_ref() == Some(failed) {
+                self.promote(slot, survivor);
+                promoted += 1;
+            } else {
+                self.remove_replica(slot, failed);
+            }
+            changed.insert(slot);
+        }
+        if promoted > 0 {
+            self.log_info(format!(
+                "{failed}: failover: the replicas of {promoted} slots are promoted"
+            ));
+        }
+        self.abort_where(|batch| batch.slots.intersects(&changed));
+        !changed.is_empty()
+    }
+
+    /// Takes a node whose data is gone out of all slots. Replicas take over its slots, now or when they return. Returns the slots of
+    /// which it had the last copy: the caller assigns them anew.
+    pub(super) fn release_copies(&mut self, gone: &NodeRef) -> SlotSet {
+        let held = self.slots.slots_where(|record| record.holders().any(|it| it == gone));
+        self.abort_where(|batch| batch.slots.intersects(&held));
+        let mut lost = SlotSet::new();
+        for slot in held.iter() {
+            let mut record = self.slots.get(slot).clone();
+            if record.holders().all(|it| it == gone) {
+                lost.insert(slot);
+                continue;
+            }
+            record.owner.take_if(|owner| owner == gone);
+            record.replicas.retain(|replica| replica != gone);
+            self.decide(slot, record);
+        }
+        self.promote_where_ownerless();
+        lost
+    }
+
+    /// Promotes replicas that have returned, in slots whose owner is gone.
+    pub(super) fn promote_returned_replicas(&mut self) {
+        if !self.are_decisions_paused() && self.promote_where_ownerless() {
+            self.replan();
+        }
+    }
+
+    /// Promotes a connected replica in each slot without an owner. Returns whether there was any.
+    fn promote_where_ownerless(&mut self) -> bool {
+        if self.slots.assigned() == SLOT_COUNT || !self.slots.has_replicas() {
+            return false;
+        }
+        let mut promoted = 0;
+        for slot in self.slots.slots_where(|record| record.owner.is_none()).iter() {
+            let is_up = |node: &&NodeRef| {
+                self.members.get(&node.id).is_some_and(|it| it.node() == *node && it.can_migrate())
+            };
+            let SlotRecord { replicas, .. } = self.slots.get(slot);
+            if let Some(replica) = replicas.iter().find(is_up).cloned() {
+                self.promote(slot, replica);
+                promoted += 1;
+            }
+        }
+        if promoted > 0 {
+            self.log_info(format!("failover: the replicas of {promoted} slots are promoted"));
+        }
+        promoted > 0
+    }
+
+    /// Handles an administrator's request to give a failed member up.
+    pub(super) fn forget_requested(&mut self, request: RequestId, id: &NodeId) {
+        let answer = if !self.members.contains_key(id) {
+            Err(format!("there is no node {id}; \"annulet nodes\" lists them"))
+        } else if self.are_decisions_paused() {
+            let starting =
+                || "the NameNode has just started and waits for its members; try again".to_owned();
+            Err(self.stale_store_reason().unwrap_or_else(starting))
+        } else if !self.is_lost(id) {
+            Err(format!("{id} has not failed; \"annulet drain {id}\" removes it without a loss"))
+        } else {
+            Ok(self.declare_dead(id, "forgotten by an administrator"))
+        };
+        self.then(Effect::AdminReply { request, answer: AdminReply::Forget(answer) });
+    }
+
+    /// Declares a member dead. The slots of which it had the last copy go, empty, to their ring successors at once, its migrations are
+    /// void, and a rebalance is planned. Returns the number of those slots.
+    fn declare_dead(&mut self, id: &NodeId, reason: &str) -> usize {
+        let Some(member) = self.members.remove(id) else { return 0 };
+        let node = member.node().clone();
+        if let Some(link) = member.link {
+            self.links.remove(&link);
+            self.then(Effect::CloseLink(link));
+        }
+        self.remove_member(&node, true);
+        self.abort_migrations_of(&node);
+        let lost = self.release_copies(&node);
+        let text = match lost.len() {
+            0 => format!("{node}: dead: {reason}; no slot is lost"),
+            slots => format!(
+                "{node}: dead: {reason}; its {slots} slots go, empty, to their ring successors"
+            ),
+        };
+        self.record_death(text, &member, &lost);
+        self.set_ring(without_crashed(&self.ring, id));
+        self.assign(&lost);
+        self.replan();
+        lost.len()
+    }
+}

@@ -1,0 +1,233 @@
+//! Keeps the replicas of each slot where they should be: adds missing ones by full syncs, and removes surplus and lagging ones.
+//!
+//! A copy is added before another one is removed, so joins and drains do not lower the number of copies.
+
+use annulet_ring::{Isolation, NodeId, NodeRef, ReplicaCandidate, Slot, SlotSet, place_replicas};
+use serde::{Deserialize, Serialize};
+
+use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Member, SlotRecord};
+use crate::message::{AbortCause, MigrationKind};
+use crate::replication::{ReplicationMode, ReplicationPolicy};
+
+/// The next migration that brings a slot closer to its target owner and replicas.
+pub(super) struct NextMigration<'a> {
+    pub(super) kind: MigrationKind,
+    pub(super) source: &'a NodeId,
+    pub(super) target: &'a NodeId,
+}
+
+/// The state of replication, as `STATUS` shows it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReplicationStatus {
+    /// The number of replicas that each slot should have.
+    pub replicas: usize,
+    /// When writes are acknowledged.
+    pub mode: ReplicationMode,
+    /// The lowest number of in-sync replicas that a slot has.
+    pub in_sync_min: usize,
+    /// Number of slots with fewer in-sync replicas than `replicas`.
+    pub under_replicated_slots: usize,
+    /// Number of slots that are not served until a failed node with a copy returns.
+    pub unavailable_slots: usize,
+    /// The most bytes of changes that a replica has not acknowledged, by the last heartbeats.
+    pub lag_bytes: u64,
+}
+
+impl Coordinator {
+    /// Returns the number of replicas and their mode: the options, with the changes of CONFIG SET.
+    pub fn replication(&self) -> ReplicationPolicy {
+        ReplicationPolicy::SETTINGS.into_iter().fold(self.options.replication, |policy, name| {
+            self.settings
+                .get(name)
+                .and_then(|value| policy.with(name, value).ok())
+                .unwrap_or(policy)
+        })
+    }
+
+    /// Computes the target replicas for the ring.
+    pub(super) fn place_replicas(&mut self) {
+        let candidate = |member: &Member| ReplicaCandidate {
+            member: annulet_ring::Member {
+                id: member.node().id.clone(),
+                weight: member.info.weight,
+            },
+            domain: member.info.domain.clone(),
+        };
+        let sharing = self.members.values().filter(|member| member.has_share());
+        let candidates: Vec<ReplicaCandidate> = sharing.map(candidate).collect();
+        let holders = |slot| {
+            let arriving = self.plan.under_way.values().filter(move |it| it.slots.contains(slot));
+            self.slots.get(slot).holders().chain(arriving.map(|it| &it.target)).map(|node| &node.id)
+        };
+        let replicas = self.replication().replicas;
+        self.replica_targets =
+            (replicas > 0).then(|| place_replicas(&self.ring, &candidates, replicas, holders));
+    }
+
+    /// Returns the nodes that should hold the replicas of a slot.
+    pub(super) fn target_replicas(&self, slot: Slot) -> &[NodeId] {
+        self.replica_targets.as_ref().map_or(&[], |targets| &targets[slot])
+    }
+
+    /// Returns the migration that a slot needs next, if it has an owner.
+    pub(super) fn next_migration(&self, slot: Slot) -> Option<NextMigration<'_>> {
+        let record = self.slots.get(slot);
+        let (source, owner) = (&record.owner.as_ref()?.id, self.ring.owner(slot)?);
+        let is_replica = |id: &NodeId| record.replicas.iter().any(|replica| replica.id == *id);
+        let (kind, target) = if source == owner {
+            let mut targets = self.target_replicas(slot).iter();
+            (MigrationKind::FullSync, targets.find(|id| !is_replica(id) && *id != source)?)
+        } else if is_replica(owner) {
+            (MigrationKind::Switchover, owner)
+        } else {
+            (MigrationKind::Move, owner)
+        };
+        Some(NextMigration { kind, source, target })
+    }
+
+    /// Removes the surplus replicas of those slots that do not migrate now.
+    pub(super) fn trim_replicas(&mut self) {
+        let moving = self.plan.moving_slots();
+        for slot in Slot::all().filter(|&slot| !moving.contains(slot)) {
+            let replicas = self.slots.get(slot).replicas.len();
+            let owner = self.slots.get(slot).owner.as_ref().and_then(|it| self.members.get(&it.id));
+            // Without an owner that answers, the replicas may be the only copies that are left.
+            if replicas > self.target_replicas(slot).len() && owner.is_some_and(Member::can_migrate)
+            {
+                let mut record = self.slots.get(slot).clone();
+                self.remove_surplus_replicas(slot, &mut record);
+                if record.replicas.len() < replicas {
+                    self.decide(slot, record);
+                }
+            }
+        }
+    }
+
+    /// Removes replicas that the targets do not name, those on draining nodes first, while the slot has more than it should.
+    pub(super) fn remove_surplus_replicas(&self, slot: Slot, record: &mut SlotRecord) {
+        let member = |node: &NodeRef| self.members.get(&node.id);
+        let targets = self.target_replicas(slot);
+        while record.replicas.len() > targets.len() {
+            let is_target = |id| targets.contains(id) || self.ring.owner(slot) == Some(id);
+            let surplus = record.replicas.iter().enumerate().filter(|(_, it)| !is_target(&it.id));
+            match surplus.min_by_key(|(_, it)| member(it).is_some_and(Member::has_share)) {
+                Some((index, _)) => _ = record.replicas.remove(index),
+                None => return,
+            }
+        }
+    }
+
+    /// Handles the request of an owner, or of the replica itself, to take a replica out of the in-sync set of some slots (R6).
+    pub(super) fn replica_removal_requested(
+        &mut self,
+        now_ms: u64,
+        sender: &NodeRef,
+        replica: &NodeRef,
+        slots: &SlotSet,
+        reason: &str,
+    ) {
+        let reason = reason.escape_debug().to_string();
+        let mut removed = SlotSet::new();
+        for slot in slots.iter() {
+            let record = self.slots.get(slot);
+            let Some(owner) = record.owner.as_ref().filter(|_| record.replicas.contains(replica))
+            else {
+                continue;
+            };
+            let is_owner_up = self.members.get(&owner.id).is_some_and(Member::can_migrate);
+            if owner == sender || sender == replica && is_owner_up {
+                // The full sync that follows would meet the same problem at once.
+                let pair = (owner.id.clone(), replica.id.clone());
+                self.plan.backoff(
+                    now_ms,
+                    pair,
+                    AbortCause::Other,
+                    DRAIN_BACKOFF_MAX_MS,
+                    reason.clone(),
+                );
+                self.remove_replica(slot, replica);
+                removed.insert(slot);
+            }
+        }
+        if !removed.is_empty() {
+            let count = removed.len();
+            self.log_warning(format!("{replica}: out of sync for {count} slots: {reason}"));
+            self.abort_where(|batch| batch.slots.intersects(&removed));
+            self.plan_migrations();
+        }
+    }
+
+    /// Takes a replica out of the in-sync set of a slot. The caller aborts the slot's migration.
+    pub(super) fn remove_replica(&mut self, slot: Slot, replica: &NodeRef) {
+        let mut record = self.slots.get(slot).clone();
+        record.replicas.retain(|it| it != replica);
+        self.decide(slot, record);
+    }
+
+    /// Returns the numbers of copies, and their lag.
+    pub fn replication_status(&self) -> ReplicationStatus {
+        let ReplicationPolicy { replicas, mode } = self.replication();
+        let in_sync =
+            Slot::all().map(|slot| self.slots.get(slot).holders().count().saturating_sub(1));
+        let (in_sync_min, under_replicated_slots) = in_sync
+            .fold((usize::MAX, 0), |(min, under), count| {
+                (min.min(count), under + usize::from(count < replicas))
+            });
+        let is_unavailable = |record: &SlotRecord| match &record.owner {
+            Some(owner) => self.members.get(&owner.id).is_some_and(|it| it.awaited_at_ms.is_some()),
+            None => !record.replicas.is_empty(),
+        };
+        let lags = self.members.values().map(|member| member.load.replication_lag_bytes);
+        ReplicationStatus {
+            replicas,
+            mode,
+            in_sync_min,
+            under_replicated_slots,
+            unavailable_slots: self.slots.slots_where(is_unavailable).len(),
+            lag_bytes: lags.max().unwrap_or(0),
+        }
+    }
+
+    /// Returns why replication is not settled, apart from the full syncs that are planned.
+    pub(super) fn replication_unsettled_reasons(&self) -> Vec<String> {
+        let (mut reasons, is_sync) = (Vec::new(), self.replication().is_sync());
+        for (id, member) in &self.members {
+            if member.awaited_at_ms.is_some() {
+                let slots = self.slots.owned(id) + self.slots.replicated(id);
+                reasons.push(format!(
+                    "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\""
+                ));
+            } else if is_sync && !member.load.replicates_synchronously {
+                reasons.push(format!("the replicas of {id} have not caught up for sync mode"));
+            }
+        }
+        reasons
+    }
+
+    /// Returns warnings about too few nodes, and about copies that fail together.
+    pub(super) fn replication_warnings(&self) -> Vec<String> {
+        let (replicas, mut warnings) = (self.replication().replicas, Vec::new());
+        let nodes = self.members.values().filter(|member| member.has_share()).count();
+        if (1..=replicas).contains(&nodes) {
+            warnings.push(format!(
+                "replicas = {replicas} needs {} DataNodes, and the cluster has {nodes}; start more",
+                replicas + 1
+            ));
+        }
+        let shares_one_host = |record: &SlotRecord| {
+            let members = record.holders().filter_map(|node| self.members.get(&node.id));
+            let mut domains = members.map(|member| &member.info.domain);
+            let first = domains.next().filter(|_| !record.replicas.is_empty());
+            first.is_some_and(|first| {
+                domains.all(|it| it.isolation_from(first) == Isolation::Process)
+            })
+        };
+        let slots = self.slots.slots_where(shares_one_host).len();
+        if slots > 0 {
+            warnings.push(format!(
+                "all copies of {slots} slots are on one host: they survive the end of a process, not of the machine"
+            ));
+        }
+        warnings
+    }
+}

@@ -1,0 +1,196 @@
+//! The rules of replication that need no I/O: the cluster's policy, versions of a slot, and leases with their fencing.
+//!
+//! The NameNode records the *in-sync replicas* of each slot. The owner sends them every change, and in sync mode it holds a reply
+//! until all of them have acknowledged what the reply depends on (R6, R7). So each of them may be promoted (R8).
+//!
+//! An acknowledgement is also a *lease*: the promise that the replica does not serve in the owner's place for a while. With the leases
+//! of all in-sync replicas an owner answers reads without asking them (R16).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use annulet_ring::{Epoch, NodeRef};
+use serde::{Deserialize, Serialize};
+
+use crate::mutant::{self, Mutant};
+use crate::settings::DEFAULT;
+
+/// The largest number of replicas of a slot.
+pub const REPLICAS_MAX: usize = 8;
+/// How long a lease lasts at the owner, from the sending of the frame that was acknowledged, in milliseconds.
+pub const LEASE_MS: u64 = 400;
+/// How long a replica honours a lease, from its acknowledgement, in milliseconds. The margin covers clocks that run at different rates.
+pub const LEASE_HONOURED_MS: u64 = 500;
+/// How often an owner renews its leases while it has no changes to send, in milliseconds.
+pub const LEASE_RENEWAL_MS: u64 = 100;
+
+/// When a write is acknowledged to its client.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ReplicationMode {
+    /// When all in-sync replicas have it.
+    #[default]
+    Sync,
+    /// At once: a failover may lose the latest writes.
+    Async,
+}
+
+impl FromStr for ReplicationMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        [Self::Sync, Self::Async]
+            .into_iter()
+            .find(|mode| text.eq_ignore_ascii_case(&mode.to_string()))
+            .ok_or_else(|| "argument(s) must be one of the following: sync, async".to_owned())
+    }
+}
+
+impl fmt::Display for ReplicationMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Sync => "sync",
+            Self::Async => "async",
+        })
+    }
+}
+
+/// The cluster's settings `replicas` and `replication`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReplicationPolicy {
+    /// The number of replicas that each slot should have besides its owner.
+    pub replicas: usize,
+    /// When writes are acknowledged.
+    pub mode: ReplicationMode,
+}
+
+impl ReplicationPolicy {
+    /// The names of the settings. They hold for the whole cluster, never for one node.
+    pub const SETTINGS: [&str; 2] = ["replicas", "replication"];
+
+    /// Returns the policy with a new value of a setting. Other names than [`Self::SETTINGS`], and [`DEFAULT`], change nothing.
+    ///
+    /// # Errors
+    /// When the value is not valid, worded as in Redis.
+    pub fn with(self, name: &str, value: &str) -> Result<Self, String> {
+        Ok(match name {
+            _ if value.eq_ignore_ascii_case(DEFAULT) => self,
+            "replicas" => {
+                let replicas = value.parse().ok().filter(|count| *count <= REPLICAS_MAX);
+                let range = || format!("argument must be between 0 and {REPLICAS_MAX} inclusive");
+                Self { replicas: replicas.ok_or_else(range)?, ..self }
+            }
+            "replication" => Self { mode: value.parse()?, ..self },
+            _ => self,
+        })
+    }
+
+    /// Returns names and values of the settings.
+    pub fn values(self) -> impl Iterator<Item = (&'static str, String)> {
+        Self::SETTINGS.into_iter().zip([self.replicas.to_string(), self.mode.to_string()])
+    }
+
+    /// Returns whether slots should have replicas, and replies wait for them.
+    pub fn is_sync(self) -> bool {
+        self.replicas > 0 && self.mode == ReplicationMode::Sync
+    }
+}
+
+/// Identifies the content of a slot. Sequence numbers alone repeat after a failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct SlotVersion {
+    /// The epoch at which the owner that wrote the content attached its replicas. `None` for the content at the end of a migration,
+    /// which all copies had.
+    pub term: Option<Epoch>,
+    /// The sequence number of the latest write.
+    pub sequence: u64,
+}
+
+impl SlotVersion {
+    /// Returns whether two in-sync copies with these versions have the same content.
+    pub fn matches(self, other: Self) -> bool {
+        let is_same_term = self.term.zip(other.term).is_none_or(|(ours, theirs)| ours == theirs);
+        self.sequence == other.sequence && (is_same_term || mutant::is(Mutant::M15))
+    }
+}
+
+/// The leases that a node has granted as a replica, and the fence that it raises when it is promoted.
+///
+/// An owner that has applied the topology version of a promotion knows which slots it has lost. Every other one may be the owner that
+/// was replaced: it gets no acknowledgement any more, and promoted slots wait until its lease has ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct LeaseGrants {
+    /// The topology version of this node's latest promotion.
+    fence: u64,
+    latest: BTreeMap<NodeRef, Grant>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Grant {
+    /// The topology version that the owner had applied.
+    version: u64,
+    until_ms: u64,
+}
+
+impl LeaseGrants {
+    /// Grants a lease to an owner that has applied topology `version`. Returns false if the owner is fenced: its frame must not be
+    /// acknowledged. To be called after the frame's records were applied.
+    pub fn grant(&mut self, now_ms: u64, owner: &NodeRef, version: u64) -> bool {
+        if version < self.fence && !mutant::is(Mutant::M14) {
+            return false;
+        }
+        let grant = Grant { version, until_ms: now_ms + LEASE_HONOURED_MS };
+        match self.latest.get_mut(owner) {
+            Some(latest) => *latest = grant,
+            None => {
+                self.latest.retain(|_, grant| grant.until_ms > now_ms);
+                self.latest.insert(owner.clone(), grant);
+            }
+        }
+        true
+    }
+
+    /// Fences the owners that have not applied `version`, in which this node is promoted. To be called before a record for a promoted
+    /// slot can be skipped.
+    pub fn fence(&mut self, version: u64) {
+        self.fence = self.fence.max(version);
+    }
+
+    /// Returns when the last lease of a fenced owner ends, and promoted slots may be served; 0 if there is none.
+    pub fn fenced_until_ms(&self) -> u64 {
+        let fenced = self.latest.values().filter(|grant| grant.version < self.fence);
+        fenced.map(|grant| grant.until_ms).max().filter(|_| !mutant::is(Mutant::M4)).unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulet_ring::{Incarnation, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn a_promotion_waits_only_for_owners_that_have_not_heard_of_it() {
+        let [a, b] =
+            ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).unwrap(), inc: Incarnation(1) });
+        let mut grants = LeaseGrants::default();
+        assert!(grants.grant(1000, &a, 7) && grants.grant(1300, &b, 7));
+        assert_eq!(grants.fenced_until_ms(), 0);
+        grants.fence(8);
+        assert_eq!(grants.fenced_until_ms(), 1300 + LEASE_HONOURED_MS);
+        assert!(grants.grant(1310, &b, 8));
+        assert!(!grants.grant(1320, &a, 7), "a may have been replaced");
+        assert_eq!(grants.fenced_until_ms(), 1000 + LEASE_HONOURED_MS);
+    }
+
+    #[test]
+    fn a_policy_takes_valid_values_only() {
+        let policy = ReplicationPolicy::default().with("replicas", "2").unwrap();
+        assert!(policy.is_sync() && !policy.with("replication", "ASYNC").unwrap().is_sync());
+        assert_eq!(policy.with("replicas", "default"), Ok(policy));
+        for (name, value) in [("replicas", "9"), ("replicas", "-1"), ("replication", "semi")] {
+            assert!(policy.with(name, value).is_err(), "{name} {value}");
+        }
+    }
+}

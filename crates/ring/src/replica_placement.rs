@@ -1,0 +1,195 @@
+//! Replica placement: which nodes should hold the replicas of each slot.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Member, NodeId, Ring, SLOT_COUNT, Slot, SlotMap};
+
+/// The most neighbouring slots that are placed together, so that they are synchronized and published as ranges.
+const RUN_SLOTS_MAX: usize = SLOT_COUNT.div_ceil(512);
+/// An owner spreads its replicas over about this many nodes. One would take its whole load after a failover; many would make the
+/// batches of each replication stream small.
+const PARTNERS: usize = 4;
+/// A node keeps its replicas until it is 1/32 above its share.
+const TOLERANCE_SHARE: usize = 32;
+
+/// What fails together with a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailureDomain {
+    /// The availability zone or rack; empty if none was given.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
+    /// The machine.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub host: String,
+}
+
+/// How independently two nodes fail, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Isolation {
+    /// Two processes on one machine.
+    Process,
+    /// Two machines in one zone.
+    Host,
+    /// Two zones.
+    Zone,
+}
+
+impl FailureDomain {
+    /// Returns how independently nodes in the two domains fail.
+    pub fn isolation_from(&self, other: &FailureDomain) -> Isolation {
+        if self.zone != other.zone {
+            Isolation::Zone
+        } else if self.host != other.host {
+            Isolation::Host
+        } else {
+            Isolation::Process
+        }
+    }
+}
+
+/// A node that may hold replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaCandidate {
+    /// The node and its weight.
+    pub member: Member,
+    /// Where the node runs.
+    pub domain: FailureDomain,
+}
+
+/// Neighbouring slots with the same owner and the same present copies. Nodes are indices of candidates.
+struct SlotRun {
+    slots: Vec<Slot>,
+    holders: Vec<usize>,
+    /// The owner, then the replicas that are placed so far.
+    placed: Vec<usize>,
+}
+
+/// The numbers of replicas that are placed so far.
+struct Shares<'a> {
+    candidates: &'a [ReplicaCandidate],
+    /// By candidate: the most replicas that it should hold.
+    limits: Vec<usize>,
+    /// By candidate: its replicas.
+    totals: Vec<usize>,
+    /// By owner: the replicas of its slots on each of its partners.
+    partners: Vec<BTreeMap<usize, usize>>,
+}
+
+/// Returns the nodes that should hold the replicas of each slot: `replicas` of them, or all but the owner if there are too few.
+/// `ring` names the owners, and `holders` the nodes that have a copy of a slot now, as its owner or as a replica.
+///
+/// In order of priority: a replica is as isolated as possible from the slot's other copies; shares follow the weights; copies stay
+/// where they are. A result that is passed back as `holders` is returned again.
+pub fn place_replicas<'a, H: Iterator<Item = &'a NodeId>>(
+    ring: &Ring,
+    candidates: &[ReplicaCandidate],
+    replicas: usize,
+    holders: impl Fn(Slot) -> H,
+) -> SlotMap<Vec<NodeId>> {
+    let indices: BTreeMap<&NodeId, usize> =
+        candidates.iter().enumerate().map(|(index, it)| (&it.member.id, index)).collect();
+    let mut runs: Vec<SlotRun> = Vec::new();
+    for (slot, owner) in ring.owners() {
+        let Some(&owner) = indices.get(owner) else { continue };
+        let holders: Vec<usize> = holders(slot).filter_map(|id| indices.get(id).copied()).collect();
+        match runs.last_mut() {
+            Some(run)
+                if run.placed == [owner]
+                    && run.holders == holders
+                    && !slot.index().is_multiple_of(RUN_SLOTS_MAX) =>
+            {
+                run.slots.push(slot)
+            }
+            Some(_) | None => {
+                runs.push(SlotRun { slots: vec![slot], holders, placed: vec![owner] })
+            }
+        }
+    }
+
+    let replicas = replicas.min(candidates.len().saturating_sub(1));
+    let mut shares = Shares::new(candidates, replicas);
+    for copies in 1..=replicas {
+        // Present copies come first, so that new ones do not use up their nodes' shares.
+        for run in &mut runs {
+            let keeps = |node: &usize| run.holders.contains(node) && shares.has_room(*node, run);
+            let kept = shares.most_isolated(run).filter(keeps);
+            if let Some(node) = kept.min_by_key(|&node| shares.weighted(node, shares.totals[node]))
+            {
+                shares.place(node, run);
+            }
+        }
+        for run in runs.iter_mut().filter(|run| run.placed.len() == copies) {
+            if let Some(node) = shares.most_isolated(run).min_by_key(|&node| shares.cost(node, run))
+            {
+                shares.place(node, run);
+            }
+        }
+    }
+
+    let mut placement = SlotMap::filled(Vec::new());
+    for run in runs {
+        let ids: Vec<NodeId> =
+            run.placed[1..].iter().map(|&node| candidates[node].member.id.clone()).collect();
+        run.slots.into_iter().for_each(|slot| placement[slot] = ids.clone());
+    }
+    placement
+}
+
+impl<'a> Shares<'a> {
+    fn new(candidates: &'a [ReplicaCandidate], replicas: usize) -> Self {
+        let weight = |it: &ReplicaCandidate| u64::from(it.member.weight.max(1));
+        let total: u64 = candidates.iter().map(weight).sum();
+        let limit = |it| {
+            let share = ((replicas * SLOT_COUNT) as u64 * weight(it) / total) as usize;
+            share + share / TOLERANCE_SHARE + RUN_SLOTS_MAX
+        };
+        Self {
+            candidates,
+            limits: candidates.iter().map(limit).collect(),
+            totals: vec![0; candidates.len()],
+            partners: vec![BTreeMap::new(); candidates.len()],
+        }
+    }
+
+    /// Returns the nodes without a place in the run whose worst isolation from those with one is the best.
+    fn most_isolated(&self, run: &SlotRun) -> impl Iterator<Item = usize> {
+        let isolation = |node: usize| {
+            let domain = &self.candidates[node].domain;
+            run.placed.iter().map(|&it| domain.isolation_from(&self.candidates[it].domain)).min()
+        };
+        let free = (0..self.candidates.len()).filter(|node| !run.placed.contains(node));
+        let best = free.clone().map(isolation).max().flatten();
+        free.filter(move |&node| isolation(node) == best)
+    }
+
+    fn has_room(&self, node: usize, run: &SlotRun) -> bool {
+        self.totals[node] + run.slots.len() <= self.limits[node]
+    }
+
+    /// Returns a number of slots relative to the weight of a node.
+    fn weighted(&self, node: usize, slots: usize) -> u64 {
+        ((slots as u64) << 32) / u64::from(self.candidates[node].member.weight.max(1))
+    }
+
+    /// Ranks a node for a new replica; the lowest wins.
+    fn cost(&self, node: usize, run: &SlotRun) -> impl Ord + use<> {
+        let (partners, is_full) = (&self.partners[run.placed[0]], !self.has_room(node, run));
+        let moves_in_vain = is_full && !run.holders.contains(&node);
+        let is_extra_partner = partners.len() >= PARTNERS && !partners.contains_key(&node);
+        let shared = if is_full { 0 } else { partners.get(&node).copied().unwrap_or(0) };
+        let loads = [shared, self.totals[node]].map(|slots| self.weighted(node, slots));
+        (is_full, moves_in_vain, is_extra_partner && !is_full, loads)
+    }
+
+    fn place(&mut self, node: usize, run: &mut SlotRun) {
+        self.totals[node] += run.slots.len();
+        *self.partners[run.placed[0]].entry(node).or_default() += run.slots.len();
+        run.placed.push(node);
+    }
+}
+
+#[cfg(test)]
+mod tests;

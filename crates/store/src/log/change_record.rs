@@ -1,0 +1,24 @@
+//! Change records: everything that one command, script or transaction has changed in one slot.
+
+use std::fmt::Debug;
+
+use annulet_ring::Slot;
+
+/// The changes of one slot between two unlocks. A replica applies them under one lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChangeRecord<'a> {
+    /// The slot.
+    pub slot: Slot,
+    /// The slot's sequence number after the changes.
+    pub sequence: u64,
+    /// The encoded [effects](crate::Effect).
+    pub effects: &'a [u8],
+    /// The bytes that were given to [`SlotGuard::seal`](crate::SlotGuard::seal), in parts. The store does not read them.
+    pub annotation: &'a [&'a [u8]],
+}
+
+/// Receives the change records of replicated slots.
+pub trait ChangeSink: Debug + Send + Sync {
+    /// Takes the next record of a slot. The slot is locked, which keeps its records in order: this must not lock a slot or wait.
+    fn append(&self, record: ChangeRecord<'_>);
+}

@@ -1,0 +1,77 @@
+//! The owner's side of replicating a slot: collects the effects of writes, and seals them as one change record before the slot is
+//! unlocked.
+
+use std::cell::Cell;
+
+use crate::log::{ChangeRecord, Effect};
+use crate::slot::{Entries, SlotGuard};
+
+/// Largest buffer that a thread keeps for its next record, in bytes.
+const SPARE_BYTES_MAX: usize = 128 * 1024;
+
+/// The encoded effects of a record that is not sealed yet.
+#[derive(Default)]
+pub(crate) struct OpenRecord(pub(crate) Vec<u8>);
+
+thread_local! {
+    /// An empty record, so that a write allocates nothing.
+    static SPARE: Cell<Option<Box<OpenRecord>>> = const { Cell::new(None) };
+}
+
+impl Entries<'_> {
+    /// Returns the effects that are not sealed yet, for appending; `None` if the slot is not replicated.
+    pub(super) fn open_record(&mut self) -> Option<&mut Vec<u8>> {
+        let open = || SPARE.take().unwrap_or_default();
+        self.metadata.is_replicated().then(|| &mut self.output.record.get_or_insert_with(open).0)
+    }
+
+    /// Adds an effect to the open record, if the slot is replicated.
+    pub(super) fn replicate(&mut self, effect: Effect<'_>) {
+        if let Some(effects) = self.open_record() {
+            effect.encode(effects);
+        }
+    }
+
+    /// Returns the length of the effects that are not sealed yet, in bytes.
+    pub(super) fn open_record_bytes(&self) -> usize {
+        self.output.record.as_ref().map_or(0, |record| record.0.len())
+    }
+}
+
+impl<S> SlotGuard<'_, S> {
+    /// Sets whether the slot's changes go to the keyspace's [`ChangeSink`](crate::ChangeSink). For a slot that is checked out it
+    /// holds from the check-in on.
+    pub fn set_replicated(&mut self, is_replicated: bool) {
+        self.parts().0.metadata.set_replicated(is_replicated);
+    }
+
+    /// Returns the sequence number of the slot's latest write; while it is checked out, that from before.
+    pub fn sequence(&mut self) -> u64 {
+        self.parts().0.sequence()
+    }
+
+    /// Returns whether the slot has changes that are not sealed yet.
+    pub fn has_unsealed_changes(&mut self) -> bool {
+        self.parts().0.open_record_bytes() > 0
+    }
+
+    /// Gives the changes since the last call to the sink as one record, unless there are neither changes nor an `annotation`.
+    /// Dropping the guard does the same without an annotation.
+    #[inline(never)]
+    pub fn seal(&mut self, annotation: &[&[u8]]) {
+        let entries = self.parts().0;
+        let open = entries.output.record.take();
+        let effects = open.as_ref().map_or(&[][..], |record| &record.0);
+        if let Some(sink) = entries.shared.sink.as_ref()
+            && entries.metadata.is_replicated()
+            && !(effects.is_empty() && annotation.is_empty())
+        {
+            let (slot, sequence) = (entries.slot, entries.sequence());
+            sink.append(ChangeRecord { slot, sequence, effects, annotation });
+        }
+        if let Some(mut spare) = open.filter(|record| record.0.capacity() <= SPARE_BYTES_MAX) {
+            spare.0.clear();
+            SPARE.set(Some(spare));
+        }
+    }
+}
