@@ -3,6 +3,7 @@
 use std::marker::PhantomData;
 use std::path::PathBuf;
 
+use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode};
 use annulet_net::settings::SettingsTable;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 
@@ -36,6 +37,8 @@ pub(crate) enum Command {
     Ring(AdminArgs),
     /// Migrate the keys of a node to the other nodes, then stop it
     Drain(DrainArgs),
+    /// Give up a failed node: slots of which it has the last copy start empty
+    Forget(ForgetArgs),
     /// Migrate slots until every node has the share that its weight says, or show what would migrate
     Rebalance(RebalanceArgs),
     /// Print every change of the topology as it happens
@@ -60,6 +63,12 @@ pub(crate) struct DevArgs {
     /// Worker threads that all DataNodes share; 0 = one per core
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) threads: usize,
+    /// Replicas of each slot, on other DataNodes [default: 0]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=REPLICAS_MAX as i64))]
+    pub(crate) replicas: Option<u8>,
+    /// sync: replies wait for the replicas; async: they do not [default: sync]
+    #[arg(long, value_name = "MODE")]
+    pub(crate) replication: Option<ReplicationMode>,
 }
 
 #[derive(Debug, Args)]
@@ -197,6 +206,14 @@ pub(crate) struct DrainArgs {
     /// Do not stop the node: it stays in the cluster without keys
     #[arg(long)]
     pub(crate) stay: bool,
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ForgetArgs {
+    /// Id of the node, as `annulet nodes` shows it. Make sure that its process has ended
+    pub(crate) node: String,
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
 }

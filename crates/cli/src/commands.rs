@@ -4,6 +4,7 @@ pub(crate) mod completions;
 pub(crate) mod datanode;
 pub(crate) mod dev;
 pub(crate) mod drain;
+pub(crate) mod forget;
 pub(crate) mod namenode;
 pub(crate) mod nodes;
 pub(crate) mod rebalance;

@@ -47,6 +47,7 @@ fn run(command: Command) -> CliResult {
         Command::Status(args) => on_runtime(commands::status::run(&args)),
         Command::Nodes(args) => on_runtime(commands::nodes::run(&args)),
         Command::Ring(args) => on_runtime(commands::ring::run(&args)),
+        Command::Forget(args) => on_runtime(commands::forget::run(&args)),
         Command::Drain(args) => on_runtime(commands::drain::run(&args)),
         Command::Rebalance(args) => on_runtime(commands::rebalance::run(&args)),
         Command::Watch(args) => on_runtime(commands::watch::run(&args)),

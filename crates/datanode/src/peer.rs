@@ -28,6 +28,7 @@ pub(crate) mod scripts;
 pub(crate) mod server;
 pub(crate) mod wire;
 pub(crate) mod wire_blocking;
+pub(crate) mod wire_dedup;
 
 pub(crate) use self::client::{LinkResponse, PeerLink, PeerLinks, ResponseHandler, open};
 pub(crate) use self::exchange::{PeerResponse, PendingResponse, exchange};

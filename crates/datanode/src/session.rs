@@ -11,7 +11,8 @@
 //! Invariants
 //! - Replies leave in the order of their requests ([`replies`]).
 //! - The commands of one slot run in the order in which they were sent, however often its owner changes.
-//! - A write that may have run is never sent again: the client gets `-INDETERMINATE`.
+//! - A write that may have run is never run again: it is [deduplicated](failover), or the client gets `-INDETERMINATE`.
+//! - A reply that a failover could undo is [held](held_replies).
 //! - A client may close without reading its replies: its writes still run. Once it is known to be gone they end at the first
 //!   that [may pop](annulet_commands::Spec::may_pop) or has to wait for its slot.
 //! - Each request is recorded in the statistics once, when its reply is final.
@@ -23,8 +24,10 @@ mod chunked;
 mod connection_state;
 mod cross_db_move;
 mod dispatch;
+mod failover;
 mod forward;
 mod frame;
+mod held_replies;
 mod info;
 mod keyless;
 mod merge;
@@ -343,6 +346,9 @@ impl Connection {
         if self.has_messages() || self.shared.wake.poll_raised(cx).is_ready() {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
+        if self.shared.held_count.get() > 0 && self.shared.poll_held(cx).is_ready() {
+            return Poll::Ready(Ok(IoOutcome::Progress));
+        }
         let read = match self.parser.large() {
             _ if !read => ReadTarget::Nothing,
             Some(large) => ReadTarget::Large(large),
@@ -425,6 +431,9 @@ impl Connection {
         self.blocked = false;
         // No request may run behind a blocking command that was cancelled without a reply.
         self.session.closing |= self.record.is_closing();
+        if self.shared.held_count.get() > 0 {
+            self.shared.release_held();
+        }
         let mut began_micros = None;
         // The socket may have more once the input is used up.
         while self.batches < BATCHES_PER_TURN {

@@ -4,8 +4,9 @@
 //! subscribes to `Node::changes` *before* it tries, and tries again after each change.
 //!
 //! Lock order: a blocked request or the evictor, then slots in ascending order, then any one registry (busy slots, blocked clients,
-//! pub/sub, clients). No such lock is held across an `await`.
+//! replication, pub/sub, clients). No such lock is held across an `await`.
 
+mod assignment;
 pub(crate) mod blocked_clients;
 pub(crate) mod busy_slots;
 pub(crate) mod clients;
@@ -18,6 +19,7 @@ pub(crate) mod node;
 pub(crate) mod paused_slots;
 pub(crate) mod pubsub;
 pub(crate) mod recently_migrated;
+pub(crate) mod replication;
 pub(crate) mod settings;
 #[cfg(annulet_sim)]
 pub mod sim_hooks;

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`control`] | control | heartbeats and commits to the NameNode; applies its configurations on a job thread |
 //! | [`migration`] | migration threads, low priority | exports and imports slots, as the NameNode asks |
+//! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
 //! | [`drain`] | control | asks for all slots to be migrated away, closes the clients, leaves the cluster |
 //! | [`housekeeping`] | its own | active expiry, defragmentation, measurements |
 //!
@@ -13,3 +14,4 @@ pub(crate) mod control;
 pub(crate) mod drain;
 pub(crate) mod housekeeping;
 pub(crate) mod migration;
+pub(crate) mod replication;

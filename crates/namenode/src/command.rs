@@ -36,6 +36,8 @@ pub(crate) enum Command {
     Status,
     /// `DRAIN id [STAY]`.
     Drain { id: NodeId, stay: bool },
+    /// `FORGET id`.
+    Forget { id: NodeId },
     /// `REBALANCE [DRYRUN] [WEIGHT id weight ...]`.
     Rebalance { weights: BTreeMap<NodeId, u32>, dry_run: bool },
     /// `CLIENT ID`.
@@ -83,6 +85,8 @@ impl Command {
             b"ring" => exactly(1, "ring").map(|()| Self::Ring)?,
             b"status" => exactly(1, "status").map(|()| Self::Status)?,
             b"drain" => parse_drain(args)?,
+            b"forget" => exactly(2, "forget")
+                .and_then(|()| Ok(Self::Forget { id: parse_id(args.at(1))? }))?,
             b"rebalance" => parse_rebalance(args)?,
             b"client" => parse_client(args)?,
             b"command" => Self::Commands,
@@ -118,6 +122,7 @@ impl Command {
             Self::Ring => "ring",
             Self::Status => "status",
             Self::Drain { .. } => "drain",
+            Self::Forget { .. } => "forget",
             Self::Rebalance { .. } => "rebalance",
             Self::ClientId | Self::ClientName | Self::Accepted => "client",
             Self::Commands => "command",

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use annulet_cluster::coordinator::Options;
+use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode, ReplicationPolicy};
 use annulet_net::secret::Secret;
 use annulet_net::settings::{duration, integer, path, string};
 use annulet_net::tcp;
@@ -23,6 +24,10 @@ annulet_net::settings! {
         bootstrap_nodes | formation_nodes: usize = 0, integer::<usize>(0..=u32::MAX.into());
         /// How often members send heartbeats, in milliseconds. A member is suspected after 1000 of silence.
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);
+        /// The number of replicas of each slot, besides its owner. CONFIG SET on a DataNode overrides it.
+        replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
+        /// "sync": a reply waits for the replicas; "async": it does not. CONFIG SET on a DataNode overrides it.
+        replication: String = ReplicationMode::default().to_string(), replication_mode;
         /// File with the cluster secret.
         secret_file: Option<PathBuf> = None, path;
         /// How long a connection may stay open without proving the cluster secret, in milliseconds.
@@ -63,8 +68,16 @@ impl Config {
             bootstrap_ms: self.bootstrap_ms,
             bootstrap_nodes: self.bootstrap_nodes,
             heartbeat_ms: self.heartbeat_ms,
+            replication: ReplicationPolicy {
+                replicas: self.replicas,
+                mode: self.replication.parse().unwrap_or_default(),
+            },
         }
     }
+}
+
+fn replication_mode(text: &str) -> Result<String, String> {
+    text.parse::<ReplicationMode>().map(|mode| mode.to_string())
 }
 
 #[cfg(test)]

@@ -40,6 +40,8 @@ pub(crate) enum LoopInput {
     Open { link: LinkId, registration: Registration, outgoing: mpsc::Sender<Bytes> },
     /// An event for the coordinator.
     Event(Event),
+    /// Give up a failed node.
+    Forget { id: NodeId, answer: oneshot::Sender<Result<usize, String>> },
     /// Drain a node.
     Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), String>> },
     /// Computes a new plan, or with `dry_run` only what it would move.
@@ -69,6 +71,7 @@ pub(crate) enum StateQuery {
 #[derive(Debug)]
 enum ReplySender {
     Drain(oneshot::Sender<Result<(), String>>),
+    Forget(oneshot::Sender<Result<usize, String>>),
     Rebalance(oneshot::Sender<Result<RebalancePlan, String>>),
     Status(oneshot::Sender<Status>),
 }
@@ -77,6 +80,8 @@ enum ReplySender {
 pub(crate) struct EventLoop {
     pub(crate) coordinator: Coordinator,
     pub(crate) store: Box<dyn MetaStore>,
+    /// The topology version, and the second of boot time, at which the replicas were last counted.
+    pub(crate) replication_counted_at: Option<(u64, u64)>,
     pub(crate) publisher: Arc<TopologyPublisher>,
     pub(crate) dispatcher: EffectDispatcher,
 }
@@ -156,6 +161,9 @@ impl EffectDispatcher {
         // Sending fails only if the client has gone away.
         match (self.reply_senders.remove(&request), answer) {
             (Some(ReplySender::Drain(reply_sender)), AdminReply::Drain(result)) => {
+                drop(reply_sender.send(result))
+            }
+            (Some(ReplySender::Forget(reply_sender)), AdminReply::Forget(result)) => {
                 drop(reply_sender.send(result))
             }
             (Some(ReplySender::Rebalance(reply_sender)), AdminReply::Rebalance(result)) => {
@@ -248,6 +256,9 @@ impl EventLoop {
                     id,
                     stay,
                 },
+                LoopInput::Forget { id, answer } => {
+                    Event::Forget { request: self.dispatcher.ask(ReplySender::Forget(answer)), id }
+                }
                 LoopInput::Rebalance { weights, dry_run, answer } => {
                     let request = self.dispatcher.ask(ReplySender::Rebalance(answer));
                     Event::Rebalance { request, weights, dry_run }
@@ -273,7 +284,15 @@ impl EventLoop {
         for effect in effects {
             self.run_effect(effect, committed_us);
         }
+        // It reads every slot, which is too slow for each heartbeat.
+        let counted_at = (self.coordinator.version(), now_ms / 1000);
+        let replication = match self.replication_counted_at.replace(counted_at) == Some(counted_at)
+        {
+            true => self.publisher.summary().progress.replication,
+            false => self.coordinator.replication_status(),
+        };
         self.publisher.set_progress(ClusterStats {
+            replication,
             moves: self.coordinator.migration_progress(),
             losses: self.coordinator.loss_totals(),
             slots_assigned: self.coordinator.slots_assigned(),

@@ -74,6 +74,18 @@ const CLUSTER: &[MetricRow] = &[
         .exported("annulet_cluster_dead_nodes_total", "Members that were declared dead"),
     MetricRow::counter("lost_keys", |it| it.summary.progress.losses.lost_keys)
         .exported("annulet_cluster_lost_keys_total", "Keys in the last heartbeats of dead members"),
+    MetricRow::counter("lost_slots", |it| it.summary.progress.losses.lost_slots)
+        .exported("annulet_cluster_lost_slots_total", "Slots whose last copy was lost"),
+    MetricRow::gauge("replicas", |it| it.summary.progress.replication.replicas as u64)
+        .exported("annulet_cluster_replicas", "Replicas that each slot should have"),
+    MetricRow::gauge("under_replicated_slots", |it| {
+        it.summary.progress.replication.under_replicated_slots as u64
+    })
+    .exported("annulet_cluster_under_replicated_slots", "Slots with too few in-sync replicas"),
+    MetricRow::gauge("unavailable_slots", |it| {
+        it.summary.progress.replication.unavailable_slots as u64
+    })
+    .exported("annulet_cluster_unavailable_slots", "Slots that wait for a failed node"),
     MetricRow::gauge("watchers", |it| it.shared.publisher.watchers() as u64)
         .exported("annulet_cluster_watchers", "Subscribers of the topology"),
     MetricRow::gauge("looks_settled", |it| u64::from(it.summary.progress.looks_settled)).exported(

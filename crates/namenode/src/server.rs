@@ -113,7 +113,7 @@ impl NameNode {
             let publisher =
                 Arc::new(TopologyPublisher::new(coordinator.cluster_id().to_owned(), &coordinator.full_config()));
             Ok::<_, StoreError>((
-                EventLoop { coordinator, store, publisher: Arc::clone(&publisher), dispatcher },
+                EventLoop { coordinator, store, replication_counted_at: None, publisher: Arc::clone(&publisher), dispatcher },
                 publisher,
             ))
         })

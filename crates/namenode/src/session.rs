@@ -305,6 +305,14 @@ impl Session {
                     Err(error) => self.reply().error(&error),
                 }
             }
+            Command::Forget { id } => {
+                let (answer, forgotten) = oneshot::channel();
+                match self.ask(LoopInput::Forget { id, answer }, forgotten).await {
+                    Ok(Ok(lost_slots)) => self.reply().integer(lost_slots as i64),
+                    Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
+                    Err(error) => self.reply().error(&error),
+                }
+            }
             Command::ClientId => {
                 let id = self.id as i64;
                 self.reply().integer(id);

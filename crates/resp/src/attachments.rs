@@ -58,6 +58,19 @@ impl Attachments {
         }
     }
 
+    /// Takes the values behind the first `position` bytes of the output.
+    pub fn split_off(&mut self, position: usize) -> Attachments {
+        let parts = self.parts.split_off(self.parts.partition_point(|it| it.position <= position));
+        let bytes = parts.iter().map(|part| part.range.len()).sum();
+        self.bytes -= bytes;
+        Attachments { parts, bytes }
+    }
+
+    /// Returns whether a value lies behind the first `position` bytes of the output.
+    pub fn has_any_after(&self, position: usize) -> bool {
+        self.parts.last().is_some_and(|part| part.position > position)
+    }
+
     /// Copies the values into `output`, each to its position. All positions are behind the first `start` bytes.
     pub fn copy_into(&mut self, output: &mut BytesMut, start: usize) {
         let between = output[start..].to_vec();

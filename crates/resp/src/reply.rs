@@ -103,6 +103,12 @@ impl<'a> Reply<'a> {
         &self.out[position..]
     }
 
+    /// Returns what was written since `position`; `None` if a part of it is an attached value.
+    pub fn whole_since(&self, position: usize) -> Option<&[u8]> {
+        let has_attached = self.attached.as_ref().is_some_and(|it| it.has_any_after(position));
+        (!has_attached).then(|| self.since(position))
+    }
+
     /// Removes everything that was written since `position`.
     pub fn truncate(&mut self, position: usize) {
         self.out.truncate(position);

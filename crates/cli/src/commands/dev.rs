@@ -57,12 +57,15 @@ async fn serve(args: &DevArgs) -> CliResult {
     let namenode = format!("127.0.0.1:{}", args.port - 1);
     let secret = secret::load(None)?;
     let common: Config = config::load("DATANODE", None, &[])?;
+    let defaults: annulet_namenode::Config = config::load("NAMENODE", None, &[])?;
     let settings = annulet_namenode::Config {
+        replicas: args.replicas.map_or(defaults.replicas, usize::from),
+        replication: args.replication.map_or(defaults.replication.clone(), |mode| mode.to_string()),
         listen: namenode.clone(),
         bootstrap_nodes: usize::from(args.nodes),
         secret: secret.clone(),
         password_secret: secret::from_password(),
-        ..config::load("NAMENODE", None, &[])?
+        ..defaults
     };
     for name in IGNORED_VARIABLES.iter().filter(|name| std::env::var_os(name).is_some()) {
         tracing::warn!("{name} is ignored: \"annulet dev\" chooses this setting itself");
@@ -153,7 +156,7 @@ mod tests {
     fn the_banner_names_the_ports_that_were_chosen_and_what_they_suit() {
         let config = Config { listen: "127.0.0.1:8001".to_owned(), ..Config::default() };
         let addresses = config.resolve().expect("usable").announce;
-        let args = DevArgs { nodes: 3, port: 8001, threads: 0 };
+        let args = DevArgs { nodes: 3, port: 8001, threads: 0, replicas: None, replication: None };
         let text = banner(&args, &addresses, "127.0.0.1:8000", "annulet");
         for part in [
             "DataNodes on ports 8001 to 8003",

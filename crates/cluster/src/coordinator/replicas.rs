@@ -108,7 +108,8 @@ impl Coordinator {
         let member = |node: &NodeRef| self.members.get(&node.id);
         let targets = self.target_replicas(slot);
         while record.replicas.len() > targets.len() {
-            let is_target = |id| targets.contains(id) || self.ring.owner(slot) == Some(id);
+            let next_owner = self.ring.owner(slot).filter(|_| !targets.is_empty());
+            let is_target = |id| targets.contains(id) || next_owner == Some(id);
             let surplus = record.replicas.iter().enumerate().filter(|(_, it)| !is_target(&it.id));
             match surplus.min_by_key(|(_, it)| member(it).is_some_and(Member::has_share)) {
                 Some((index, _)) => _ = record.replicas.remove(index),

@@ -45,6 +45,10 @@ annulet_net::settings! {
         threads | io_threads: usize = 0, integer::<usize>(0..=u16::MAX.into());
         /// Share of the slots relative to other nodes.
         weight: u32 = 100, integer::<u32>(1..=u32::MAX.into());
+        /// The availability zone or rack. Replicas are placed in another zone than their owner, if there is one.
+        zone: Option<String> = None, string;
+        /// The name of the machine; by default the announced host. Replicas are placed on another host, if there is one.
+        host: Option<String> = None, string;
 
         /// Password of the user `default`; without one, clients need none.
         requirepass: Option<Password> = None, Password::parse;
@@ -67,6 +71,8 @@ annulet_net::settings! {
         forward_timeout_ms: u64 = 5000, duration(0);
         /// How long a peer that owes a response may be silent before the link to it is closed, in milliseconds.
         peer_timeout_ms: u64 = 3000, duration(1000);
+        /// How long a replica may be silent before its owner asks to replace it, in milliseconds.
+        replica_timeout_ms: u64 = 2000, duration(1000);
         /// How long the NameNode may be silent before the link to it is closed, in milliseconds.
         namenode_timeout_ms: u64 = 3000, duration(1000);
         /// How long a drain after SIGTERM may take, in seconds.

@@ -93,6 +93,11 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         Access::Run if node.paused_slots.delays(slot, is_write) && !call.is_blocked => {
             Err(UNAVAILABLE)
         }
+        Access::Run
+            if guard.is_replicated() && node.replication.obstacle(slot, is_write).is_some() =>
+        {
+            Err(UNAVAILABLE)
+        }
         Access::Run => Ok(()),
     }
 }

@@ -23,12 +23,12 @@ use tokio::sync::Notify;
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun, OwnedCall, RequestHead, Slots};
 use super::locked_slots::LockedSlots;
-use super::offload;
+use super::{offload, run};
 use crate::exec::invoke::Invocation;
 use crate::state::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
-use crate::state::node::Node;
+use crate::state::node::{Node, SlotLock};
 use crate::state::paused_slots::PauseMode;
-use crate::state::stats::Completion;
+use crate::state::stats::{CallReport, Completion};
 use crate::util::lazy_free;
 
 /// How long a request waits here before its sender has to repeat it, in milliseconds: no timer needs to run for longer.
@@ -56,17 +56,47 @@ pub(crate) async fn wait(
     request: BlockedRequest,
     budget_ms: u64,
 ) -> WaitOutcome {
+    let spec = request.spec;
+    match wait_for_element(node, slot, request, budget_ms).await {
+        WaitOutcome::Reply(done) => WaitOutcome::Reply(run::await_sendable(node, spec, done).await),
+        // The client may be told next that there is no element, which only the owner can know.
+        WaitOutcome::Again(args) if node.replication.is_gating() => {
+            let guard = node.lock(slot).filter(SlotLock::is_replicated);
+            let barrier = guard.map(|mut guard| node.replication.reply_barrier(&mut guard, false));
+            match node.replication.pass(barrier.unwrap_or_default()).await {
+                Ok(()) => WaitOutcome::Again(args),
+                Err(_) => WaitOutcome::NotRun,
+            }
+        }
+        outcome => outcome,
+    }
+}
+
+/// Does the work of [`wait`], but returns a reply that may still have to wait for replicas.
+async fn wait_for_element(
+    node: &Arc<Node>,
+    slot: Slot,
+    request: BlockedRequest,
+    budget_ms: u64,
+) -> WaitOutcome {
     let mut changes = node.changes();
     let mut turn = None;
     let waiter = loop {
-        let call = call_of(&request);
+        // A retry is not refused: `-OOM` or `-BUSY` would say that it did not run.
+        let mut call = call_of(&request);
+        call.is_blocked |= request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
         let mut invocation = Invocation::new(node);
-        let admitted = admit(&mut invocation, &call, &[slot], |locked| {
-            run_or_enqueue(locked, request.clone())
-        });
+        let admitted =
+            admit(&mut invocation, &call, &[slot], |locked| match locked.replay(&call) {
+                Some(reply) => Ok(Completion { reply, report: CallReport::default() }),
+                None => run_or_enqueue(locked, request.clone()),
+            });
         invocation.finish();
         match admitted {
-            Ok(Ok(done)) => return WaitOutcome::Reply(done),
+            Ok(Ok(mut done)) => {
+                done.report.barrier = invocation.report.barrier;
+                return WaitOutcome::Reply(done);
+            }
             Ok(Err(waiter)) => break waiter,
             Err(Refusal::NotRun(NotRun::Unavailable))
                 if node.will_reopen(slot) || node.is_open(slot) => {}
@@ -109,6 +139,9 @@ pub(crate) async fn wait(
             _ = changes.changed() => {}
             () = tokio::time::sleep(CHECK_INTERVAL) => is_due = true,
         }
+        if predates_replica(node, slot, request) {
+            break;
+        }
     }
     {
         // The lock waits for a try that is under way on another thread, and no further one follows.
@@ -121,7 +154,8 @@ pub(crate) async fn wait(
             }
         }
     }
-    let call = OwnedCall { head: head_of(request), args: request.args.clone(), is_blocked: true };
+    let (head, args, dedup) = (head_of(request), request.args.clone(), request.dedup.map(Box::new));
+    let call = OwnedCall { head, args, is_blocked: true, dedup };
     let deadline = || if request.cancellation.is_cancelled() { 0 } else { u64::MAX };
     match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
         Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(done),
@@ -255,6 +289,9 @@ fn try_serve(
         waiter.wake.notify_one();
         return QueueStep::WakeAll;
     };
+    if let WaiterState::Served(done) = &mut *state {
+        done.report.barrier = invocation.report.barrier;
+    }
     if let WaiterState::Waiting = *state {
         // Reading as a consumer changes a stream, but gives the other requests nothing new.
         return if has_more { QueueStep::Next } else { QueueStep::Stop };
@@ -272,11 +309,25 @@ fn head_of(request: &BlockedRequest) -> RequestHead {
 }
 
 fn call_of(request: &BlockedRequest) -> Call<'_> {
-    Call { is_blocked: request.has_waited, ..head_of(request).call(request.args.as_args()) }
+    Call {
+        is_blocked: request.has_waited,
+        dedup: request.dedup.as_ref(),
+        ..head_of(request).call(request.args.as_args())
+    }
 }
 
-fn is_null(reply: &[u8]) -> bool {
+/// Returns whether a reply says that a blocking command has found nothing.
+pub(super) fn is_null(reply: &[u8]) -> bool {
     matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+}
+
+/// Returns whether a forwarded request was sent before the slot got its newest replica, which could not answer a retry of it. Such a
+/// request is sent anew.
+fn predates_replica(node: &Node, slot: Slot, request: &BlockedRequest) -> bool {
+    let sent_at = request.dedup.map_or(0, |dedup| dedup.sent.topology);
+    request.origin.is_some()
+        && node.replication.is_gating()
+        && sent_at < node.replication.attached_at(slot)
 }
 
 /// Returns whether the node of the client has left the cluster or was declared dead.

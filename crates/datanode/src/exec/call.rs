@@ -2,10 +2,12 @@
 
 use annulet_commands::{CrossDbTransfer, Spec};
 use annulet_net::clock;
-use annulet_resp::{Args, OwnedArgs, Version};
+use annulet_resp::{Args, Error, OwnedArgs, Version};
 use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
+
+use crate::state::replication::dedup::DedupRequest;
 
 /// Slots of a command, in ascending order without duplicates.
 pub(crate) type Slots = SmallVec<[Slot; 2]>;
@@ -20,6 +22,8 @@ pub(crate) struct Call<'a> {
     pub(crate) now: UnixMillis,
     /// Whether the client is blocked in this command. It was admitted when it arrived, and is not refused later.
     pub(crate) is_blocked: bool,
+    /// Set if the request may be retried after a failover, or is such a retry.
+    pub(crate) dedup: Option<&'a DedupRequest>,
 }
 
 /// What a request needs besides its arguments.
@@ -37,6 +41,8 @@ pub(crate) struct OwnedCall {
     pub(crate) args: OwnedArgs,
     /// See [`Call::is_blocked`].
     pub(crate) is_blocked: bool,
+    /// See [`Call::dedup`].
+    pub(crate) dedup: Option<Box<DedupRequest>>,
 }
 
 /// Why a command has not run. It has had no effect.
@@ -62,19 +68,23 @@ impl RequestHead {
     /// Returns a call at the present time.
     pub(crate) fn call(self, args: Args<'_>) -> Call<'_> {
         let now = UnixMillis(clock::unix_millis());
-        Call { spec: self.spec, args, db: self.db, now, is_blocked: false }
+        Call { spec: self.spec, args, db: self.db, now, is_blocked: false, dedup: None }
     }
 }
 
 impl OwnedCall {
     /// Creates the call of a client that is not blocked.
     pub(crate) fn new(head: RequestHead, args: OwnedArgs) -> Self {
-        Self { head, args, is_blocked: false }
+        Self { head, args, is_blocked: false, dedup: None }
     }
 
     /// Returns a call at the present time.
     pub(super) fn call(&self) -> Call<'_> {
-        Call { is_blocked: self.is_blocked, ..self.head.call(self.args.as_args()) }
+        Call {
+            is_blocked: self.is_blocked,
+            dedup: self.dedup.as_deref(),
+            ..self.head.call(self.args.as_args())
+        }
     }
 }
 
@@ -94,4 +104,16 @@ pub(crate) fn slots_of(spec: &Spec, db: Db, args: Args<'_>) -> Slots {
         slots.dedup();
     }
     slots
+}
+
+/// Returns the error for a command that may have run.
+pub(crate) fn outcome_unknown(spec: &Spec, reason: &str) -> Error {
+    match spec.is_write() {
+        true => Error::Indeterminate {
+            reason: format!("The command may or may not have run: {reason}"),
+        },
+        false => {
+            Error::TryAgain { reason: format!("The owner of the key cannot be reached ({reason})") }
+        }
+    }
 }

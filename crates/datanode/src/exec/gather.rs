@@ -12,6 +12,7 @@ use super::call::{Call, NotRun};
 use super::scan::COMPARED_BYTES_MAX;
 use crate::exec::invoke::Invocation;
 use crate::state::node::Node;
+use crate::state::replication::ReplyBarrier;
 use crate::util::lazy_free::free;
 use crate::util::time_slice::TimeSlice;
 
@@ -35,7 +36,7 @@ pub(crate) struct PartialGather {
 /// partial results from time to time; the rest is returned.
 ///
 /// # Errors
-/// `-BUSY`. The command may have run on other slots.
+/// `-BUSY`, or a replica has not acknowledged. The command may have run on other slots.
 pub(crate) async fn gather_local(
     node: &Node,
     call: &Call<'_>,
@@ -47,7 +48,10 @@ pub(crate) async fn gather_local(
     let mut reported_at = clock::boot_millis();
     let Run::Slots { check, slot: run, .. } = call.spec.run else { return Ok(part) };
     let pattern = check(call.args)?;
-    let mut time_slice = TimeSlice::new();
+    let (mut time_slice, mut barrier) = (TimeSlice::new(), ReplyBarrier::default());
+    let pass_gate = async |barrier| {
+        node.replication.pass(barrier).await.map_err(|it| it.error(call.spec.is_write()))
+    };
     for slot in slots.iter() {
         let (mark, mut next) = (part.gather.mark(), Some(0));
         while let Some(position) = next {
@@ -56,6 +60,7 @@ pub(crate) async fn gather_local(
                 locked.step(call, position, random, |it| run(it, call.args, &mut part.gather))
             });
             invocation.finish();
+            barrier.merge(invocation.report.barrier);
             match stepped.or_else(|refusal| {
                 node.busy.is_irrelevant_to(slot, call.db).then_some(None).ok_or(refusal)
             }) {
@@ -89,6 +94,7 @@ pub(crate) async fn gather_local(
                 free(std::mem::take(&mut part.gather.garbage));
                 let is_much = next.is_none() && part.gather.items_bytes() >= PART_BYTES_MAX;
                 if is_much || clock::boot_millis() >= reported_at + PROGRESS_INTERVAL_MS {
+                    pass_gate(std::mem::take(&mut barrier)).await?;
                     // In the middle of a slot only a sign of life, without results.
                     progress(if next.is_none() {
                         std::mem::take(&mut part)
@@ -101,5 +107,6 @@ pub(crate) async fn gather_local(
         }
     }
     free(std::mem::take(&mut part.gather.garbage));
+    pass_gate(barrier).await?;
     Ok(part)
 }

@@ -8,6 +8,8 @@ use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
 use crate::state::busy_slots::{OffloadedCall, StopReason};
 use crate::state::node::Node;
+use crate::state::pubsub::Publication;
+use crate::state::replication::PUBLISHED_LATER;
 use crate::state::stats::CallReport;
 use crate::util::lazy_free;
 
@@ -18,6 +20,8 @@ pub(super) struct Invocation<'n> {
     pub(super) is_out_of_memory: bool,
     /// Set on an offload thread, where a command may take any time.
     pub(super) offloaded: Option<&'n OffloadedCall>,
+    /// Whether the command has sealed a change record itself.
+    pub(super) has_sealed: bool,
     pub(super) report: CallReport,
     pub(super) deferred: Option<Box<DeferredWork>>,
 }
@@ -29,6 +33,10 @@ pub(super) struct DeferredWork {
     pub(super) changes: Vec<KeyChange>,
     /// Removed values that are slow to free.
     pub(super) garbage: Vec<DetachedEntries>,
+    /// Messages and keyspace events. They are published before the unlock, or held at the reply gate.
+    pub(super) messages: Vec<Publication>,
+    /// Whether the command itself has published some of them, so that its reply waits for their delivery.
+    pub(super) has_published: bool,
 }
 
 impl<'n> Invocation<'n> {
@@ -38,6 +46,7 @@ impl<'n> Invocation<'n> {
             node,
             is_out_of_memory: false,
             offloaded: None,
+            has_sealed: false,
             report: CallReport::default(),
             deferred: None,
         }
@@ -46,9 +55,32 @@ impl<'n> Invocation<'n> {
     /// Serves blocked clients and frees removed values. No slot may be locked.
     #[inline(always)]
     pub(super) fn finish(&mut self) {
+        if self.deferred.is_some() {
+            self.do_deferred_work();
+        }
+    }
+
+    #[inline(never)]
+    fn do_deferred_work(&mut self) {
+        // Those of a read from a snapshot are left.
+        self.publish_messages();
         if let Some(deferred) = self.deferred.take() {
             blocking::serve(self.node, deferred.changes);
             lazy_free::free_large(deferred.garbage);
+        }
+    }
+
+    /// Publishes the command's messages and keyspace events when its reply may be sent.
+    #[cold]
+    pub(super) fn publish_messages(&mut self) {
+        let Some(deferred) = self.deferred.as_mut().filter(|it| !it.messages.is_empty()) else {
+            return;
+        };
+        self.node.publish_after(self.report.barrier, std::mem::take(&mut deferred.messages));
+        if deferred.has_published {
+            let is_held = !self.report.barrier.is_empty();
+            self.report.published =
+                if is_held { PUBLISHED_LATER } else { self.node.release_messages() };
         }
     }
 
@@ -67,7 +99,7 @@ impl<'n> Invocation<'n> {
         )
     }
 
-    /// Runs a command, writes its reply, and publishes its messages and keyspace events.
+    /// Runs a command, writes its reply, and collects its messages and keyspace events.
     #[inline(always)]
     pub(super) fn invoke(
         &mut self,
@@ -98,7 +130,7 @@ impl<'n> Invocation<'n> {
             outcome = Err(reply_too_large());
         }
         if context.collects_events() {
-            self.publish_events(call, context, outcome == Err(Error::NeedsOffload));
+            self.collect_events(call, context, outcome == Err(Error::NeedsOffload));
         }
         if let Err(error) = outcome {
             reply.truncate(start);
@@ -117,7 +149,7 @@ impl<'n> Invocation<'n> {
     }
 
     #[cold]
-    fn publish_events(&mut self, call: &Call<'_>, context: &mut Context<'_>, runs_again: bool) {
+    fn collect_events(&mut self, call: &Call<'_>, context: &mut Context<'_>, runs_again: bool) {
         let Some(mut events) = context.take_events(TABLE[number(call.spec)], call.args) else {
             return;
         };
@@ -125,7 +157,8 @@ impl<'n> Invocation<'n> {
             // The next run misses the same keys. Those that have expired are reported now.
             events.list.retain(|event| event.name != "keymiss");
         }
-        self.node.key_events.queue(events.list);
-        self.deferred.get_or_insert_default().changes.append(&mut events.changes);
+        let deferred = self.deferred.get_or_insert_default();
+        deferred.messages.append(&mut self.node.key_events.messages(events.list));
+        deferred.changes.append(&mut events.changes);
     }
 }

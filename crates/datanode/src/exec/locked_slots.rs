@@ -1,12 +1,16 @@
 //! The slots of a command that has been admitted.
 
-use annulet_commands::{Context, SlotContext};
+use annulet_commands::{Context, Run, SlotContext};
 use annulet_resp::Reply;
 use annulet_store::{OwnedEntries, SlotGuard};
+use bytes::BytesMut;
 
-use super::call::{Call, NotRun};
+use super::blocking::is_null;
+use super::call::{Call, NotRun, outcome_unknown};
 use super::invoke::Invocation;
 use crate::state::node::SlotLock;
+use crate::state::replication::dedup::PriorOutcome;
+use crate::state::stats::{CallReport, Completion};
 
 /// Values of at least this many bytes are read after their slot is unlocked.
 const LARGE_VALUE_BYTES_MIN: u64 = 128 * 1024;
@@ -29,10 +33,48 @@ impl<'n> LockedSlots<'_, 'n> {
     pub(super) fn run(&mut self, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), NotRun> {
         #[cfg(annulet_sim)]
         let before = crate::state::sim_hooks::sequences(self.guards);
+        let start = reply.position();
         let result = self.invocation.invoke(call, &mut context(self.guards, call), reply);
+        if call.dedup.is_some() && result.is_ok() {
+            self.record_reply(call, reply.whole_since(start));
+        }
         #[cfg(annulet_sim)]
         self.sim_record(call, before);
         result
+    }
+
+    /// Seals the command's changes together with its [deduplication record](crate::state::replication::dedup).
+    #[inline(never)]
+    pub(super) fn record_reply(&mut self, call: &Call<'_>, reply: Option<&[u8]>) {
+        let (Some(dedup), [guard]) = (call.dedup, &mut *self.guards) else { return };
+        // A blocking command that finds nothing has not ended.
+        let waits_on = matches!(call.spec.run, Run::Blocking(_))
+            && !dedup.precedes_write
+            && reply.is_some_and(is_null);
+        if guard.is_replicated()
+            && !waits_on
+            && (dedup.precedes_write || guard.has_unsealed_changes())
+        {
+            dedup.encode_record(reply, |record| guard.seal(record));
+            self.invocation.has_sealed = true;
+        }
+    }
+
+    /// Answers a retry whose first attempt has or may have run. Returns `None` if it has to run.
+    #[cold]
+    pub(super) fn replay(&mut self, call: &Call<'_>) -> Option<BytesMut> {
+        let (dedup, table) = (call.dedup?, &self.invocation.node.replication.dedup);
+        match table.look_up(self.guards.first()?.slot(), dedup.id, dedup.first_attempt?) {
+            PriorOutcome::NotRun => None,
+            PriorOutcome::Replied(reply) => Some(reply[..].into()),
+            PriorOutcome::Unknown => {
+                let error = outcome_unknown(
+                    call.spec,
+                    "its owner has failed, and the new one has no record of it",
+                );
+                Some(Completion::error(&error, CallReport::default()).reply)
+            }
+        }
     }
 
     /// Runs one step of a command that visits whole slots, such as SCAN.
@@ -85,13 +127,20 @@ impl<'n> LockedSlots<'_, 'n> {
         }
     }
 
-    /// Moves changes and removed values to the invocation. Called last before the slots are unlocked.
+    /// Seals change records, publishes messages, and moves changes and removed values to the invocation. Called last before the slots are unlocked.
     #[inline(always)]
     pub(super) fn defer_work(&mut self) {
         for guard in self.guards.iter_mut().filter(|guard| !guard.is_checked_out()) {
             if guard.has_garbage() || guard.entries().collects_changes() {
                 defer_work_of(guard, self.invocation);
             }
+            if guard.is_replicated() {
+                let Invocation { node, report, has_sealed, .. } = &mut *self.invocation;
+                report.barrier.merge(node.replication.reply_barrier(guard, *has_sealed));
+            }
+        }
+        if self.invocation.deferred.is_some() {
+            self.invocation.publish_messages();
         }
     }
 
@@ -121,10 +170,14 @@ fn context<'a>(guards: &'a mut [SlotLock<'_>], call: &Call<'_>) -> Context<'a> {
 fn defer_work_of(guard: &mut SlotLock<'_>, invocation: &mut Invocation<'_>) {
     let (node, mut changes) = (invocation.node, guard.entries().take_changes());
     if node.key_events.is_on() && !changes.is_empty() {
-        // The command has published its own events. These keys have expired in the checks around it.
+        // The command has collected its own events. These keys have expired in the checks around it.
         let mut events = node.key_events.collect();
         events.add_expired(changes);
-        node.key_events.queue(events.list);
+        invocation
+            .deferred
+            .get_or_insert_default()
+            .messages
+            .append(&mut node.key_events.messages(events.list));
         changes = events.changes;
     } else if !node.key_events.is_on() && !node.blocked.has(guard.slot()) {
         // Clients block only under the slot's lock, so none is missed.

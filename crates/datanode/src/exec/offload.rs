@@ -13,11 +13,13 @@ use tokio::sync::oneshot;
 
 use super::admission::admit;
 use super::call::{NotRun, OwnedCall, Slots};
+use super::run::await_sendable;
 use crate::exec::call::Call;
 use crate::exec::invoke::Invocation;
 use crate::exec::locked_slots::LockedSlots;
 use crate::state::busy_slots::{OffloadedCall, busy_error};
 use crate::state::node::Node;
+use crate::state::replication::ReplyBarrier;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::notify;
 
@@ -72,7 +74,7 @@ pub(crate) async fn run(
         }
     };
 
-    let (sender, result) = oneshot::channel();
+    let ((sender, result), spec) = (oneshot::channel(), call.head.spec);
     let (shared_node, deadline, mut changes) = (Arc::clone(node), deadline(), node.changes());
     task::blocking(move || {
         let (node, mut out) = (&*shared_node, BytesMut::new());
@@ -108,15 +110,10 @@ pub(crate) async fn run(
         drop(sender.send((result, permit)));
     });
     let result = result.await.map_or(Err(NotRun::Unavailable), |(result, _permit)| result);
-    match &result {
-        // The client may publish through another node as soon as it has the reply.
-        Ok(done) if done.report.published > 0 => node.channels.arrived(done.report.published).await,
-        Err(NotRun::Unavailable) => {
-            notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;
-        }
-        Ok(_) | Err(_) => {}
+    if result == Err(NotRun::Unavailable) {
+        notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;
     }
-    result
+    Ok(await_sendable(node, spec, result?).await)
 }
 
 /// Runs a command on the slots that it has checked out, and checks them in.
@@ -136,13 +133,21 @@ fn run_checked_out(
         let mut guard = node.keyspace().lock(entries.slot());
         match guard.check_in(entries) {
             Ok(()) => guards.push(guard),
-            Err(lost) => invocation.deferred.get_or_insert_default().garbage.push(lost),
+            Err(lost) => {
+                invocation.deferred.get_or_insert_default().garbage.push(lost);
+                if node.view().replication().is_sync() {
+                    invocation.report.barrier = ReplyBarrier::LOST;
+                }
+            }
         }
     }
     let is_awaited = node.busy.remove(offloaded);
     let mut locked = LockedSlots { guards: &mut guards, invocation };
     #[cfg(annulet_sim)]
     locked.sim_record(call, before);
+    if result.is_ok() {
+        locked.record_reply(call, reply.whole_since(0));
+    }
     locked.defer_work();
     drop(guards);
     // Blocked clients come before the commands that have waited.

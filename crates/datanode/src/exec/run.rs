@@ -1,23 +1,25 @@
 //! Runs a command on the calling worker.
 
+use annulet_commands::Spec;
 use annulet_resp::{Args, Attachments, OwnedArgs, Reply, Version, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::KeyHash;
 use bytes::BytesMut;
 
-use super::admission::admit;
+use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
 use crate::exec::invoke::Invocation;
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
-use crate::state::stats::CallReport;
+use crate::state::stats::{CallReport, Completion};
 
 /// Size of an argument from which on it is copied before the slot is locked, if it has no buffer of its own.
 const LARGE_ARGUMENT_BYTES_MIN: usize = 64 * 1024;
 /// A request with at most this many arguments is not slow because of them.
 const FEW_ARGUMENTS_MAX: usize = 8;
 
-/// Admits a command to `slots`, runs it and writes its reply, which may be an error.
+/// Admits a command to `slots`, runs it and writes its reply, which may be an error. The caller holds the reply until the barrier in the
+/// report has passed.
 #[inline(always)]
 pub(crate) fn execute(
     node: &Node,
@@ -82,6 +84,12 @@ pub(crate) fn execute_buffered(
     out: &mut BytesMut,
     version: Version,
 ) -> Result<CallReport, NotRun> {
+    if call.dedup.is_some_and(|dedup| dedup.first_attempt.is_some())
+        && let Some(done) = replay(node, call, slots)?
+    {
+        out.extend_from_slice(&done.reply);
+        return Ok(done.report);
+    }
     let is_write = call.spec.is_write();
     let large = if is_write { large_argument(call.args) } else { None };
     let owned = large.map(|index| call.args.to_owned().with_shared(index));
@@ -99,6 +107,35 @@ pub(crate) fn execute_buffered(
         attached.copy_into(out, start);
     }
     result
+}
+
+/// Answers a retry after a failover if its first attempt has or may have run. Returns `None` if it has to run.
+#[cold]
+pub(super) fn replay(
+    node: &Node,
+    call: &Call<'_>,
+    slots: &[Slot],
+) -> Result<Option<Completion>, NotRun> {
+    let mut invocation = Invocation::new(node);
+    // Like a blocked client it is not refused: `-OOM` or `-BUSY` would say that it did not run.
+    let admitted = admit(&mut invocation, &Call { is_blocked: true, ..*call }, slots, |locked| {
+        locked.replay(call)
+    });
+    invocation.finish();
+    match admitted {
+        Ok(reply) => Ok(reply.map(|reply| Completion { reply, report: invocation.report })),
+        Err(Refusal::NotRun(reason)) => Err(reason),
+        Err(Refusal::OutOfMemory | Refusal::BusyScript) => Err(NotRun::Unavailable),
+    }
+}
+
+/// Waits until the reply of a command may be sent, and replaces it with an error if it never may.
+pub(crate) async fn await_sendable(node: &Node, spec: &Spec, mut done: Completion) -> Completion {
+    let barrier = std::mem::take(&mut done.report.barrier);
+    match node.until_sendable(barrier, std::mem::take(&mut done.report.published)).await {
+        Ok(()) => done,
+        Err(failure) => Completion::error(&failure.error(spec.is_write()), done.report),
+    }
 }
 
 /// Returns the index of an argument that should have a buffer of its own and has none.

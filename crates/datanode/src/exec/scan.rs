@@ -9,6 +9,7 @@ use super::call::{Call, NotRun};
 use crate::exec::invoke::Invocation;
 use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
+use crate::state::replication::ReplyBarrier;
 use crate::util::time_slice::TimeSlice;
 
 /// Bytes of keys that are compared with a pattern in one step.
@@ -18,7 +19,7 @@ pub(super) const COMPARED_BYTES_MAX: usize = 64 * 1024;
 /// reaches a slot on which this node may not run it now. Returns the reason in the last case.
 ///
 /// # Errors
-/// `-BUSY`.
+/// `-BUSY`, or a replica has not acknowledged.
 pub(crate) async fn scan_local(
     node: &Node,
     call: &Call<'_>,
@@ -26,7 +27,7 @@ pub(crate) async fn scan_local(
     last: Slot,
     page: &mut ScanPage,
 ) -> Result<Option<NotRun>, Error> {
-    let mut slice = TimeSlice::new();
+    let (mut slice, mut barrier, mut obstacle) = (TimeSlice::new(), ReplyBarrier::default(), None);
     while let Some(cursor) = page.next
         && cursor.slot() <= last
         && !scan.is_done(page)
@@ -36,12 +37,16 @@ pub(crate) async fn scan_local(
             locked.step(call, 0, 0, |slot| scan.step(slot, page))
         });
         invocation.finish();
+        barrier.merge(invocation.report.barrier);
         match stepped {
             Ok(()) => {}
             Err(_) if node.busy.is_irrelevant_to(cursor.slot(), call.db) => {
                 page.next = cursor.next_slot()
             }
-            Err(Refusal::NotRun(reason)) => return Ok(Some(reason)),
+            Err(Refusal::NotRun(reason)) => {
+                obstacle = Some(reason);
+                break;
+            }
             Err(_) => return Err(busy_error()),
         }
         while !scan.compare(page, COMPARED_BYTES_MAX) {
@@ -49,5 +54,6 @@ pub(crate) async fn scan_local(
         }
         slice.step().await;
     }
-    Ok(None)
+    node.replication.pass(barrier).await.map_err(|failure| failure.error(false))?;
+    Ok(obstacle)
 }

@@ -83,7 +83,11 @@ pub(super) fn run(
         Err(error) if *error == Error::NeedsOffload || is_slot_lost => return outcome,
         Err(error) => calls.add_error(error.to_string().as_bytes()),
         Ok(()) if messages.is_empty() => {}
-        Ok(()) => invocation.report.published = node.channels.publish_all(messages),
+        Ok(()) => {
+            let deferred = invocation.deferred.get_or_insert_default();
+            deferred.messages.extend(messages.into_iter().map(Into::into));
+            deferred.has_published = true;
+        }
     }
     invocation.report.nested = Some(Box::new(calls));
     outcome

@@ -20,6 +20,7 @@ use super::{reachability, wire};
 use crate::state::node::Node;
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
+use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
 
@@ -167,6 +168,11 @@ impl PeerLink {
         self.to.inc == to.inc && self.from.inc == from.inc && self.to == *to && self.from == *from
     }
 
+    /// Returns the node at the other end.
+    pub(crate) fn peer(&self) -> &NodeRef {
+        &self.to
+    }
+
     fn is_broken(&self) -> bool {
         self.state.borrow().broken.is_some()
     }
@@ -275,7 +281,11 @@ impl PeerLink {
         }
         self.retiring.set(true);
         self.wake.raise();
-        tokio::time::sleep(RETIRE_GRACE).await;
+        // A node that has left after a drain sends its last answers at once. One that leaves a PROBE unanswered has failed: its requests are retried.
+        let has_failed = self.state.borrow().probed && node.view().replication().is_sync();
+        if !has_failed {
+            tokio::time::sleep(RETIRE_GRACE).await;
+        }
     }
 
     fn take_answers(
@@ -323,6 +333,11 @@ impl PeerLink {
                 };
                 self.answer(id, LinkResponse::Results(table, replies));
                 Some(ParseProgress::Whole { behind: bytes })
+            }
+            b"UNACKED" => {
+                let reason = format!("a replica of {} has not acknowledged it", self.to.id);
+                self.answer(number(args.get(1)?)?, LinkResponse::Unknown(&reason));
+                Some(ParseProgress::Whole { behind: 0 })
             }
             b"ALIVE" => Some(ParseProgress::Whole { behind: 0 }),
             b"GATHERED" => {

@@ -9,11 +9,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_net::clock;
+use annulet_resp::write_request;
 use annulet_ring::NodeRef;
 use bytes::BytesMut;
 use tokio::sync::Notify;
 
-use super::forwarded::{FrameHeader, PendingRequests};
+use super::forwarded::{FrameHeader, HeldAnswer, PendingRequests};
 use super::fragments::FrameWriter;
 use crate::state::node::Node;
 use crate::state::stats;
@@ -44,6 +45,8 @@ pub(super) struct DeferredReplies {
     /// Number of frames that are not answered completely.
     pub(super) frames: Cell<usize>,
     pub(super) wake: Signal,
+    /// Bytes of answers that wait for replicas or for the delivery of messages.
+    pub(super) held_bytes: Cell<usize>,
     /// Bytes of answers in the connection's output.
     unsent_bytes: Cell<usize>,
     /// Whether a frame waits for room in the output.
@@ -104,19 +107,51 @@ impl DeferredReplies {
         }
     }
 
-    /// Adds an answer when the message with this number has reached its subscribers: the client may publish through
-    /// another node next.
+    /// Adds an answer when it may be sent. Returns false if it never may: the sender is told that the outcome of the frame is unknown,
+    /// and no further request of it must run.
     pub(super) async fn add_held(
         &self,
         node: &Node,
         frame: FrameHeader,
-        (last, answer): (u64, BytesMut),
-    ) {
-        let interval = Duration::from_millis(TIMEOUT_MS_MIN);
-        while tokio::time::timeout(interval, node.channels.arrived(last)).await.is_err() {
-            self.send_keepalive(frame, 0);
-        }
-        self.ready.borrow_mut().add(frame.id, |out| out.extend_from_slice(&answer));
+        answer: HeldAnswer,
+    ) -> bool {
+        let (interval, HeldAnswer { bytes, barrier, published }) =
+            (Duration::from_millis(TIMEOUT_MS_MIN), answer);
+        let mut sendable = pin!(node.until_sendable(barrier, published));
+        let outcome = loop {
+            match tokio::time::timeout(interval, &mut sendable).await {
+                Ok(outcome) => break outcome,
+                Err(_) => _ = self.send_keepalive(frame, 0),
+            }
+        };
+        self.held_bytes.set(self.held_bytes.get() - bytes.len());
+        self.ready.borrow_mut().add(frame.id, |out| match outcome {
+            Ok(()) => out.extend_from_slice(&bytes),
+            Err(_) => write_request(out, [b"UNACKED", frame.id.to_string().as_bytes()]),
+        });
+        self.wake.raise();
+        outcome.is_ok()
+    }
+
+    /// Adds the answer that `run` writes for requests of a frame, or returns it if it has to be [held](Self::add_held).
+    pub(super) fn add_answer(
+        &self,
+        frame: FrameHeader,
+        run: impl FnOnce(&mut BytesMut) -> PendingRequests,
+    ) -> (PendingRequests, Option<HeldAnswer>) {
+        self.ready.borrow_mut().add(frame.id, |out| {
+            let start = out.len();
+            let pending = run(out);
+            let held = pending.hold_answer(out, start);
+            self.held_bytes
+                .set(self.held_bytes.get() + held.as_ref().map_or(0, |it| it.bytes.len()));
+            (pending, held)
+        })
+    }
+
+    /// Returns the node that has opened the link, as request ids name it.
+    pub(super) fn origin(&self) -> u64 {
+        self.caller.as_ref().map_or(0, |caller| caller.inc.0 as u64)
     }
 
     /// Ends the cluster-wide command with this id, if it is running: its answer is not needed any more.
@@ -215,14 +250,12 @@ pub(super) async fn run_pending(
         }
         let before = deferred.ready.borrow().len();
         let held;
-        (pending, held) = deferred.ready.borrow_mut().add(frame.id, |out| {
-            let start = out.len();
-            let pending = frame.run_pending(node, pending, out);
-            let held = pending.hold_answer(out, start);
-            (pending, held)
-        });
+        (pending, held) = deferred.add_answer(frame, |out| frame.run_pending(node, pending, out));
         if let Some(held) = held {
-            deferred.add_held(node, frame, held).await;
+            if !deferred.add_held(node, frame, held).await {
+                break;
+            }
+            deadline = deadline.max(clock::boot_millis() + timeout_ms);
         }
         stats::adjust(&node.stats.waiting_bytes, bytes, pending.bytes());
         bytes = pending.bytes();

@@ -21,9 +21,12 @@ use super::scripts::fetch_and_offload;
 use super::wire::{
     FRAME_COMMANDS_MAX, ForwardRequest, ForwardStatus, LIMITS, ResultWriter, parse_request,
 };
+use super::wire_dedup::decode_id;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
 use crate::state::node::Node;
+use crate::state::replication::ReplyBarrier;
+use crate::state::replication::dedup::DedupRequest;
 use crate::state::stats::Completion;
 
 /// The most bytes of replies in one answer; requests that have not run by then have to be sent again.
@@ -79,8 +82,20 @@ pub(super) struct PendingRequests {
     offloaded: Option<(Range<usize>, usize)>,
     /// Number of the last message that those which have run now have published; 0 if none.
     published: u64,
+    /// The acknowledgements that the replies of those which have run now wait for.
+    barrier: ReplyBarrier,
     /// The slots on which the requests wait.
     deferred: DeferredSlots,
+    /// The ids of all requests of the frame, if any request waits.
+    ids: Vec<u8>,
+}
+
+/// An answer that is sent when replicas have acknowledged its requests, and their messages have arrived at all nodes.
+pub(super) struct HeldAnswer {
+    pub(super) bytes: BytesMut,
+    pub(super) barrier: ReplyBarrier,
+    /// The number of the last message; 0 if none.
+    pub(super) published: u64,
 }
 
 impl PendingRequests {
@@ -92,10 +107,14 @@ impl PendingRequests {
         self.requests.len()
     }
 
-    /// Takes the answer out of `out` if requests have published messages: the sender gets it when those have arrived at all
-    /// nodes. Returns it with the number of the last message.
-    pub(super) fn hold_answer(&self, out: &mut BytesMut, start: usize) -> Option<(u64, BytesMut)> {
-        (self.published > 0).then(|| (self.published, out.split_off(start)))
+    /// Takes the answer out of `out` if it cannot be sent yet.
+    pub(super) fn hold_answer(&self, out: &mut BytesMut, start: usize) -> Option<HeldAnswer> {
+        let Self { barrier, published, .. } = *self;
+        (published > 0 || !barrier.is_empty()).then(|| {
+            let bytes = BytesMut::from(&out[start..]);
+            out.truncate(start);
+            HeldAnswer { bytes, barrier, published }
+        })
     }
 
     /// Returns whether a request waits for a slot that [will reopen](Node::will_reopen).
@@ -116,6 +135,8 @@ struct ForwardedRequest {
     first_key: Option<(Slot, KeyHash)>,
     /// Its bytes in the frame.
     bytes: Range<usize>,
+    /// Whether a later request of the frame may write to its slot.
+    precedes_write: bool,
 }
 
 /// The parsed requests of a frame.
@@ -138,12 +159,14 @@ pub(super) struct FrameHeader {
     db: Db,
     version: Version,
     topology: u64,
+    /// The sender, as [`RequestId`](crate::state::replication::dedup::RequestId) names it.
+    origin: u64,
 }
 
 impl FrameHeader {
-    pub(super) fn new(forward: &ForwardRequest<'_>) -> Self {
+    pub(super) fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
         let ForwardRequest { id, db, version, topology, count, .. } = *forward;
-        Self { id, count, db, version, topology }
+        Self { id, count, db, version, topology, origin }
     }
 
     /// Runs the requests of a new frame and appends the answer, which may [have to wait](PendingRequests::hold_answer). Returns the
@@ -151,11 +174,11 @@ impl FrameHeader {
     pub(super) fn run(
         &self,
         node: &Node,
-        requests: &[u8],
+        forward: &ForwardRequest<'_>,
         may_wait: bool,
         out: &mut BytesMut,
     ) -> PendingRequests {
-        self.answer(node, requests, 0..self.count, may_wait, out)
+        self.answer(node, forward.requests, forward.ids, 0..self.count, may_wait, out)
     }
 
     /// Tries waiting requests again. Appends nothing when none of them has finished.
@@ -167,8 +190,14 @@ impl FrameHeader {
     ) -> PendingRequests {
         let start = out.len();
         let before = pending.indices.len();
-        let pending =
-            self.answer(node, &pending.requests, pending.indices.iter().copied(), true, out);
+        let pending = self.answer(
+            node,
+            &pending.requests,
+            &pending.ids,
+            pending.indices.iter().copied(),
+            true,
+            out,
+        );
         if pending.indices.len() == before {
             out.truncate(start);
         }
@@ -191,8 +220,11 @@ impl FrameHeader {
             version: self.version,
         };
         let slots = slots_of(head.spec, head.db, args.as_args());
-        let done =
-            fetch_and_offload(node, OwnedCall::new(head, args), slots, deadline).await.ok()?;
+        // Later requests of the frame may write.
+        let dedup = decode_id(&pending.ids, self.origin, pending.indices[place], self.count)
+            .map(|dedup| Box::new(DedupRequest { precedes_write: true, ..dedup }));
+        let call = OwnedCall { dedup, ..OwnedCall::new(head, args) };
+        let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
         pending.requests.drain(bytes);
         Some((pending.indices.remove(place), done))
     }
@@ -222,6 +254,7 @@ impl FrameHeader {
         &self,
         node: &Node,
         requests: &[u8],
+        ids: &[u8],
         mut indices: impl Iterator<Item = u32>,
         may_wait: bool,
         out: &mut BytesMut,
@@ -231,15 +264,16 @@ impl FrameHeader {
         let (mut is_over, mut untimed_bytes, mut pending) = (false, 0, PendingRequests::default());
         let mut parsed = PARSED.take();
         parsed.read(node, self.db, requests);
+        if !ids.is_empty() {
+            parsed.mark_requests_before_writes(self.db);
+        }
         for ((at, request), index) in parsed.requests.iter().enumerate().zip(&mut indices) {
             let (spec, args, start) = (request.spec, parsed.batch.args(at, requests), out.len());
-            let call = Call {
-                spec,
-                args,
-                db: self.db,
-                now: UnixMillis(began_micros / 1000),
-                is_blocked: false,
-            };
+            let dedup = decode_id(ids, self.origin, index, self.count)
+                .map(|it| DedupRequest { precedes_write: request.precedes_write, ..it });
+            let now = UnixMillis(began_micros / 1000);
+            let call =
+                Call { spec, args, db: self.db, now, is_blocked: false, dedup: dedup.as_ref() };
             let slots = match request.first_key {
                 Some((slot, _)) if spec.keys.is_single() && spec.group != Group::Generic => {
                     Slots::from_buf_and_len([slot; 2], 1)
@@ -254,6 +288,7 @@ impl FrameHeader {
                     Ok(report) => {
                         results.complete(out, index, start, &report);
                         pending.published = pending.published.max(report.published);
+                        pending.barrier.merge(report.barrier);
                         untimed_bytes += out.len() - start + request.bytes.len();
                         if !spec.is_short() || untimed_bytes >= LONG_BYTES_MIN {
                             untimed_bytes = 0;
@@ -290,6 +325,9 @@ impl FrameHeader {
         }
         // The slots of a malformed request are not known, so that no later one may run.
         indices.for_each(|index| results.set(out, index, ForwardStatus::Malformed));
+        if !pending.is_empty() {
+            pending.ids = ids.to_vec();
+        }
         parsed.batch.clear();
         PARSED.set(parsed);
         pending
@@ -297,6 +335,17 @@ impl FrameHeader {
 }
 
 impl ParsedFrame {
+    /// Sets [`ForwardedRequest::precedes_write`]. Slots with the same low bits count as one, which only records a reply in vain.
+    fn mark_requests_before_writes(&mut self, db: Db) {
+        let mut written = [false; 1024];
+        for request in self.requests.iter_mut().rev() {
+            let slot = request.first_key.map(|(slot, _)| slot).or(db.slot());
+            let is_written = &mut written[slot.map_or(0, Slot::index) % 1024];
+            request.precedes_write = *is_written;
+            *is_written |= request.spec.is_write();
+        }
+    }
+
     /// Parses requests up to the first malformed one, and prefetches their entries in the stages of a client's batch.
     fn read(&mut self, node: &Node, db: Db, input: &[u8]) {
         let (keyspace, mut parser, mut start) = (node.keyspace(), RequestParser::new(LIMITS), 0);
@@ -312,7 +361,12 @@ impl ParsedFrame {
                 keyspace.prefetch_slot(slot);
                 (slot, keyspace.hash(slot, db, args.at(at)))
             });
-            self.requests.push(ForwardedRequest { spec, first_key, bytes: start..start + length });
+            self.requests.push(ForwardedRequest {
+                spec,
+                first_key,
+                bytes: start..start + length,
+                precedes_write: false,
+            });
             start += length;
         }
         run::prefetch(node, self.requests.iter().filter_map(|request| request.first_key));

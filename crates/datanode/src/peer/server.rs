@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage, Spec};
 use annulet_net::clock;
-use annulet_resp::{Args, OwnedArgs, Progress, Reply, RequestParser, Version};
+use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, Version};
 use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::Db;
 use bytes::Buf;
@@ -22,13 +22,13 @@ use super::wire::{
     ForwardRequest, GatherRequest, GatherResponse, LIMITS, ResultWriter, ScanRequest, parse_request,
 };
 use super::wire_blocking::{BlockRequest, encode_outcome};
+use super::wire_dedup::decode_id;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS};
 use crate::exec::call::{RequestHead, slots_of};
 use crate::exec::gather::gather_local;
 use crate::exec::scan::scan_local;
 use crate::exec::{blocking, gather};
 use crate::state::blocked_clients::BlockedRequest;
-use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
 use crate::state::pubsub::MessageBatch;
 use crate::state::stats;
@@ -97,7 +97,8 @@ async fn answer_link(
 }
 
 fn is_full(node: &Node, socket: &Socket, deferred: &DeferredReplies) -> bool {
-    let unsent_bytes = socket.output.len() + deferred.ready.borrow().len();
+    let unsent_bytes =
+        socket.output.len() + deferred.ready.borrow().len() + deferred.held_bytes.get();
     fills_link(node, unsent_bytes) || deferred.frames.get() >= FRAMES_MAX
 }
 
@@ -155,25 +156,27 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
         b"FWD" => {
             let forward = ForwardRequest::decode(args)?;
             stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
-            let frame = FrameHeader::new(&forward);
+            let (frame, budget_ms) =
+                (FrameHeader::new(&forward, deferred.origin()), forward.budget_ms);
             let may_wait = node.has_room_to_wait() && deferred.frames.get() < WAITING_FRAMES_MAX;
-            let (pending, held) = deferred.ready.borrow_mut().add(forward.id, |out| {
-                let start = out.len();
-                let pending = frame.run(node, forward.requests, may_wait, out);
-                let held = pending.hold_answer(out, start);
-                (pending, held)
-            });
-            if let Some(held) = held {
-                let node = Arc::clone(node);
-                spawn(deferred, async move |deferred| deferred.add_held(&node, frame, held).await);
-            }
-            if !pending.is_empty() {
+            let (pending, held) =
+                deferred.add_answer(frame, |out| frame.run(node, &forward, may_wait, out));
+            if held.is_some() || !pending.is_empty() {
                 // Counted before the next frame is read.
                 stats::adjust(&node.stats.waiting_bytes, 0, pending.bytes());
-                let deadline = clock::boot_millis() + forward.budget_ms;
-                let node = Arc::clone(node);
+                let (node, mut deadline) = (Arc::clone(node), clock::boot_millis() + budget_ms);
                 spawn(deferred, async move |deferred| {
-                    run_pending(&node, frame, pending, deadline, deferred).await;
+                    if let Some(held) = held {
+                        if !deferred.add_held(&node, frame, held).await {
+                            return stats::adjust(&node.stats.waiting_bytes, pending.bytes(), 0);
+                        }
+                        // The answer extends the sender's deadline as much.
+                        deadline = clock::boot_millis() + budget_ms;
+                    }
+                    if !pending.is_empty() {
+                        // Boxed, since most frames that are held have no such requests.
+                        Box::pin(run_pending(&node, frame, pending, deadline, deferred)).await;
+                    }
                 });
             }
         }
@@ -201,8 +204,8 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
                 // The cursor in the result shows where it had to stop.
                 let call =
                     RequestHead { spec, db, version: Version::Resp2 }.call(request.as_args());
-                if scan_local(&node, &call, &scan, last, &mut scanned).await.is_err() {
-                    return answer_busy(id, deferred);
+                if let Err(error) = scan_local(&node, &call, &scan, last, &mut scanned).await {
+                    return answer_error(id, &error, deferred);
                 }
                 let mut result = Vec::new();
                 scanned.encode(&mut result);
@@ -222,7 +225,7 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
 
 /// Runs a blocking command, which waits here until there is an element in its keys.
 fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
-    let BlockRequest { id, db, version, since, has_waited, budget_ms, request } =
+    let BlockRequest { id, db, version, since, has_waited, budget_ms, request, ids } =
         BlockRequest::decode(args)?;
     let args = parse_request(request)?;
     let spec = annulet_commands::resolve(args.as_args()).ok()?;
@@ -230,13 +233,23 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
     let &[slot] = &slots[..] else { return None };
     let (node, budget_ms) = (Arc::clone(node), budget_ms.min(TURN_MS));
     let origin = deferred.caller().filter(|caller| node.view().knows(caller)).cloned();
+    let dedup = decode_id(ids, deferred.origin(), 0, 1);
     // The sender waits for the budget and its timeout, and backpressure can keep the request here for longer.
     let keepalive = Duration::from_millis(budget_ms + node.config.forward_timeout_ms / 2);
     // A DROP ends the wait, and is answered: an element may have been taken just before.
     let cancellation = deferred.dropped(id);
     spawn(deferred, async move |deferred| {
-        let blocked =
-            BlockedRequest { spec, db, version, args, since, has_waited, origin, cancellation };
+        let blocked = BlockedRequest {
+            spec,
+            db,
+            version,
+            args,
+            since,
+            has_waited,
+            origin,
+            dedup,
+            cancellation,
+        };
         let wait = async {
             let mut wait = pin!(blocking::wait(&node, slot, blocked, budget_ms));
             loop {
@@ -299,7 +312,7 @@ fn gather(
         let work = gather_local(&node, &call, &slots, progress);
         match deferred.while_wanted(id, work).await {
             Some(Ok(pending)) => answer(pending, true),
-            Some(Err(_)) => answer_busy(id, deferred),
+            Some(Err(error)) => answer_error(id, &error, deferred),
             None => {}
         }
     });
@@ -313,11 +326,11 @@ fn count_databases(node: &Node, id: u64, deferred: &DeferredReplies) -> Option<(
     Some(())
 }
 
-/// Answers a GATHER or a SCAN that has met a busy script: with the error, as if it were a forwarded request.
-fn answer_busy(id: u64, deferred: &DeferredReplies) {
+/// Answers a GATHER or a SCAN that has failed: with the error, as if it were a forwarded request.
+fn answer_error(id: u64, error: &Error, deferred: &DeferredReplies) {
     deferred.ready.borrow_mut().add(id, |out| {
         let (results, start) = (ResultWriter::begin(out, id, 1), out.len());
-        Reply::new(out, Version::Resp2).error(&busy_error());
+        Reply::new(out, Version::Resp2).error(error);
         results.complete(out, 0, start, &CallReport::default());
     });
 }

@@ -4,14 +4,15 @@
 //! |---|---|---|
 //! | `CHALLENGE nonce`, `PROVE identity proof` | caller | proves the cluster secret, if there is one |
 //! | `CHALLENGE nonce`, `PROVED proof` or `REFUSED reason` | callee | proves it too, or refuses the caller |
-//! | `PEER version cluster id incarnation purpose` | caller | the caller's identity and purpose: `link` or `handoff` |
+//! | `PEER version cluster id incarnation purpose` | caller | the caller's identity and purpose: `link`, `handoff` or `replication` |
 //! | `PEER ok id incarnation` or `PEER refused reason` | callee | accepts or refuses the connection |
-//! | `FWD id db resp budget-ms version count requests` | caller | run those of these requests whose slots the callee owns |
+//! | `FWD id db resp budget-ms version count requests [ids]` | caller | run those of these requests whose slots the callee owns |
 //! | `RES id table`, then replies | callee | the outcome of each request |
+//! | `UNACKED id` | callee | the requests may have run, and a replica has not acknowledged them |
 //! | `PART id left bytes`, `DROP id` | both | a fragment of a long frame; the answer is not needed any more |
 //! | `GATHER id db slots request` | caller | run this on those of the slots that the callee owns |
 //! | `GATHERED id more\|last slots result` | callee | the slots on which it ran, and the result |
-//! | `BLOCK id db resp since random budget-ms request` | caller | run this blocking command, and wait; the answer is GATHERED |
+//! | `BLOCK id db resp since random budget-ms request [ids]` | caller | run this blocking command, and wait; the answer is GATHERED |
 //! | `MESSAGES id header records` | caller | messages and subscription counts; the answer is GATHERED |
 //! | `SCAN id db request` | caller | continue this scan on the callee's slots; the answer is GATHERED |
 
@@ -40,6 +41,8 @@ pub(crate) enum LinkPurpose {
     Link,
     /// Copies of slots.
     Migration,
+    /// A replication stream.
+    Replication,
 }
 
 impl LinkPurpose {
@@ -47,6 +50,7 @@ impl LinkPurpose {
         match self {
             Self::Link => b"link",
             Self::Migration => b"handoff",
+            Self::Replication => b"replication",
         }
     }
 }
@@ -81,6 +85,7 @@ impl PeerGreeting {
         let purpose = match args.at(5) {
             b"link" => LinkPurpose::Link,
             b"handoff" => LinkPurpose::Migration,
+            b"replication" => LinkPurpose::Replication,
             _ => return None,
         };
         let cluster_id = text(args.at(2))?.to_owned();
@@ -140,13 +145,15 @@ pub(crate) struct ForwardRequest<'a> {
     pub(crate) count: u32,
     /// The concatenated requests.
     pub(crate) requests: &'a [u8],
+    /// The [ids](super::wire_dedup) of the requests; empty unless they may be retried after a failover.
+    pub(crate) ids: &'a [u8],
 }
 
 impl<'a> ForwardRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut numbers = [[0; DIGITS_MAX]; 5];
         let [id, db, budget, topology, count] = &mut numbers;
-        let args: [&[u8]; 8] = [
+        let args: [&[u8]; 9] = [
             b"FWD",
             decimal(id, self.id),
             decimal(db, u64::from(self.db.code())),
@@ -155,12 +162,16 @@ impl<'a> ForwardRequest<'a> {
             decimal(topology, self.topology),
             decimal(count, u64::from(self.count)),
             self.requests,
+            self.ids,
         ];
-        annulet_resp::write_request(out, args);
+        annulet_resp::write_request(
+            out,
+            args[..8 + usize::from(!self.ids.is_empty())].iter().copied(),
+        );
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (args.len() == 8).then_some(())?;
+        (8..=9).contains(&args.len()).then_some(())?;
         let (count, requests) = (number(args.at(6))?, args.at(7));
         // Each request takes some bytes, so that a small frame cannot ask for a large table.
         (count as usize <= requests.len()).then_some(())?;
@@ -172,6 +183,7 @@ impl<'a> ForwardRequest<'a> {
             topology: number(args.at(5))?,
             count,
             requests,
+            ids: args.get(8).unwrap_or_default(),
         })
     }
 }

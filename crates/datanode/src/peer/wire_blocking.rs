@@ -22,13 +22,15 @@ pub(crate) struct BlockRequest<'a> {
     /// How long the command may wait, in milliseconds.
     pub(crate) budget_ms: u64,
     pub(crate) request: &'a [u8],
+    /// The [id](super::wire_dedup) of the request; empty unless it may be retried after a failover.
+    pub(crate) ids: &'a [u8],
 }
 
 impl<'a> BlockRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut numbers = [[0; DIGITS_MAX]; 6];
         let [id, db, version, micros, random, budget] = &mut numbers;
-        let args: [&[u8]; 9] = [
+        let args: [&[u8]; 10] = [
             b"BLOCK",
             decimal(id, self.id),
             decimal(db, u64::from(self.db.code())),
@@ -38,12 +40,16 @@ impl<'a> BlockRequest<'a> {
             if self.has_waited { b"1" } else { b"0" },
             decimal(budget, self.budget_ms),
             self.request,
+            self.ids,
         ];
-        annulet_resp::write_request(out, args);
+        annulet_resp::write_request(
+            out,
+            args[..9 + usize::from(!self.ids.is_empty())].iter().copied(),
+        );
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (args.len() == 9).then_some(())?;
+        (9..=10).contains(&args.len()).then_some(())?;
         Some(Self {
             id: number(args.at(1))?,
             db: Db::of_code(number(args.at(2))?)?,
@@ -60,6 +66,7 @@ impl<'a> BlockRequest<'a> {
             },
             budget_ms: number(args.at(7))?,
             request: args.at(8),
+            ids: args.get(9).unwrap_or_default(),
         })
     }
 }

@@ -19,7 +19,7 @@ use crate::peer::probe::answer_probe;
 use crate::peer::server::serve_link;
 use crate::peer::wire::{LinkPurpose, PeerGreeting};
 use crate::state::node::Node;
-use crate::tasks::migration;
+use crate::tasks::{migration, replication};
 use crate::util::socket::{IoOutcome, Socket};
 
 /// The largest number of connections that have not completed the handshake.
@@ -93,12 +93,17 @@ async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: PeerGreeting) -> Re
     let inbound = InboundGuard::new(node);
     match greeting.purpose {
         LinkPurpose::Migration => migration::target::start(node, socket).await,
-        LinkPurpose::Link => {
+        LinkPurpose::Link | LinkPurpose::Replication => {
             let socket = socket.detach().map_err(|error| error.to_string())?;
             let serve = move |_| async move {
                 // Fails only if the connection has broken on its way to the worker.
                 if let Ok(socket) = socket.attach() {
-                    serve_link(&inbound.0, socket, greeting.node).await;
+                    match greeting.purpose {
+                        LinkPurpose::Replication => {
+                            replication::receiver::serve(&inbound.0, socket, greeting.node).await
+                        }
+                        _ => serve_link(&inbound.0, socket, greeting.node).await,
+                    }
                 }
             };
             node.workers.spawn(serve).await;

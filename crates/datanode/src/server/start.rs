@@ -22,7 +22,7 @@ use crate::state::memory;
 use crate::state::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
-use crate::tasks::{control, drain, housekeeping};
+use crate::tasks::{control, drain, housekeeping, replication};
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
 
@@ -259,6 +259,8 @@ async fn open(
         opened.send_replace(Some(Err(reason)));
         return;
     }
+    let replicating = Arc::clone(&node);
+    node.workers.spawn(move |_| replication::run(replicating)).await;
     let publishing = Arc::clone(&node);
     node.workers.spawn(move |worker| peer::pubsub_sender::run(publishing, worker)).await;
     let early = async {
@@ -266,7 +268,7 @@ async fn open(
             tokio::spawn(drain::listen(Arc::clone(&node), drain));
         }
         let mut changes = node.changes();
-        while !node.view().is_complete() {
+        while !node.view().is_assigned() {
             if changes.changed().await.is_err() {
                 break;
             }

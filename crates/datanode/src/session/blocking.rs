@@ -11,14 +11,17 @@ use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
 use super::connection_state::{ConnectionState, Request};
+use super::failover::LostAttempt;
 use super::retry::{Retry, WaitReason};
 use super::{barrier, forward};
 use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
+use crate::exec::call::outcome_unknown;
 use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::wire_blocking::{BlockRequest, decode_outcome};
 use crate::peer::{PeerLink, PeerResponse, exchange};
 use crate::state::blocked_clients::{ArrivalOrder, BlockedRequest};
+use crate::state::replication::dedup::LONG_POLL_MS_MAX;
 use crate::util::notify::Cancellation;
 
 /// Most keys on which a command blocks: each takes memory at the owner of the slot, which cannot close the client.
@@ -46,7 +49,11 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
     shared.is_blocked.set(true);
     barrier::spawn(shared, request, async move |shared, command, out| {
-        let ended = run(shared, command, out).await;
+        let mut ended = run(shared, command, out).await;
+        // No error may say that the command did not run if an earlier attempt may have.
+        if let Some(lost) = shared.take_lost(command.reply_index) {
+            ended = ended.map_err(|_| outcome_unknown(command.head.spec, &lost.reason));
+        }
         shared.is_blocked.set(false);
         ended
     });
@@ -87,7 +94,13 @@ async fn run(
             // No reply: a null would say that the timeout is over, which cannot be for a command without one.
             return Ok(());
         }
+        if let Some(reason) = shared.awaited_failover(slot) {
+            retry.wait(slot, &WaitReason::Unreachable(reason)).await?;
+            continue;
+        }
         match blocking.unblocked() {
+            // The attempt that was lost may have taken an element.
+            _ if shared.local_retry(command.reply_index).is_some() => {}
             Some(UnblockMode::WithError) => return Err(Error::Unblocked),
             None if !has_run || now < deadline => {}
             Some(UnblockMode::AsTimeout) | None => {
@@ -95,7 +108,9 @@ async fn run(
                 return Ok(());
             }
         }
-        let budget_ms = deadline.saturating_sub(now).min(TURN_MS);
+        let turn_ms =
+            if shared.node.replication.allows_retries() { LONG_POLL_MS_MAX } else { TURN_MS };
+        let budget_ms = deadline.saturating_sub(now).min(turn_ms);
         let turn = LongPoll { slot, since, has_waited: has_run, budget_ms };
         match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
             WaitOutcome::Reply(done) => {
@@ -106,8 +121,11 @@ async fn run(
             WaitOutcome::Again(_) | WaitOutcome::NotRun if shared.has_hung_up() => {
                 shared.client.close()
             }
-            WaitOutcome::NotRun if blocking.cancellation.is_cancelled() => {}
+            WaitOutcome::NotRun
+                if blocking.cancellation.is_cancelled()
+                    && shared.local_retry(command.reply_index).is_none() => {}
             WaitOutcome::Again(pinned) => {
+                shared.take_lost(command.reply_index);
                 (has_run, is_failing, args) = (true, false, pinned);
                 if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
                     // The slot has migrated; this node may learn the new owner later than the old one did.
@@ -156,6 +174,7 @@ async fn ask(
             since,
             has_waited,
             origin: None,
+            dedup: shared.local_retry(command.reply_index),
             cancellation,
         };
         return Ok(blocking::wait(&shared.node, slot, blocked, budget_ms).await);
@@ -166,12 +185,25 @@ async fn ask(
     // Each sign of life of the owner extends this deadline.
     let keepalive_ms = budget_ms.min(CHECK_INTERVAL.as_millis() as u64);
     let deadline = clock::boot_millis() + keepalive_ms + shared.node.config.forward_timeout_ms;
-    let mut request_id = 0;
+    let (mut request_id, sent, owner) =
+        (0, shared.retryable_send_time(), route.owner.peer().clone());
+    let ids = sent
+        .map(|sent| shared.encode_ids(sent, std::iter::once(command.reply_index)))
+        .unwrap_or_default();
     let answer = exchange(&route.owner, deadline, |id, out| {
         request_id = id;
         let (db, version) = (head.db, head.version);
-        BlockRequest { id, db, version, since, has_waited, budget_ms, request: &request }
-            .encode(out);
+        BlockRequest {
+            id,
+            db,
+            version,
+            since,
+            has_waited,
+            budget_ms,
+            request: &request,
+            ids: &ids,
+        }
+        .encode(out);
     });
     shared.remote_wait.set(Some(Box::new(RemoteWait { link: route.owner, id: request_id })));
     let mut response = pin!(answer.response());
@@ -194,7 +226,9 @@ async fn ask(
             Ok(result.unwrap_or(WaitOutcome::NotRun))
         }
         PeerResponse::Unknown(reason, _) if head.spec.is_write() => {
-            Err(forward::unknown(head.spec, &reason))
+            let Some(sent) = sent else { return Err(outcome_unknown(head.spec, &reason)) };
+            shared.note_lost(command.reply_index, LostAttempt { slot, owner, sent, reason });
+            Ok(WaitOutcome::NotRun)
         }
         PeerResponse::Unsent(_)
         | PeerResponse::Unknown(..)

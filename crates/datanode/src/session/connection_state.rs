@@ -14,14 +14,16 @@ use bytes::BytesMut;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::blocking::RemoteWait;
+use super::failover::LostAttempts;
 use super::forward::RouteCache;
+use super::held_replies::HeldReplies;
 use super::order::{CommandOrder, PendingCommand};
 use super::replies::{ReplyIndex, ReplyQueue};
 use super::watch::WatchedKeys;
 use super::{Connection, forward, offload};
 use crate::exec::accounting;
 use crate::exec::accounting::RequestArgs;
-use crate::exec::call::RequestHead;
+use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::peer::PeerLink;
 use crate::state::clients::Client;
 use crate::state::node::Node;
@@ -83,10 +85,15 @@ pub(super) struct ConnectionState {
     pub(super) worker: Rc<Worker>,
     /// The connection in the registry of clients.
     pub(super) client: Arc<Client>,
-    client_id: u64,
+    pub(super) client_id: u64,
     routes: RefCell<RouteCache>,
     pub(super) mode: Mode,
     pub(super) replies: RefCell<ReplyQueue>,
+    pub(super) held: RefCell<Option<Box<HeldReplies>>>,
+    /// The number of held replies.
+    pub(super) held_count: Cell<usize>,
+    #[expect(clippy::box_collection, reason = "few connections have any")]
+    pub(super) lost: RefCell<Option<Box<LostAttempts>>>,
     /// Raised when there is a reply, or a command to start: the loop calls [`Self::start_new`] and takes the replies.
     pub(super) wake: Signal,
     /// Whether a barrier command runs: see [`super::barrier`].
@@ -147,6 +154,9 @@ impl ConnectionState {
             routes: RefCell::default(),
             mode,
             replies: RefCell::default(),
+            held: RefCell::default(),
+            held_count: Cell::new(0),
+            lost: RefCell::default(),
             wake: Signal::default(),
             in_barrier: Cell::new(false),
             is_blocked: Cell::new(false),
@@ -255,6 +265,7 @@ impl ConnectionState {
         self.order.borrow().bytes()
             + self.replies.borrow().memory_bytes()
             + self.barrier_bytes.get()
+            + self.held.borrow().as_ref().map_or(0, |held| held.memory_bytes())
     }
 
     /// Sets the memory of the barrier command, in bytes.
@@ -313,6 +324,10 @@ impl ConnectionState {
     /// Records a queued command, and stores its reply unless the connection has ended.
     pub(super) fn answer(&self, command: &PendingCommand, report: &CallReport, reply: &[u8]) {
         self.record(command.head.spec, RequestArgs::Encoded(&command.request), report, reply);
+        if !report.barrier.is_empty() && !self.is_abandoned.get() {
+            return self.hold(command.reply_index, command.head.spec, report, reply);
+        }
+        self.note_published(self.node.resolve_published(report.published));
         self.replies
             .borrow_mut()
             .fill(command.reply_index, if self.is_abandoned.get() { &[] } else { reply });
@@ -333,7 +348,7 @@ impl ConnectionState {
     }
 
     fn waiting(&self) -> usize {
-        self.order.borrow().len() + usize::from(self.in_barrier.get())
+        self.order.borrow().len() + usize::from(self.in_barrier.get()) + self.held_count.get()
     }
 
     /// Whether an earlier command on one of the slots is not finished.
@@ -420,7 +435,7 @@ impl ConnectionState {
 
     /// Updates the node's counters of waiting commands.
     pub(super) fn count(&self) {
-        self.count_as((self.waiting(), self.order.borrow().bytes()));
+        self.count_as((self.waiting() - self.held_count.get(), self.order.borrow().bytes()));
     }
 
     fn count_as(&self, now: (usize, usize)) {
@@ -439,6 +454,9 @@ impl ConnectionState {
 
     /// Records a queued command that its owner has not answered, and replies with an error.
     pub(super) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, error: &Error) {
+        // No error may say that a command did not run if an earlier attempt may have.
+        let unknown = self.take_lost(reply_index).map(|lost| outcome_unknown(spec, &lost.reason));
+        let error = unknown.as_ref().unwrap_or(error);
         let (report, reply) = (
             CallReport { is_rejected: is_rejection(error), ..CallReport::default() },
             encode(error),

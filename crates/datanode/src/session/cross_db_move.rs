@@ -18,6 +18,7 @@ use super::retry::{Retry, WaitReason};
 use super::split::SplitRequest;
 use super::watch::WatchRegistration;
 use super::{barrier, forward, split, watch};
+use crate::exec::call::outcome_unknown;
 use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::PeerResponse;
 
@@ -32,7 +33,9 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let done = loop {
             let view = shared.node.view();
             let owner = view.owner(slots[0]);
-            if slots.iter().any(|slot| view.owner(*slot) != owner) {
+            // Two slots may have different replicas: a failover must not keep the deletion and lose the copy.
+            let is_replicated = slots.len() > 1 && view.replication().replicas > 0;
+            if is_replicated || slots.iter().any(|slot| view.owner(*slot) != owner) {
                 return run_across_nodes(shared, command, out).await;
             }
             let reason = match forward::route(shared, &view, slots[0]) {
@@ -49,7 +52,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                         }
                         PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
                         PeerResponse::Unknown(reason, _) => {
-                            return Err(forward::unknown(head.spec, &reason));
+                            return Err(outcome_unknown(head.spec, &reason));
                         }
                     }
                 }

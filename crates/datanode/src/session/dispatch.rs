@@ -1,9 +1,10 @@
 //! Decides how one request runs: at once, in the queue of its slots, or as a barrier.
 
 use annulet_commands::{CrossDbTransfer, Flags, Group, Mode, Run, Spec, Transaction, exec_abort};
-use annulet_resp::{Error, Reply};
+use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::UnixMillis;
+use smallvec::SmallVec;
 
 use super::batch::BatchFlow;
 use super::connection_state::Request;
@@ -111,6 +112,7 @@ impl Connection {
                 db,
                 now: UnixMillis(request.now_micros / 1000),
                 is_blocked: false,
+                dedup: None,
             };
             if !self.shared.replies.borrow().is_empty() {
                 if self.run_behind_replies(node, &call, slots) {
@@ -128,6 +130,9 @@ impl Connection {
                         report,
                         reply.since(start),
                     );
+                    if !report.barrier.is_empty() {
+                        return self.hold_output(spec, report, start);
+                    }
                     return self.shared.note_published(report.published);
                 }
             }
@@ -138,16 +143,45 @@ impl Connection {
     /// Runs a command whose reply has to wait for earlier ones. Returns false if it has not run.
     #[inline(never)]
     fn run_behind_replies(&self, node: &Node, call: &Call<'_>, slots: &[Slot]) -> bool {
-        self.shared.replies.borrow_mut().push_with(|out| {
+        let mut held: Option<(CallReport, SmallVec<[u8; 64]>)> = None;
+        let has_run = self.shared.replies.borrow_mut().push_with(|out| {
             let start = out.len();
             let Ok(report) = run::execute_buffered(node, call, slots, out, self.session.version)
             else {
                 return false;
             };
             self.shared.record(call.spec, RequestArgs::Parsed(call.args), &report, &out[start..]);
-            self.shared.note_published(report.published);
+            if report.barrier.is_empty() {
+                self.shared.note_published(report.published);
+            } else {
+                held = Some((report, SmallVec::from_slice(&out[start..])));
+                out.truncate(start);
+            }
             true
-        })
+        });
+        if let Some((report, reply)) = &held {
+            let reply_index = self.shared.replies.borrow_mut().reserve();
+            self.shared.hold(reply_index, call.spec, report, reply);
+        }
+        has_run
+    }
+
+    /// Takes the reply that begins at `start` out of the output, and holds it until replicas have acknowledged its command.
+    #[inline(never)]
+    fn hold_output(&mut self, spec: &Spec, report: &CallReport, start: usize) {
+        // A write has checked the size of its reply before it changed anything.
+        let bytes_max = if spec.is_write() {
+            usize::MAX
+        } else {
+            self.shared.node.memory.read_reply_bytes_max()
+        };
+        if !self.socket.copy_attachments(start, bytes_max) {
+            self.socket.truncate_output(start);
+            self.socket.reply(self.session.version).error(&reply_too_large());
+        }
+        let reply_index = self.shared.replies.borrow_mut().reserve();
+        self.shared.hold(reply_index, spec, report, &self.socket.output[start..]);
+        self.socket.truncate_output(start);
     }
 
     /// Runs a command that needs no slot and does not wait, and records it.

@@ -6,19 +6,20 @@ use std::sync::Arc;
 
 use annulet_cluster::slot::SlotState;
 use annulet_cluster::view::View;
-use annulet_commands::{Mode, Spec};
+use annulet_commands::Mode;
 use annulet_net::clock;
 use annulet_resp::{Error, Progress, RequestParser};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::connection_state::ConnectionState;
+use super::failover::LostAttempt;
 use super::frame::Route;
 use super::order::{AttemptOutcome, Executor, FrameId, FrameOutcome, PendingCommand};
 use super::retry::WaitReason;
 use super::{offload, split};
 use crate::exec::accounting::RequestArgs;
-use crate::exec::call::NotRun;
+use crate::exec::call::{Call, NotRun, outcome_unknown};
 use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
 use crate::peer::wire::{ForwardRequest, ForwardResult, LIMITS, OVERLOADED};
@@ -175,6 +176,14 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         }
         let deadline = command.deadline.get();
         let is_late = now >= deadline;
+        if let Some(reason) = shared.awaited_failover(slot) {
+            let wait_reason = WaitReason::Unreachable(reason);
+            if !is_late {
+                return AttemptOutcome::Blocked(wait_reason);
+            }
+            shared.fail(command.reply_index, command.head.spec, &wait_reason.error(slot));
+            return AttemptOutcome::Settled;
+        }
         let wait_reason = match (run_local(shared, slot, command), shared.mode) {
             (Ok(()), _) => return AttemptOutcome::Settled,
             (Err(NotRun::NeedsOffload), _) => return AttemptOutcome::NeedsOffload,
@@ -251,10 +260,10 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
         debug_assert!(false, "only requests that were understood wait");
         return Err(NotRun::Unavailable);
     };
-    let call = command.head.call(parser.args(&command.request));
+    let dedup = shared.local_retry(command.reply_index);
+    let call = Call { dedup: dedup.as_ref(), ..command.head.call(parser.args(&command.request)) };
     let report =
         run::execute_buffered(&shared.node, &call, &[slot], &mut out, command.head.version)?;
-    shared.note_published(report.published);
     shared.answer(command, &report, &out);
     Ok(())
 }
@@ -266,6 +275,11 @@ pub(super) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
         let Some(frame) = order.frame(id) else { return };
         stats::add(&shared.node.stats.forwarded, frame.commands.len() as u64);
         let handler = Rc::clone(shared) as Rc<dyn ResponseHandler>;
+        frame.retryable_since.set(shared.retryable_send_time());
+        let ids = frame
+            .retryable_since
+            .get()
+            .map(|sent| shared.encode_ids(sent, frame.commands.iter().map(|it| it.reply_index)));
         frame.owner.ask((handler, id), frame.deadline, |id, out| {
             ForwardRequest {
                 id,
@@ -275,6 +289,7 @@ pub(super) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
                 topology: frame.topology,
                 count: frame.commands.len() as u32,
                 requests: &frame.requests,
+                ids: ids.as_deref().unwrap_or_default(),
             }
             .encode(out);
         })
@@ -381,31 +396,34 @@ impl ConnectionState {
         }
     }
 
-    /// Answers commands of a frame that may have run.
+    /// Handles the commands of a frame that may have run: they are retried after a failover, or fail.
     fn give_up(&self, id: FrameId, reason: &str) {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();
-        for (index, sent, again) in order.all_unknown(id) {
-            let settled = match again {
-                true => FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned())),
-                false => {
-                    self.fail(sent.reply_index, sent.spec, &unknown(sent.spec, reason));
+        let retryable = order
+            .frame(id)
+            .and_then(|it| Some((it.owner.peer().clone(), it.retryable_since.get()?)));
+        for (index, command, again) in order.all_unknown(id) {
+            let blocked = FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned()));
+            let settled = match retryable.clone() {
+                _ if again => blocked,
+                Some((owner, sent)) => {
+                    self.note_lost(
+                        command.reply_index,
+                        LostAttempt { slot: command.slot, owner, sent, reason: reason.to_owned() },
+                    );
+                    blocked
+                }
+                None => {
+                    self.fail(
+                        command.reply_index,
+                        command.spec,
+                        &outcome_unknown(command.spec, reason),
+                    );
                     FrameOutcome::Answered
                 }
             };
             order.settle(id, index, settled);
-        }
-    }
-}
-
-/// The error for a command that may have run.
-pub(super) fn unknown(spec: &Spec, reason: &str) -> Error {
-    match spec.is_write() {
-        true => Error::Indeterminate {
-            reason: format!("The command may or may not have run: {reason}"),
-        },
-        false => {
-            Error::TryAgain { reason: format!("The owner of the key cannot be reached ({reason})") }
         }
     }
 }

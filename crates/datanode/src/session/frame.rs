@@ -1,5 +1,7 @@
 //! Commands of one connection that are sent to one owner together.
 
+use std::cell::Cell;
+
 use annulet_commands::Spec;
 use annulet_resp::Version;
 use annulet_ring::Slot;
@@ -9,6 +11,7 @@ use bytes::BytesMut;
 use super::replies::ReplyIndex;
 use crate::exec::call::RequestHead;
 use crate::peer::wire::FRAME_COMMANDS_MAX;
+use crate::state::replication::dedup::SendTime;
 
 /// Bytes after which a frame takes no more commands.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -52,6 +55,8 @@ pub(crate) struct ForwardFrame<O> {
     pub(crate) unsettled: usize,
     /// The frame is sent or about to be: no command is added.
     pub(crate) sent: bool,
+    /// When it was sent, if its commands can be retried after a failover.
+    pub(crate) retryable_since: Cell<Option<SendTime>>,
 }
 
 impl<O> ForwardFrame<O> {
@@ -66,6 +71,7 @@ impl<O> ForwardFrame<O> {
             commands: Vec::with_capacity(FIRST_COMMANDS),
             unsettled: 0,
             sent: false,
+            retryable_since: Cell::new(None),
         }
     }
 

@@ -16,6 +16,12 @@ const DEAD_BYTES_MAX: usize = 1024 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplyIndex(u64);
 
+impl ReplyIndex {
+    pub(crate) fn get(self) -> u64 {
+        self.0
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Segment {
     /// Consecutive replies: their range in `bytes`.
@@ -50,6 +56,8 @@ pub(crate) struct ReplyQueue {
     bytes: BytesMut,
     /// Total length of the replies in `segments`.
     ready_bytes: usize,
+    /// Total length of the replies that are [held](super::held_replies) for reserved places.
+    held_bytes: usize,
 }
 
 impl ReplyQueue {
@@ -58,9 +66,18 @@ impl ReplyQueue {
         self.segments.is_empty() && self.front.is_empty()
     }
 
-    /// Returns the bytes of ready replies that have not been taken.
+    /// Returns the bytes of ready and held replies that have not been taken.
     pub(crate) fn ready_bytes(&self) -> usize {
-        self.front.len() + self.ready_bytes
+        self.front.len() + self.ready_bytes + self.held_bytes
+    }
+
+    pub(crate) fn set_held_bytes(&mut self, bytes: usize) {
+        self.held_bytes = bytes;
+    }
+
+    /// Returns the place before which all replies are ready.
+    pub(crate) fn first_missing(&self) -> ReplyIndex {
+        ReplyIndex(self.left)
     }
 
     /// Returns the bytes of memory that the queue takes.

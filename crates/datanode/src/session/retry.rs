@@ -26,7 +26,9 @@ impl WaitReason {
     pub(crate) fn error(&self, slot: Slot) -> Error {
         match self {
             Self::Unavailable | Self::AwaitingCommit => Error::TryAgain {
-                reason: format!("Slot {slot} is migrating; the command did not run"),
+                reason: format!(
+                    "Slot {slot} is migrating, or waits for a replica; the command did not run"
+                ),
             },
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
             Self::Unreachable(reason) => Error::TryAgain {

@@ -20,7 +20,6 @@ use crate::exec::call::NotRun;
 use crate::exec::scan::scan_local;
 use crate::peer::wire::ScanRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::state::busy_slots::busy_error;
 use crate::state::node::Node;
 
 /// Runs one call of SCAN.
@@ -102,7 +101,7 @@ async fn scan_at_owner(
         PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
             Ok(WaitReason::Unreachable(reason))
         }
-        PeerResponse::Reply(_) => Err(busy_error()),
+        PeerResponse::Reply(failed) => Err(failed.to_error()),
         PeerResponse::NotOwner => Ok(WaitReason::Unavailable),
     }
 }

@@ -9,16 +9,16 @@ use annulet_ring::{Slot, SlotSet};
 use annulet_store::Db;
 use bytes::BytesMut;
 
+use super::barrier;
 use super::barrier::BarrierCommand;
 use super::connection_state::{ConnectionState, Request};
 use super::owners::{OwnerGroups, by_owner};
 use super::retry::{Retry, WaitReason};
-use super::{barrier, forward};
 use crate::exec::call::RequestHead;
+use crate::exec::call::outcome_unknown;
 use crate::exec::gather::gather_local;
 use crate::peer::wire::GatherRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::state::busy_slots::busy_error;
 use crate::util::time_slice::TimeSlice;
 
 /// Items that are written between two reads of the clock.
@@ -126,7 +126,7 @@ async fn round(
             PeerResponse::Gathered(parts) => take(parts, &slots, rounds)?,
             // A node that did not answer may still run the command; a retry would hide that from the client.
             PeerResponse::Unknown(reason, _) if command.head.spec.is_write() => {
-                failure = Some(forward::unknown(command.head.spec, &reason));
+                failure = Some(outcome_unknown(command.head.spec, &reason));
             }
             // Reads may run twice on a slot.
             PeerResponse::Unknown(_, parts) => {
@@ -134,7 +134,9 @@ async fn round(
                 all_in_reach = false;
             }
             PeerResponse::Unsent(_) => all_in_reach = false,
-            PeerResponse::Reply(_) => failure = Some(busy(&command.head)),
+            PeerResponse::Reply(failed) => {
+                failure = Some(partial_failure(&command.head, failed.to_error()))
+            }
             PeerResponse::NotOwner => {}
         }
     }
@@ -174,7 +176,7 @@ async fn gather(
         closed.union_with(&part.closed);
     };
     let rest = gather_local(&shared.node, &head.call(args), slots, &mut take).await;
-    take(rest.map_err(|_| busy(&head))?);
+    take(rest.map_err(|error| partial_failure(&head, error))?);
     Ok(closed)
 }
 
@@ -187,9 +189,13 @@ fn unfinished(head: &RequestHead, slots: usize) -> Error {
     }
 }
 
-/// Returns the error for a slot with a busy script. A write may have run on other slots, which `-BUSY` would deny.
-fn busy(head: &RequestHead) -> Error {
+/// Returns the reply when some slots have failed with `error`. A write may have run on other slots, which `-BUSY` would deny.
+fn partial_failure(head: &RequestHead, error: Error) -> Error {
     let reason =
         "The command ran on only some slots: another one is busy running a script".to_owned();
-    if head.spec.is_write() { Error::Indeterminate { reason } } else { busy_error() }
+    if head.spec.is_write() && error.code() == "BUSY" {
+        Error::Indeterminate { reason }
+    } else {
+        error
+    }
 }

@@ -14,12 +14,12 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::connection_state::{ConnectionState, is_rejection};
-use super::forward;
 use super::frame::Route;
 use super::merge::MergedReply;
 use super::order::PendingCommand;
 use super::owners::{OwnerGroups, by_owner};
 use super::retry::{Retry, WaitReason};
+use crate::exec::call::outcome_unknown;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
 use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
@@ -160,7 +160,7 @@ async fn round(
                 wait_reason = WaitReason::Unavailable;
             }
             PeerResponse::Unknown(reason, _) if spec.is_write() => {
-                return Err(forward::unknown(spec, &reason));
+                return Err(outcome_unknown(spec, &reason));
             }
             PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
                 left.extend(keys);
@@ -182,10 +182,7 @@ pub(super) async fn run_local(
     match run::execute_buffered(node, &head.call(args.as_args()), &slots, &mut reply, head.version)
     {
         Ok(report) => {
-            if report.published > 0 {
-                node.channels.arrived(report.published).await;
-            }
-            Some(Completion { reply, report })
+            Some(run::await_sendable(node, head.spec, Completion { reply, report }).await)
         }
         Err(NotRun::NeedsOffload) => {
             fetch_and_offload(node, OwnedCall::new(head, args), slots, || u64::MAX).await.ok()
@@ -213,6 +210,7 @@ pub(super) fn send(
             budget_ms: deadline.saturating_sub(clock::boot_millis()),
             topology: route.topology,
             count: 1,
+            ids: &[],
             requests: &request,
         }
         .encode(out);

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::stats::Completion;
+use crate::state::replication::dedup::DedupRequest;
 use crate::util::notify::Cancellation;
 
 /// A key with its database.
@@ -34,6 +35,8 @@ pub(crate) struct BlockedRequest {
     /// The member of the cluster that has forwarded the request. No element is taken once it is no member any more:
     /// a machine that is gone does not close its connections.
     pub(crate) origin: Option<NodeRef>,
+    /// Set if the request was forwarded in sync mode.
+    pub(crate) dedup: Option<DedupRequest>,
     /// Ends the wait. From then on no element is taken for the request.
     pub(crate) cancellation: Cancellation,
 }

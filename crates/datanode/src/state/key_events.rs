@@ -3,30 +3,24 @@
 //! The owner of a key publishes its events while the slot is locked, so that they stay in order. From there on they are
 //! messages like those of PUBLISH.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU16};
 
 use annulet_commands::{EventClass, EventClasses, EventCollector, KeyEvent};
 use annulet_store::{Db, Entries};
 
-use super::pubsub::{DeliveryScope, PubSubBroker, Publication};
+use super::node::{Node, SlotLock};
+use super::pubsub::{DeliveryScope, Publication};
 
-/// Which events are published, and where.
-#[derive(Debug)]
+/// Which events are published; by default none.
+#[derive(Debug, Default)]
 pub(crate) struct KeyEvents {
     classes: AtomicU16,
     /// Whether any events are published with these classes.
     is_on: AtomicBool,
-    channels: Arc<PubSubBroker>,
 }
 
 impl KeyEvents {
-    /// Returns the state in which no events are published.
-    pub(crate) fn new(channels: Arc<PubSubBroker>) -> Self {
-        Self { classes: AtomicU16::default(), is_on: AtomicBool::default(), channels }
-    }
-
     /// Returns whether any events are published.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
@@ -49,48 +43,61 @@ impl KeyEvents {
         Box::new(EventCollector::of(self.classes()))
     }
 
-    /// Queues events for their subscribers. The slots of their keys must be locked.
-    pub(crate) fn queue(&self, events: Vec<KeyEvent>) {
-        let classes = self.classes();
+    /// Returns the messages that tell subscribers of these events.
+    pub(crate) fn messages(&self, events: Vec<KeyEvent>) -> Vec<Publication> {
+        let (classes, mut messages) = (self.classes(), Vec::new());
         for KeyEvent { db, name, key } in events {
             let audience = if db.is_unsharded() {
                 DeliveryScope::UnshardedEvent
             } else {
                 DeliveryScope::ShardedEvent
             };
-            let publish = |prefix: &str, channel: &[u8], text: &[u8]| {
+            let mut add = |prefix: &str, channel: &[u8], text: &[u8]| {
                 let channel = [format!("{prefix}@{db}__:").as_bytes(), channel].concat();
-                self.channels.publish(Publication { audience, channel, text: text.to_vec() });
+                messages.push(Publication { audience, channel, text: text.to_vec() });
             };
             if classes.contains(EventClass::Keyspace) {
-                publish("__keyspace", &key, name.as_bytes());
+                add("__keyspace", &key, name.as_bytes());
             }
             if classes.contains(EventClass::Keyevent) {
-                publish("__keyevent", name.as_bytes(), &key);
+                add("__keyevent", name.as_bytes(), &key);
             }
         }
+        messages
     }
+}
 
-    /// Removes expired keys from a locked slot with `remove`, and queues their events.
-    pub(crate) fn expire(&self, entries: &mut Entries<'_>, remove: impl FnOnce(&mut Entries<'_>)) {
-        if !self.is_on() {
-            return remove(entries);
+impl Node {
+    /// Removes expired keys from a locked slot with `remove`, and publishes their events.
+    pub(crate) fn expire_keys(
+        &self,
+        guard: &mut SlotLock<'_>,
+        remove: impl FnOnce(&mut Entries<'_>),
+    ) {
+        let mut entries = guard.entries();
+        if !self.key_events.is_on() {
+            return remove(&mut entries);
         }
         if !entries.collects_changes() {
             entries.collect_changes(true);
         }
-        remove(entries);
-        let mut events = self.collect();
+        remove(&mut entries);
+        let mut events = self.key_events.collect();
         events.add_expired(entries.take_changes());
-        self.queue(events.list);
+        if !events.list.is_empty() {
+            let barrier =
+                guard.is_replicated().then(|| self.replication.reply_barrier(guard, false));
+            self.publish_after(barrier.unwrap_or_default(), self.key_events.messages(events.list));
+        }
     }
 
-    /// Queues the events of keys that were evicted.
-    pub(crate) fn queue_evicted<'k>(&self, keys: impl Iterator<Item = (Db, &'k [u8])>) {
-        if self.is_on() {
-            let mut events = self.collect();
+    /// Publishes the events of keys that were evicted.
+    pub(crate) fn publish_evicted<'k>(&self, keys: impl Iterator<Item = (Db, &'k [u8])>) {
+        if self.key_events.is_on() {
+            let mut events = self.key_events.collect();
             keys.for_each(|(db, key)| events.add(EventClass::Evicted, db, "evicted", key));
-            self.queue(events.list);
+            let barrier = self.replication.is_gating().then(|| self.replication.barrier_for_all());
+            self.publish_after(barrier.unwrap_or_default(), self.key_events.messages(events.list));
         }
     }
 }

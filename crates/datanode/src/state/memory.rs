@@ -198,6 +198,21 @@ fn counted_bytes(node: &Node) -> u64 {
     node.keyspace().used_bytes() + node.memory.resident.wasted()
 }
 
+/// Returns whether the keys take an eighth more than the limit. Above that the node holds no further changes for other owners.
+pub(crate) fn is_overdrawn(node: &Node) -> bool {
+    exceeds_limit_by(node, OVERDRAFT_SHARE)
+}
+
+/// Returns whether the keys leave too little of that eighth for a new replica.
+pub(crate) fn is_too_full_for_replica(node: &Node) -> bool {
+    exceeds_limit_by(node, 4 * OVERDRAFT_SHARE)
+}
+
+fn exceeds_limit_by(node: &Node, share: u64) -> bool {
+    let max = node.memory.max();
+    max > 0 && node.keyspace().used_bytes() > max.saturating_add(max / share)
+}
+
 /// Returns the limit in bytes up to which a request is admitted, if that of the node is `max`.
 ///
 /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
@@ -297,7 +312,7 @@ fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     drop(evictor);
     stats::add(&node.memory.evicted, round.garbage.len() as u64);
     stats::add(&node.memory.evicted_bytes, round.bytes);
-    node.key_events.queue_evicted(round.garbage.evicted());
+    node.publish_evicted(round.garbage.evicted());
     free_here(vec![round.garbage]);
     !round.is_exhausted
 }

@@ -4,18 +4,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
-use annulet_cluster::message::{
-    AttemptId, ClusterId, Config as Topology, ToNameNode, UnevictableMemory,
-};
+use annulet_cluster::message::{AttemptId, ClusterId, ToNameNode, UnevictableMemory};
 use annulet_cluster::mutant::{self, Mutant};
-use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent};
-use annulet_cluster::view::{View, ViewUpdateError};
+use annulet_cluster::slot::{Access, Slot as SlotRole};
+use annulet_cluster::view::View;
 use annulet_commands::ScriptCache;
 use annulet_net::secret::{self, Secret};
 use annulet_net::{clock, process, random};
 use annulet_resp::Error;
-use annulet_ring::{Incarnation, NodeRef, SLOT_COUNT, Slot};
-use annulet_store::{DetachedEntries, Keyspace, SlotGuard};
+use annulet_ring::{FailureDomain, Incarnation, NodeRef, SLOT_COUNT, Slot};
+use annulet_store::{Keyspace, SlotGuard};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -30,6 +28,7 @@ use super::memory::capacity::ImportCapacity;
 use super::migration::SharedMigrationState;
 use super::paused_slots::PausedSlots;
 use super::pubsub::PubSubBroker;
+use super::replication::{ReplicaObstacle, Replication};
 use super::settings::PendingConfigChanges;
 use super::stats::Stats;
 use super::unreachable_peers::UnreachablePeers;
@@ -99,19 +98,20 @@ pub(crate) struct Node {
     /// Drain connections that wait for their last line.
     pub(crate) drain_sessions: AtomicUsize,
     pub(crate) migration: SharedMigrationState,
+    pub(crate) replication: Arc<Replication>,
     /// The last measurement of unevictable keys, for heartbeats.
     pub(crate) unevictable: Mutex<UnevictableMemory>,
     /// Whether the process ends after its drain, even if that fails.
     pub(crate) is_stopping: AtomicBool,
-    identity: ArcSwap<NodeRef>,
+    pub(super) identity: ArcSwap<NodeRef>,
     cluster: OnceLock<(ClusterId, Keyspace<SlotRole>)>,
     hash_seed: OnceLock<u64>,
-    view: ArcSwap<View>,
+    pub(super) view: ArcSwap<View>,
     /// One bit for each slot: see [`Self::is_remote`].
-    remote_slots: [AtomicU64; SLOT_COUNT.div_ceil(64)],
+    pub(super) remote_slots: [AtomicU64; SLOT_COUNT.div_ceil(64)],
     changes: watch::Sender<u64>,
     /// Held while a configuration is applied.
-    configuring: Mutex<()>,
+    pub(super) configuring: Mutex<()>,
 }
 
 /// Sums over all slots of a node.
@@ -134,7 +134,6 @@ impl Node {
     ) -> Self {
         let inc = if mutant::is(Mutant::M11) { 1 } else { random::u128() };
         let identity = NodeRef { id: resolved.id.clone(), inc: Incarnation(inc) };
-        let channels = Arc::<PubSubBroker>::default();
         Self {
             clients: Clients::new(
                 config.maxclients,
@@ -142,15 +141,16 @@ impl Node {
                 clients::buffers_max(config.maxmemory_clients),
             ),
             memory: MemoryLimit::of(&config),
-            channels: Arc::clone(&channels),
+            channels: Arc::default(),
             blocked: BlockedClients::default(),
             migration: SharedMigrationState::new(config.migration_rate_limit),
+            replication: Arc::default(),
             unevictable: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             idle_timeout_s: AtomicU32::new(config.timeout),
             busy_reply_threshold_ms: AtomicU64::new(config.busy_reply_threshold),
             is_protected: AtomicBool::new(config.protected_mode),
-            key_events: KeyEvents::new(channels),
+            key_events: KeyEvents::default(),
             config_changes: PendingConfigChanges::default(),
             scripts: ScriptCache::default(),
             current_config: Mutex::new(config.clone()),
@@ -186,6 +186,16 @@ impl Node {
         NodeRef::clone(&self.identity.load())
     }
 
+    /// Returns the node's zone and host.
+    pub(crate) fn failure_domain(&self) -> FailureDomain {
+        let announced =
+            self.resolved.announce.client.rsplit_once(':').map(|(host, _)| host.to_owned());
+        FailureDomain {
+            zone: self.config.zone.clone().unwrap_or_default(),
+            host: self.config.host.clone().or(announced).unwrap_or_default(),
+        }
+    }
+
     /// The identity that this node proves together with the secret.
     pub(crate) fn proven_identity(&self) -> String {
         let NodeRef { id, inc } = self.me();
@@ -198,8 +208,11 @@ impl Node {
         // All nodes hash the members of sets with the same seed, so that SSCAN can continue at another node.
         annulet_store::value::set_member_seed(hash_seed);
         if self.cluster.get().is_none() {
-            self.cluster
-                .get_or_init(|| (cluster_id, Keyspace::new(hash_seed, |_| SlotRole::default())));
+            let keyspace = || {
+                Keyspace::new(hash_seed, |_| SlotRole::default())
+                    .with_change_sink(self.replication.clone())
+            };
+            self.cluster.get_or_init(|| (cluster_id, keyspace()));
             settings::apply_initial(self);
         }
     }
@@ -247,107 +260,6 @@ impl Node {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// Applies one event to one slot and carries out its effects. False: the event does not fit the slot's state.
-    pub(crate) fn slot_event(&self, slot: Slot, event: SlotEvent) -> bool {
-        let mut effects = Vec::new();
-        let mut detached = None;
-        let fits = {
-            let mut guard = self.keyspace().lock(slot);
-            guard.companion_mut().step(event, &mut effects);
-            for effect in &effects {
-                match effect {
-                    // The exporter starts it when it first gets the entries.
-                    SlotEffect::StartLog if guard.is_checked_out() => {}
-                    SlotEffect::StartLog => guard.entries().start_export(),
-                    SlotEffect::StopLog => guard.stop_export(),
-                    SlotEffect::DropData => detached = Some(self.detach(&mut guard)),
-                    SlotEffect::ImportLost | SlotEffect::Wake | SlotEffect::Refuse => {}
-                }
-            }
-            !effects.contains(&SlotEffect::Refuse)
-        };
-        if effects.contains(&SlotEffect::Wake) {
-            self.changed();
-        }
-        drop(detached);
-        fits
-    }
-
-    /// Applies a configuration of the NameNode: first the slots, then the view by which requests are routed.
-    ///
-    /// # Errors
-    /// When the configuration does not follow the known one; nothing is changed then.
-    pub(crate) fn configure(
-        &self,
-        topology: &Topology,
-    ) -> Result<Vec<DetachedEntries>, ViewUpdateError> {
-        let _one_at_a_time = self.configuring.lock();
-        let before = self.view();
-        let view = before.apply(topology)?;
-        let (me, now_ms) = (self.me(), clock::boot_millis());
-        let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
-        self.channels.set_members(&me, &members);
-        let mut effects = Vec::new();
-        let mut dropped = Vec::new();
-        for change in &topology.slots {
-            for slot in change.slots.iter() {
-                let mut guard = self.keyspace().lock(slot);
-                effects.clear();
-                let is_elsewhere = |role: &SlotRole| role.access(false) == Access::NotOwner;
-                let was_here = !is_elsewhere(guard.companion());
-                guard.companion_mut().step(SlotEvent::config(change, &me), &mut effects);
-                if self.is_remote(slot) != (change.owner.as_ref() != Some(&me)) {
-                    self.remote_slots[slot.index() / 64]
-                        .fetch_xor(1 << (slot.index() % 64), Relaxed);
-                }
-                if was_here && is_elsewhere(guard.companion()) {
-                    self.migration.recently_migrated.note(slot, now_ms);
-                }
-                for effect in &effects {
-                    match effect {
-                        SlotEffect::StopLog => guard.stop_export(),
-                        SlotEffect::DropData => dropped.push(self.detach(&mut guard)),
-                        SlotEffect::ImportLost => {
-                            stats::add(&self.stats.migration_slots_lost, 1);
-                            tracing::error!(%slot, attempt = ?change.attempt, "this node owns a slot by a migration that it has not received: the slot starts empty, its keys are lost");
-                        }
-                        SlotEffect::StartLog | SlotEffect::Wake | SlotEffect::Refuse => {}
-                    }
-                }
-            }
-        }
-        settings::apply(self, &before.settings().clone().learn(view.settings()));
-        self.view.store(Arc::new(view));
-        self.changed();
-        Ok(dropped)
-    }
-
-    /// Starts over after having been declared dead: with a new incarnation and without keys.
-    pub(crate) fn start_over(&self) -> Vec<DetachedEntries> {
-        let _one_at_a_time = self.configuring.lock();
-        let reborn = NodeRef { id: self.resolved.id.clone(), inc: Incarnation(random::u128()) };
-        self.identity.store(Arc::new(reborn));
-        let mut dropped = Vec::new();
-        // The node may have been declared dead before it received the answer to its registration.
-        let Some((_, keyspace)) = self.cluster.get() else { return dropped };
-        for slot in Slot::all() {
-            let mut guard = keyspace.lock(slot);
-            let epoch = guard.companion().epoch();
-            *guard.companion_mut() = SlotRole::new(epoch, annulet_cluster::slot::SlotState::None);
-            dropped.push(self.detach(&mut guard));
-        }
-        self.changed();
-        dropped
-    }
-
-    /// Takes all entries out of a slot that this node has lost, and stops a command that works on them.
-    fn detach(&self, guard: &mut SlotLock<'_>) -> DetachedEntries {
-        if guard.is_checked_out() {
-            self.busy.revoke(guard.slot());
-        }
-        guard.detach()
-    }
-
     /// Locks a slot to use its entries outside of a command; `None` if it is busy.
     pub(crate) fn lock(&self, slot: Slot) -> Option<SlotLock<'_>> {
         Some(self.keyspace().lock(slot)).filter(|guard| !guard.is_checked_out())
@@ -364,9 +276,10 @@ impl Node {
         self.keyspace().lock(slot).companion().access(false) != Access::NotOwner
     }
 
-    /// Returns whether this node owns the slot and has not frozen it. Locks the slot.
+    /// Returns whether this node owns the slot and has not frozen it, and its replicas answer. Locks the slot.
     pub(crate) fn is_open(&self, slot: Slot) -> bool {
         self.keyspace().lock(slot).companion().may_write()
+            && self.replication.obstacle(slot, true) != Some(ReplicaObstacle::Unresponsive)
     }
 
     /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
@@ -381,7 +294,9 @@ impl Node {
             None => true,
             Some(Access::Wait) => self.has_namenode(),
             Some(Access::Run) => {
-                self.paused_slots.delays(slot, true) || self.channels.has_backpressure()
+                self.paused_slots.delays(slot, true)
+                    || self.channels.has_backpressure()
+                    || self.replication.obstacle(slot, true) == Some(ReplicaObstacle::Backpressure)
             }
             Some(Access::NotOwner) => false,
         }

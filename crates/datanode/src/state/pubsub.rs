@@ -173,12 +173,6 @@ impl PubSubBroker {
         PublishReceipt { local, remote, number: if remote > 0 { number } else { 0 } }
     }
 
-    /// Publishes the messages of a script or transaction. Returns the highest [number](PublishReceipt::number).
-    #[cold]
-    pub(crate) fn publish_all(&self, messages: Vec<PubSubMessage>) -> u64 {
-        messages.into_iter().map(|it| self.publish(it.into()).number).max().unwrap_or_default()
-    }
-
     /// Drops the full queue of a peer that has stopped answering.
     pub(crate) fn shed(&self, peer: &mut PubSubPeer) {
         if peer.is_full() && peer.is_unreachable() {

@@ -11,6 +11,7 @@ mod pending_changes;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulet_cluster::replication::ReplicationPolicy;
 use annulet_cluster::settings::DEFAULT;
 use annulet_commands::{EventClass, EventClasses, Mode};
 use annulet_net::settings::{Setting, SettingsTable};
@@ -71,7 +72,8 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
 
 /// Whether CONFIG SET can change the setting with this name or alias.
 pub(crate) fn is_mutable(name: &str) -> bool {
-    Config::setting(name).and_then(apply_hook).is_some()
+    ReplicationPolicy::SETTINGS.contains(&name)
+        || Config::setting(name).and_then(apply_hook).is_some()
 }
 
 /// Puts the node's own settings into effect when it has joined a cluster. `maxmemory` follows when the node knows the
@@ -95,7 +97,7 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
     let rows = |setting: &'static Setting<Config>| {
         setting.names.iter().map(|name| (name.as_str(), (setting.get)(&effective)))
     };
-    Config::settings().iter().flat_map(rows).collect()
+    Config::settings().iter().flat_map(rows).chain(node.view().replication().values()).collect()
 }
 
 /// The checked values of one CONFIG SET, by the names of their settings.
@@ -110,6 +112,19 @@ impl ConfigChange {
         let checked = values.iter().map(|&(name, value)| {
             // The value of every setting is text, so that a replaced character is refused like any invalid one.
             let text = String::from_utf8_lossy(value).into_owned();
+            if ReplicationPolicy::SETTINGS.contains(&name) {
+                let checked = match mode {
+                    Mode::Cluster => Err(
+                        "it holds for the whole cluster; set it on the sharded or unsharded port"
+                            .to_owned(),
+                    ),
+                    Mode::Standalone | Mode::Unsharded => {
+                        ReplicationPolicy::default().with(name, &text)
+                    }
+                };
+                checked.map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
+                return Ok((name.to_owned(), text));
+            }
             let meant = match (mode, name) {
                 (Mode::Unsharded, "maxmemory-policy") => "unsharded-maxmemory-policy",
                 _ => name,
@@ -143,7 +158,10 @@ impl ConfigChange {
 pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
     // Locked throughout, so that of two concurrent changes the one that CONFIG GET shows is the one in effect.
     let mut current = node.current_config.lock();
-    for &(name, value) in values {
+    // The NameNode applies the replication policy, and publishes it in each configuration.
+    for &(name, value) in
+        values.iter().filter(|(name, _)| !ReplicationPolicy::SETTINGS.contains(name))
+    {
         let mut new = current.clone();
         match parse_into(&mut new, node, name, value) {
             Ok(setting) => {

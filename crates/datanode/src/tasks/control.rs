@@ -19,7 +19,7 @@ use tokio::io::AsyncWrite;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::drain::shutdown;
-use super::migration;
+use super::migration::source::{self, MigrationOrder};
 use crate::state::lifecycle::{ControlLinkState, DrainState};
 use crate::state::node::Node;
 use crate::state::{memory, stats, unsharded_db_sizes};
@@ -215,6 +215,7 @@ impl ControlLink<'_> {
             node: node.me(),
             addresses: node.resolved.announce.clone(),
             weight: node.config.weight,
+            domain: node.failure_domain(),
             pid: process::id(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             hash_seed: node.hash_seed(),
@@ -334,6 +335,8 @@ impl ControlLink<'_> {
             free_bytes: memory::free_bytes(node),
             unevictable: node.unevictable.lock().clone(),
             is_stopping: node.is_stopping.load(Relaxed),
+            replication_lag_bytes: node.replication.lag_bytes(),
+            replicates_synchronously: node.replication.is_synchronous(),
             unreachable: node.unreachable.ids(),
             is_full: unsharded_db_sizes::is_full(node, &databases),
             databases,
@@ -362,8 +365,11 @@ impl ControlLink<'_> {
     /// Carries out a message other than a configuration.
     fn handle_message(&self, message: ToNode) -> Result<(), DisconnectReason> {
         match message {
-            ToNode::Migrate { attempt, target, slots, overcommit_bytes } => {
-                migration::source::start(self.node, attempt, target, slots, overcommit_bytes);
+            ToNode::Migrate { attempt, kind, target, slots, overcommit_bytes } => {
+                source::start(
+                    self.node,
+                    MigrationOrder { attempt, kind, target, slots, overcommit_bytes },
+                );
             }
             ToNode::Leaving { refused: Some(reason), .. } => {
                 self.node.drain.send_replace(DrainState::Refused(reason));

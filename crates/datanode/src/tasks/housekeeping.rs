@@ -143,7 +143,7 @@ fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
         // Only owners expire (R12).
         let may_write = guard.companion().may_write();
         if may_write {
-            node.key_events.expire(&mut guard.entries(), |entries| {
+            node.expire_keys(&mut guard, |entries| {
                 entries.expire_due(now, BUCKETS_PER_LOCK_MAX);
             });
         }

@@ -1,11 +1,14 @@
 //! Moves slots from one node to another: an export of each slot and all changes to it meanwhile, as one stream.
 //!
+//! The same steps give a slot a new replica (a *full sync*), and make a replica its owner (a *switchover*, which sends no entries).
+//! They differ in what the NameNode commits.
+//!
 //! A connection carries one batch at a time and is reused for the next.
 //!
 //! | frame | from | meaning |
 //! |---|---|---|
 //! | `SCRIPT text` | source | a script that clients may name by its SHA1 |
-//! | `LEARN attempt now-ms overcommit (epoch:slots sizes)...` | source | an export of these slots begins |
+//! | `LEARN attempt now-ms overcommit kind (epoch:slots sizes)...` | source | an export of these slots begins |
 //! | `LEARNING` or `REFUSED cause reason` | target | the target is ready for the import, or refuses it |
 //! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |
 //! | `MARK number` | source | asks the target to confirm everything up to here |
@@ -15,7 +18,6 @@
 //! | `CANCEL` | source | forget the batch |
 
 mod backpressure;
-mod clock_offset;
 mod export;
 mod frames;
 mod freeze_permit;

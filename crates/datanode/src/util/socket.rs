@@ -153,6 +153,20 @@ impl Socket {
         self.attached.truncate(length);
     }
 
+    /// Copies the shared values behind the first `start` bytes into the output. If they have more than `bytes_max` bytes, drops them
+    /// and returns false.
+    pub(crate) fn copy_attachments(&mut self, start: usize, bytes_max: usize) -> bool {
+        if !self.attached.has_any_after(start) {
+            return true;
+        }
+        let mut attached = self.attached.split_off(start);
+        let fits = attached.bytes() <= bytes_max;
+        if fits {
+            attached.copy_into(&mut self.output, start);
+        }
+        fits
+    }
+
     /// Drops all unsent bytes.
     pub(crate) fn discard_output(&mut self) {
         self.truncate_output(0);

@@ -1,6 +1,8 @@
 //! Formats the status of the cluster for one screen.
 
-use annulet_cluster::coordinator::{DatabaseRow, MigrationProgress, NodeLoss, NodeRow, Status};
+use annulet_cluster::coordinator::{
+    DatabaseRow, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus, Status,
+};
 use annulet_cluster::message::MemberState;
 use annulet_ring::SLOT_COUNT;
 
@@ -29,7 +31,11 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         text += &format!("{} {warning}\n", style.paint("warning:", Colour::Yellow));
     }
     for loss in &status.losses {
-        text += &format!("{} {}\n", style.paint("lost:", Colour::Red), describe_loss(loss));
+        let label = match loss.slots == 0 && status.replication.replicas > 0 {
+            true => style.paint("failover:", Colour::Yellow),
+            false => style.paint("lost:", Colour::Red),
+        };
+        text += &format!("{label} {}\n", describe_loss(loss));
     }
     if status.moves.planned + status.moves.under_way > 0 {
         text += &format!("\n{}\n", resize(&status.moves, style));
@@ -47,6 +53,9 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         count(keys, "key"),
         size(bytes)
     );
+    if status.replication.replicas > 0 {
+        text += &format!("{}\n", describe_replication(&status.replication));
+    }
     if !status.databases.is_empty() {
         text += &format!("\n{}", databases(&status.databases, style));
     }
@@ -59,6 +68,22 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     text
 }
 
+/// Returns how many copies the slots have, and how far behind they are.
+fn describe_replication(status: &ReplicationStatus) -> String {
+    let mut text =
+        format!("{} of each slot, {}: ", count(status.replicas as u64, "replica"), status.mode);
+    text += &match status.under_replicated_slots {
+        0 => "all in sync".to_owned(),
+        slots => {
+            format!("{} with fewer, down to {}", count(slots as u64, "slot"), status.in_sync_min)
+        }
+    };
+    if status.unavailable_slots > 0 {
+        text += &format!(", {} unavailable", count(status.unavailable_slots as u64, "slot"));
+    }
+    text + &format!(", lag {}", size(status.lag_bytes))
+}
+
 /// Returns which node died when, and what it held.
 fn describe_loss(loss: &NodeLoss) -> String {
     let ago = match loss.seconds_ago {
@@ -66,6 +91,9 @@ fn describe_loss(loss: &NodeLoss) -> String {
         seconds @ ..7200 => format!("{} min", seconds / 60),
         seconds => format!("{} h", seconds / 3600),
     };
+    if loss.slots == 0 {
+        return format!("{} died {ago} ago; no slot was lost", loss.node);
+    }
     let keys =
         loss.keys.map_or("all keys".to_owned(), |keys| format!("about {}", count(keys, "key")));
     let slots = count(loss.slots as u64, "slot");
@@ -128,8 +156,10 @@ fn table(nodes: &[NodeRow], style: Style) -> String {
     if weights {
         columns.push(("WEIGHT", Align::Right));
     }
+    let has_replicas = nodes.iter().any(|node| node.replica_slots > 0);
+    columns.push(("SLOTS", Align::Right));
+    columns.extend(has_replicas.then_some(("REPLICAS", Align::Right)));
     columns.extend([
-        ("SLOTS", Align::Right),
         ("KEYS", Align::Right),
         ("MEMORY", Align::Right),
         ("EVICTED", Align::Right),
@@ -141,8 +171,9 @@ fn table(nodes: &[NodeRow], style: Style) -> String {
         if weights {
             cells.push(node.weight.to_string().into());
         }
+        cells.push(node.slots.to_string().into());
+        cells.extend(has_replicas.then(|| node.replica_slots.to_string().into()));
         cells.extend([
-            node.slots.to_string().into(),
             node.load.keys.to_string().into(),
             used_of(node.load.memory_bytes, node.load.memory_bytes_max).into(),
             node.load.evicted_keys.to_string().into(),

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use annulet_cluster::message::MemberState;
 use annulet_commands::Mode;
 use annulet_net::clock;
 use annulet_net::http::Response;
@@ -53,6 +54,11 @@ fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
         None => return Some("waiting for the NameNode, or for slots without an owner".to_owned()),
         Some(Err(reason)) => return Some(reason.clone()),
         Some(Ok(())) => {}
+    }
+    let view = node.view();
+    let is_joining = view.member(&node.me().id).is_some_and(|it| it.state == MemberState::Joining);
+    if is_joining && view.replication().replicas > 0 {
+        return Some("waiting for the initial sync of this node's slots and replicas".to_owned());
     }
     match *node.drain.borrow() {
         DrainState::Staying | DrainState::Refused(_) => None,

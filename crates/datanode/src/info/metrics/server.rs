@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::REDIS_VERSION;
 use annulet_net::process;
+use annulet_ring::Slot;
 
 use super::MetricRow;
 use crate::state::stats;
@@ -85,8 +86,32 @@ pub(super) const PERSISTENCE: &[MetricRow] = &[
 
 pub(super) const REPLICATION: &[MetricRow] = &[
     MetricRow::fixed("role", "master"),
-    MetricRow::gauge("connected_slaves", |_| 0)
-        .exported("redis_connected_slaves", "Replicas; there are none"),
+    MetricRow::gauge("connected_slaves", |it| {
+        let streams = it.node.replication.streams();
+        streams.iter().filter(|stream| stream.is_online.load(Relaxed)).count() as u64
+    })
+    .exported("redis_connected_slaves", "Nodes that follow slots of this node as replicas"),
+    MetricRow::text("replication_mode", |it| it.node.view().replication().mode.to_string()),
+    MetricRow::gauge("replicas_configured", |it| it.node.view().replication().replicas as u64)
+        .exported("annulet_replicas_configured", "Replicas that each slot should have"),
+    MetricRow::gauge("replica_slots", |it| {
+        let (view, me) = (it.node.view(), it.node.me());
+        Slot::all().filter(|&slot| view.replicas(slot).contains(&me)).count() as u64
+    })
+    .exported("annulet_replica_slots", "Slots of which this node is an in-sync replica"),
+    MetricRow::gauge("under_replicated_slots", |it| {
+        let (view, me) = (it.node.view(), it.node.me());
+        let lacks = |slot: &Slot| view.replicas(*slot).len() < view.replication().replicas;
+        Slot::all().filter(lacks).filter(|&slot| view.owner(slot) == Some(&me)).count() as u64
+    })
+    .exported(
+        "annulet_under_replicated_slots",
+        "Slots of this node that have too few in-sync replicas",
+    ),
+    MetricRow::gauge("replication_lag_bytes", |it| it.node.replication.lag_bytes()).exported(
+        "annulet_replication_lag_bytes",
+        "Bytes of changes that the slowest replica has not acknowledged",
+    ),
     MetricRow::fixed("master_failover_state", "no-failover"),
     MetricRow::text("master_replid", |it| it.node.run_id.clone()),
     MetricRow::fixed("master_replid2", "0000000000000000000000000000000000000000"),

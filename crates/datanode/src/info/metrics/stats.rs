@@ -29,8 +29,12 @@ pub(super) const STATS: &[MetricRow] = &[
     MetricRow::fixed("instantaneous_output_repl_kbps", "0.00"),
     MetricRow::counter("rejected_connections", |it| get(&it.node.stats.rejected_connections))
         .exported("redis_rejected_connections_total", "Connections rejected because of maxclients"),
-    MetricRow::fixed("sync_full", "0"),
-    MetricRow::fixed("sync_partial_ok", "0"),
+    MetricRow::counter("sync_full", |it| get(&it.node.replication.full_syncs))
+        .exported("annulet_full_syncs_total", "Slots that this node has copied to a new replica"),
+    MetricRow::counter("sync_partial_ok", |it| get(&it.node.replication.resumed_streams)).exported(
+        "annulet_resumed_streams_total",
+        "Replication streams that went on after a broken connection",
+    ),
     MetricRow::fixed("sync_partial_err", "0"),
     MetricRow::counter("expired_keys", |it| it.slots().expired)
         .exported("redis_expired_keys_total", "Keys that have expired"),

@@ -8,6 +8,7 @@ use annulet_resp::{Args, Error, Reply, Version};
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::slow_log::{SlowCall, SlowLog};
+use crate::state::replication::ReplyBarrier;
 
 /// Longest error code that is counted by its name, in bytes.
 const CODE_BYTES_MAX: usize = 32;
@@ -35,6 +36,8 @@ pub(crate) struct CallReport {
     pub(crate) nested: Option<Box<NestedCalls>>,
     /// Number of the last message that it has published for other nodes; 0 if none. Not sent to other nodes.
     pub(crate) published: u64,
+    /// The acknowledgements that the reply has to wait for. Not sent to other nodes.
+    pub(crate) barrier: ReplyBarrier,
 }
 
 /// The result of a command that has run.
@@ -70,6 +73,13 @@ impl Completion {
         let mut reply = BytesMut::new();
         Reply::new(&mut reply, Version::Resp2).error(error);
         Self { reply, report }
+    }
+
+    /// Returns the error that the reply consists of.
+    pub(crate) fn to_error(&self) -> Error {
+        let line =
+            self.reply.strip_prefix(b"-").unwrap_or(b"ERR unexpected reply from another node");
+        Error::Other(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
     }
 
     /// Returns a reply of another node with its encoded report.

@@ -1,10 +1,10 @@
 //! Sends the slots of a batch: an export of each slot, its changes, and the end.
 
-use annulet_cluster::message::{AttemptId, SlotsAtEpoch};
+use annulet_cluster::message::{AttemptId, MigrationKind, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
-use annulet_store::{Digest, ExportProgress, UnixMillis};
+use annulet_store::{Digest, ExportProgress, LogOverflow, UnixMillis};
 use bytes::BytesMut;
 
 use super::backpressure::note_overrun;
@@ -13,6 +13,7 @@ use super::frames::{
 };
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
+use crate::state::replication::ReplyBarrier;
 use crate::state::slot_stats::SlotStats;
 
 /// Size of a DATA frame, and of the part of a slot that is copied under one lock, in bytes.
@@ -31,12 +32,23 @@ const SINGLE_BUSY_MS_MAX: u64 = 10_000;
 pub(super) struct BatchExport<'a> {
     node: &'a Node,
     attempt: AttemptId,
+    pub(super) kind: MigrationKind,
     slots: Vec<ExportedSlot>,
     /// Index of the next slot of this round.
     next: usize,
     /// Bytes of effects sent in this round.
     round_bytes: u64,
     data: DataFrame,
+}
+
+/// A batch whose slots are all frozen.
+pub(super) struct FrozenBatch {
+    /// The digest of the batch.
+    pub(super) digest: u64,
+    /// The FIN of each slot.
+    pub(super) fins: BytesMut,
+    /// The last records of the slots. All replicas must have them before FIN is sent: then all copies are equal at the commit.
+    pub(super) barrier: ReplyBarrier,
 }
 
 /// One slot that is being sent.
@@ -54,7 +66,12 @@ struct ExportedSlot {
 }
 
 impl<'a> BatchExport<'a> {
-    pub(super) fn new(node: &'a Node, attempt: AttemptId, slots: &SlotSet) -> Self {
+    pub(super) fn new(
+        node: &'a Node,
+        attempt: AttemptId,
+        kind: MigrationKind,
+        slots: &SlotSet,
+    ) -> Self {
         let exported = |slot| ExportedSlot {
             slot,
             epoch: node.keyspace().lock(slot).companion().epoch(),
@@ -66,7 +83,7 @@ impl<'a> BatchExport<'a> {
         };
         let mut slots: Vec<ExportedSlot> = slots.iter().map(exported).collect();
         slots.sort_by_key(|exported| (exported.epoch, exported.slot));
-        Self { node, attempt, slots, next: 0, round_bytes: 0, data: DataFrame::default() }
+        Self { node, attempt, kind, slots, next: 0, round_bytes: 0, data: DataFrame::default() }
     }
 
     /// Returns the frame that offers the slots to the target.
@@ -79,6 +96,7 @@ impl<'a> BatchExport<'a> {
             attempt: self.attempt,
             now: now(),
             overcommit_bytes,
+            kind: self.kind,
             offers: offers.collect(),
         }
     }
@@ -116,6 +134,13 @@ impl<'a> BatchExport<'a> {
 
     /// Writes the next DATA frame of the round. True: it was the last one.
     pub(super) fn write_data(&mut self, out: &mut BytesMut) -> Result<bool, String> {
+        if self.kind == MigrationKind::Switchover {
+            // The target has the entries. The round only waits for each slot that is busy.
+            while self.slots.get(self.next).is_some_and(|it| self.node.lock(it.slot).is_some()) {
+                self.next += 1;
+            }
+            return Ok(self.next == self.slots.len());
+        }
         while let Some(exported) = self.slots.get_mut(self.next) {
             let room = DATA_BYTES_MAX.saturating_sub(self.data.len());
             if room == 0 {
@@ -160,19 +185,25 @@ impl<'a> BatchExport<'a> {
 
     /// Approximately how many bytes of changes have not been sent. A busy slot counts as far behind.
     pub(super) fn unsent_bytes(&self) -> u64 {
-        let unsent = |slot| {
-            self.node.lock(slot).map_or(u32::MAX.into(), |mut guard| guard.entries().unsent_bytes())
+        let unsent = |slot| match self.node.lock(slot) {
+            None => u32::MAX.into(),
+            Some(_) if self.kind == MigrationKind::Switchover => 0,
+            Some(mut guard) => guard.entries().unsent_bytes(),
         };
         self.slots.iter().map(|exported| unsent(exported.slot)).sum()
     }
 
-    /// Freezes every slot, and writes its last changes and its FIN. Returns the digest of the batch.
-    pub(super) fn freeze(&mut self, out: &mut BytesMut) -> Result<u64, String> {
-        let mut batch = Digest::default();
+    /// Freezes every slot, and writes its last changes.
+    pub(super) fn freeze(&mut self, out: &mut BytesMut) -> Result<FrozenBatch, String> {
+        let (mut batch, mut fins, mut barrier) =
+            (Digest::default(), BytesMut::new(), ReplyBarrier::default());
         for exported in &mut self.slots {
             let slot = exported.slot;
             let mut guard = self.node.lock(slot).ok_or_else(|| busy(slot))?;
             check(guard.companion().state(), self.attempt, slot)?;
+            if self.kind == MigrationKind::Switchover {
+                guard.stop_export();
+            }
             if guard.entries().unsent_bytes() > FREEZE_BYTES_MAX {
                 return Err(note_overrun(self.node, slot));
             }
@@ -183,19 +214,21 @@ impl<'a> BatchExport<'a> {
             let mut entries = guard.entries();
             self.data
                 .part(slot, &mut exported.digest, |out| {
-                    loop {
-                        let progress = entries.export_chunk(usize::MAX, out);
-                        if progress != Ok(ExportProgress::More) {
-                            return progress;
-                        }
+                    while self.kind != MigrationKind::Switchover
+                        && entries.export_chunk(usize::MAX, out)? == ExportProgress::More
+                    {
                     }
+                    Ok(())
                 })
-                .map_err(|_| note_overrun(self.node, slot))?;
+                .map_err(|LogOverflow| note_overrun(self.node, slot))?;
             entries.complete_export();
             exported.keys = entries.total_len() as u64;
             let sequence = entries.sequence();
             let mut watched = Vec::new();
-            entries.export_watchers(&mut watched);
+            if self.kind != MigrationKind::FullSync {
+                entries.export_watchers(&mut watched);
+            }
+            barrier.merge(self.node.replication.slot_barrier(slot));
             drop(guard);
             self.data.send(now(), out);
             if !watched.is_empty() {
@@ -203,10 +236,10 @@ impl<'a> BatchExport<'a> {
                 encode_watched(slot, &watched, out);
             }
             let fin = FinFrame { slot, keys: exported.keys, sequence, digest: exported.digest };
-            fin.encode(out);
+            fin.encode(&mut fins);
             fin.add_to(&mut batch);
         }
-        Ok(batch.0)
+        Ok(FrozenBatch { digest: batch.0, fins, barrier })
     }
 
     /// Puts every slot in doubt. False: the NameNode has decided about one of them meanwhile.
@@ -241,9 +274,14 @@ impl<'a> BatchExport<'a> {
         grouped(&slots_in_doubt.collect::<Vec<_>>())
     }
 
-    /// Whether this node serves none of the slots any more.
-    pub(super) fn is_gone(&self) -> bool {
-        self.each(|slot| !self.node.keyspace().lock(slot).companion().serves())
+    /// Whether the NameNode has committed the batch, of which no slot is in doubt any more.
+    pub(super) fn is_committed(&self, target: &NodeRef) -> bool {
+        self.each(|slot| match self.kind {
+            MigrationKind::FullSync => self.node.replication.is_attached(slot, target),
+            MigrationKind::Move | MigrationKind::Switchover => {
+                !self.node.keyspace().lock(slot).companion().serves()
+            }
+        })
     }
 
     /// Returns all slots with their epochs at the beginning of the batch.

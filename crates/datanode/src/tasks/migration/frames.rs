@@ -1,6 +1,6 @@
 //! Encodes and decodes the frames of a migration. Their meaning is documented in the [module](super).
 
-use annulet_cluster::message::{AbortCause, AttemptId};
+use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind};
 use annulet_cluster::migration::ImportReceipt;
 use annulet_resp::{Args, write_request};
 use annulet_ring::{Epoch, Generation, Slot, SlotSet};
@@ -20,13 +20,14 @@ pub(super) struct SlotOffer {
     pub(super) bytes: u64,
 }
 
-/// `LEARN attempt now-ms overcommit (epoch:slots sizes)...`
+/// `LEARN attempt now-ms overcommit kind (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImportOfferFrame {
     pub(super) attempt: AttemptId,
     pub(super) now: UnixMillis,
     /// Bytes by which the target may exceed its memory limit.
     pub(super) overcommit_bytes: u64,
+    pub(super) kind: MigrationKind,
     /// Slots grouped by epoch, in ascending order within each group.
     pub(super) offers: Vec<SlotOffer>,
 }
@@ -41,6 +42,7 @@ impl ImportOfferFrame {
             self.attempt.to_string().into_bytes(),
             self.now.0.to_string().into_bytes(),
             self.overcommit_bytes.to_string().into_bytes(),
+            kind_word(self.kind).to_vec(),
         ];
         for group in self.offers.chunk_by(|one, next| one.epoch == next.epoch) {
             let slots: SlotSet = group.iter().map(|offer| offer.slot).collect();
@@ -54,7 +56,7 @@ impl ImportOfferFrame {
 
     pub(super) fn decode(args: Args<'_>) -> Option<Self> {
         let mut offers = Vec::new();
-        for at in (4..args.len()).step_by(2) {
+        for at in (5..args.len()).step_by(2) {
             let (epoch, slots) = wire::text(args.at(at))?.split_once(':')?;
             let (epoch, slots) = (Epoch(epoch.parse().ok()?), slots.parse::<SlotSet>().ok()?);
             let (sizes, rest) = args.get(at + 1)?.as_chunks::<SIZE_BYTES>();
@@ -68,7 +70,17 @@ impl ImportOfferFrame {
         }
         let now = UnixMillis(number(args.get(2)?)?);
         let overcommit_bytes = number(args.get(3)?)?;
-        Some(Self { attempt: decode_attempt(args.get(1)?)?, now, overcommit_bytes, offers })
+        let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
+        let kind = kinds.into_iter().find(|kind| args.get(4) == Some(kind_word(*kind)))?;
+        Some(Self { attempt: decode_attempt(args.get(1)?)?, now, overcommit_bytes, kind, offers })
+    }
+}
+
+fn kind_word(kind: MigrationKind) -> &'static [u8] {
+    match kind {
+        MigrationKind::Move => b"move",
+        MigrationKind::FullSync => b"full-sync",
+        MigrationKind::Switchover => b"switchover",
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::message::{AbortCause, AttemptId, ToNameNode};
+use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind, ToNameNode};
 use annulet_cluster::migration::{
     MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource,
 };
@@ -15,7 +15,7 @@ use bytes::Buf;
 use tracing::Instrument;
 
 use super::backpressure::Backpressure;
-use super::export::BatchExport;
+use super::export::{BatchExport, FrozenBatch};
 use super::frames::{ImportRefusal, TargetResponse};
 use super::freeze_permit::FreezeTicket;
 use crate::peer::wire::{LIMITS, LinkPurpose};
@@ -35,42 +35,43 @@ const PAUSE_POLL_MS: u64 = 1;
 const BACKPRESSURE_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a busy slot is checked.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long migrations wait after a promotion.
+const RETRIES_AFTER_PROMOTION: Duration = Duration::from_millis(50);
 /// How long sending CANCEL may take. The target also learns from the configuration that the batch was aborted.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts to move a batch of slots to `target`, as the NameNode has asked. The target may exceed its memory limit by
-/// `overcommit_bytes`.
-pub(crate) fn start(
-    node: &Arc<Node>,
-    attempt: AttemptId,
-    target: NodeRef,
-    slots: SlotSet,
-    overcommit_bytes: u64,
-) {
+/// A batch that the NameNode has asked this node to migrate.
+pub(crate) struct MigrationOrder {
+    pub(crate) attempt: AttemptId,
+    pub(crate) kind: MigrationKind,
+    pub(crate) target: NodeRef,
+    pub(crate) slots: SlotSet,
+    /// Bytes by which the target may exceed its memory limit.
+    pub(crate) overcommit_bytes: u64,
+}
+
+/// Starts to migrate a batch of slots.
+pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {
     let (workers, node) = (Arc::clone(&node.workers), Arc::clone(node));
     tokio::spawn(async move {
-        let span = tracing::info_span!("migration", %attempt);
-        workers
-            .spawn_migration(move || {
-                run(node, attempt, target, slots, overcommit_bytes).instrument(span)
-            })
-            .await;
+        let span = tracing::info_span!("migration", attempt = %order.attempt);
+        workers.spawn_migration(move || run(node, order).instrument(span)).await;
     });
 }
 
-async fn run(
-    node: Arc<Node>,
-    attempt: AttemptId,
-    target: NodeRef,
-    slots: SlotSet,
-    overcommit_bytes: u64,
-) {
+async fn run(node: Arc<Node>, order: MigrationOrder) {
+    let MigrationOrder { attempt, kind, target, slots, overcommit_bytes } = order;
+    if node.replication.is_promoting.load(Relaxed) {
+        // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
+        let _ = node.changes().wait_for(|_| !node.replication.is_promoting.load(Relaxed)).await;
+        tokio::time::sleep(RETRIES_AFTER_PROMOTION).await;
+    }
     if !node.migration.attempts.lock().insert(attempt) {
         // The NameNode has repeated the request.
         return;
     }
     node.migration.slots_leaving.fetch_add(slots.len() as u64, Relaxed);
-    let export = BatchExport::new(&node, attempt, &slots);
+    let export = BatchExport::new(&node, attempt, kind, &slots);
     let backpressure = Backpressure::new(&node, &slots);
     let stream = MigrationStream {
         node: &node,
@@ -79,6 +80,7 @@ async fn run(
         export,
         backpressure,
         socket: None,
+        frozen: None,
         task: MigrationStreamStep::Nothing,
     };
     SourceTask { stream, slots: slots.len(), attempt, freeze_ticket: FreezeTicket::default() }
@@ -124,7 +126,9 @@ impl SourceTask<'_> {
             };
             changes.mark_unchanged();
             let event = if is_in_doubt && self.stream.export.slots_in_doubt().is_empty() {
-                MigrationEvent::Decided { committed: self.stream.export.is_gone() }
+                MigrationEvent::Decided {
+                    committed: self.stream.export.is_committed(&self.stream.target),
+                }
             } else {
                 tokio::select! {
                     event = self.stream.work() => event,
@@ -219,6 +223,9 @@ impl SourceTask<'_> {
         }
         let (keys, bytes) = stream.export.sent();
         stats::add(&node.stats.slots_sent, self.slots as u64);
+        if stream.export.kind == MigrationKind::FullSync {
+            stats::add(&node.replication.full_syncs, self.slots as u64);
+        }
         stats::add(&node.stats.keys_sent, keys);
         stats::add(&node.stats.bytes_sent, bytes);
         stream.export.frozen_micros().for_each(|micros| node.stats.freezes.record(micros));
@@ -250,6 +257,8 @@ struct MigrationStream<'a> {
     /// The connection; `None` before it is established and after it has broken.
     socket: Option<Socket>,
     task: MigrationStreamStep,
+    /// The frozen batch, until its FINs are sent.
+    frozen: Option<FrozenBatch>,
 }
 
 impl MigrationStream<'_> {
@@ -264,7 +273,7 @@ impl MigrationStream<'_> {
             return failed("there is no connection".to_owned());
         };
         match self.export.freeze(&mut socket.output) {
-            Ok(digest) => MigrationEvent::Finished { digest },
+            Ok(frozen) => MigrationEvent::Finished { digest: self.frozen.insert(frozen).digest },
             Err(reason) => failed(reason),
         }
     }
@@ -296,6 +305,12 @@ impl MigrationStream<'_> {
         let Some(socket) = &mut self.socket else {
             return Err("there is no connection".to_owned());
         };
+        if let Some(frozen) = &self.frozen {
+            let passed = self.node.replication.pass(frozen.barrier).await;
+            passed.map_err(|_| "a replica has not acknowledged the last changes")?;
+            socket.output.extend_from_slice(&frozen.fins);
+            self.frozen = None;
+        }
         loop {
             if let Some(answer) = take_answer(socket)? {
                 return Ok(event(answer, &self.export));

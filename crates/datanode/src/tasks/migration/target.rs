@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::message::AttemptId;
+use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind};
 use annulet_cluster::migration::{ImportReceipt, STALL_MS_MAX};
 use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
 use annulet_commands::Mode;
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Progress, RequestParser, write_request};
-use annulet_ring::Slot;
+use annulet_ring::{Epoch, Slot};
 use annulet_store::{ClockShift, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
-use super::clock_offset::ClockOffset;
 use super::frames::{
     DataFrame, FinFrame, ImportOfferFrame, ImportRefusal, decode_watched, encode_mark, encode_ready,
 };
@@ -25,8 +24,9 @@ use super::reservation::MemoryReservation;
 use crate::peer::wire::LIMITS;
 use crate::state::lock_time::measured;
 use crate::state::memory::capacity::ImportCapacity;
-use crate::state::node::Node;
+use crate::state::node::{Node, SlotLock};
 use crate::state::{memory, stats};
+use crate::util::clock_offset::ClockOffset;
 use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 
@@ -73,6 +73,9 @@ struct Importer<'a> {
 /// The slots that are being received.
 struct BatchImport<'a> {
     attempt: AttemptId,
+    kind: MigrationKind,
+    /// For a switchover: the slots, which stay replicas until the commit.
+    replicas: BTreeMap<Slot, SwitchoverSlot>,
     /// Slots without FIN, with the digest of their DATA so far.
     open: BTreeMap<Slot, Digest>,
     sealed: Vec<Slot>,
@@ -82,6 +85,14 @@ struct BatchImport<'a> {
     reservation: MemoryReservation<'a>,
     /// Digest of all FINs.
     digest: Digest,
+}
+
+/// A slot of which this node is a replica, and is to become the owner.
+struct SwitchoverSlot {
+    /// The source's epoch.
+    epoch: Epoch,
+    /// The content of its WATCHED frame.
+    watchers: Vec<u8>,
 }
 
 impl Importer<'_> {
@@ -174,11 +185,15 @@ impl Importer<'_> {
         self.clock.heard(learn.now, now());
         let attempt = learn.attempt;
         let capacity = ImportCapacity::of(self.node);
-        let kept = learn.offers.iter().filter(|offer| capacity.may_keep(offer.slot));
+        let kept = learn.offers.iter().filter(|offer| {
+            learn.kind != MigrationKind::Switchover && capacity.may_keep(offer.slot)
+        });
         let bytes = kept.map(|offer| offer.bytes).fold(0, u64::saturating_add);
         let reservation = MemoryReservation::new(self.node, bytes, learn.overcommit_bytes)?;
         let batch = self.batch.insert(BatchImport {
             attempt,
+            kind: learn.kind,
+            replicas: BTreeMap::new(),
             open: BTreeMap::new(),
             sealed: Vec::new(),
             keys: 0,
@@ -186,6 +201,17 @@ impl Importer<'_> {
             reservation,
             digest: Digest::default(),
         });
+        if learn.kind == MigrationKind::Switchover {
+            for offer in &learn.offers {
+                batch.open.insert(offer.slot, Digest::default());
+                batch.replicas.insert(
+                    offer.slot,
+                    SwitchoverSlot { epoch: offer.epoch, watchers: Vec::new() },
+                );
+            }
+            self.node.migration.slots_arriving.fetch_add(batch.open.len() as u64, Relaxed);
+            return Ok(());
+        }
         let mut refused = None;
         for offer in &learn.offers {
             let event = SlotEvent::StartImport { attempt, epoch: offer.epoch };
@@ -241,7 +267,13 @@ impl Importer<'_> {
                 memory::evict_to_fit(self.node, db, None);
             }
         }
-        self.batch.as_mut().map_or(Ok(()), |batch| batch.reservation.cover_arrivals())
+        let Some(batch) = &mut self.batch else { return Ok(()) };
+        // Only an owner evicts, so a replica must fit as it is.
+        if batch.kind == MigrationKind::FullSync && memory::is_too_full_for_replica(self.node) {
+            let reason = "it has no memory for a replica".to_owned();
+            return Err(ImportRefusal { cause: AbortCause::TargetFull, reason });
+        }
+        batch.reservation.cover_arrivals()
     }
 
     /// Takes over the watched keys of a slot.
@@ -249,6 +281,10 @@ impl Importer<'_> {
         let batch = self.batch.as_mut().ok_or("WATCHED without LEARN")?;
         let digest = batch.open.get_mut(&slot);
         digest.ok_or("WATCHED for a slot that is not being imported")?.update(changes);
+        if let Some(replica) = batch.replicas.get_mut(&slot) {
+            replica.watchers = changes.to_vec();
+            return Ok(());
+        }
         let mut guard = self.node.keyspace().lock(slot);
         check_importing(guard.companion().state(), batch.attempt, slot)?;
         guard
@@ -265,7 +301,7 @@ impl Importer<'_> {
             return Err(format!("slot {slot}: checksum mismatch"));
         }
         {
-            let mut guard = self.node.keyspace().lock(slot);
+            let mut guard = self.node.lock(slot).ok_or_else(|| changed_state(slot))?;
             let found = guard.entries().total_len() as u64;
             if found != fin.keys {
                 return Err(format!(
@@ -273,12 +309,19 @@ impl Importer<'_> {
                     fin.keys
                 ));
             }
-            let mut effects = Vec::new();
-            guard.companion_mut().step(SlotEvent::Seal { attempt: batch.attempt }, &mut effects);
-            if effects.contains(&SlotEffect::Refuse) {
-                return Err(format!("slot {slot} has changed its state meanwhile"));
+            match batch.replicas.remove(&slot) {
+                Some(replica) => replica.prepare(&mut guard, fin.sequence)?,
+                None => {
+                    let mut effects = Vec::new();
+                    guard
+                        .companion_mut()
+                        .step(SlotEvent::Seal { attempt: batch.attempt }, &mut effects);
+                    if effects.contains(&SlotEffect::Refuse) {
+                        return Err(changed_state(slot));
+                    }
+                    guard.entries().set_sequence(fin.sequence);
+                }
             }
-            guard.entries().set_sequence(fin.sequence);
         }
         batch.open.remove(&slot);
         batch.sealed.push(slot);
@@ -322,6 +365,24 @@ impl Importer<'_> {
     }
 }
 
+impl SwitchoverSlot {
+    /// Checks that the replica has the source's last write, which has this sequence number, and takes over the watched keys.
+    fn prepare(&self, guard: &mut SlotLock<'_>, sequence: u64) -> Result<(), String> {
+        let (slot, role) = (guard.slot(), guard.companion());
+        // An abort raises the epoch, so the frames of an earlier attempt change nothing.
+        let is_replica = matches!(role.state(), SlotState::Replica { is_attached: true, .. })
+            && role.epoch() == self.epoch;
+        if !is_replica || guard.sequence() != sequence {
+            return Err(format!("this node is no up-to-date replica of slot {slot}"));
+        }
+        guard.entries().clear_watchers();
+        guard
+            .entries()
+            .import_watchers(&self.watchers)
+            .ok_or_else(|| format!("slot {slot}: its WATCHED is damaged"))
+    }
+}
+
 impl BatchImport<'_> {
     /// Notes that the memory of a slot has changed from `before` to `after` bytes.
     fn grow(&mut self, node: &Node, slot: Slot, before: u64, after: u64) {
@@ -335,8 +396,12 @@ impl BatchImport<'_> {
 fn check_importing(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), String> {
     match state {
         SlotState::Importing { attempt, sealed: false } if *attempt == expected => Ok(()),
-        _ => Err(format!("slot {slot} has changed its state meanwhile")),
+        _ => Err(changed_state(slot)),
     }
+}
+
+fn changed_state(slot: Slot) -> String {
+    format!("slot {slot} has changed its state meanwhile")
 }
 
 fn now() -> UnixMillis {

@@ -11,13 +11,13 @@ const DELAY_MS_MAX: i64 = 30_000;
 /// clocks and by the delay, which may be seconds when buffers are full. The smallest difference has the least delay in
 /// it, and all deadlines are moved by it: they are late by the delay of the fastest frame, and never early (I11).
 #[derive(Debug, Default)]
-pub(super) struct ClockOffset {
+pub(crate) struct ClockOffset {
     ahead_ms: Option<i64>,
 }
 
 impl ClockOffset {
     /// Adds a reading of both clocks. Returns how to move deadlines from now on.
-    pub(super) fn heard(&mut self, sender_now: UnixMillis, now: UnixMillis) -> ClockShift {
+    pub(crate) fn heard(&mut self, sender_now: UnixMillis, now: UnixMillis) -> ClockShift {
         let ahead_ms = now.0.wrapping_sub(sender_now.0).cast_signed();
         let least = match self.ahead_ms {
             Some(least) if ahead_ms.saturating_sub(least) <= DELAY_MS_MAX => least.min(ahead_ms),

@@ -1,0 +1,94 @@
+//! Retries forwarded commands whose owner has failed before it answered, so that they run exactly once (R18).
+//!
+//! A command is retried only when its owner has left the topology: until then the first attempt may still take effect. The new owner
+//! [deduplicates](crate::state::replication::dedup) it. A command that cannot be retried in time gets `-INDETERMINATE`.
+
+use std::collections::BTreeMap;
+
+use annulet_net::clock;
+use annulet_ring::{NodeRef, Slot};
+
+use super::connection_state::ConnectionState;
+use super::replies::ReplyIndex;
+use crate::peer::wire_dedup::{EncodedIds, IdsHeader};
+use crate::state::replication::dedup::{DedupRequest, RequestId, SendTime};
+
+/// An attempt whose answer was lost.
+#[derive(Debug, Clone)]
+pub(super) struct LostAttempt {
+    pub(super) slot: Slot,
+    /// The node to which the command was last sent.
+    pub(super) owner: NodeRef,
+    /// When it was sent for the first time that had no answer.
+    pub(super) sent: SendTime,
+    /// Why there is no answer.
+    pub(super) reason: String,
+}
+
+/// The commands of one connection that may have run, by their replies.
+pub(super) type LostAttempts = BTreeMap<ReplyIndex, LostAttempt>;
+
+impl ConnectionState {
+    /// Returns the time for a request that is sent now, if it could be retried after a failover.
+    pub(super) fn retryable_send_time(&self) -> Option<SendTime> {
+        let is_retryable = self.node.replication.allows_retries() || self.lost.borrow().is_some();
+        is_retryable.then(|| SendTime {
+            topology: self.node.view().version(),
+            boot_ms: clock::boot_millis(),
+        })
+    }
+
+    /// Encodes the ids of the commands with these replies.
+    pub(super) fn encode_ids(
+        &self,
+        sent: SendTime,
+        commands: impl Iterator<Item = ReplyIndex> + Clone,
+    ) -> EncodedIds {
+        let answered_below = self.replies.borrow().first_missing();
+        let mut lost = self.lost.borrow_mut();
+        if let Some(attempts) = lost.as_mut() {
+            attempts.retain(|index, _| *index >= answered_below);
+        }
+        lost.take_if(|attempts| attempts.is_empty());
+        let first_attempts: Vec<Option<SendTime>> = match lost.as_ref() {
+            Some(attempts) => {
+                commands.clone().map(|index| Some(attempts.get(&index)?.sent)).collect()
+            }
+            None => Vec::new(),
+        };
+        let header =
+            IdsHeader { client: self.client_id, answered_below: answered_below.get(), sent };
+        header.encode(commands.map(ReplyIndex::get), &first_attempts)
+    }
+
+    /// Notes that a command may have run.
+    pub(super) fn note_lost(&self, reply_index: ReplyIndex, mut attempt: LostAttempt) {
+        let mut lost = self.lost.borrow_mut();
+        let attempts = lost.get_or_insert_default();
+        attempt.sent = attempts.get(&reply_index).map_or(attempt.sent, |first| first.sent);
+        attempts.insert(reply_index, attempt);
+    }
+
+    /// Forgets the lost attempt of a command whose outcome is settled, and returns it.
+    pub(super) fn take_lost(&self, reply_index: ReplyIndex) -> Option<LostAttempt> {
+        self.lost.borrow_mut().as_mut()?.remove(&reply_index)
+    }
+
+    /// Returns why no command on a slot may be sent yet: an earlier attempt on it may still take effect.
+    pub(super) fn awaited_failover(&self, slot: Slot) -> Option<String> {
+        let lost = self.lost.borrow();
+        let (mut attempts, view) = (lost.as_ref()?.values(), self.node.view());
+        attempts.find(|it| it.slot == slot && view.knows(&it.owner)).map(|it| it.reason.clone())
+    }
+
+    /// Returns the id of a retry that runs on this node; `None` if the command is no retry.
+    pub(super) fn local_retry(&self, reply_index: ReplyIndex) -> Option<DedupRequest> {
+        let sent = self.lost.borrow().as_ref()?.get(&reply_index)?.sent;
+        let id = RequestId {
+            origin: self.node.me().inc.0 as u64,
+            client: self.client_id,
+            index: reply_index.get(),
+        };
+        Some(DedupRequest { id, sent, first_attempt: Some(sent), ..DedupRequest::default() })
+    }
+}

@@ -1,0 +1,197 @@
+//! Applies the NameNode's decisions, and the events of migrations, to the slots of a node.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use annulet_cluster::message::Config as Topology;
+use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent, SlotState};
+use annulet_cluster::view::ViewUpdateError;
+use annulet_net::{clock, random};
+use annulet_ring::{Incarnation, NodeRef, Slot};
+use annulet_store::DetachedEntries;
+
+use super::node::{Node, SlotLock};
+use super::{settings, stats};
+
+impl Node {
+    /// Applies one event of a migration to one slot and carries out its effects. False: the event does not fit the slot's state.
+    pub(crate) fn slot_event(&self, slot: Slot, event: SlotEvent) -> bool {
+        let mut effects = Vec::new();
+        let dropped = self.step_slot(&mut self.keyspace().lock(slot), event, &mut effects);
+        if effects.contains(&SlotEffect::Wake) {
+            self.changed();
+        }
+        drop(dropped);
+        !effects.contains(&SlotEffect::Refuse)
+    }
+
+    /// Applies an event to a locked slot, and carries out those of its `effects` that concern only the slot. Returns the entries that
+    /// were dropped, to be freed after the unlock.
+    fn step_slot(
+        &self,
+        guard: &mut SlotLock<'_>,
+        event: SlotEvent,
+        effects: &mut Vec<SlotEffect>,
+    ) -> Option<DetachedEntries> {
+        effects.clear();
+        guard.companion_mut().step(event, effects);
+        let mut dropped = None;
+        for effect in effects {
+            match effect {
+                // The exporter starts it when it first gets the entries.
+                SlotEffect::StartLog if guard.is_checked_out() => {}
+                SlotEffect::StartLog => guard.entries().start_export(),
+                SlotEffect::StopLog => guard.stop_export(),
+                SlotEffect::Deposed => self.replication.note_deposed(),
+                SlotEffect::DropData => dropped = Some(self.detach(guard)),
+                SlotEffect::ImportLost => {
+                    stats::add(&self.stats.migration_slots_lost, 1);
+                    tracing::error!(slot = %guard.slot(), "this node owns a slot by a migration that it has not received: the slot starts empty, its keys are lost");
+                }
+                SlotEffect::Fence | SlotEffect::Wake | SlotEffect::Refuse => {}
+            }
+        }
+        dropped
+    }
+
+    /// Applies a decision that topology `version` contains to a locked slot. The caller attaches the replicas of a slot that this node
+    /// owns, and reports a change if `effects` has any. Returns the entries that were dropped, to be freed after the unlock.
+    pub(crate) fn assign_slot(
+        &self,
+        guard: &mut SlotLock<'_>,
+        decision: SlotEvent,
+        version: u64,
+        effects: &mut Vec<SlotEffect>,
+    ) -> Option<DetachedEntries> {
+        let is_here = |role: &SlotRole| role.access(false) != Access::NotOwner;
+        let had_copy =
+            !matches!(guard.companion().state(), SlotState::None | SlotState::Importing { .. });
+        let (slot, was_here) = (guard.slot(), is_here(guard.companion()));
+        let dropped = self.step_slot(guard, decision, effects);
+        if effects.is_empty() {
+            return None;
+        }
+        if effects.contains(&SlotEffect::Fence) {
+            // Under the slot's lock: a record of the former owner that is skipped from now on is not acknowledged.
+            self.replication.grants.lock().fence(version);
+            self.replication.is_promoting.store(true, SeqCst);
+        }
+        let is_replica = matches!(guard.companion().state(), SlotState::Replica { .. });
+        if !had_copy || dropped.is_some() {
+            self.replication.dedup.note_new_copy(slot, version, is_replica);
+        }
+        if !guard.companion().may_write() {
+            self.replication.detach(guard);
+        }
+        if (is_replica || effects.contains(&SlotEffect::Fence)) && !guard.is_checked_out() {
+            // Watchers miss the changes that a replica applies.
+            guard.entries().clear_watchers();
+        }
+        if was_here && !is_here(guard.companion()) {
+            self.migration.recently_migrated.note(slot, clock::boot_millis());
+        }
+        dropped
+    }
+
+    /// Applies a configuration of the NameNode: first the slots, then the view by which requests are routed. So a replication frame
+    /// that names the new version is sent after the replies for lost slots have failed.
+    ///
+    /// # Errors
+    /// When the configuration does not follow the known one; nothing is changed then.
+    pub(crate) fn configure(
+        &self,
+        topology: &Topology,
+    ) -> Result<Vec<DetachedEntries>, ViewUpdateError> {
+        let _one_at_a_time = self.configuring.lock();
+        let before = self.view();
+        let view = before.apply(topology)?;
+        let me = self.me();
+        let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
+        self.channels.set_members(&me, &members);
+        self.replication.set_policy(view.replication());
+        let mut effects = Vec::new();
+        let mut dropped = Vec::new();
+        for change in &topology.slots {
+            for slot in change.slots.iter() {
+                let mut guard = self.keyspace().lock(slot);
+                let decision = SlotEvent::config(change, &me);
+                dropped.extend(self.assign_slot(
+                    &mut guard,
+                    decision,
+                    view.version(),
+                    &mut effects,
+                ));
+                if !effects.is_empty() && guard.companion().may_write() {
+                    self.replication.attach(&mut guard, &view, None);
+                }
+                if self.is_remote(slot) != (change.owner.as_ref() != Some(&me)) {
+                    self.remote_slots[slot.index() / 64]
+                        .fetch_xor(1 << (slot.index() % 64), Relaxed);
+                }
+            }
+        }
+        settings::apply(self, &before.settings().clone().learn(view.settings()));
+        self.view.store(Arc::new(view));
+        self.changed();
+        self.open_gate();
+        Ok(dropped)
+    }
+
+    /// Serves the slots to which this node was promoted, if the leases of their former owners have ended. Else returns when they do, in
+    /// boot milliseconds.
+    pub(crate) fn activate_promoted_slots(&self) -> Result<(), u64> {
+        // No further promotion can come between the check and the slots.
+        let _one_at_a_time = self.configuring.lock();
+        let until_ms = self.replication.grants.lock().fenced_until_ms();
+        if clock::boot_millis() < until_ms {
+            return Err(until_ms);
+        }
+        let (view, me, mut effects, mut count) = (self.view(), self.me(), Vec::new(), 0);
+        for slot in Slot::all().filter(|&slot| view.owner(slot) == Some(&me)) {
+            let mut guard = self.keyspace().lock(slot);
+            if let SlotState::Promoting { term } = *guard.companion().state() {
+                self.step_slot(&mut guard, SlotEvent::Activate, &mut effects);
+                self.replication.attach(&mut guard, &view, term);
+                count += 1;
+            }
+        }
+        self.replication.is_promoting.store(false, SeqCst);
+        self.changed();
+        tracing::info!("promoted: this node serves {count} slots of which it was a replica");
+        Ok(())
+    }
+
+    /// Starts over after having been declared dead: with a new incarnation and without keys.
+    pub(crate) fn start_over(&self) -> Vec<DetachedEntries> {
+        let _one_at_a_time = self.configuring.lock();
+        let reborn = NodeRef { id: self.resolved.id.clone(), inc: Incarnation(random::u128()) };
+        self.identity.store(Arc::new(reborn));
+        let mut dropped = Vec::new();
+        // The node may have been declared dead before it received the answer to its registration.
+        if self.cluster_id().is_none() {
+            return dropped;
+        }
+        for slot in Slot::all() {
+            let mut guard = self.keyspace().lock(slot);
+            if guard.is_replicated() {
+                self.replication.note_deposed();
+            }
+            let epoch = guard.companion().epoch();
+            *guard.companion_mut() = SlotRole::new(epoch, SlotState::None);
+            dropped.push(self.detach(&mut guard));
+        }
+        self.replication.inbound.lock().clear();
+        self.changed();
+        self.open_gate();
+        dropped
+    }
+
+    /// Takes all entries out of a slot that this node has lost, and stops a command that works on them.
+    fn detach(&self, guard: &mut SlotLock<'_>) -> DetachedEntries {
+        if guard.is_checked_out() {
+            self.busy.revoke(guard.slot());
+        }
+        self.replication.detach(guard);
+        guard.detach()
+    }
+}

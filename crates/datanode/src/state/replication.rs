@@ -1,0 +1,318 @@
+//! The state of replication on one node, which is the owner of some slots and a replica of others.
+//!
+//! ```text
+//! owner                                                         replica
+//! write -> change record -> stream (one per replica node) ====> apply under the slot's lock
+//!            |                                                    |
+//!            reply waits at the gate <======= acknowledgement, which is also a lease
+//! ```
+//!
+//! Each record gets a *position* from one counter of the node. A reply depends on the last record of its slots, so it needs no more than
+//! a position and a set of streams: a [`ReplyBarrier`].
+//!
+//! Invariants
+//! - The records of a slot enter its streams under the slot's lock, and so in order.
+//! - The streams of a slot are those of its in-sync replicas. They change only with a configuration (R6).
+//! - A slot without replicas makes no record, and its commands test one flag.
+
+pub(crate) mod dedup;
+mod gate;
+mod held_messages;
+pub(crate) mod record;
+mod stream;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
+
+use annulet_cluster::replication::{LeaseGrants, ReplicationMode, ReplicationPolicy, SlotVersion};
+use annulet_cluster::view::View;
+use annulet_net::clock;
+use annulet_ring::{Epoch, NodeRef, Slot};
+use annulet_store::{ChangeRecord, ChangeSink};
+use arc_swap::ArcSwap;
+use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
+use smallvec::SmallVec;
+
+use self::dedup::DedupTable;
+use self::gate::GateWaiters;
+pub(crate) use self::gate::{GateRegistration, NotAcknowledged, ReplyBarrier};
+use self::held_messages::HeldMessages;
+pub(crate) use self::held_messages::PUBLISHED_LATER;
+use self::record::Record;
+pub(crate) use self::stream::{RecordBatch, ReplicationStream};
+use super::node::SlotLock;
+
+/// The replication streams from and to one node, and the replies that wait for them.
+#[derive(Debug, Default)]
+pub(crate) struct Replication {
+    /// Whether replies wait for replicas.
+    is_sync: AtomicBool,
+    /// Whether the mode is sync and slots should have replicas.
+    allows_retries: AtomicBool,
+    /// The position of the latest record.
+    position: AtomicU64,
+    /// Replies that depend on records before this position are never sent: this node has lost a slot to a failover since.
+    deposed_at: AtomicU64,
+    /// The records from before the latest switch to sync mode.
+    sync_switch: Mutex<ReplyBarrier>,
+    /// The streams that have slots.
+    streams: ArcSwap<Vec<Arc<ReplicationStream>>>,
+    /// The number of streams so far. Held while a stream gains or loses a slot.
+    streams_opened: Mutex<u64>,
+    /// By slot; allocated with the first replica. Each is locked after its slot.
+    slots: OnceLock<Box<[Mutex<SlotReplication>]>>,
+    waiters: Mutex<GateWaiters>,
+    held_messages: HeldMessages,
+    /// The leases that this node has granted to owners.
+    pub(crate) grants: Mutex<LeaseGrants>,
+    /// Whether slots wait for the end of such a lease.
+    pub(crate) is_promoting: AtomicBool,
+    /// How far this node has received the stream of each owner. It outlasts a connection, so that the next one resumes.
+    pub(crate) inbound: Mutex<BTreeMap<NodeRef, Arc<tokio::sync::Mutex<InboundStream>>>>,
+    pub(crate) dedup: DedupTable,
+    /// Number of full syncs from this node, in slots.
+    pub(crate) full_syncs: AtomicU64,
+    /// Number of streams from this node that were resumed after a broken connection.
+    pub(crate) resumed_streams: AtomicU64,
+}
+
+/// The replicas of one slot that this node owns.
+#[derive(Debug, Default)]
+struct SlotReplication {
+    streams: SmallVec<[Arc<ReplicationStream>; 1]>,
+    /// The epoch at which the replicas were attached.
+    term: Epoch,
+    /// The topology version at which they were.
+    topology: u64,
+    /// The slot's sequence number after its latest record.
+    sequence: u64,
+    /// The position of its latest record.
+    position: u64,
+}
+
+/// What a replica has received of one owner's stream.
+#[derive(Debug, Default)]
+pub(crate) struct InboundStream {
+    /// The number of the stream at its owner. A higher one replaces it.
+    pub(crate) id: u64,
+    /// Bytes that have been received.
+    pub(crate) offset: u64,
+    /// The last of them, which have not been applied.
+    pub(crate) unapplied: BytesMut,
+    /// The topology version of the owner's latest frame.
+    pub(crate) topology: u64,
+}
+
+/// Why the commands of a slot have to wait for its replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ReplicaObstacle {
+    /// A replica is behind. That ends by itself.
+    Backpressure,
+    /// A replica does not answer, and the NameNode has not removed it.
+    Unresponsive,
+}
+
+impl Replication {
+    fn slot(&self, slot: Slot) -> MutexGuard<'_, SlotReplication> {
+        self.slots.get_or_init(|| Slot::all().map(|_| Mutex::default()).collect())[slot.index()]
+            .lock()
+    }
+
+    /// Returns the streams that have slots.
+    pub(crate) fn streams(&self) -> Arc<Vec<Arc<ReplicationStream>>> {
+        self.streams.load_full()
+    }
+
+    /// Returns whether replies of this node may have to wait for replicas.
+    pub(crate) fn is_gating(&self) -> bool {
+        self.is_sync.load(SeqCst) && !self.streams.load().is_empty()
+    }
+
+    /// Returns whether forwarded requests are retried after a failover.
+    #[inline]
+    pub(crate) fn allows_retries(&self) -> bool {
+        self.allows_retries.load(Relaxed)
+    }
+
+    /// Sets whether replies wait for replicas.
+    pub(crate) fn set_policy(&self, policy: ReplicationPolicy) {
+        self.allows_retries.store(policy.is_sync(), Relaxed);
+        let is_sync = policy.mode == ReplicationMode::Sync;
+        let mut switch = self.sync_switch.lock();
+        // A command that has read the old flag had appended its record before.
+        if !self.is_sync.swap(is_sync, SeqCst) && is_sync {
+            *switch = self.barrier_for_all();
+        }
+    }
+
+    /// Returns whether the mode is sync, and the replicas have all writes that were acknowledged before it was.
+    pub(crate) fn is_synchronous(&self) -> bool {
+        let switch = self.sync_switch.lock();
+        self.is_sync.load(SeqCst) && self.has_passed(*switch)
+    }
+
+    /// Makes the in-sync replicas of `view` those of a locked slot that this node owns. `base_term` is the term of the slot's content if
+    /// this node has received it as a replica.
+    pub(crate) fn attach(&self, guard: &mut SlotLock<'_>, view: &View, base_term: Option<Epoch>) {
+        let (slot, replicas) = (guard.slot(), view.replicas(guard.slot()));
+        if replicas.is_empty() {
+            return self.detach(guard);
+        }
+        let mut state = self.slot(slot);
+        let term = if state.streams.is_empty() { base_term } else { Some(state.term) };
+        state.streams.retain(|stream| {
+            replicas.contains(&stream.replica) || {
+                self.leave_stream(stream, slot);
+                false
+            }
+        });
+        let kept = state.streams.len();
+        for replica in replicas {
+            if !state.streams.iter().any(|stream| stream.replica == *replica) {
+                state.streams.push(self.join_stream(replica, slot));
+            }
+        }
+        if state.streams.len() > kept {
+            // All replicas begin a new term, so that one encoding of each record serves them all.
+            (state.term, state.topology) = (guard.companion().epoch(), view.version());
+            state.sequence = guard.sequence();
+            let base = SlotVersion { term, sequence: state.sequence };
+            let (term, began, topology) = (state.term, view.began(slot), state.topology);
+            self.append_to_streams(&mut state, |out| {
+                Record::encode_attach(slot, term, &record::Attach { base, began, topology }, out);
+            });
+        }
+        guard.set_replicated(true);
+    }
+
+    /// Ends the replication of a locked slot.
+    pub(crate) fn detach(&self, guard: &mut SlotLock<'_>) {
+        if guard.is_replicated() {
+            guard.set_replicated(false);
+            let streams = std::mem::take(&mut self.slot(guard.slot()).streams);
+            streams.iter().for_each(|stream| self.leave_stream(stream, guard.slot()));
+        }
+    }
+
+    fn join_stream(&self, replica: &NodeRef, slot: Slot) -> Arc<ReplicationStream> {
+        let mut opened = self.streams_opened.lock();
+        let streams = self.streams.load();
+        let stream =
+            streams.iter().find(|it| it.replica == *replica).cloned().unwrap_or_else(|| {
+                *opened += 1;
+                let used = streams.iter().fold(0, |used, it| used | it.bit);
+                // Beyond 64 streams some share a bit, which only lets replies wait for more than they need.
+                let bit =
+                    1 << if used == u64::MAX { *opened % 64 } else { used.trailing_ones().into() };
+                let stream = Arc::new(ReplicationStream::new(replica.clone(), *opened, bit));
+                self.streams.store(Arc::new(streams.iter().chain([&stream]).cloned().collect()));
+                stream
+            });
+        stream.slots.lock().insert(slot);
+        stream
+    }
+
+    /// Takes a slot out of a stream. With its last one the stream is closed, and replies wait for it no longer.
+    fn leave_stream(&self, stream: &Arc<ReplicationStream>, slot: Slot) {
+        let _one_at_a_time = self.streams_opened.lock();
+        let mut slots = stream.slots.lock();
+        if slots.remove(slot) && slots.is_empty() {
+            let streams = self.streams.load();
+            let others = streams.iter().filter(|it| !Arc::ptr_eq(it, stream));
+            self.streams.store(Arc::new(others.cloned().collect()));
+            stream.close();
+        }
+    }
+
+    fn append_to_streams(&self, state: &mut SlotReplication, encode: impl Fn(&mut Vec<u8>)) {
+        state.position = self.position.fetch_add(1, SeqCst) + 1;
+        state.streams.iter().for_each(|stream| stream.append(state.position, &encode));
+    }
+
+    /// Returns what the reply to a command on a locked, replicated slot has to wait for. Seals the slot's changes.
+    pub(crate) fn reply_barrier(&self, guard: &mut SlotLock<'_>, has_sealed: bool) -> ReplyBarrier {
+        let has_written = has_sealed || guard.has_unsealed_changes();
+        guard.seal(&[]);
+        if !self.is_sync.load(SeqCst) {
+            return ReplyBarrier::default();
+        }
+        let (slot, mut state) = (guard.slot(), self.slot(guard.slot()));
+        // The acknowledgement of a record proves that no replica was promoted before the command ran. A lease proves the same without a
+        // round trip; without one, an empty record asks for the proof.
+        if !has_written {
+            let now_ms = clock::boot_millis();
+            if !state.streams.iter().all(|stream| stream.has_lease(now_ms)) {
+                let empty =
+                    ChangeRecord { slot, sequence: state.sequence, effects: &[], annotation: &[] };
+                self.append_changes(&mut state, empty);
+            }
+        }
+        state.barrier()
+    }
+
+    /// Returns a barrier that passes when all replicas of a slot have its latest record, in either mode.
+    pub(crate) fn slot_barrier(&self, slot: Slot) -> ReplyBarrier {
+        self.slots.get().map(|slots| slots[slot.index()].lock().barrier()).unwrap_or_default()
+    }
+
+    fn append_changes(&self, state: &mut SlotReplication, record: ChangeRecord<'_>) {
+        let (term, base) = (state.term, std::mem::replace(&mut state.sequence, record.sequence));
+        self.append_to_streams(state, |out| Record::encode_changes(&record, term, base, out));
+    }
+
+    /// Returns why a command on a replicated slot cannot run now. The end of an obstacle is a change of the node.
+    pub(crate) fn obstacle(&self, slot: Slot, is_write: bool) -> Option<ReplicaObstacle> {
+        let has_many_messages = is_write && self.held_messages.is_full();
+        // The usual case needs no look at the slot.
+        if !has_many_messages
+            && !self.streams.load().iter().any(|it| it.is_full() || it.is_unresponsive())
+        {
+            return None;
+        }
+        let obstacle = |stream: &Arc<ReplicationStream>| {
+            let is_full = has_many_messages || is_write && stream.is_full();
+            match stream.is_unresponsive() {
+                true if is_full || self.is_sync.load(Relaxed) => {
+                    Some(ReplicaObstacle::Unresponsive)
+                }
+                _ => is_full.then_some(ReplicaObstacle::Backpressure),
+            }
+        };
+        self.slot(slot).streams.iter().filter_map(obstacle).max()
+    }
+
+    /// Returns whether this node sends the changes of a slot to `replica`.
+    pub(crate) fn is_attached(&self, slot: Slot, replica: &NodeRef) -> bool {
+        self.streams
+            .load()
+            .iter()
+            .any(|it| it.replica == *replica && it.slots.lock().contains(slot))
+    }
+
+    /// Returns the topology version at which a slot of this node last got a new replica; 0 if it has none.
+    pub(crate) fn attached_at(&self, slot: Slot) -> u64 {
+        let state = self.slots.get().map(|slots| slots[slot.index()].lock());
+        state.filter(|it| !it.streams.is_empty()).map_or(0, |it| it.topology)
+    }
+
+    /// Returns the most bytes that a replica has not acknowledged.
+    pub(crate) fn lag_bytes(&self) -> u64 {
+        self.streams.load().iter().map(|stream| stream.backlog_bytes()).max().unwrap_or(0)
+    }
+}
+
+impl SlotReplication {
+    fn barrier(&self) -> ReplyBarrier {
+        let waiting = self.streams.iter().filter(|stream| !stream.has_acknowledged(self.position));
+        ReplyBarrier::new(self.position, waiting.fold(0, |bits, stream| bits | stream.bit))
+    }
+}
+
+impl ChangeSink for Replication {
+    fn append(&self, record: ChangeRecord<'_>) {
+        self.append_changes(&mut self.slot(record.slot), record);
+    }
+}

@@ -1,0 +1,278 @@
+//! Deduplication records, with which a forwarded request runs exactly once although its owner fails (R18).
+//!
+//! The owner puts the request's id and reply into the same change record as its effects, so a replica has both or neither. When the
+//! answer is lost and the owner has been declared dead, the client's node retries at the new owner. That repeats the reply if it has the
+//! record, runs the request if it would have had one, and otherwise says that the outcome is unknown.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_ring::Slot;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+/// Longest reply that is recorded, in bytes.
+const REPLY_BYTES_MAX: usize = 1024 * 1024;
+/// Memory of all records, above which those of the connections that have been idle the longest are dropped.
+const TABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// How long the records of an idle connection are kept, in milliseconds.
+const KEPT_MS: u64 = 60_000;
+/// Longest wait of a forwarded blocking command before it is sent anew, in milliseconds: a retry must not be older than [`KEPT_MS`].
+pub(crate) const LONG_POLL_MS_MAX: u64 = 20_000;
+/// Approximate memory of a connection in the table, without its records.
+const CONNECTION_BYTES: usize = 160;
+const HEADER_WORDS: usize = 5;
+
+/// Identifies a forwarded request, however often it is sent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RequestId {
+    /// The low bits of the incarnation of the client's node.
+    pub(crate) origin: u64,
+    /// The client's id there.
+    pub(crate) client: u64,
+    /// The place of the request's reply on its connection.
+    pub(crate) index: u64,
+}
+
+/// When a request was sent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct SendTime {
+    /// The topology version that the client's node had applied, or an earlier one.
+    pub(crate) topology: u64,
+    /// The boot time of the client's node in milliseconds.
+    pub(crate) boot_ms: u64,
+}
+
+/// What the owner needs to deduplicate a request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct DedupRequest {
+    pub(crate) id: RequestId,
+    /// All requests of the connection before this index have their replies.
+    pub(crate) answered_below: u64,
+    pub(crate) sent: SendTime,
+    /// For a retry: when the request was first sent to an owner that did not answer.
+    pub(crate) first_attempt: Option<SendTime>,
+    /// Whether the reply is recorded even if the request changes nothing: it must not run again after a later write of its frame.
+    pub(crate) precedes_write: bool,
+}
+
+/// What is known about the first attempt of a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PriorOutcome {
+    /// It has had no effect, and never will.
+    NotRun,
+    /// It has run, with this reply.
+    Replied(Vec<u8>),
+    Unknown,
+}
+
+/// The deduplication records that this node has received as a replica.
+#[derive(Debug, Default)]
+pub(crate) struct DedupTable {
+    records: Mutex<DedupRecords>,
+    /// By slot: the topology version since which this node has held a copy, and so has received all records.
+    complete_since: OnceLock<Box<[AtomicU64]>>,
+}
+
+#[derive(Debug, Default)]
+struct DedupRecords {
+    origins: BTreeMap<u64, OriginRecords>,
+    bytes: usize,
+}
+
+/// The records for the clients of one node.
+#[derive(Debug, Default)]
+struct OriginRecords {
+    connections: HashMap<u64, ConnectionRecords>,
+    /// Records of requests that were sent up to this boot time of that node may have been dropped.
+    dropped_until_ms: u64,
+}
+
+#[derive(Debug, Default)]
+struct ConnectionRecords {
+    replies: Vec<RecordedReply>,
+    answered_below: u64,
+    /// The latest time of sending among the records, by the clock of the client's node.
+    sent_ms: u64,
+    /// When the latest record arrived, by this node's clock.
+    received_ms: u64,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct RecordedReply {
+    index: u64,
+    slot: Slot,
+    /// Empty if the reply was too long.
+    reply: SmallVec<[u8; 16]>,
+}
+
+impl DedupRequest {
+    /// Calls `seal` with the parts of the request's record. `reply` is `None` if it is not at hand.
+    pub(crate) fn encode_record(&self, reply: Option<&[u8]>, seal: impl FnOnce(&[&[u8]])) {
+        let RequestId { origin, client, index } = self.id;
+        let header: [u64; HEADER_WORDS] =
+            [origin, client, index, self.answered_below, self.sent.boot_ms];
+        let reply = reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX).unwrap_or_default();
+        seal(&[header.map(u64::to_le_bytes).as_flattened(), reply]);
+    }
+}
+
+impl RecordedReply {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.reply.len()
+    }
+}
+
+impl DedupTable {
+    fn complete_since(&self, slot: Slot) -> &AtomicU64 {
+        &self.complete_since.get_or_init(|| Slot::all().map(|_| AtomicU64::new(u64::MAX)).collect())
+            [slot.index()]
+    }
+
+    /// Notes that this node holds a new copy of a slot from topology `version` on. A full sync brings no records.
+    pub(crate) fn note_new_copy(&self, slot: Slot, version: u64, is_replicated: bool) {
+        if is_replicated || self.complete_since.get().is_some() {
+            self.complete_since(slot).store(version, Relaxed);
+        }
+    }
+
+    /// Stores the annotation of a change record, under the lock of its slot. `None` if it is malformed.
+    pub(crate) fn insert(&self, slot: Slot, annotation: &[u8], now_ms: u64) -> Option<()> {
+        let (header, reply) = annotation.split_first_chunk::<{ 8 * HEADER_WORDS }>()?;
+        let words = header.as_chunks::<8>().0;
+        let [origin, client, index, answered_below, sent_ms] =
+            std::array::from_fn(|at| u64::from_le_bytes(words[at]));
+        let mut records = self.records.lock();
+        let DedupRecords { origins, bytes } = &mut *records;
+        let connection = origins.entry(origin).or_default().connections.entry(client).or_default();
+        *bytes -= connection.bytes;
+        if answered_below > connection.answered_below || connection.bytes == 0 {
+            connection.answered_below = answered_below;
+            connection.replies.retain(|it| it.index >= answered_below);
+            connection.bytes = CONNECTION_BYTES
+                + connection.replies.iter().map(RecordedReply::bytes).sum::<usize>();
+            connection.replies.shrink_to(64);
+        }
+        let recorded = RecordedReply { index, slot, reply: SmallVec::from_slice(reply) };
+        connection.bytes += recorded.bytes();
+        connection.replies.push(recorded);
+        (connection.sent_ms, connection.received_ms) = (connection.sent_ms.max(sent_ms), now_ms);
+        *bytes += connection.bytes;
+        let mut kept_ms = KEPT_MS;
+        while records.bytes > TABLE_BYTES_MAX {
+            kept_ms /= 2;
+            records.drop_received_before((now_ms + 1).saturating_sub(kept_ms));
+        }
+        Some(())
+    }
+
+    /// Returns what has become of the first attempt of a request. This node must serve the slot, so that no further record arrives.
+    pub(crate) fn look_up(
+        &self,
+        slot: Slot,
+        id: RequestId,
+        first_attempt: SendTime,
+    ) -> PriorOutcome {
+        if first_attempt.topology < self.complete_since(slot).load(Relaxed) {
+            return PriorOutcome::Unknown;
+        }
+        let records = self.records.lock();
+        let Some(origin) = records.origins.get(&id.origin) else { return PriorOutcome::NotRun };
+        let replies = origin.connections.get(&id.client).map_or(&[][..], |it| &it.replies);
+        // The latest record counts: an earlier one may be from an attempt that a failover has undone.
+        match replies.iter().rfind(|it| it.index == id.index) {
+            Some(found) if !found.reply.is_empty() => PriorOutcome::Replied(found.reply.to_vec()),
+            Some(_) => PriorOutcome::Unknown,
+            None if first_attempt.boot_ms <= origin.dropped_until_ms => PriorOutcome::Unknown,
+            // It has run before a later request, without a record of its own.
+            None if replies.iter().any(|it| it.slot == slot && it.index > id.index) => {
+                PriorOutcome::Unknown
+            }
+            None => PriorOutcome::NotRun,
+        }
+    }
+
+    /// Drops the records of idle connections, and forgets nodes that have no records and for which `is_member` is false.
+    pub(crate) fn expire(&self, now_ms: u64, is_member: impl Fn(u64) -> bool) {
+        let mut records = self.records.lock();
+        records.drop_received_before(now_ms.saturating_sub(KEPT_MS));
+        records.origins.retain(|origin, it| !it.connections.is_empty() || is_member(*origin));
+    }
+}
+
+impl DedupRecords {
+    fn drop_received_before(&mut self, limit_ms: u64) {
+        for OriginRecords { connections, dropped_until_ms } in self.origins.values_mut() {
+            for (_, dropped) in connections.extract_if(|_, it| it.received_ms < limit_ms) {
+                *dropped_until_ms = dropped.sent_ms.max(*dropped_until_ms);
+                self.bytes -= dropped.bytes;
+            }
+            connections.shrink_to(2 * connections.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SLOT: Slot = Slot::FIRST;
+    const SENT: SendTime = SendTime { topology: 5, boot_ms: 1000 };
+
+    fn id(client: u64, index: u64) -> RequestId {
+        RequestId { origin: 7, client, index }
+    }
+
+    fn table() -> DedupTable {
+        let table = DedupTable::default();
+        table.note_new_copy(SLOT, SENT.topology, true);
+        table
+    }
+
+    fn insert(table: &DedupTable, id: RequestId, reply: &[u8], now_ms: u64) {
+        let request = DedupRequest { id, sent: SENT, ..DedupRequest::default() };
+        request.encode_record(Some(reply), |parts| {
+            table.insert(SLOT, &parts.concat(), now_ms).unwrap()
+        });
+    }
+
+    #[test]
+    fn a_retry_gets_its_reply_or_runs_only_if_nothing_after_it_has() {
+        let table = table();
+        insert(&table, id(1, 4), b":1\r\n", 0);
+        assert_eq!(table.look_up(SLOT, id(1, 4), SENT), PriorOutcome::Replied(b":1\r\n".to_vec()));
+        assert_eq!(table.look_up(SLOT, id(1, 5), SENT), PriorOutcome::NotRun);
+        assert_eq!(table.look_up(SLOT, id(2, 4), SENT), PriorOutcome::NotRun);
+        assert_eq!(table.look_up(SLOT, id(1, 3), SENT), PriorOutcome::Unknown);
+    }
+
+    #[test]
+    fn a_record_that_may_be_missing_never_lets_a_request_run_again() {
+        let table = table();
+        let before_the_copy = SendTime { topology: SENT.topology - 1, ..SENT };
+        assert_eq!(table.look_up(SLOT, id(1, 0), before_the_copy), PriorOutcome::Unknown);
+        insert(&table, id(1, 0), &vec![b'x'; REPLY_BYTES_MAX + 1], 0);
+        assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
+
+        table.expire(KEPT_MS + 1, |_| true);
+        assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
+        assert_eq!(
+            table.look_up(SLOT, id(1, 1), SendTime { boot_ms: 1001, ..SENT }),
+            PriorOutcome::NotRun
+        );
+    }
+
+    #[test]
+    fn the_table_stays_within_its_limit() {
+        let (table, reply) = (table(), vec![b'x'; REPLY_BYTES_MAX]);
+        for client in 0..100 {
+            insert(&table, id(client, 0), &reply, client);
+            assert!(table.records.lock().bytes <= TABLE_BYTES_MAX);
+        }
+        assert_eq!(table.look_up(SLOT, id(0, 0), SENT), PriorOutcome::Unknown);
+        assert_eq!(table.look_up(SLOT, id(99, 0), SENT), PriorOutcome::Replied(reply));
+    }
+}

@@ -1,0 +1,168 @@
+//! The reply gate: in sync mode no client sees what a failover can undo (R7).
+//!
+//! A command runs at once and unlocks its slots. Its reply, also that of a read or an error, is held until the in-sync replicas have
+//! acknowledged the last record of those slots.
+
+use std::future::poll_fn;
+use std::sync::atomic::Ordering::SeqCst;
+use std::task::{Context, Poll, Waker};
+
+use annulet_resp::Error;
+
+use super::Replication;
+
+/// The acknowledgements that a reply waits for. The default is none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ReplyBarrier {
+    /// The bits of the streams.
+    streams: u64,
+    /// The positions of the first and the last record on which the reply depends.
+    first: u64,
+    last: u64,
+}
+
+/// The replicas will not acknowledge what a reply depends on: this node was replaced, or one of them has been silent for too long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NotAcknowledged;
+
+/// A task that waits at the gate.
+#[derive(Debug)]
+struct GateWaiter {
+    barrier: ReplyBarrier,
+    waker: Waker,
+}
+
+/// The tasks that wait at the gate.
+#[derive(Debug, Default)]
+pub(super) struct GateWaiters {
+    waiting: Vec<GateWaiter>,
+    /// The number of times that some were woken.
+    round: u64,
+}
+
+/// For which barrier and in which round a task has asked to be woken, so that it does not ask again each time that it is polled.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct GateRegistration {
+    barrier: ReplyBarrier,
+    round: u64,
+}
+
+impl ReplyBarrier {
+    /// The barrier of a command whose slot was lost while it ran. It fails, since no record has position 0.
+    pub(crate) const LOST: Self = Self { streams: u64::MAX, first: 0, last: 0 };
+
+    pub(super) fn new(position: u64, streams: u64) -> Self {
+        Self { streams, first: position, last: position }
+    }
+
+    /// Returns whether there is nothing to wait for.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.streams == 0
+    }
+
+    /// Adds what `other` waits for.
+    #[inline]
+    pub(crate) fn merge(&mut self, other: Self) {
+        if other.is_empty() {
+            return;
+        }
+        self.first = if self.is_empty() { other.first } else { self.first.min(other.first) };
+        self.last = self.last.max(other.last);
+        self.streams |= other.streams;
+    }
+}
+
+impl NotAcknowledged {
+    /// Returns the reply that the client gets instead.
+    pub(crate) fn error(self, is_write: bool) -> Error {
+        match is_write {
+            true => Error::Indeterminate {
+                reason: "The command may or may not have run: a replica of its slot has not acknowledged it".to_owned(),
+            },
+            false => Error::TryAgain {
+                reason: "A replica of the slot does not confirm that this node is its owner".to_owned(),
+            },
+        }
+    }
+}
+
+impl Replication {
+    /// Returns a barrier for all records so far.
+    pub(crate) fn barrier_for_all(&self) -> ReplyBarrier {
+        let streams = self.streams.load().iter().fold(0, |bits, stream| bits | stream.bit);
+        ReplyBarrier::new(self.position.load(SeqCst), streams)
+    }
+
+    /// Fails all replies that are held now. Must be called under the lock of a slot that this node has lost, before its streams can
+    /// close or be acknowledged again.
+    pub(crate) fn note_deposed(&self) {
+        self.deposed_at.fetch_max(self.position.fetch_add(1, SeqCst) + 1, SeqCst);
+    }
+
+    pub(super) fn has_passed(&self, barrier: ReplyBarrier) -> bool {
+        let streams = self.streams.load();
+        streams.iter().all(|it| it.bit & barrier.streams == 0 || it.has_acknowledged(barrier.last))
+    }
+
+    /// Returns whether a reply may be sent, or never may.
+    pub(crate) fn check(&self, barrier: ReplyBarrier) -> Poll<Result<(), NotAcknowledged>> {
+        if barrier.is_empty() {
+            return Poll::Ready(Ok(()));
+        }
+        let has_passed = self.has_passed(barrier);
+        // Read second: a barrier that has passed because this node learned of its replacement sees that here.
+        if barrier.first < self.deposed_at.load(SeqCst).max(1) {
+            return Poll::Ready(Err(NotAcknowledged));
+        }
+        if has_passed {
+            return Poll::Ready(Ok(()));
+        }
+        match self
+            .streams
+            .load()
+            .iter()
+            .any(|it| it.bit & barrier.streams != 0 && it.is_unresponsive())
+        {
+            true => Poll::Ready(Err(NotAcknowledged)),
+            false => Poll::Pending,
+        }
+    }
+
+    /// Checks a barrier, and wakes the task when that is worth repeating.
+    pub(crate) fn poll_barrier(
+        &self,
+        barrier: ReplyBarrier,
+        registration: &mut GateRegistration,
+        context: &Context<'_>,
+    ) -> Poll<Result<(), NotAcknowledged>> {
+        // Checked under the lock that `wake_waiters` takes after each change, so that none is missed.
+        let mut waiters = self.waiters.lock();
+        let outcome = self.check(barrier);
+        // A barrier may be pending again after its task was woken, for example if a replica has resumed meanwhile.
+        let wanted = GateRegistration { barrier, round: waiters.round };
+        if outcome.is_pending() && *registration != wanted {
+            *registration = wanted;
+            waiters.waiting.push(GateWaiter { barrier, waker: context.waker().clone() });
+        }
+        outcome
+    }
+
+    /// Waits until a reply may be sent. Cancel safe.
+    pub(crate) async fn pass(&self, barrier: ReplyBarrier) -> Result<(), NotAcknowledged> {
+        let mut registration = GateRegistration::default();
+        match self.check(barrier) {
+            Poll::Ready(outcome) => outcome,
+            Poll::Pending => poll_fn(|cx| self.poll_barrier(barrier, &mut registration, cx)).await,
+        }
+    }
+
+    /// Wakes the tasks whose barriers have passed or failed.
+    pub(super) fn wake_waiters(&self) {
+        let mut waiters = self.waiters.lock();
+        let ready = waiters.waiting.extract_if(.., |it| self.check(it.barrier).is_ready());
+        if ready.map(|it| it.waker.wake()).count() > 0 {
+            waiters.round += 1;
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The records on their way from this node to one replica node, for all slots that the two share.
+
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use annulet_ring::{NodeRef, SlotSet};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Bytes that a replica may leave unacknowledged, above which writes to its slots wait.
+const BACKLOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// One replication stream. Any thread appends; one task sends, and takes the acknowledgements.
+#[derive(Debug)]
+pub(crate) struct ReplicationStream {
+    pub(crate) replica: NodeRef,
+    /// Counts the streams of this node from 1.
+    pub(crate) id: u64,
+    /// The stream's bit in a [`ReplyBarrier`](super::ReplyBarrier).
+    pub(super) bit: u64,
+    pub(crate) slots: Mutex<SlotSet>,
+    /// The records that the sender has not taken yet.
+    unsent: Mutex<RecordBatch>,
+    /// The lowest position of a record that is not acknowledged; `u64::MAX` if there is none. Written under the lock of `unsent`.
+    oldest_position: AtomicU64,
+    /// Bytes that are not acknowledged.
+    backlog_bytes: AtomicU64,
+    /// When the replica's lease ends, in boot milliseconds.
+    lease_until_ms: AtomicU64,
+    is_unresponsive: AtomicBool,
+    is_closed: AtomicBool,
+    /// Whether a sender was started.
+    pub(crate) has_sender: AtomicBool,
+    /// Whether the sender has a connection on which the replica has answered.
+    pub(crate) is_online: AtomicBool,
+    /// Wakes the sender: there are records, or the stream is closed.
+    pub(crate) wake: Notify,
+}
+
+/// Whole records.
+#[derive(Debug)]
+pub(crate) struct RecordBatch {
+    pub(crate) bytes: Vec<u8>,
+    /// The lowest position among them; `u64::MAX` if there are none.
+    pub(crate) oldest_position: u64,
+}
+
+impl ReplicationStream {
+    pub(super) fn new(replica: NodeRef, id: u64, bit: u64) -> Self {
+        Self {
+            replica,
+            id,
+            bit,
+            slots: Mutex::default(),
+            unsent: Mutex::new(RecordBatch { bytes: Vec::new(), oldest_position: u64::MAX }),
+            oldest_position: AtomicU64::new(u64::MAX),
+            backlog_bytes: AtomicU64::new(0),
+            lease_until_ms: AtomicU64::new(0),
+            is_unresponsive: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            has_sender: AtomicBool::new(false),
+            is_online: AtomicBool::new(false),
+            wake: Notify::new(),
+        }
+    }
+
+    /// Appends the record that `encode` writes.
+    pub(super) fn append(&self, position: u64, encode: impl Fn(&mut Vec<u8>)) {
+        let mut unsent = self.unsent.lock();
+        let start = unsent.bytes.len();
+        encode(&mut unsent.bytes);
+        self.backlog_bytes.fetch_add((unsent.bytes.len() - start) as u64, Relaxed);
+        // Another thread may have taken a higher position and appended first.
+        if position < unsent.oldest_position {
+            unsent.oldest_position = position;
+            self.oldest_position.fetch_min(position, SeqCst);
+        }
+        drop(unsent);
+        if start == 0 {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Takes the records that were appended since the last call, if there are any. `spare` is emptied and takes the next ones.
+    pub(crate) fn take_unsent(&self, spare: &mut Vec<u8>) -> Option<RecordBatch> {
+        let mut unsent = self.unsent.lock();
+        (!unsent.bytes.is_empty()).then(|| {
+            spare.clear();
+            let next = RecordBatch { bytes: std::mem::take(spare), oldest_position: u64::MAX };
+            std::mem::replace(&mut *unsent, next)
+        })
+    }
+
+    /// Notes that `bytes` more are acknowledged. `oldest_position` is the lowest in the batches that were taken and are not.
+    pub(crate) fn acknowledge(&self, bytes: u64, oldest_position: u64) {
+        let unsent = self.unsent.lock();
+        self.oldest_position.store(oldest_position.min(unsent.oldest_position), SeqCst);
+        self.backlog_bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    /// Returns whether all records of this stream up to `position` are acknowledged.
+    pub(super) fn has_acknowledged(&self, position: u64) -> bool {
+        self.oldest_position.load(SeqCst) > position
+    }
+
+    pub(crate) fn extend_lease(&self, until_ms: u64) {
+        self.lease_until_ms.fetch_max(until_ms, Relaxed);
+    }
+
+    pub(super) fn has_lease(&self, now_ms: u64) -> bool {
+        now_ms < self.lease_until_ms.load(Relaxed)
+    }
+
+    /// Returns the bytes that are not acknowledged.
+    pub(crate) fn backlog_bytes(&self) -> u64 {
+        self.backlog_bytes.load(Relaxed)
+    }
+
+    /// Returns whether writes have to wait.
+    pub(crate) fn is_full(&self) -> bool {
+        self.backlog_bytes() >= BACKLOG_BYTES_MAX
+    }
+
+    /// Returns whether the replica has been silent for so long that replies wait for it no longer, and fail.
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        self.is_unresponsive.load(SeqCst)
+    }
+
+    /// Sets [`is_unresponsive`](Self::is_unresponsive). Returns whether that has changed it.
+    pub(crate) fn set_unresponsive(&self, is_unresponsive: bool) -> bool {
+        self.is_unresponsive() != is_unresponsive
+            && self.is_unresponsive.swap(is_unresponsive, SeqCst) != is_unresponsive
+    }
+
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, SeqCst);
+        self.wake.notify_one();
+    }
+
+    /// Returns whether the stream has lost its last slot.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(SeqCst)
+    }
+}

@@ -1,0 +1,71 @@
+//! Sends the changes of this node's slots to their replicas, and applies those of other owners.
+//!
+//! A replica gets its first copy by a [migration](super::migration), and from then on every record of the slot. One connection carries
+//! the stream of one owner node to one replica node.
+//!
+//! | frame | from | meaning |
+//! |---|---|---|
+//! | `RECORDS header bytes` | owner | the stream's bytes from an offset on, which may end within a record; none to renew the lease |
+//! | `ACK header` | replica | all whole records up to an offset are applied, and the lease is granted |
+//!
+//! The owner keeps what is not acknowledged, and repeats it on a new connection. The replica drops the bytes that it has already.
+
+mod frames;
+pub(crate) mod receiver;
+mod sender;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use annulet_net::clock;
+
+use crate::state::node::Node;
+use crate::util::notify;
+
+/// How often old deduplication records are dropped, in milliseconds.
+const EXPIRY_INTERVAL_MS: u64 = 10_000;
+/// How often a promotion checks whether the other owners have heard of it, in milliseconds.
+const PROMOTION_POLL_MS: u64 = 5;
+
+/// Starts the sender of each new stream and completes promotions, until the node stops.
+pub(crate) async fn run(node: Arc<Node>) {
+    let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
+    let mut expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
+    loop {
+        changes.mark_unchanged();
+        for stream in node.replication.streams().iter() {
+            if !stream.has_sender.swap(true, SeqCst) {
+                let (sending, stream) = (Arc::clone(&node), Arc::clone(stream));
+                node.workers.spawn(move |_| sender::run(sending, stream)).await;
+            }
+        }
+        if clock::boot_millis() >= expiry_ms {
+            expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
+            forget_old_state(&node);
+        }
+        let mut wake_ms = expiry_ms;
+        if node.replication.is_promoting.load(SeqCst)
+            && let Err(until_ms) = node.activate_promoted_slots()
+        {
+            wake_ms = until_ms.min(clock::boot_millis() + PROMOTION_POLL_MS);
+        }
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => return,
+            _ = notify::for_change(&mut changes, wake_ms) => {}
+        }
+    }
+}
+
+/// Drops old deduplication records, and what is kept for nodes that have left the cluster.
+fn forget_old_state(node: &Node) {
+    let view = node.view();
+    let is_member = |origin| view.members().iter().any(|it| it.node.inc.0 as u64 == origin);
+    node.replication.dedup.expire(clock::boot_millis(), is_member);
+    // An owner with a newer topology may have joined since this node's.
+    node.replication.inbound.lock().retain(|owner, stream| {
+        view.knows(owner)
+            || Arc::strong_count(stream) > 1
+            || !stream.try_lock().is_ok_and(|it| it.topology < view.version())
+    });
+}

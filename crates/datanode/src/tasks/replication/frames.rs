@@ -1,0 +1,59 @@
+//! Encodes and decodes the frames of a replication stream. A header is numbers of 64 bits, little endian.
+
+use annulet_resp::{Args, write_request};
+use annulet_store::UnixMillis;
+use bytes::BytesMut;
+
+use crate::util::parse::words;
+
+/// `RECORDS header bytes`
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct RecordsFrame<'a> {
+    /// The number of the stream at its owner.
+    pub(super) stream: u64,
+    /// The number of bytes of the stream before `bytes`.
+    pub(super) offset: u64,
+    /// The topology version that the owner has applied.
+    pub(super) topology: u64,
+    /// The owner's wall clock, by which the replica converts deadlines.
+    pub(super) now: UnixMillis,
+    /// The owner's boot time in milliseconds, which the acknowledgement repeats.
+    pub(super) sent_ms: u64,
+    pub(super) bytes: &'a [u8],
+}
+
+/// `ACK header`
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct AckFrame {
+    /// The number of bytes of the stream that the replica has received.
+    pub(super) offset: u64,
+    /// When the latest frame was sent: the lease counts from then.
+    pub(super) sent_ms: u64,
+}
+
+impl<'a> RecordsFrame<'a> {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        let header = [self.stream, self.offset, self.topology, self.now.0, self.sent_ms];
+        write_request(out, [b"RECORDS", header.map(u64::to_le_bytes).as_flattened(), self.bytes]);
+    }
+
+    pub(super) fn decode(args: Args<'a>) -> Option<Self> {
+        (args.len() == 3 && args.name() == b"RECORDS").then_some(())?;
+        let [stream, offset, topology, now, sent_ms] = words(args.at(1))?;
+        Some(Self { stream, offset, topology, now: UnixMillis(now), sent_ms, bytes: args.at(2) })
+    }
+}
+
+impl AckFrame {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        write_request(
+            out,
+            [b"ACK", [self.offset, self.sent_ms].map(u64::to_le_bytes).as_flattened()],
+        );
+    }
+
+    pub(super) fn decode(args: Args<'_>) -> Option<Self> {
+        (args.len() == 2 && args.name() == b"ACK").then_some(())?;
+        words(args.at(1)).map(|[offset, sent_ms]| Self { offset, sent_ms })
+    }
+}

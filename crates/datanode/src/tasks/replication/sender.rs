@@ -1,0 +1,234 @@
+//! The owner's end of a replication stream: sends records, takes acknowledgements, and reports a replica that falls silent.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use annulet_cluster::message::ToNameNode;
+use annulet_cluster::replication::{LEASE_MS, LEASE_RENEWAL_MS};
+use annulet_net::clock;
+use annulet_resp::{Progress, RequestParser};
+use annulet_store::UnixMillis;
+use bytes::Buf;
+use tokio::sync::Notify;
+use tokio::time::MissedTickBehavior;
+
+use super::frames::{AckFrame, RecordsFrame};
+use crate::peer::open;
+use crate::peer::wire::{LIMITS, LinkPurpose};
+use crate::state::node::Node;
+use crate::state::replication::{RecordBatch, ReplicationStream};
+use crate::state::stats;
+use crate::util::socket::{IoOutcome, Socket};
+
+/// The most bytes of records in one frame, and in the socket's buffer. The acknowledgements of a long record show progress.
+const FRAME_BYTES_MAX: usize = 256 * 1024;
+/// How long connecting may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause before the next attempt to connect.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
+
+/// Sends a stream until it is closed or the node stops.
+pub(super) async fn run(node: Arc<Node>, stream: Arc<ReplicationStream>) {
+    let (silence, mut stop) = (Silence::default(), node.stop.subscribe());
+    let mut sender = Sender {
+        node: &node,
+        stream: &stream,
+        silence: &silence,
+        unacknowledged: VecDeque::new(),
+        start: 0,
+        sent: 0,
+        spare: Vec::new(),
+    };
+    tokio::select! {
+        biased;
+        () = sender.run() => {}
+        () = watch_replica(&node, &stream, &silence) => {}
+        _ = stop.wait_for(|stop| *stop) => {}
+    }
+}
+
+/// For how long the replica has not answered.
+#[derive(Default)]
+struct Silence {
+    /// Counted in ticks, so that a pause of this process is not held against the replica.
+    ms: Cell<u64>,
+    /// Notified at each tick.
+    tick: Notify,
+}
+
+/// Asks the NameNode to remove a silent replica, and fails the replies that wait for it if that takes too long. Until the removal is
+/// published the replica may be promoted, so no reply is sent without it (R6).
+async fn watch_replica(node: &Node, stream: &ReplicationStream, silence: &Silence) {
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while !stream.is_closed() {
+        ticks.tick().await;
+        silence.tick.notify_one();
+        let silent_ms = silence.ms.replace(silence.ms.get() + LEASE_RENEWAL_MS);
+        if silent_ms >= node.config.replica_timeout_ms && node.has_namenode() {
+            let (replica, slots) = (stream.replica.clone(), stream.slots.lock().clone());
+            let reason = format!("it has not answered {} for {silent_ms} ms", node.me().id);
+            // Repeated at the next tick if the queue is full.
+            let _ = node.control.try_send(ToNameNode::RemoveReplica { replica, slots, reason });
+        }
+        let limit_ms = node.config.forward_timeout_ms.max(2 * node.config.replica_timeout_ms);
+        if silent_ms >= limit_ms && stream.set_unresponsive(true) {
+            tracing::warn!(replica = %stream.replica, "a replica does not answer, and the NameNode has not removed it: commands on its slots fail until one of them is back");
+            node.open_gate();
+        }
+    }
+}
+
+struct Sender<'a> {
+    node: &'a Node,
+    stream: &'a ReplicationStream,
+    silence: &'a Silence,
+    /// The batches that were taken from the stream and are not acknowledged in full.
+    unacknowledged: VecDeque<RecordBatch>,
+    /// The offset of the first of them.
+    start: u64,
+    /// The offset up to which the present connection has been given the stream.
+    sent: u64,
+    /// The buffer of an acknowledged batch.
+    spare: Vec<u8>,
+}
+
+impl Sender<'_> {
+    async fn run(&mut self) {
+        let mut has_connected = false;
+        while !self.stream.is_closed() {
+            let view = self.node.view();
+            if let Some(member) = view.members().iter().find(|it| it.node == self.stream.replica)
+                && let Ok(Ok(socket)) = tokio::time::timeout(
+                    CONNECT_TIMEOUT,
+                    open(self.node, member, LinkPurpose::Replication),
+                )
+                .await
+            {
+                if std::mem::replace(&mut has_connected, true) {
+                    stats::add(&self.node.replication.resumed_streams, 1);
+                }
+                if let Err(reason) = self.send(socket).await {
+                    tracing::info!(replica = %self.stream.replica, %reason, "the replication stream broke; resuming it");
+                }
+                self.stream.is_online.store(false, Relaxed);
+            }
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    /// Sends the stream on one connection, from the first byte that is not acknowledged.
+    async fn send(&mut self, mut socket: Socket) -> Result<(), String> {
+        let (mut parser, mut needs_frame) = (RequestParser::new(LIMITS), true);
+        // A connection can break without notice, and a new one may work before the replica is given up.
+        let mut give_up_ms = self.silence.ms.get() + self.node.config.replica_timeout_ms / 2;
+        self.sent = self.start;
+        while !self.stream.is_closed() {
+            let has_more = self.write_frame(&mut socket, std::mem::take(&mut needs_frame));
+            socket.write_ready().map_err(|error| error.to_string())?;
+            let can_write = has_more && socket.unsent_bytes() == 0;
+            tokio::select! {
+                biased;
+                turn = socket.turn(true, 0) => {
+                    if turn.map_err(|error| error.to_string())? == IoOutcome::Closed {
+                        return Err("the replica closed the connection".to_owned());
+                    }
+                    if self.take_acknowledgements(&mut socket, &mut parser)? {
+                        give_up_ms = self.node.config.replica_timeout_ms / 2;
+                    }
+                }
+                () = self.silence.tick.notified() => {
+                    if self.silence.ms.get() > give_up_ms {
+                        return Err("the replica does not answer".to_owned());
+                    }
+                    // Renews the lease. A replica that was promoted also learns that this node knows.
+                    needs_frame = true;
+                }
+                () = self.stream.wake.notified() => {}
+                () = tokio::task::yield_now(), if can_write => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the next frame, if the socket has room and there are records or `needs_frame`. Returns whether records are left.
+    fn write_frame(&mut self, socket: &mut Socket, needs_frame: bool) -> bool {
+        if socket.unsent_bytes() > 0 {
+            return true;
+        }
+        let mut skipped = (self.sent - self.start) as usize;
+        let mut index = 0;
+        while let Some(batch) =
+            self.unacknowledged.get(index).filter(|it| skipped >= it.bytes.len())
+        {
+            (skipped, index) = (skipped - batch.bytes.len(), index + 1);
+        }
+        let is_resending = index < self.unacknowledged.len();
+        if !is_resending {
+            self.unacknowledged.extend(self.stream.take_unsent(&mut self.spare));
+        }
+        let rest = self.unacknowledged.get(index).map_or(&[][..], |batch| &batch.bytes[skipped..]);
+        let bytes = &rest[..rest.len().min(FRAME_BYTES_MAX)];
+        if needs_frame || !bytes.is_empty() {
+            let (now, sent_ms) = (UnixMillis(clock::unix_millis()), clock::boot_millis());
+            let topology = self.node.view().version();
+            RecordsFrame {
+                stream: self.stream.id,
+                offset: self.sent,
+                topology,
+                now,
+                sent_ms,
+                bytes,
+            }
+            .encode(&mut socket.output);
+            self.sent += bytes.len() as u64;
+        }
+        is_resending || bytes.len() < rest.len()
+    }
+
+    /// Takes the acknowledgements that have arrived, and releases the replies that waited for them. Returns whether there were any.
+    fn take_acknowledgements(
+        &mut self,
+        socket: &mut Socket,
+        parser: &mut RequestParser,
+    ) -> Result<bool, String> {
+        let mut latest = None;
+        while let Progress::Request { length, .. } =
+            parser.parse(&socket.input).map_err(|error| error.to_string())?
+        {
+            latest = Some(
+                AckFrame::decode(parser.args(&socket.input))
+                    .ok_or("the replica sent an unexpected frame")?,
+            );
+            socket.input.advance(length);
+        }
+        let Some(ack) = latest else { return Ok(false) };
+        let (before, was_full) = (self.start, self.stream.is_full());
+        // After a reconnect the replica may have more than this connection has repeated.
+        let offset = ack.offset.min(self.sent);
+        while let Some(batch) =
+            self.unacknowledged.pop_front_if(|it| self.start + it.bytes.len() as u64 <= offset)
+        {
+            self.start += batch.bytes.len() as u64;
+            if batch.bytes.capacity() <= FRAME_BYTES_MAX {
+                self.spare = batch.bytes;
+            }
+        }
+        let oldest = self.unacknowledged.iter().map(|batch| batch.oldest_position).min();
+        self.stream.acknowledge(self.start - before, oldest.unwrap_or(u64::MAX));
+        self.stream.extend_lease(ack.sent_ms.saturating_add(LEASE_MS));
+        self.stream.is_online.store(true, Relaxed);
+        self.silence.ms.set(0);
+        if self.stream.set_unresponsive(false) || was_full && !self.stream.is_full() {
+            self.node.changed();
+        }
+        if self.start > before {
+            self.node.open_gate();
+        }
+        Ok(true)
+    }
+}
