@@ -82,7 +82,7 @@ struct Shares<'a> {
 /// `ring` names the owners, and `holders` the nodes that have a copy of a slot now, as its owner or as a replica.
 ///
 /// In order of priority: a replica is as isolated as possible from the slot's other copies; shares follow the weights; copies stay
-/// where they are. A result that is passed back as `holders` is returned again.
+/// where they are. A result that is passed back as `holders` is returned again, in any order.
 pub fn place_replicas<'a, H: Iterator<Item = &'a NodeId>>(
     ring: &Ring,
     candidates: &[ReplicaCandidate],
@@ -114,8 +114,7 @@ pub fn place_replicas<'a, H: Iterator<Item = &'a NodeId>>(
     for copies in 1..=replicas {
         // Present copies come first, so that new ones do not use up their nodes' shares.
         for run in &mut runs {
-            let keeps = |node: &usize| run.holders.contains(node) && shares.has_room(*node, run);
-            let kept = shares.most_isolated(run).filter(keeps);
+            let kept = shares.most_isolated(run).filter(|node| run.holders.contains(node));
             if let Some(node) = kept.min_by_key(|&node| shares.weighted(node, shares.totals[node]))
             {
                 shares.place(node, run);
@@ -128,6 +127,10 @@ pub fn place_replicas<'a, H: Iterator<Item = &'a NodeId>>(
             }
         }
     }
+
+    // Nodes that have a copy already take the excess first: that costs no full sync.
+    shares.shed_excess(&mut runs, |run, node| run.holders.contains(&node));
+    while shares.shed_excess(&mut runs, |_, _| true) {}
 
     let mut placement = SlotMap::filled(Vec::new());
     for run in runs {
@@ -177,17 +180,48 @@ impl<'a> Shares<'a> {
     /// Ranks a node for a new replica; the lowest wins.
     fn cost(&self, node: usize, run: &SlotRun) -> impl Ord + use<> {
         let (partners, is_full) = (&self.partners[run.placed[0]], !self.has_room(node, run));
-        let moves_in_vain = is_full && !run.holders.contains(&node);
         let is_extra_partner = partners.len() >= PARTNERS && !partners.contains_key(&node);
         let shared = if is_full { 0 } else { partners.get(&node).copied().unwrap_or(0) };
         let loads = [shared, self.totals[node]].map(|slots| self.weighted(node, slots));
-        (is_full, moves_in_vain, is_extra_partner && !is_full, loads)
+        (is_full, is_extra_partner && !is_full, loads)
     }
 
     fn place(&mut self, node: usize, run: &mut SlotRun) {
         self.totals[node] += run.slots.len();
         *self.partners[run.placed[0]].entry(node).or_default() += run.slots.len();
         run.placed.push(node);
+    }
+
+    /// Takes a replica out of a run.
+    fn displace(&mut self, node: usize, run: &mut SlotRun) {
+        self.totals[node] -= run.slots.len();
+        let partners = &mut self.partners[run.placed[0]];
+        partners.entry(node).and_modify(|slots| *slots -= run.slots.len());
+        partners.retain(|_, slots| *slots > 0);
+        run.placed.retain(|it| *it != node);
+    }
+
+    /// Moves replicas from nodes above their limits to eligible nodes that have room and are as isolated. Returns whether any moved.
+    fn shed_excess(
+        &mut self,
+        runs: &mut [SlotRun],
+        is_eligible: impl Fn(&SlotRun, usize) -> bool,
+    ) -> bool {
+        let mut has_moved = false;
+        for run in runs {
+            for node in run.placed.clone().into_iter().skip(1) {
+                if self.totals[node] <= self.limits[node] {
+                    continue;
+                }
+                self.displace(node, run);
+                let fits = |it: &usize| self.has_room(*it, run) && is_eligible(run, *it);
+                let other =
+                    self.most_isolated(run).filter(fits).min_by_key(|&it| self.cost(it, run));
+                has_moved |= other.is_some();
+                self.place(other.unwrap_or(node), run);
+            }
+        }
+        has_moved
     }
 }
 

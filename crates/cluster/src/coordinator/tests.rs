@@ -19,7 +19,9 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotSet};
+use annulet_ring::{
+    Epoch, FailureDomain, Generation, Incarnation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotSet,
+};
 
 use super::*;
 use crate::message::{
@@ -188,6 +190,7 @@ impl TestCluster {
                 drain: format!("{name}:7301"),
             },
             weight: 100,
+            domain: FailureDomain::default(),
             pid: 1,
             release: "test".to_owned(),
             hash_seed: known.then_some(self.stored.hash_seed),

@@ -121,7 +121,8 @@ impl ModelCluster {
                     self.history
                         .record_violation("I4: an owner does not hold the import of its attempt");
                 }
-                SlotEffect::Wake | SlotEffect::Refuse => {}
+                SlotEffect::Deposed | SlotEffect::Fence | SlotEffect::Wake | SlotEffect::Refuse => {
+                }
             }
         }
         !effects.contains(&SlotEffect::Refuse)
@@ -179,9 +180,11 @@ impl ModelCluster {
         };
         let change = config.slots.iter().find(|change| change.slots.contains(self.slot));
         if let Some(change) = change {
-            let SlotsConfig { epoch, owner, attempt, began, .. } = change.clone();
+            let SlotsConfig { epoch, owner, attempt, began, replicas, failover, .. } =
+                change.clone();
             let boot = self.nodes[n].boot;
-            self.check_received_decision(boot, SlotRecord { epoch, owner, attempt, began });
+            let record = SlotRecord { epoch, owner, attempt, began, replicas, failover };
+            self.check_received_decision(boot, record);
             let event = SlotEvent::config(change, &self.nodes[n].me);
             self.slot_event(n, event);
         }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Ring, SLOT_COUNT, Slot};
+use annulet_ring::{
+    Epoch, FailureDomain, Generation, Incarnation, NodeId, NodeRef, Ring, SLOT_COUNT, Slot,
+};
 
 use super::action::FaultBudget;
 use super::control_link::{ActionLog, ControlLink, HashedRc, SlotContent};
@@ -94,8 +96,8 @@ impl ModelCluster {
         let record = |slot| SlotRecord {
             epoch: began,
             owner: Some(node(owner(slot))),
-            attempt: None,
             began,
+            ..SlotRecord::default()
         };
         let members = (0..NAMES.len()).map(|n| {
             let info = MemberInfo {
@@ -103,6 +105,7 @@ impl ModelCluster {
                 addresses: addresses(&node(n)),
                 state: MemberState::Active,
                 weight: 100,
+                domain: FailureDomain::default(),
                 pid: 1,
             };
             (node(n).id, StoredMember { info, stay: false })
@@ -175,6 +178,7 @@ impl ModelCluster {
             node: node.clone(),
             addresses: addresses(node),
             weight: 100,
+            domain: FailureDomain::default(),
             pid: 1,
             release: String::new(),
             hash_seed: None,

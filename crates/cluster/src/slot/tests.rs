@@ -19,7 +19,12 @@ fn step(slot: &mut Slot, event: SlotEvent) -> Vec<SlotEffect> {
 }
 
 fn config(epoch: u64, mine: bool, by: Option<u64>) -> SlotEvent {
-    SlotEvent::Config { epoch: Epoch(epoch), mine, attempt: by.map(attempt), began: Epoch(1) }
+    let role = if mine { Role::Owner } else { Role::None };
+    SlotEvent::Config(Assignment { attempt: by.map(attempt), ..assignment(epoch, role) })
+}
+
+fn assignment(epoch: u64, role: Role) -> Assignment {
+    Assignment { epoch: Epoch(epoch), role, attempt: None, began: Epoch(1), failover: Epoch(0) }
 }
 
 fn owner() -> Slot {
@@ -198,15 +203,15 @@ fn a_source_in_doubt_that_missed_the_life_and_death_of_its_target_begins_empty()
         Slot::new(Epoch(3), SlotState::InDoubt { attempt: attempt(1), target })
     };
     // Committed at 4, given back at 5 because the target died: writes in between are lost, and this import is void.
-    let anew = SlotEvent::Config { epoch: Epoch(5), mine: true, attempt: None, began: Epoch(5) };
+    let anew = SlotEvent::Config(Assignment { began: Epoch(5), ..assignment(5, Role::Owner) });
     let mut slot = doubt();
     assert_eq!(
         step(&mut slot, anew),
-        [SlotEffect::StopLog, SlotEffect::DropData, SlotEffect::Wake]
+        [SlotEffect::StopLog, SlotEffect::Deposed, SlotEffect::DropData, SlotEffect::Wake]
     );
     assert_eq!(slot, Slot::new(Epoch(5), SlotState::Owner));
     // Not committed: aborted twice.
-    let aborted = SlotEvent::Config { epoch: Epoch(5), mine: true, attempt: None, began: Epoch(3) };
+    let aborted = SlotEvent::Config(Assignment { began: Epoch(3), ..assignment(5, Role::Owner) });
     let mut slot = doubt();
     assert_eq!(step(&mut slot, aborted), [SlotEffect::StopLog, SlotEffect::Wake]);
 }

@@ -76,6 +76,7 @@ fn a_commit_gives_the_whole_batch_to_the_target_and_every_node_is_told() {
             owner: Some(target.clone()),
             attempt: Some(attempt),
             began: Epoch(1),
+            ..SlotRecord::default()
         };
         assert_eq!(world.stored.slots[slot], record);
         for name in ["a", "b"] {

@@ -78,7 +78,9 @@ impl SizedCluster {
     }
 
     fn answer(&mut self, name: &str, message: ToNode) {
-        let ToNode::Migrate { attempt, target, slots, overcommit_bytes } = message else { return };
+        let ToNode::Migrate { attempt, target, slots, overcommit_bytes, .. } = message else {
+            return;
+        };
         let mut large = self.large_of(&target.id);
         let arriving = self.large.iter().filter(|size| slots.contains(size.slot));
         let is_empty = self.slot_bytes == 0 && arriving.clone().count() == 0;

@@ -207,9 +207,7 @@ fn registrations_that_make_no_sense_are_refused_with_what_to_do() {
     let unheard_of = SlotsConfig {
         slots: SlotSet::from_iter([Slot::FIRST]),
         epoch: Epoch(u64::MAX),
-        owner: None,
-        attempt: None,
-        began: Epoch(1),
+        ..SlotsConfig::default()
     };
     refused(&|it| it.known.push(unheard_of.clone()), Refusal::Invalid, "was never issued");
 }

@@ -174,5 +174,7 @@ fn a_death_and_a_restart_are_losses_and_a_drain_is_none() {
     assert_eq!(shown, [("c", Some(300)), ("b", Some(20))]);
     assert_eq!(losses[0].databases, [3]);
     assert!(losses[0].seconds_ago < losses[1].seconds_ago);
-    assert_eq!(world.coordinator.loss_totals(), LossTotals { dead_nodes: 2, lost_keys: 320 });
+    let LossTotals { dead_nodes, lost_keys, lost_slots } = world.coordinator.loss_totals();
+    assert_eq!((dead_nodes, lost_keys), (2, 320));
+    assert!(lost_slots > 0);
 }

@@ -1,9 +1,10 @@
 //! Every message is decoded as it was encoded; anything else is refused with a reason.
 
-use annulet_ring::{Epoch, Incarnation, NodeId, Slot};
+use annulet_ring::{Epoch, FailureDomain, Incarnation, NodeId, Slot};
 
 use super::super::{Addresses, MemberInfo, MemberState, Registration, SlotsConfig};
 use super::*;
+use crate::replication::{ReplicationMode, ReplicationPolicy};
 use crate::settings::Settings;
 
 fn node(id: &str, inc: u128) -> NodeRef {
@@ -41,6 +42,8 @@ fn config() -> Config {
                 owner: Some(node("a:1", u128::MAX)),
                 attempt: Some(attempt()),
                 began: Epoch(2),
+                replicas: vec![node("b:2", 5)],
+                failover: Epoch(3),
             },
             SlotsConfig {
                 slots: slots(&[5]),
@@ -48,6 +51,7 @@ fn config() -> Config {
                 owner: None,
                 attempt: None,
                 began: Epoch(u64::MAX),
+                ..SlotsConfig::default()
             },
         ],
         members: vec![MemberInfo {
@@ -55,9 +59,11 @@ fn config() -> Config {
             addresses: addresses(),
             state: MemberState::Draining,
             weight: 100,
+            domain: FailureDomain { zone: "east".into(), host: "h1".into() },
             pid: 4711,
         }],
         settings: settings(),
+        replication: ReplicationPolicy { replicas: 2, mode: ReplicationMode::Async },
     }
 }
 
@@ -77,6 +83,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             node: node("a:1", 0),
             addresses: addresses(),
             weight: 100,
+            domain: FailureDomain::default(),
             pid: 1,
             release: "0.1.0 \"quoted\" \u{1f980}".into(),
             hash_seed: Some(u64::MAX),
@@ -100,6 +107,11 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             cause: AbortCause::TargetFull,
         },
         ToNameNode::Query { attempt: attempt(), slots: at_epoch },
+        ToNameNode::RemoveReplica {
+            replica: node("b:2", 5),
+            slots: slots(&[9]),
+            reason: "it lags".into(),
+        },
         ToNameNode::Leave { stay: true },
         ToNameNode::Change {
             number: u64::MAX,
@@ -123,6 +135,7 @@ fn all_to_node() -> Vec<ToNode> {
             attempt: attempt(),
             target: node("b:2", 5),
             slots: slots(&[1, 2, 3]),
+            kind: MigrationKind::FullSync,
             overcommit_bytes: 9,
         },
         ToNode::Grant { sequence: 12 },
