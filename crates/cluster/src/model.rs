@@ -7,7 +7,8 @@
 //! separately; processes die and return empty; the NameNode dies before or after a decision is durable, declares a
 //! running node dead, or receives a message twice; timeouts end.
 //!
-//! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it.
+//! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it. [`replication`] is a second
+//! model, of replicas and failover.
 
 mod action;
 mod control_link;
@@ -16,6 +17,7 @@ mod explore;
 mod liveness;
 mod migration_stream;
 mod name_node;
+mod replication;
 #[cfg(test)]
 mod tests;
 mod world;

@@ -1,7 +1,7 @@
 //! Deliberately wrong variants of the protocol, to check that the model check and the simulator find them. The product
 //! has none: there [`is`] is constantly false.
 //!
-//! The numbers are those of the protocol's design; the missing ones concern replicas.
+//! The numbers are those of the protocol's design; M8, a lease without fencing, is M14.
 
 /// A rule that is violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,10 +10,18 @@ pub enum Mutant {
     M1,
     /// A source in doubt that gets no answer serves its slots again.
     M2,
+    /// The NameNode promotes a node that is not an in-sync replica.
+    M3,
     /// A promoted replica serves before the leases that it has granted have ended.
     M4,
     /// A migration is aborted without a new epoch.
     M5,
+    /// An owner stops waiting for a replica when it requests the removal, before that is published. In the model only.
+    M6,
+    /// The source of a migration drops its copy at the commit, although it stays as a replica.
+    M7,
+    /// Reads do not wait for writes that the replicas have not acknowledged. In the model only.
+    M9,
     /// The NameNode publishes decisions before they are durable.
     M10,
     /// A process that returns empty has its previous incarnation.
@@ -26,10 +34,12 @@ pub enum Mutant {
     M14,
     /// Versions of a slot are compared without their terms.
     M15,
+    /// The source of a full sync serves on while the commit adds a replica that it does not wait for. In the model only.
+    M16,
 }
 
 impl Mutant {
-    /// All mutants.
+    /// The mutants that the simulator runs.
     pub const ALL: [Self; 7] =
         [Self::M1, Self::M2, Self::M5, Self::M10, Self::M11, Self::M12, Self::M13];
 }

@@ -362,7 +362,8 @@ impl Slot {
                     *sealed && (is_promoted || by == Some(*attempt))
                 }
                 (SlotState::Importing { sealed, .. }, Role::Replica) => *sealed,
-                (SlotState::Replica { .. } | SlotState::InDoubt { .. }, _) => true,
+                (SlotState::InDoubt { .. }, Role::Replica) => !mutant::is(Mutant::M7),
+                (SlotState::Replica { .. }, _) => true,
                 (_, role) => role == Role::Owner,
             };
         let is_deposed = match &before {

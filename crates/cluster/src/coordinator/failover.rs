@@ -6,7 +6,8 @@
 
 use annulet_ring::{NodeId, NodeRef, SLOT_COUNT, SlotSet, without_crashed};
 
-use super::{AdminReply, Coordinator, Effect, RequestId, SlotRecord};
+use super::{AdminReply, Coordinator, Effect, Member, RequestId, SlotRecord};
+use crate::mutant::{self, Mutant};
 
 /// How often the slots of a failed member are checked for a copy that has returned, in milliseconds.
 const RECHECK_MS: u64 = 50;
@@ -56,7 +57,14 @@ impl Coordinator {
                 })
             };
             let record = self.slots.get(slot);
-            let Some(survivor) = record.holders().find(is_up).cloned() else { continue };
+            let outsiders = self
+                .members
+                .values()
+                .map(Member::node)
+                .filter(|it| mutant::is(Mutant::M3) && !record.replicas.contains(it));
+            let Some(survivor) = outsiders.chain(record.holders()).find(is_up).cloned() else {
+                continue;
+            };
             if record.owner.as_ref() == Some(failed) {
                 self.promote(slot, survivor);
                 promoted += 1;

@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use super::action::{FaultBudget, NOTHING};
-use super::explore::{SearchReport, explore};
+use super::explore::{SearchReport, TransitionSystem, explore};
 use super::world::ModelCluster;
 use crate::mutant::{self, Mutant};
 
@@ -54,8 +54,17 @@ const STATES_MAX: usize = 3_000_000;
 const PAIR_STATES_MAX: usize = 1_000_000;
 
 fn search(name: &str, budget: FaultBudget, states_max: usize) -> SearchReport {
+    search_from(name, &ModelCluster::new(budget), states_max)
+}
+
+/// Searches up to the limit, and prints how far it came.
+pub(super) fn search_from(
+    name: &str,
+    initial: &impl TransitionSystem,
+    states_max: usize,
+) -> SearchReport {
     let began = Instant::now();
-    let report = explore(&ModelCluster::new(budget), states_max);
+    let report = explore(initial, states_max);
     let SearchReport { states, depth, complete, fault } = &report;
     let seconds = began.elapsed().as_secs_f64();
     let extent = match complete {
@@ -72,10 +81,14 @@ fn search(name: &str, budget: FaultBudget, states_max: usize) -> SearchReport {
 /// Searches up to the limit, and finds no violation.
 fn assert_clean_within(name: &str, budget: FaultBudget, states_max: usize) -> SearchReport {
     let report = search(name, budget, states_max);
+    assert_no_violation(&report);
+    report
+}
+
+pub(super) fn assert_no_violation(report: &SearchReport) {
     if let Some((fault, action_log)) = &report.fault {
         panic!("{fault}\n{}", action_log.join("\n"));
     }
-    report
 }
 
 /// Searches all states, and finds no violation.
@@ -164,11 +177,16 @@ fn every_mutant_is_found() {
         mutant::choose(Some(mutant));
         let report = search(&format!("{mutant:?}"), budget, STATES_MAX);
         mutant::choose(None);
-        let (fault, action_log) = report.fault.unwrap_or_else(|| panic!("{mutant:?} is not found"));
-        println!("    after {} steps", steps(&action_log));
-        if std::env::var("ANNULET_MODEL_STORIES").is_ok() {
-            action_log.iter().for_each(|line| println!("    {line}"));
-        }
-        assert!(fault.starts_with(invariant), "{mutant:?}: {fault}");
+        assert_found(mutant, report, invariant);
     }
+}
+
+/// Checks that the search has found a violation of the invariant, and prints the length of the way to it.
+pub(super) fn assert_found(mutant: Mutant, report: SearchReport, invariant: &str) {
+    let (fault, action_log) = report.fault.unwrap_or_else(|| panic!("{mutant:?} is not found"));
+    println!("    after {} steps", steps(&action_log));
+    if std::env::var("ANNULET_MODEL_STORIES").is_ok() {
+        action_log.iter().for_each(|line| println!("    {line}"));
+    }
+    assert!(fault.starts_with(invariant), "{mutant:?}: {fault}");
 }
