@@ -1,10 +1,11 @@
-//! The simulated host on which the running code is: its random numbers, wall clock and number.
+//! The simulated host on which the running code is: its random numbers, clocks and number, and whether it is paused.
 //!
 //! turmoil runs each host in a tokio runtime of its own, and a new one after each crash; so the runtime's id tells which
 //! host is running. Everything here follows from the seed of the run.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::runtime::{Handle, Id};
@@ -27,7 +28,38 @@ struct Host {
     skew_ms: i64,
 }
 
+/// A boot clock that runs too fast or too slowly.
+#[derive(Debug, Clone, Copy, Default)]
+struct DriftingClock {
+    /// The virtual time at which the rate last changed.
+    since: Duration,
+    /// The clock's reading at that time.
+    reading: Duration,
+    /// The error of the rate, in parts per million.
+    drift_ppm: i64,
+}
+
+impl DriftingClock {
+    fn read(&self, now: Duration) -> Duration {
+        let micros = now.saturating_sub(self.since).as_micros() as u64;
+        let error = micros as i64 * self.drift_ppm / 1_000_000;
+        self.reading + Duration::from_micros(micros.saturating_add_signed(error))
+    }
+}
+
+/// The pause of a process.
+#[derive(Debug)]
+struct Pause {
+    since: Duration,
+    /// The tasks that wait for the end of the pause.
+    wakers: Vec<Waker>,
+}
+
 thread_local! {
+    /// The boot clocks that drift, by the number of their host. They outlive its processes.
+    static DRIFTING: RefCell<BTreeMap<u32, DriftingClock>> = RefCell::default();
+    /// The paused processes, by the number of their host.
+    static PAUSED: RefCell<BTreeMap<u32, Pause>> = RefCell::default();
     /// The hosts of the run on this thread, by the runtime that each has now.
     static HOSTS: RefCell<HashMap<Id, Host>> = RefCell::default();
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -69,6 +101,8 @@ impl Random {
 /// Removes all hosts before a new run on this thread.
 pub fn begin(seed: u64) {
     HOSTS.with_borrow_mut(HashMap::clear);
+    DRIFTING.with_borrow_mut(BTreeMap::clear);
+    PAUSED.with_borrow_mut(BTreeMap::clear);
     OUTSIDE.set(Random::new(seed, u64::MAX));
     NOW.set(Duration::ZERO);
 }
@@ -90,6 +124,55 @@ pub fn set_skew_ms(number: u32, skew_ms: i64) {
             host.skew_ms = skew_ms;
         }
     });
+}
+
+/// Sets the error of the rate of a host's boot clock, in parts per million. The clock does not jump.
+pub fn set_drift_ppm(number: u32, drift_ppm: i64) {
+    let now = elapsed();
+    DRIFTING.with_borrow_mut(|clocks| {
+        let clock = clocks.entry(number).or_default();
+        *clock = DriftingClock { since: now, reading: clock.read(now), drift_ppm };
+    });
+}
+
+/// Pauses the process of a host: its sockets and [`pausable`] futures wait, and its boot clock stands still.
+pub fn pause(number: u32) {
+    let pause = Pause { since: elapsed(), wakers: Vec::new() };
+    PAUSED.with_borrow_mut(|paused| {
+        paused.entry(number).or_insert(pause);
+    });
+}
+
+/// Ends the pause of a host's process, if any. Its boot clock jumps to the present.
+pub fn resume(number: u32) {
+    if let Some(pause) = PAUSED.with_borrow_mut(|paused| paused.remove(&number)) {
+        pause.wakers.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Whether the process of a host is paused.
+pub fn is_paused(number: u32) -> bool {
+    PAUSED.with_borrow(|paused| paused.contains_key(&number))
+}
+
+/// Is ready unless the process of the current host is paused.
+pub(crate) fn poll_running(cx: &mut Context<'_>) -> Poll<()> {
+    with_pause(|pause| {
+        if !pause.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
+            pause.wakers.push(cx.waker().clone());
+        }
+    })
+    .map_or(Poll::Ready(()), |()| Poll::Pending)
+}
+
+/// Polls `future` only while the process of the current host is not paused.
+pub async fn pausable<F: Future>(future: F) -> F::Output {
+    let mut future = std::pin::pin!(future);
+    std::future::poll_fn(|cx| {
+        std::task::ready!(poll_running(cx));
+        future.as_mut().poll(cx)
+    })
+    .await
 }
 
 /// Returns the number of the running host; 0 when none runs.
@@ -119,7 +202,12 @@ pub(crate) fn random_u64() -> u64 {
 }
 
 pub(crate) fn uptime() -> Duration {
-    UPTIME + elapsed()
+    let now = with_pause(|pause| pause.since).unwrap_or_else(elapsed);
+    let clock = DRIFTING.with_borrow(|clocks| match clocks.is_empty() {
+        true => None,
+        false => clocks.get(&host()).copied(),
+    });
+    UPTIME + clock.map_or(now, |clock| clock.read(now))
 }
 
 pub(crate) fn unix_micros() -> u64 {
@@ -130,6 +218,14 @@ pub(crate) fn unix_micros() -> u64 {
 pub(crate) fn disk_latency() -> Duration {
     let micros = DISK_MICROS_MIN + random_u64() % (DISK_MICROS_MAX - DISK_MICROS_MIN);
     Duration::from_micros(micros)
+}
+
+fn with_pause<T>(use_it: impl FnOnce(&mut Pause) -> T) -> Option<T> {
+    PAUSED.with_borrow_mut(|paused| match paused.is_empty() {
+        // Finding the current host takes time.
+        true => None,
+        false => paused.get_mut(&host()).map(use_it),
+    })
 }
 
 fn with_host<T>(use_it: impl FnOnce(&mut Host) -> T) -> Option<T> {

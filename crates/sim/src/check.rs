@@ -7,6 +7,7 @@ mod data_loss;
 mod expire;
 mod freeze;
 mod linearizability;
+mod objects;
 mod ownership;
 mod quiescence;
 mod stable_keys;
@@ -22,9 +23,10 @@ use crate::world::SimCluster;
 
 pub(crate) use append::check as check_appends;
 pub(crate) use counter::check as check_counters;
-pub(crate) use data_loss::check as check_resets;
+pub(crate) use data_loss::{ExcusedLosses, check as check_resets};
 pub(crate) use expire::check as check_times_to_live;
 pub(crate) use linearizability::check as check_registers;
+pub(crate) use objects::check as check_objects;
 pub(crate) use quiescence::{is_settled, leftovers};
 pub(crate) use stable_keys::check as check_what_stays;
 

@@ -95,11 +95,6 @@ impl DiskContent {
         Some(&self.stored.as_ref()?.slots[slot])
     }
 
-    /// Whether a slot ever became empty: earlier writes may be lost.
-    pub(crate) fn is_reset(&self, slot: Slot) -> bool {
-        self.resets.iter().any(|reset| reset.slot == slot)
-    }
-
     /// Returns how often a slot has changed its owner by a commit since an epoch.
     pub(crate) fn migrations_since(&self, slot: Slot, epoch: Epoch) -> usize {
         let Some(history) = self.decided.get(&slot) else { return 0 };

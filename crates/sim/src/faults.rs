@@ -14,6 +14,7 @@ pub use kind::FaultKind;
 use migrations::ActiveMigrations;
 pub(crate) use migrations::MigrationStage;
 
+use crate::plan::NODES_MAX;
 use crate::world::{NAMENODE_HOST, Process, SimCluster, TICK, node_host, node_name};
 
 /// The stream of random numbers for victims and times.
@@ -26,6 +27,8 @@ const LONG_MS_MAX: u64 = 4000;
 /// The least delay of a slow link, and the largest addition to it, in milliseconds.
 const DELAY_MS_MIN: u64 = 20;
 const DELAY_MS_MORE: u64 = 400;
+/// The largest error of the rate of a boot clock, in parts per million.
+pub(crate) const DRIFT_PPM_MAX: u32 = 10_000;
 
 /// The node that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +60,7 @@ pub(crate) struct Fault {
 enum FaultRepair {
     Link { ends: (String, String), how: FaultKind },
     Start { name: String },
+    Resume { host: u32 },
     Disk,
 }
 
@@ -69,8 +73,6 @@ pub(crate) struct FaultInjector {
     latency_max: Duration,
     /// Earlier states of the NameNode's disk.
     copies: Vec<DurableState>,
-    /// Names of the hosts that a fault has affected, so that their nodes may be dead or seem so.
-    pub(crate) hit: BTreeSet<String>,
     /// Number of faults by kind and moment.
     pub(crate) fired: BTreeMap<(FaultKind, MigrationStage), u64>,
 }
@@ -85,7 +87,6 @@ impl FaultInjector {
             busy: BTreeSet::new(),
             latency_max,
             copies: Vec::new(),
-            hit: BTreeSet::new(),
             fired: BTreeMap::new(),
         }
     }
@@ -168,16 +169,21 @@ impl FaultInjector {
                     true => (node_name(node), other),
                     false => (other, node_name(node)),
                 };
-                self.begin_link(sim, ends, kind, until)
+                self.begin_link(sim, world, ends, kind, until)
             }
             FaultKind::Stop => {
                 let name = node_name(node);
                 let mut is_stopped = false;
                 for other in hosts(nodes).into_iter().filter(|other| *other != name) {
                     is_stopped |=
-                        self.begin_link(sim, (name.clone(), other), FaultKind::Hold, until);
+                        self.begin_link(sim, world, (name.clone(), other), FaultKind::Hold, until);
                 }
                 is_stopped
+            }
+            FaultKind::Pause => self.pause(world, node, until),
+            FaultKind::Drift => {
+                self.drift();
+                true
             }
             FaultKind::Crash => self.crash(sim, world, node_host(node), &node_name(node), until),
             FaultKind::NameNodeCrash => self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until),
@@ -196,6 +202,29 @@ impl FaultInjector {
                 );
                 true
             }
+        }
+    }
+
+    /// Pauses the process of a DataNode, if it runs.
+    fn pause(&mut self, world: &SimCluster, node: usize, until: Duration) -> bool {
+        let host = node_host(node);
+        let runs = world.processes.borrow().get(&host).is_some_and(|process| process.runs);
+        if !runs || sim::is_paused(host) {
+            return false;
+        }
+        sim::pause(host);
+        world.hit.borrow_mut().insert(node_name(node));
+        self.repairs.push((until, FaultRepair::Resume { host }));
+        true
+    }
+
+    /// Gives the boot clock of every host a new rate, including the hosts that join later. The extremes are frequent.
+    fn drift(&mut self) {
+        let max = i64::from(DRIFT_PPM_MAX);
+        for host in (0..NODES_MAX).map(node_host).chain([NAMENODE_HOST]) {
+            let drift_ppm = (self.random.below(4 * max as u64) as i64 - 2 * max).clamp(-max, max);
+            tracing::warn!(host, drift_ppm, "a boot clock drifts");
+            sim::set_drift_ppm(host, drift_ppm);
         }
     }
 
@@ -227,7 +256,8 @@ impl FaultInjector {
             return false;
         }
         sim.crash(name);
-        self.hit.insert(name.to_owned());
+        sim::resume(host);
+        world.hit.borrow_mut().insert(name.to_owned());
         if let Some(process) = world.processes.borrow_mut().get_mut(&host) {
             *process = Process { boot: process.boot, ..Process::default() };
         }
@@ -238,6 +268,7 @@ impl FaultInjector {
     fn begin_link(
         &mut self,
         sim: &Sim<'_>,
+        world: &SimCluster,
         ends: (String, String),
         how: FaultKind,
         until: Duration,
@@ -248,7 +279,7 @@ impl FaultInjector {
         }
         let (a, b) = (ends.0.as_str(), ends.1.as_str());
         tracing::warn!(kind = how.name(), a, b, ?until, "a link");
-        self.hit.extend([a.to_owned(), b.to_owned()]);
+        world.hit.borrow_mut().extend([a.to_owned(), b.to_owned()]);
         match how {
             FaultKind::Delay => {
                 let latency =
@@ -262,6 +293,8 @@ impl FaultInjector {
             | FaultKind::NameNodeCrash
             | FaultKind::StaleStore
             | FaultKind::DiskFull
+            | FaultKind::Pause
+            | FaultKind::Drift
             | FaultKind::Clock => {
                 return false;
             }
@@ -295,10 +328,13 @@ impl FaultInjector {
                         | FaultKind::NameNodeCrash
                         | FaultKind::StaleStore
                         | FaultKind::DiskFull
+                        | FaultKind::Pause
+                        | FaultKind::Drift
                         | FaultKind::Clock => sim.release(a, b),
                     }
                 }
                 FaultRepair::Start { name } => sim.bounce(name.as_str()),
+                FaultRepair::Resume { host } => sim::resume(host),
                 FaultRepair::Disk => world.disk.content().full = false,
             }
         }

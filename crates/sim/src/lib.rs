@@ -11,6 +11,7 @@
 //! | `disk` | the NameNode's store, and the history of its decisions |
 //! | `faults` | causes faults and ends them |
 //! | `workload` | clients whose writes can all be found again |
+//! | `object` | operations on keys of all types, and the sequential model that their histories must fit |
 //! | `check` | the invariants of docs/protocol.md |
 //! | `report` | the results of one run, and of many |
 //! | `trace` | the events of a run, as text |
@@ -22,6 +23,7 @@ mod check;
 mod disk;
 mod faults;
 mod history;
+mod object;
 mod plan;
 mod raw_client;
 mod report;

@@ -10,11 +10,13 @@ use crate::faults::{Fault, FaultKind, FaultTarget, MigrationStage};
 const PLAN_STREAM: u64 = 0x9a_4711;
 
 /// The largest number of DataNodes of a run.
-const NODES_MAX: usize = 5;
+pub(crate) const NODES_MAX: usize = 5;
 /// The largest number of faults of a run; some runs have none.
 const FAULTS_MAX: u64 = 5;
 /// Percentage of seeds that have one of the following races too.
 const RACE_PERCENT: u64 = 40;
+/// Percentage of seeds whose boot clocks drift from the beginning, since drift matters only with other faults.
+const DRIFT_PERCENT: u64 = 40;
 /// Time between the two faults of a race, so that messages in progress arrive before the second one.
 const RACE_GAP: Duration = Duration::from_millis(20);
 
@@ -143,6 +145,17 @@ impl RunPlan {
                 let then = Some(Box::new(Fault { at: RACE_GAP, ..second }));
                 faults.push(Fault { then, ..first });
             }
+        }
+        if random.percent(DRIFT_PERCENT) && kinds.contains(&FaultKind::Drift) {
+            faults.push(Fault {
+                at: Duration::ZERO,
+                stage: MigrationStage::Any,
+                kind: FaultKind::Drift,
+                victim: FaultTarget::Any,
+                to_namenode: false,
+                lasts: None,
+                then: None,
+            });
         }
         faults
     }

@@ -1,5 +1,6 @@
 //! A minimal client that is independent of the library: it sends pipelines over one connection and checks every byte.
 
+use std::fmt;
 use std::time::Duration;
 
 use annulet_net::tcp::{self, TcpStream};
@@ -97,6 +98,22 @@ impl RawReply {
     }
 }
 
+impl fmt::Display for RawReply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Simple(text) => write!(f, "+{text}"),
+            Self::Error(text) => write!(f, "-{text}"),
+            Self::Integer(number) => write!(f, "{number}"),
+            Self::Null => f.write_str("null"),
+            Self::Bulk(bytes) => write!(f, "{:?}", String::from_utf8_lossy(bytes)),
+            Self::Array(elements) => {
+                let elements: Vec<String> = elements.iter().map(Self::to_string).collect();
+                write!(f, "[{}]", elements.join(", "))
+            }
+        }
+    }
+}
+
 /// Parses the reply at the start of `input`, and returns its length; `None` while it is incomplete.
 fn parse(input: &[u8]) -> Result<Option<(RawReply, usize)>, String> {
     let Some(end) = input.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
@@ -118,6 +135,7 @@ fn parse(input: &[u8]) -> Result<Option<(RawReply, usize)>, String> {
             let bulk = input[start..start + length].to_vec();
             return Ok(Some((RawReply::Bulk(bulk), start + length + 2)));
         }
+        b'*' if line == "-1" => RawReply::Null,
         b'*' => {
             let (mut elements, mut at) = (Vec::new(), start);
             for _ in 0..number()? {

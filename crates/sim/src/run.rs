@@ -1,16 +1,18 @@
 //! One seed, from the first registration to the last check.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::rc::Rc;
+use std::sync::Once;
 use std::time::Duration;
 
 use annulet_net::sim;
 use turmoil::{Builder, Sim};
 
-use crate::check::{self, Checkers};
+use crate::check::{self, Checkers, ExcusedLosses};
 use crate::faults::{FaultInjector, FaultKind};
+use crate::object::Completion;
 use crate::plan::{MembershipChange, RunPlan};
 use crate::raw_client::RawClient;
 use crate::report::Report;
@@ -35,10 +37,31 @@ const REST_MAX: Duration = Duration::from_secs(20);
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
 /// Number of the first client's host.
 const CLIENT_HOST_FIRST: u32 = 100;
+/// The violation of a run in which a task has panicked.
+const PANICKED: &str = "a task panicked; see above";
+
+thread_local! {
+    /// Whether a task of the run on this thread has panicked.
+    static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Records panics from now on: turmoil does not notice those in the set of local tasks of a DataNode.
+fn watch_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            HAS_PANICKED.set(true);
+            print(info);
+        }));
+    });
+    HAS_PANICKED.set(false);
+}
 
 /// Runs one seed to its end or to the first violation, with these kinds of faults.
 pub fn run(seed: u64, kinds: &[FaultKind]) -> Report {
     sim::begin(seed);
+    watch_panics();
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| {
         let mut run = Simulation::new(seed, kinds);
         run.whole();
@@ -46,7 +69,7 @@ pub fn run(seed: u64, kinds: &[FaultKind]) -> Report {
     }));
     outcome.unwrap_or_else(|_| Report {
         seed,
-        violations: vec!["a task panicked; see above".to_owned()],
+        violations: vec![PANICKED.to_owned()],
         ..Report::default()
     })
 }
@@ -111,6 +134,7 @@ impl Simulation<'_> {
         }
         self.client(workload::expire);
         self.client(workload::scan_stable_keys);
+        self.client(workload::use_objects);
         self.work();
         self.until(SETTLE_MAX, "I25: the cluster is settled", |run| check::is_settled(&run.world));
         self.world.settled.set(Some(self.sim.elapsed()));
@@ -126,12 +150,14 @@ impl Simulation<'_> {
             return;
         }
         let (checks, world) = (&mut self.checks, &*self.world);
-        check::check_appends(checks, world, &values);
-        check::check_counters(checks, world, &values);
-        check::check_registers(checks, world);
-        check::check_what_stays(checks, world);
-        check::check_times_to_live(checks, world, self.faults.delay_max());
-        check::check_resets(checks, world, &self.faults.hit);
+        let excused = &ExcusedLosses::new(world);
+        check::check_appends(checks, world, excused, &values);
+        check::check_counters(checks, world, excused, &values);
+        check::check_registers(checks, world, excused);
+        check::check_objects(checks, world, excused);
+        check::check_what_stays(checks, world, excused);
+        check::check_times_to_live(checks, world, excused, self.faults.delay_max());
+        check::check_resets(checks, world);
     }
 
     /// Checks that no state of interrupted work is left (I9).
@@ -172,6 +198,9 @@ impl Simulation<'_> {
         let stepped = self.sim.step();
         if let Err(error) = &stepped {
             self.checks.violated(format!("the simulation: {error}"));
+        }
+        if HAS_PANICKED.take() {
+            self.checks.violated(PANICKED.to_owned());
         }
         let now = self.sim.elapsed();
         sim::set_now(now);
@@ -280,7 +309,7 @@ impl Simulation<'_> {
                 let value = answer.text().ok_or_else(|| format!("{key}: {answer:?}"))?;
                 found.borrow_mut().insert(key, value);
             }
-            Ok(())
+            Ok(workload::read_objects(&world, &node).await?)
         });
         self.until(CLIENTS_END_MAX, "I25: all keys are read", Self::clients_done);
         values.take()
@@ -295,11 +324,13 @@ impl Simulation<'_> {
         let done = |op: &&crate::history::Op| {
             matches!(op.ended, Some((_, crate::history::Outcome::Done(_))))
         };
+        let objects = &self.world.objects.borrow().operations;
+        let replied = objects.iter().filter(|it| matches!(it.completion, Completion::Replied(_)));
         Report {
             seed: self.world.seed,
             violations: self.checks.violations.lines(),
-            requests: history.ops.len(),
-            acknowledged: history.ops.iter().filter(done).count(),
+            requests: history.ops.len() + objects.len(),
+            acknowledged: history.ops.iter().filter(done).count() + replied.count(),
             migrations: content.migrations,
             resets: content.resets.len(),
             faults: self

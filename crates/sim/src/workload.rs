@@ -5,6 +5,7 @@ mod counter;
 mod drain;
 mod expire;
 mod fill;
+mod objects;
 mod recording_client;
 mod stable_keys;
 
@@ -21,6 +22,7 @@ pub(crate) use counter::{COUNTERS, REGISTER_PREFIX, by_raw_client, counter_key};
 pub(crate) use drain::drain;
 pub(crate) use expire::{EXPIRING_PREFIX, expire, millis_of};
 pub(crate) use fill::fill;
+pub(crate) use objects::{read_objects, use_objects};
 use recording_client::RecordingClient;
 pub(crate) use stable_keys::{STABLE_PREFIX, scan_stable_keys};
 

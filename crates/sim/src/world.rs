@@ -1,7 +1,7 @@
 //! The hosts of a run with their software, and the state that they share with the run.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,9 +10,11 @@ use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::NameNode;
 use annulet_net::sim::{self, Random};
+use tokio::task::LocalSet;
 
 use crate::disk::Disk;
 use crate::history::History;
+use crate::object::ObjectHistory;
 
 /// The length of a simulation step.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
@@ -37,6 +39,9 @@ pub(crate) struct SimCluster {
     pub(crate) seed: u64,
     pub(crate) disk: Disk,
     pub(crate) history: RefCell<History>,
+    pub(crate) objects: RefCell<ObjectHistory>,
+    /// Names of the hosts that a fault has affected, so that their nodes may be dead or seem so.
+    pub(crate) hit: RefCell<BTreeSet<String>>,
     pub(crate) processes: RefCell<BTreeMap<u32, Process>>,
     /// Number of nodes of the new cluster.
     pub(crate) initial_nodes: usize,
@@ -81,6 +86,8 @@ impl SimCluster {
             seed,
             disk: Disk::default(),
             history: RefCell::default(),
+            objects: RefCell::default(),
+            hit: RefCell::default(),
             processes: RefCell::default(),
             initial_nodes,
             stop: Cell::new(false),
@@ -116,6 +123,13 @@ impl SimCluster {
         if let Some(process) = self.processes.borrow_mut().get_mut(&host) {
             change(process);
         }
+    }
+
+    /// Returns the host names of the DataNodes that have ever started.
+    pub(crate) fn started_nodes(&self) -> Vec<String> {
+        let processes = self.processes.borrow();
+        let hosts = processes.keys().filter_map(|host| host.checked_sub(NODE_HOST_FIRST));
+        hosts.map(|index| node_name(index as usize)).collect()
     }
 
     /// Registers the start of a client on the current host.
@@ -159,7 +173,9 @@ pub(crate) async fn namenode(world: Rc<SimCluster>) -> turmoil::Result {
 pub(crate) async fn datanode(world: Rc<SimCluster>, index: usize) -> turmoil::Result {
     let host = node_host(index);
     world.boot(host);
-    let ended = match serve(&world, index).await {
+    // The node's threads are local tasks. In a set of their own they do not run while the process is paused.
+    let threads = LocalSet::new();
+    let ended = match sim::pausable(threads.run_until(serve(&world, index))).await {
         Ok(farewell) => farewell,
         Err(error) => error.to_string(),
     };

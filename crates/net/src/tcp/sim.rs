@@ -1,13 +1,15 @@
-//! The simulated network: hosts, addresses and connections of turmoil.
+//! The simulated network: hosts, addresses and connections of turmoil. The sockets of a paused process are never ready.
 
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::tcp;
+
+use crate::sim;
 
 pub(super) use turmoil::net::lookup_host;
 
@@ -87,7 +89,7 @@ impl TcpListener {
     /// # Errors
     /// None.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, address) = self.0.accept().await?;
+        let (stream, address) = sim::pausable(self.0.accept()).await?;
         Ok((TcpStream(stream), address))
     }
 
@@ -110,7 +112,7 @@ impl TcpStream {
     /// # Errors
     /// When the port is not open.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
-        turmoil::net::TcpStream::connect(address).await.map(Self)
+        sim::pausable(turmoil::net::TcpStream::connect(address)).await.map(Self)
     }
 
     /// Writes as much as fits.
@@ -118,6 +120,9 @@ impl TcpStream {
     /// # Errors
     /// `WouldBlock` when nothing fits; others when the connection is broken.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        if sim::is_paused(sim::host()) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
         self.0.try_write(segment(bytes))
     }
 
@@ -148,7 +153,7 @@ impl TcpStream {
     /// Splits the connection into its two directions.
     pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
         let (read, write) = self.0.into_split();
-        (read, OwnedWriteHalf(write))
+        (OwnedReadHalf(read), OwnedWriteHalf(write))
     }
 }
 
@@ -158,6 +163,7 @@ impl AsyncRead for TcpStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        ready!(sim::poll_running(cx));
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
@@ -168,6 +174,7 @@ impl AsyncWrite for TcpStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        ready!(sim::poll_running(cx));
         Pin::new(&mut self.0).poll_write(cx, segment(bytes))
     }
 
@@ -176,12 +183,25 @@ impl AsyncWrite for TcpStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(sim::poll_running(cx));
         Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
 
 /// The reading direction of a connection.
-pub use tcp::OwnedReadHalf;
+#[derive(Debug)]
+pub struct OwnedReadHalf(tcp::OwnedReadHalf);
+
+impl AsyncRead for OwnedReadHalf {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(sim::poll_running(cx));
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
 
 /// The writing direction of a connection.
 #[derive(Debug)]
@@ -193,6 +213,7 @@ impl AsyncWrite for OwnedWriteHalf {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        ready!(sim::poll_running(cx));
         Pin::new(&mut self.0).poll_write(cx, segment(bytes))
     }
 
@@ -201,6 +222,7 @@ impl AsyncWrite for OwnedWriteHalf {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(sim::poll_running(cx));
         Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

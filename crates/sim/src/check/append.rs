@@ -2,15 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{Epoch, Slot};
+use annulet_ring::Slot;
 
-use super::{Checkers, ExecutedWrite, list};
+use super::{Checkers, ExcusedLosses, ExecutedWrite, list};
 use crate::history::{Op, Outcome, Reply};
 use crate::workload::is_list;
 use crate::world::SimCluster;
 
 /// Compares the replies to clients with the final values of all keys.
-pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, values: &BTreeMap<String, String>) {
+pub(crate) fn check(
+    checks: &mut Checkers,
+    world: &SimCluster,
+    excused: &ExcusedLosses,
+    values: &BTreeMap<String, String>,
+) {
     let history = world.history.borrow();
     let mut by_key: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history.ops.iter().filter(|op| op.command == "APPEND") {
@@ -21,7 +26,7 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, values: &BTreeMap
             checks.violated(format!("I25: {key} could not be read in the end"));
             continue;
         };
-        let mut key = Key::new(key, value, world);
+        let mut key = Key::new(key, value, world, excused);
         key.check_unknown_words(checks, &ops);
         key.check_order(checks, &ops);
         for op in ops {
@@ -37,21 +42,24 @@ struct Key<'a> {
     /// The words of the value, each with the length of the value up to its end, as the reply has it.
     ends: BTreeMap<&'a str, usize>,
     world: &'a SimCluster,
-    /// The life of the slot in which the value was read.
-    life: Option<Epoch>,
+    excused: &'a ExcusedLosses,
 }
 
 impl<'a> Key<'a> {
-    fn new(name: &'a str, value: &'a str, world: &'a SimCluster) -> Self {
+    fn new(
+        name: &'a str,
+        value: &'a str,
+        world: &'a SimCluster,
+        excused: &'a ExcusedLosses,
+    ) -> Self {
         let slot = Slot::of_key(name.as_bytes());
-        let life = world.disk.content().present(slot).map(|record| record.began);
         let mut ends = BTreeMap::new();
         let mut end = 0;
         for word in value.split_inclusive(';') {
             end += if is_list(name) { 1 } else { word.len() };
             ends.insert(word, end);
         }
-        Self { name, slot, value, ends, world, life }
+        Self { name, slot, value, ends, world, excused }
     }
 
     fn check_unknown_words(&self, checks: &mut Checkers, ops: &[&Op]) {
@@ -100,7 +108,8 @@ impl<'a> Key<'a> {
                 list(&ran)
             ));
         }
-        let in_this_life = ran.iter().any(|ran| self.life_of(ran) == self.life);
+        let in_this_life =
+            ran.iter().any(|ran| !self.excused.covers_write(self.world, ran.slot, ran.epoch));
         let found = self.ends.get(word).copied();
         match (&op.ended, found) {
             (_, Some(_)) if !in_this_life => checks.violated(format!(
@@ -139,9 +148,5 @@ impl<'a> Key<'a> {
             }
             _ => {}
         }
-    }
-
-    fn life_of(&self, ran: &ExecutedWrite) -> Option<Epoch> {
-        self.world.disk.content().life(ran.slot, ran.epoch)
     }
 }

@@ -4,12 +4,17 @@ use std::collections::BTreeMap;
 
 use annulet_ring::Slot;
 
-use super::Checkers;
+use super::{Checkers, ExcusedLosses};
 use crate::history::{Op, Outcome, Reply};
 use crate::world::SimCluster;
 
 /// Compares the replies to clients with the final values of the counters.
-pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, values: &BTreeMap<String, String>) {
+pub(crate) fn check(
+    checks: &mut Checkers,
+    world: &SimCluster,
+    excused: &ExcusedLosses,
+    values: &BTreeMap<String, String>,
+) {
     let history = world.history.borrow();
     let mut by_key: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history.ops.iter().filter(|op| op.command == "INCR") {
@@ -17,9 +22,9 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, values: &BTreeMap
     }
     for (key, ops) in by_key {
         let slot = Slot::of_key(key.as_bytes());
-        check_sum(checks, world, key, slot, values);
+        check_sum(checks, world, excused, key, slot, values);
         // After a slot became empty, the same numbers are returned again.
-        if !world.disk.content().is_reset(slot) {
+        if !excused.covers(slot) {
             check_order(checks, key, &ops);
         }
     }
@@ -28,14 +33,13 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, values: &BTreeMap
 fn check_sum(
     checks: &mut Checkers,
     world: &SimCluster,
+    excused: &ExcusedLosses,
     key: &str,
     slot: Slot,
     values: &BTreeMap<String, String>,
 ) {
-    let content = world.disk.content();
-    let life = content.present(slot).map(|record| record.began);
     let ran = checks.counted.get(key).map_or(0, |epochs| {
-        epochs.iter().filter(|&&epoch| content.life(slot, epoch) == life).count()
+        epochs.iter().filter(|&&epoch| !excused.covers_write(world, slot, epoch)).count()
     });
     let Some(found) = values.get(key) else {
         return checks.violated(format!("I25: {key} could not be read in the end"));

@@ -6,20 +6,25 @@ use std::time::Duration;
 
 use annulet_ring::Slot;
 
-use super::{Checkers, ExecutedWrite};
+use super::{Checkers, ExcusedLosses, ExecutedWrite};
 use crate::history::{Op, Outcome, Reply};
 use crate::workload::{EXPIRING_PREFIX, millis_of};
 use crate::world::{SimCluster, TICK};
 
 /// Checks every key with a time to live. A migration extends it by `delay_max` at most.
-pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, delay_max: Duration) {
+pub(crate) fn check(
+    checks: &mut Checkers,
+    world: &SimCluster,
+    excused: &ExcusedLosses,
+    delay_max: Duration,
+) {
     let history = world.history.borrow();
     let mut by_key: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history.ops.iter().filter(|op| op.key.starts_with(EXPIRING_PREFIX)) {
         by_key.entry(&op.key).or_default().push(op);
     }
     for (name, ops) in by_key {
-        if let Some(key) = Key::new(checks, world, name, &ops, delay_max) {
+        if let Some(key) = Key::new(checks, world, excused, name, &ops, delay_max) {
             for op in ops {
                 if let Some(fault) = key.fault(op) {
                     checks.violated(fault);
@@ -51,6 +56,7 @@ impl<'a> Key<'a> {
     fn new(
         checks: &Checkers,
         world: &SimCluster,
+        excused: &ExcusedLosses,
         name: &'a str,
         ops: &[&Op],
         delay_max: Duration,
@@ -75,7 +81,7 @@ impl<'a> Key<'a> {
             set,
             deletion: deletion.map(|op| op.invoked),
             deleted,
-            is_reset: content.is_reset(slot),
+            is_reset: excused.covers(slot),
             settled: world.settled.get().unwrap_or(Duration::MAX),
             jumped: world.jumped.get().unwrap_or(Duration::MAX),
         })

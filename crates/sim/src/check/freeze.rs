@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use annulet_cluster::migration::FREEZE_MS_MAX;
 use annulet_cluster::slot::SlotState;
+use annulet_net::sim;
 use annulet_ring::Slot;
 
 use super::Violations;
+use crate::faults::DRIFT_PPM_MAX;
 use crate::world::SimCluster;
 
 /// States are read after each step: changes may be seen one step late.
@@ -24,9 +26,15 @@ impl FreezeChecker {
         now: Duration,
         violations: &mut Violations,
     ) {
-        let budget = Duration::from_millis(FREEZE_MS_MAX) + SLACK;
+        let limit = Duration::from_millis(FREEZE_MS_MAX);
+        let budget = limit + limit * DRIFT_PPM_MAX / 1_000_000 + SLACK;
         for (&host, process) in world.processes.borrow().iter() {
             let Some(inspector) = &process.inspector else { continue };
+            if sim::is_paused(host) {
+                // A paused process cannot thaw its slots: their time begins again when it resumes.
+                self.0.retain(|(other, _), _| *other != host);
+                continue;
+            }
             // Slots are frozen only for a batch with the freeze permit; it is followed until they are open again.
             let is_open = self.0.range((host, Slot::FIRST)..=(host, Slot::LAST)).next().is_none();
             if inspector.slots_in_doubt() == 0 && is_open {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulet_ring::Slot;
 
-use super::Checkers;
+use super::{Checkers, ExcusedLosses};
 use crate::history::{Op, Outcome, Reply};
 use crate::workload::REGISTER_PREFIX;
 use crate::world::SimCluster;
@@ -31,8 +31,8 @@ impl Zone {
     }
 }
 
-/// Checks every register whose slot never became empty.
-pub(crate) fn check(checks: &mut Checkers, world: &SimCluster) {
+/// Checks every register whose slot had no excused loss.
+pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, excused: &ExcusedLosses) {
     let history = world.history.borrow();
     let mut by_key: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history.ops.iter().filter(|op| op.key.starts_with(REGISTER_PREFIX)) {
@@ -40,7 +40,7 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster) {
     }
     for (key, ops) in by_key {
         let slot = Slot::of_key(key.as_bytes());
-        if !world.disk.content().is_reset(slot) {
+        if !excused.covers(slot) {
             check_key(checks, key, &ops);
         }
     }

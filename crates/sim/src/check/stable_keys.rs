@@ -3,13 +3,13 @@
 
 use annulet_ring::Slot;
 
-use super::Checkers;
+use super::{Checkers, ExcusedLosses};
 use crate::history::{Outcome, Reply};
 use crate::workload::STABLE_PREFIX;
 use crate::world::{SimCluster, TICK};
 
 /// Checks every GET of a key that is not changed, and every list of keys.
-pub(crate) fn check(checks: &mut Checkers, world: &SimCluster) {
+pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, excused: &ExcusedLosses) {
     let history = world.history.borrow();
     for op in history.ops.iter().filter(|op| op.command == "GET") {
         let Some(number) = op.key.strip_prefix(STABLE_PREFIX) else { continue };
@@ -24,7 +24,7 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster) {
                     .borrow()
                     .get(&op.key)
                     .is_some_and(|since| *since < op.invoked)
-                    && !world.disk.content().is_reset(Slot::of_key(op.key.as_bytes())) =>
+                    && !excused.covers(Slot::of_key(op.key.as_bytes())) =>
             {
                 checks.violated(format!("I5: {} is lost at {at:?}", op.key));
             }

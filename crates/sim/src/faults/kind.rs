@@ -7,8 +7,11 @@ pub enum FaultKind {
     Delay,
     /// A link delivers nothing for a while, in either direction, and then everything.
     Hold,
-    /// A host sends and receives nothing for a while, as if its process had been stopped.
+    /// The links of a DataNode to all other nodes deliver nothing for a while. It goes on serving its clients.
     Stop,
+    /// The process of a DataNode is paused for a while, as by SIGSTOP: its workers do not run, it neither reads nor
+    /// writes, and its boot clock jumps at the end. Only the timers of its control thread still fire.
+    Pause,
     /// Data on a link is lost, and its connections are broken without notice.
     Cut,
     /// Data on a link is lost in one direction.
@@ -23,14 +26,17 @@ pub enum FaultKind {
     DiskFull,
     /// The wall clock of a host jumps.
     Clock,
+    /// The boot clock of every host runs up to 1 % too fast or too slowly from now on.
+    Drift,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::Delay,
         Self::Hold,
         Self::Stop,
+        Self::Pause,
         Self::Cut,
         Self::OneWayCut,
         Self::Crash,
@@ -38,6 +44,7 @@ impl FaultKind {
         Self::StaleStore,
         Self::DiskFull,
         Self::Clock,
+        Self::Drift,
     ];
 
     /// Returns the fault's name in reports and on the command line.
@@ -46,6 +53,7 @@ impl FaultKind {
             Self::Delay => "delay",
             Self::Hold => "hold",
             Self::Stop => "stop",
+            Self::Pause => "pause",
             Self::Cut => "cut",
             Self::OneWayCut => "one-way-cut",
             Self::Crash => "crash",
@@ -53,6 +61,7 @@ impl FaultKind {
             Self::StaleStore => "old-copy",
             Self::DiskFull => "disk-full",
             Self::Clock => "clock",
+            Self::Drift => "drift",
         }
     }
 }

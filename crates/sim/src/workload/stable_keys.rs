@@ -8,6 +8,7 @@ use annulet_net::sim::{self, Random};
 use annulet_ring::Slot;
 
 use super::{RecordingClient, think};
+use crate::check::ExcusedLosses;
 use crate::history::Outcome;
 use crate::raw_client::{RawClient, RawReply};
 use crate::world::{KeyListing, SimCluster, node_host, node_name};
@@ -121,7 +122,7 @@ fn check(world: &SimCluster, began: Duration, seen: &BTreeMap<String, u32>) {
     for (key, since) in world.stable_since.borrow().iter().filter(|(_, since)| **since < began) {
         let times = seen.get(key).copied().unwrap_or(0);
         let slot = Slot::of_key(key.as_bytes());
-        if times != 1 && !world.disk.content().is_reset(slot) {
+        if times != 1 && !ExcusedLosses::new(world).covers(slot) {
             world.report_violation(format!(
                 "I21: a scan from {began:?} to {:?} shows {key} of slot {slot} {times} times, which is there since {since:?}",
                 sim::elapsed()

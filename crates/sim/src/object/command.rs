@@ -1,0 +1,172 @@
+//! The operations on objects, and their requests.
+
+use annulet_net::sim::Random;
+
+use super::{MEMBERS, ObjectKind};
+
+/// Number of entries to which a stream is trimmed.
+pub(super) const STREAM_ENTRIES_MAX: usize = 4;
+/// Timeout of a blocking pop, in seconds.
+const BLOCKING_TIMEOUT: &str = "0.06";
+
+const UNLOCK_SCRIPT: &str =
+    "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
+const TRANSFER_SCRIPT: &str = "local from = redis.call('DECRBY', KEYS[1], ARGV[1]) \
+     return {from, redis.call('INCRBY', KEYS[2], ARGV[1])}";
+const BALANCES_SCRIPT: &str =
+    "local all = {} for i, key in ipairs(KEYS) do all[i] = redis.call('GET', key) end return all";
+
+/// An end of a list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListEnd {
+    Left,
+    Right,
+}
+
+/// The means by which several commands are made atomic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Atomicity {
+    Transaction,
+    Script,
+}
+
+/// An atomic operation on one object. Every `value` is unique in a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Command {
+    Get,
+    Set { value: i64 },
+    Lock { holder: i64 },
+    Unlock { holder: i64 },
+    HashRead,
+    HashSet { field: u8, value: i64 },
+    HashIncrement { field: u8 },
+    HashDelete { field: u8 },
+    SetRead,
+    SetAdd { member: u8 },
+    SetRemove { member: u8 },
+    SortedRead,
+    SortedAdd { member: u8, value: i64 },
+    SortedIncrement { member: u8 },
+    SortedPopMin,
+    ListRead,
+    Push { end: ListEnd, value: i64 },
+    Pop { end: ListEnd },
+    BlockingPop,
+    StreamRead,
+    StreamAdd { value: i64 },
+    Balances { by: Atomicity },
+    Transfer { from: u8, to: u8, amount: i64, by: Atomicity },
+}
+
+impl Command {
+    /// Returns the command that reads all of an object.
+    pub(crate) fn read(kind: ObjectKind) -> Self {
+        match kind {
+            ObjectKind::Register | ObjectKind::Lock => Self::Get,
+            ObjectKind::Hash => Self::HashRead,
+            ObjectKind::Set => Self::SetRead,
+            ObjectKind::SortedSet => Self::SortedRead,
+            ObjectKind::List | ObjectKind::Queue => Self::ListRead,
+            ObjectKind::Stream => Self::StreamRead,
+            ObjectKind::Bank => Self::Balances { by: Atomicity::Transaction },
+        }
+    }
+
+    /// Returns a random command. `holder` identifies the client; `value` has not been used yet.
+    pub(crate) fn random(kind: ObjectKind, random: &mut Random, holder: i64, value: i64) -> Self {
+        let member = random.below(MEMBERS.into()) as u8;
+        let (end, by) = match random.percent(50) {
+            true => (ListEnd::Left, Atomicity::Transaction),
+            false => (ListEnd::Right, Atomicity::Script),
+        };
+        // Pops are more frequent than pushes, so that lists stay short and blocking pops have to wait.
+        match (kind, random.below(10)) {
+            (ObjectKind::Bank, 0..3) => Self::Balances { by },
+            (_, 0) => Self::read(kind),
+            (ObjectKind::Register, _) => Self::Set { value },
+            (ObjectKind::Lock, 1..5) => Self::Lock { holder },
+            (ObjectKind::Lock, _) => Self::Unlock { holder },
+            (ObjectKind::Hash, 1..4) => Self::HashSet { field: member, value },
+            (ObjectKind::Hash, 4..8) => Self::HashIncrement { field: member },
+            (ObjectKind::Hash, _) => Self::HashDelete { field: member },
+            (ObjectKind::Set, 1..6) => Self::SetAdd { member },
+            (ObjectKind::Set, _) => Self::SetRemove { member },
+            (ObjectKind::SortedSet, 1..4) => Self::SortedAdd { member, value },
+            (ObjectKind::SortedSet, 4..7) => Self::SortedIncrement { member },
+            (ObjectKind::SortedSet, _) => Self::SortedPopMin,
+            (ObjectKind::List, 1..5) => Self::Push { end, value },
+            (ObjectKind::List, _) => Self::Pop { end },
+            (ObjectKind::Queue, 1..5) => Self::Push { end: ListEnd::Right, value },
+            (ObjectKind::Queue, _) => Self::BlockingPop,
+            (ObjectKind::Stream, _) => Self::StreamAdd { value },
+            (ObjectKind::Bank, _) => {
+                Self::Transfer { from: member, to: (member + 1) % MEMBERS, amount: value, by }
+            }
+        }
+    }
+
+    /// Returns the requests for the object with this key. The reply to the last one is the command's reply.
+    pub(crate) fn requests(self, key: &str) -> Vec<Vec<String>> {
+        let members = |prefix: &str| -> Vec<String> {
+            (0..MEMBERS).map(|member| format!("{prefix}{member}")).collect()
+        };
+        let line = match self {
+            Self::Get => format!("GET {key}"),
+            Self::Set { value } => format!("SET {key} {value}"),
+            Self::Lock { holder } => format!("SET {key} {holder} NX"),
+            Self::Unlock { holder } => return script(UNLOCK_SCRIPT, &format!("1 {key} {holder}")),
+            Self::HashRead => format!("HMGET {key} {}", members("").join(" ")),
+            Self::HashSet { field, value } => format!("HSET {key} {field} {value}"),
+            Self::HashIncrement { field } => format!("HINCRBY {key} {field} 1"),
+            Self::HashDelete { field } => format!("HDEL {key} {field}"),
+            Self::SetRead => format!("SMISMEMBER {key} {}", members("").join(" ")),
+            Self::SetAdd { member } => format!("SADD {key} {member}"),
+            Self::SetRemove { member } => format!("SREM {key} {member}"),
+            Self::SortedRead => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+            Self::SortedAdd { member, value } => format!("ZADD {key} {value} {member}"),
+            Self::SortedIncrement { member } => format!("ZINCRBY {key} 1 {member}"),
+            Self::SortedPopMin => format!("ZPOPMIN {key}"),
+            Self::ListRead => format!("LRANGE {key} 0 -1"),
+            Self::Push { end: ListEnd::Left, value } => format!("LPUSH {key} {value}"),
+            Self::Push { end: ListEnd::Right, value } => format!("RPUSH {key} {value}"),
+            Self::Pop { end: ListEnd::Left } => format!("LPOP {key}"),
+            Self::Pop { end: ListEnd::Right } => format!("RPOP {key}"),
+            Self::BlockingPop => format!("BLPOP {key} {BLOCKING_TIMEOUT}"),
+            Self::StreamRead => format!("XRANGE {key} - +"),
+            // The ids are 1-0, 1-1 and so on, whatever the node's clock says.
+            Self::StreamAdd { value } => {
+                format!("XADD {key} MAXLEN {STREAM_ENTRIES_MAX} 1-* value {value}")
+            }
+            Self::Balances { by: Atomicity::Transaction } => {
+                return transaction(&members(&format!("GET {key}:")));
+            }
+            Self::Balances { by: Atomicity::Script } => {
+                let keys = members(&format!("{key}:")).join(" ");
+                return script(BALANCES_SCRIPT, &format!("{MEMBERS} {keys}"));
+            }
+            Self::Transfer { from, to, amount, by: Atomicity::Transaction } => {
+                return transaction(&[
+                    format!("DECRBY {key}:{from} {amount}"),
+                    format!("INCRBY {key}:{to} {amount}"),
+                ]);
+            }
+            Self::Transfer { from, to, amount, by: Atomicity::Script } => {
+                return script(TRANSFER_SCRIPT, &format!("2 {key}:{from} {key}:{to} {amount}"));
+            }
+        };
+        vec![words(&line)]
+    }
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split(' ').map(str::to_owned).collect()
+}
+
+fn script(text: &str, arguments: &str) -> Vec<Vec<String>> {
+    vec![[vec!["EVAL".to_owned(), text.to_owned()], words(arguments)].concat()]
+}
+
+fn transaction(lines: &[String]) -> Vec<Vec<String>> {
+    let lines = lines.iter().map(String::as_str);
+    ["MULTI"].into_iter().chain(lines).chain(["EXEC"]).map(words).collect()
+}

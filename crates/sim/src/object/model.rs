@@ -1,0 +1,122 @@
+//! The sequential model: what a single Redis server does with each command.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::command::STREAM_ENTRIES_MAX;
+use super::{Command, ListEnd, MEMBERS};
+use crate::raw_client::RawReply;
+
+/// The content of an object of any kind. The default is an object that does not exist.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ObjectState {
+    /// The value of a register, or the holder of a lock.
+    string: Option<i64>,
+    /// Fields with their values, members with their scores, or accounts with their balances.
+    members: BTreeMap<u8, i64>,
+    /// The elements of a list, or the values of the entries of a stream.
+    elements: VecDeque<i64>,
+    /// Number of entries that were trimmed from a stream.
+    trimmed: usize,
+}
+
+impl ObjectState {
+    /// Runs a command on the object with this key, and returns its reply.
+    pub(crate) fn apply(&mut self, command: Command, key: &str) -> RawReply {
+        match command {
+            Command::Get => optional(self.string),
+            Command::Lock { .. } if self.string.is_some() => RawReply::Null,
+            Command::Set { value } | Command::Lock { holder: value } => {
+                self.string = Some(value);
+                RawReply::Simple("OK".to_owned())
+            }
+            Command::Unlock { holder } => flag(self.string.take_if(|it| *it == holder).is_some()),
+            Command::HashRead | Command::Balances { .. } => self.each_member(optional),
+            Command::HashSet { field: member, value } | Command::SortedAdd { member, value } => {
+                flag(self.members.insert(member, value).is_none())
+            }
+            Command::HashIncrement { field } => RawReply::Integer(self.add(field, 1)),
+            Command::HashDelete { field: member } | Command::SetRemove { member } => {
+                flag(self.members.remove(&member).is_some())
+            }
+            Command::SetRead => self.each_member(|value| flag(value.is_some())),
+            Command::SetAdd { member } => flag(self.members.insert(member, 0).is_none()),
+            Command::SortedRead => with_scores(&self.by_score()),
+            Command::SortedIncrement { member } => bulk(self.add(member, 1)),
+            Command::SortedPopMin => {
+                let lowest = self.by_score().first().copied();
+                self.members.retain(|member, score| lowest != Some((*score, *member)));
+                with_scores(lowest.as_slice())
+            }
+            Command::ListRead => RawReply::Array(self.elements.iter().map(bulk).collect()),
+            Command::Push { end, value } => {
+                match end {
+                    ListEnd::Left => self.elements.push_front(value),
+                    ListEnd::Right => self.elements.push_back(value),
+                }
+                RawReply::Integer(self.elements.len() as i64)
+            }
+            Command::Pop { end: ListEnd::Left } => optional(self.elements.pop_front()),
+            Command::Pop { end: ListEnd::Right } => optional(self.elements.pop_back()),
+            Command::BlockingPop => match self.elements.pop_front() {
+                Some(value) => RawReply::Array(vec![bulk(key), bulk(value)]),
+                None => RawReply::Null,
+            },
+            Command::StreamRead => {
+                RawReply::Array((self.trimmed..).zip(&self.elements).map(stream_entry).collect())
+            }
+            Command::StreamAdd { value } => {
+                let id = stream_id(self.trimmed + self.elements.len());
+                self.elements.push_back(value);
+                if self.elements.len() > STREAM_ENTRIES_MAX {
+                    self.elements.pop_front();
+                    self.trimmed += 1;
+                }
+                id
+            }
+            Command::Transfer { from, to, amount, .. } => {
+                let balances = [self.add(from, -amount), self.add(to, amount)];
+                RawReply::Array(balances.map(RawReply::Integer).to_vec())
+            }
+        }
+    }
+
+    fn add(&mut self, member: u8, amount: i64) -> i64 {
+        let value = self.members.entry(member).or_default();
+        *value += amount;
+        *value
+    }
+
+    fn each_member(&self, reply: impl Fn(Option<i64>) -> RawReply) -> RawReply {
+        RawReply::Array((0..MEMBERS).map(|it| reply(self.members.get(&it).copied())).collect())
+    }
+
+    fn by_score(&self) -> Vec<(i64, u8)> {
+        let mut all: Vec<_> = self.members.iter().map(|(&it, &score)| (score, it)).collect();
+        all.sort_unstable();
+        all
+    }
+}
+
+fn bulk(value: impl ToString) -> RawReply {
+    RawReply::Bulk(value.to_string().into_bytes())
+}
+
+fn optional(value: Option<i64>) -> RawReply {
+    value.map_or(RawReply::Null, bulk)
+}
+
+fn flag(is_set: bool) -> RawReply {
+    RawReply::Integer(is_set.into())
+}
+
+fn with_scores(members: &[(i64, u8)]) -> RawReply {
+    RawReply::Array(members.iter().flat_map(|(score, it)| [bulk(it), bulk(score)]).collect())
+}
+
+fn stream_id(sequence: usize) -> RawReply {
+    bulk(format!("1-{sequence}"))
+}
+
+fn stream_entry((sequence, value): (usize, &i64)) -> RawReply {
+    RawReply::Array(vec![stream_id(sequence), RawReply::Array(vec![bulk("value"), bulk(value)])])
+}

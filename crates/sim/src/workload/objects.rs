@@ -1,0 +1,134 @@
+//! Pipelines of commands on objects of all types, on the sharded and the unsharded port. They go to a random node, which
+//! mostly does not own the keys.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulet_net::sim::{self, Random};
+
+use super::think;
+use crate::object::{Command, Object};
+use crate::raw_client::{RawClient, RawReply};
+use crate::world::SimCluster;
+
+/// Number of concurrent clients. They share a host, since every host costs time in each step of the simulation.
+const CLIENTS: u32 = 5;
+/// All clients prefer the same object for this long, so that their operations overlap.
+const CONTENTION_PERIOD_MS: u64 = 100;
+/// Percentage of pipelines that go to the preferred object.
+const CONTENTION_PERCENT: u64 = 60;
+/// The stream of random numbers for the preferred objects.
+const CONTENTION_STREAM: u64 = 0xc0_7e57;
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Runs the clients until the run stops them.
+pub(crate) async fn use_objects(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
+    world.boot_client(host);
+    let spawn = |number| tokio::task::spawn_local(client(Rc::clone(&world), host, number));
+    for client in (0..CLIENTS).map(spawn).collect::<Vec<_>>() {
+        client.await?;
+    }
+    Ok(())
+}
+
+/// Reads every object through `node` once the cluster is settled, so that no lost write goes unnoticed.
+pub(crate) async fn read_objects(world: &SimCluster, node: &str) -> Result<(), String> {
+    let mut connections = Connections::open(node).await?;
+    for object in Object::all() {
+        let replies = connections.pipeline(world, object, &[Command::read(object.kind)]).await?;
+        if let [RawReply::Error(error)] = replies.as_slice() {
+            world.report_violation(format!("I25: {object} could not be read in the end: {error}"));
+        }
+    }
+    Ok(())
+}
+
+async fn client(world: Rc<SimCluster>, host: u32, number: u32) {
+    let mut random = Random::new(world.seed, (u64::from(number) << 32) | u64::from(host));
+    while !world.stop.get() {
+        if let Err(error) = session(&world, &mut random, number.into()).await {
+            tracing::debug!(number, %error, "the connection is unusable");
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
+    }
+}
+
+/// Sends some pipelines through one node.
+async fn session(world: &SimCluster, random: &mut Random, holder: i64) -> Result<(), String> {
+    let (nodes, objects) = (world.started_nodes(), Object::all());
+    let node = &nodes[random.below(nodes.len() as u64) as usize];
+    let mut connections = Connections::open(node).await?;
+    for _ in 0..10 + random.below(60) {
+        if world.stop.get() {
+            break;
+        }
+        let period = sim::elapsed().as_millis() as u64 / CONTENTION_PERIOD_MS;
+        let choice = match random.percent(CONTENTION_PERCENT) {
+            true => Random::new(world.seed ^ CONTENTION_STREAM, period).next_u64(),
+            false => random.next_u64(),
+        };
+        let object = objects[(choice % objects.len() as u64) as usize];
+        // The id that the first operation will get makes the values unique.
+        let value = world.objects.borrow().operations.len() as i64;
+        let read = Command::read(object.kind);
+        let [first, second] =
+            [value, value + 1].map(|value| Command::random(object.kind, random, holder, value));
+        let commands = match random.below(10) {
+            0..4 => vec![first],
+            // A read that is retried must not see the write behind it.
+            4..7 => vec![read, second],
+            7 => vec![first, read],
+            _ => vec![first, second, read],
+        };
+        connections.pipeline(world, object, &commands).await?;
+        think(random, 40).await;
+    }
+    Ok(())
+}
+
+/// The connections of one client to both ports of a node.
+struct Connections {
+    sharded: RawClient,
+    unsharded: RawClient,
+}
+
+impl Connections {
+    async fn open(node: &str) -> Result<Self, String> {
+        let sharded = RawClient::connect(&format!("{node}:7001")).await?;
+        Ok(Self { sharded, unsharded: RawClient::connect(&format!("{node}:7401")).await? })
+    }
+
+    /// Sends commands in one write, records them in the history and returns their replies. After an error the
+    /// connections are unusable, and the outcome of the unanswered commands is unknown.
+    async fn pipeline(
+        &mut self,
+        world: &SimCluster,
+        object: Object,
+        commands: &[Command],
+    ) -> Result<Vec<RawReply>, String> {
+        let key = object.key();
+        let mut requests: Vec<_> = commands.iter().map(|command| command.requests(&key)).collect();
+        let connection = if object.is_unsharded {
+            requests[0].insert(0, vec!["SELECT".to_owned(), object.number.to_string()]);
+            &mut self.unsharded
+        } else {
+            &mut self.sharded
+        };
+        let first = world.objects.borrow_mut().invoke(object, commands, sim::elapsed());
+        connection.send(&requests.concat()).await?;
+        let mut replies = Vec::new();
+        for (id, requests) in (first..).zip(&requests) {
+            // SELECT, MULTI and queued commands.
+            for request in &requests[..requests.len() - 1] {
+                let reply = connection.receive().await?;
+                if !matches!(reply, RawReply::Simple(_)) {
+                    world.report_violation(format!("I18: {request:?} is answered {reply}"));
+                }
+            }
+            let reply = connection.receive().await?;
+            world.objects.borrow_mut().end(id, reply.clone(), sim::elapsed());
+            replies.push(reply);
+        }
+        Ok(replies)
+    }
+}
