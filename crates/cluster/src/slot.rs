@@ -423,6 +423,12 @@ impl Slot {
             SlotState::Replica { term: followed, is_attached: true } if term == followed => {
                 if base == sequence { RecordAction::Apply } else { RecordAction::Diverged }
             }
+            // A late record of the former owner is never acknowledged, and nothing has been served without it yet.
+            SlotState::Promoting { term: Some(followed) }
+                if term == followed && base == sequence =>
+            {
+                RecordAction::Apply
+            }
             SlotState::Replica { term: followed, .. } if term > followed => RecordAction::Diverged,
             _ => RecordAction::Skip,
         }

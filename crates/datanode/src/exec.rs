@@ -21,6 +21,7 @@
 //! - This layer talks to no other node.
 
 pub(crate) mod accounting;
+pub(crate) mod acknowledged;
 mod admission;
 pub(crate) mod blocking;
 pub(crate) mod call;

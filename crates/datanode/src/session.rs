@@ -6,7 +6,7 @@
 //! 2. **Queued** by slot ([`order`]), while later requests on other slots go on. From there it runs here after all, is
 //!    [forwarded](forward) to the owner, [split] by owner, or [offloaded](offload).
 //! 3. **As a [barrier]**, a task during which no other request of the connection starts: [blocking] commands, [scan],
-//!    [`scatter_gather`], [watch], and a [transaction] that needs this node, too.
+//!    [`scatter_gather`], [wait], [watch], and a [transaction] that needs this node, too.
 //!
 //! Invariants
 //! - Replies leave in the order of their requests ([`replies`]).
@@ -43,6 +43,7 @@ mod split;
 mod subscriptions;
 mod transaction;
 mod transaction_split;
+mod wait;
 mod watch;
 
 use std::cell::RefCell;

@@ -89,6 +89,8 @@ impl Member {
     fn configure(&self, addresses: Addresses, node: NodeRef, (version, epoch): (u64, Epoch)) {
         let state = MemberState::Active;
         let slots = SlotsConfig {
+            replicas: Vec::new(),
+            failover: Epoch(0),
             slots: Slot::all().collect(),
             epoch,
             owner: Some(node.clone()),
@@ -101,8 +103,16 @@ impl Member {
             from_version: None,
             version,
             slots: vec![slots],
-            members: vec![MemberInfo { node, addresses, state, weight: 100, pid: 1 }],
+            members: vec![MemberInfo {
+                domain: Default::default(),
+                node,
+                addresses,
+                state,
+                weight: 100,
+                pid: 1,
+            }],
             settings: Settings::default(),
+            replication: Default::default(),
         };
         drop(self.node.configure(&topology).expect("a configuration"));
     }

@@ -80,6 +80,7 @@ mod tests {
             slots: Vec::new(),
             members: Vec::new(),
             settings: Settings::default(),
+            replication: Default::default(),
         }
     }
 

@@ -290,6 +290,26 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Sets the key like [`put_cloned`](Self::put_cloned), to what was cloned from `source`. That key must still be unchanged: in its
+    /// slot, replicas copy a large value themselves.
+    pub fn put_copy(&mut self, source: (Db, &[u8]), key: &[u8], value: OwnedValue, expiry: Expiry) {
+        let (now, db, slot, deadline) = (self.now, self.db, self.index(key), expiry.deadline());
+        let is_same_slot = source.0.slot_of(source.1) == db.slot_of(key);
+        let entries = &mut self.locked[slot];
+        match value {
+            OwnedValue::Shared(value) if is_same_slot => {
+                entries
+                    .put_copy(source, db, key, |it| it.put_shared(now, db, key, value, deadline));
+            }
+            OwnedValue::Collection(value) if is_same_slot => {
+                entries.put_copy(source, db, key, |it| {
+                    it.put_collection(now, db, key, value, deadline)
+                });
+            }
+            value => self.put_cloned(key, value, expiry),
+        }
+    }
+
     /// Reads a hash, list, set, sorted set or stream; `None` when there is no such key.
     ///
     /// # Errors

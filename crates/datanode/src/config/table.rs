@@ -90,6 +90,8 @@ annulet_net::settings! {
         /// Bytes that unread replies and unfinished requests of all clients may take together; 0 = a sixteenth of what
         /// the process may take, between 32 MiB and 1 GiB.
         maxmemory_clients | client_buffers_max: u64 = 0, client_buffers;
+        /// Writes to a slot with fewer in-sync replicas get `-NOREPLICAS`; 0 = never.
+        min_replicas_to_write | min_slaves_to_write: usize = 0, integer::<usize>(0..=i32::MAX.into());
         /// Limit for the outgoing migration streams of this node, in bytes a second; 0 = none.
         migration_rate_limit | move_rate_max: u64 = 0, size::limit;
 

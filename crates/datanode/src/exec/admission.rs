@@ -22,6 +22,8 @@ pub(super) enum Refusal {
     OutOfMemory,
     /// The client gets `-BUSY`: a script has kept the slot for longer than `busy-reply-threshold`.
     BusyScript,
+    /// The client gets `-NOREPLICAS`: the slot has fewer in-sync replicas than `min-replicas-to-write`.
+    NoReplicas,
 }
 
 const UNAVAILABLE: Refusal = Refusal::NotRun(NotRun::Unavailable);
@@ -40,10 +42,18 @@ impl Refusal {
             Self::OutOfMemory => Error::OutOfMemory,
             Self::BusyScript if call.spec.group == Group::Transactions => exec_abort(&busy_error()),
             Self::BusyScript => busy_error(),
+            Self::NoReplicas if call.spec.group == Group::Transactions => {
+                exec_abort(&no_replicas())
+            }
+            Self::NoReplicas => no_replicas(),
         });
         report.is_rejected = true;
         Ok(())
     }
+}
+
+pub(super) fn no_replicas() -> Error {
+    Error::Other("NOREPLICAS Not enough good replicas to write.".to_owned())
 }
 
 /// Checks ownership, backpressure and memory, and runs `work` while `slots` are locked. The calling thread must have no slot locked.
@@ -56,7 +66,10 @@ pub(super) fn admit<'n, T>(
 ) -> Result<T, Refusal> {
     let node = invocation.node;
     let may_grow = call.spec.flags.contains(Flags::DENY_OOM) || call.spec.runs_other_commands();
-    if may_grow && !memory::is_below_limit(node, call.db, Some(call.args)) {
+    if may_grow
+        && (!memory::is_below_limit(node, call.db, Some(call.args))
+            || node.replication.is_replica_out_of_memory(slots, call.db.kind()))
+    {
         invocation.is_out_of_memory = evict(node, call, slots)?;
     }
     if node.channels.is_full() && may_publish(node, call) {
@@ -98,6 +111,10 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         {
             Err(UNAVAILABLE)
         }
+        Access::Run if is_write && node.replication.lacks_replicas(slot) => {
+            // A client that is blocked already goes on waiting.
+            Err(if call.is_blocked { UNAVAILABLE } else { Refusal::NoReplicas })
+        }
         Access::Run => Ok(()),
     }
 }
@@ -127,7 +144,8 @@ fn lock_all<'n>(
 fn evict(node: &Node, call: &Call<'_>, slots: &[Slot]) -> Result<bool, Refusal> {
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
     drop(lock_all(node, call, slots)?);
-    let is_full = !memory::evict_to_fit(node, call.db, Some(call.args));
+    let is_full = !memory::evict_to_fit(node, call.db, Some(call.args))
+        || node.replication.is_replica_out_of_memory(slots, call.db.kind());
     // Scripts and transactions decide by their own commands and flags, before their first write.
     if is_full && !call.spec.runs_other_commands() && !call.is_blocked {
         return Err(Refusal::OutOfMemory);

@@ -7,7 +7,7 @@ use annulet_net::{clock, random};
 use annulet_resp::Error;
 use annulet_ring::SlotSet;
 
-use super::admission::{Refusal, admit};
+use super::admission::{Refusal, admit, no_replicas};
 use super::call::{Call, NotRun};
 use super::scan::COMPARED_BYTES_MAX;
 use crate::exec::invoke::Invocation;
@@ -36,7 +36,7 @@ pub(crate) struct PartialGather {
 /// partial results from time to time; the rest is returned.
 ///
 /// # Errors
-/// `-BUSY`, or a replica has not acknowledged. The command may have run on other slots.
+/// `-BUSY`, `-NOREPLICAS`, or a replica has not acknowledged. The command may have run on other slots.
 pub(crate) async fn gather_local(
     node: &Node,
     call: &Call<'_>,
@@ -76,6 +76,7 @@ pub(crate) async fn gather_local(
                         Err(_) => progress(PartialGather::default()),
                     }
                 }
+                Err(Refusal::NoReplicas) => return Err(no_replicas()),
                 Err(refusal) => {
                     if refusal != Refusal::NotRun(NotRun::NotOwner) {
                         part.closed.insert(slot);

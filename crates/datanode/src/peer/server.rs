@@ -19,10 +19,12 @@ use super::fragments::FrameAssembler;
 use super::probe::answer_probe;
 use super::scripts;
 use super::wire::{
-    ForwardRequest, GatherRequest, GatherResponse, LIMITS, ResultWriter, ScanRequest, parse_request,
+    ForwardRequest, GatherRequest, GatherResponse, LIMITS, ResultWriter, ScanRequest,
+    parse_request, text,
 };
 use super::wire_blocking::{BlockRequest, encode_outcome};
 use super::wire_dedup::decode_id;
+use crate::exec::acknowledged::count_acknowledgements;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS};
 use crate::exec::call::{RequestHead, slots_of};
 use crate::exec::gather::gather_local;
@@ -215,6 +217,17 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
         b"BLOCK" => block(node, args, deferred)?,
         b"SCRIPTS" => {
             answer_gather(number(args.get(1)?)?, &scripts::answer(node, args)?, deferred)?
+        }
+        b"WAIT" => {
+            let (id, budget_ms) = (number(args.get(1)?)?, number(args.get(2)?)?);
+            let (node, slots) = (Arc::clone(node), text(args.get(3)?)?.parse().ok()?);
+            spawn(deferred, async move |deferred| {
+                respond(
+                    id,
+                    &count_acknowledgements(&node, &slots, budget_ms).await.to_le_bytes(),
+                    deferred,
+                );
+            });
         }
         b"MESSAGES" => messages(node, args, deferred)?,
         b"PROBE" => deferred.ready.borrow_mut().add(0, |out| answer_probe(node, out)),

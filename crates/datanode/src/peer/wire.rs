@@ -14,6 +14,7 @@
 //! | `GATHERED id more\|last slots result` | callee | the slots on which it ran, and the result |
 //! | `BLOCK id db resp since random budget-ms request [ids]` | caller | run this blocking command, and wait; the answer is GATHERED |
 //! | `MESSAGES id header records` | caller | messages and subscription counts; the answer is GATHERED |
+//! | `WAIT id budget-ms slots` | caller | count the replicas that have all changes of these slots; the answer is GATHERED |
 //! | `SCAN id db request` | caller | continue this scan on the callee's slots; the answer is GATHERED |
 
 use annulet_cluster::message::{ClusterId, PROTOCOL_VERSION};

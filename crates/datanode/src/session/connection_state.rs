@@ -19,6 +19,7 @@ use super::forward::RouteCache;
 use super::held_replies::HeldReplies;
 use super::order::{CommandOrder, PendingCommand};
 use super::replies::{ReplyIndex, ReplyQueue};
+use super::wait::UnconfirmedWrites;
 use super::watch::WatchedKeys;
 use super::{Connection, forward, offload};
 use crate::exec::accounting;
@@ -92,8 +93,8 @@ pub(super) struct ConnectionState {
     pub(super) held: RefCell<Option<Box<HeldReplies>>>,
     /// The number of held replies.
     pub(super) held_count: Cell<usize>,
-    #[expect(clippy::box_collection, reason = "few connections have any")]
     pub(super) lost: RefCell<Option<Box<LostAttempts>>>,
+    pub(super) unconfirmed: RefCell<Option<Box<UnconfirmedWrites>>>,
     /// Raised when there is a reply, or a command to start: the loop calls [`Self::start_new`] and takes the replies.
     pub(super) wake: Signal,
     /// Whether a barrier command runs: see [`super::barrier`].
@@ -157,6 +158,7 @@ impl ConnectionState {
             held: RefCell::default(),
             held_count: Cell::new(0),
             lost: RefCell::default(),
+            unconfirmed: RefCell::default(),
             wake: Signal::default(),
             in_barrier: Cell::new(false),
             is_blocked: Cell::new(false),

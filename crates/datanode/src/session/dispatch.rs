@@ -10,6 +10,7 @@ use super::batch::BatchFlow;
 use super::connection_state::Request;
 use super::{
     Connection, blocking, chunked, cross_db_move, info, scan, scatter_gather, scripts, transaction,
+    wait,
 };
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::{Call, slots_of};
@@ -32,7 +33,12 @@ impl Connection {
             return BatchFlow::Continue;
         }
         self.session.command = spec.name;
-        self.has_written |= spec.is_write();
+        if spec.is_write() {
+            self.has_written = true;
+            if node.replication.is_enabled() {
+                self.shared.note_write(request, first_slot);
+            }
+        }
         if self.subscriptions.is_some()
             && let Err(error) = self.check_subscribed(spec)
         {
@@ -60,6 +66,12 @@ impl Connection {
         match spec.run {
             Run::Transaction(step) => return self.transaction(node, step, request),
             _ if self.queue.is_some() && !transaction::runs_at_once(spec) => self.enqueue(request),
+            Run::Session(_) if spec.name == "wait" && node.replication.is_enabled() => {
+                match is_idle {
+                    true => wait::spawn(&self.shared, request),
+                    false => return BatchFlow::Hold,
+                }
+            }
             // SCRIPT FLUSH must not overtake the requests before it, which may need the scripts.
             Run::Session(_)
                 if !info::needs_other_nodes(&request)
@@ -239,7 +251,7 @@ impl Connection {
 
 /// Returns whether a request moves or copies a key to another unsharded database.
 #[inline]
-fn is_transfer(&Request { spec, args, db, .. }: &Request<'_>) -> bool {
+pub(super) fn is_transfer(&Request { spec, args, db, .. }: &Request<'_>) -> bool {
     db.is_unsharded()
         && spec.group == Group::Generic
         && CrossDbTransfer::parse(spec, args, db).is_some()

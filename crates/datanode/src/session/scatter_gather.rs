@@ -189,13 +189,14 @@ fn unfinished(head: &RequestHead, slots: usize) -> Error {
     }
 }
 
-/// Returns the reply when some slots have failed with `error`. A write may have run on other slots, which `-BUSY` would deny.
+/// Returns the reply when some slots have failed with `error`. A write may have run on other slots, which a refusal would deny.
 fn partial_failure(head: &RequestHead, error: Error) -> Error {
-    let reason =
-        "The command ran on only some slots: another one is busy running a script".to_owned();
-    if head.spec.is_write() && error.code() == "BUSY" {
-        Error::Indeterminate { reason }
-    } else {
-        error
+    let obstacle = match &*error.code() {
+        "BUSY" if head.spec.is_write() => "is busy running a script",
+        "NOREPLICAS" => "has too few replicas",
+        _ => return error,
+    };
+    Error::Indeterminate {
+        reason: format!("The command ran on only some slots: another one {obstacle}"),
     }
 }

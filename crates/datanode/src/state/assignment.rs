@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use annulet_cluster::message::Config as Topology;
+use annulet_cluster::message::{Config as Topology, SlotsConfig};
 use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent, SlotState};
-use annulet_cluster::view::ViewUpdateError;
+use annulet_cluster::view::{View, ViewUpdateError};
 use annulet_net::{clock, random};
 use annulet_ring::{Incarnation, NodeRef, Slot};
 use annulet_store::DetachedEntries;
 
 use super::node::{Node, SlotLock};
+use super::replication::TailRecipient;
 use super::{settings, stats};
 
 impl Node {
@@ -83,10 +84,6 @@ impl Node {
         if !guard.companion().may_write() {
             self.replication.detach(guard);
         }
-        if (is_replica || effects.contains(&SlotEffect::Fence)) && !guard.is_checked_out() {
-            // Watchers miss the changes that a replica applies.
-            guard.entries().clear_watchers();
-        }
         if was_here && !is_here(guard.companion()) {
             self.migration.recently_migrated.note(slot, clock::boot_millis());
         }
@@ -113,6 +110,7 @@ impl Node {
         let mut dropped = Vec::new();
         for change in &topology.slots {
             for slot in change.slots.iter() {
+                self.note_owner_failure(slot, change, &before, &view, &me);
                 let mut guard = self.keyspace().lock(slot);
                 let decision = SlotEvent::config(change, &me);
                 dropped.extend(self.assign_slot(
@@ -137,7 +135,32 @@ impl Node {
         Ok(dropped)
     }
 
-    /// Serves the slots to which this node was promoted, if the leases of their former owners have ended. Else returns when they do, in
+    /// Notes what follows if a decision says that a slot has lost its owner since the view `before`.
+    fn note_owner_failure(
+        &self,
+        slot: Slot,
+        decision: &SlotsConfig,
+        before: &View,
+        view: &View,
+        me: &NodeRef,
+    ) {
+        let (has_failed_over, is_reset) =
+            (decision.failover > before.epoch(slot), decision.began > before.epoch(slot));
+        if is_reset || has_failed_over && !before.replication().is_sync() {
+            self.replication.note_loss(view.version());
+        }
+        let holders = decision.owner.iter().chain(&decision.replicas);
+        if let Some(owner) =
+            before.owner(slot).filter(|_| has_failed_over && holders.clone().any(|it| it == me))
+        {
+            let others = holders
+                .filter(|it| *it != me)
+                .map(|it| TailRecipient { owner: owner.clone(), replica: it.clone() });
+            self.replication.tails_to_share.lock().extend(others);
+        }
+    }
+
+    /// Serves the slots to which this node was promoted, if the leases of their former owners have ended. Else returns when to try again at the latest, in
     /// boot milliseconds.
     pub(crate) fn activate_promoted_slots(&self) -> Result<(), u64> {
         // No further promotion can come between the check and the slots.
@@ -147,18 +170,28 @@ impl Node {
             return Err(until_ms);
         }
         let (view, me, mut effects, mut count) = (self.view(), self.me(), Vec::new(), 0);
+        let mut is_complete = true;
         for slot in Slot::all().filter(|&slot| view.owner(slot) == Some(&me)) {
             let mut guard = self.keyspace().lock(slot);
             if let SlotState::Promoting { term } = *guard.companion().state() {
+                if guard.is_checked_out() {
+                    // A large record of the former owner is being applied.
+                    is_complete = false;
+                    continue;
+                }
+                // Watchers from an earlier time as the owner have missed the changes since.
+                guard.entries().clear_watchers();
                 self.step_slot(&mut guard, SlotEvent::Activate, &mut effects);
                 self.replication.attach(&mut guard, &view, term);
                 count += 1;
             }
         }
-        self.replication.is_promoting.store(false, SeqCst);
-        self.changed();
-        tracing::info!("promoted: this node serves {count} slots of which it was a replica");
-        Ok(())
+        self.replication.is_promoting.store(!is_complete, SeqCst);
+        if count > 0 || is_complete {
+            self.changed();
+            tracing::info!("promoted: this node serves {count} slots of which it was a replica");
+        }
+        if is_complete { Ok(()) } else { Err(u64::MAX) }
     }
 
     /// Starts over after having been declared dead: with a new incarnation and without keys.

@@ -8,6 +8,7 @@
 
 pub(crate) mod capacity;
 mod headroom;
+pub(crate) mod replicas;
 mod resident;
 mod usage;
 
@@ -19,15 +20,17 @@ use std::time::Duration;
 use annulet_commands::Mode;
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
-use annulet_store::{Db, DbKind, EvictionGoal, Evictor, UnixMillis};
+use annulet_ring::Slot;
+use annulet_store::{Db, DbKind, EvictionGoal, EvictionResult, Evictor, UnixMillis};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::headroom::EvictionHeadroom;
+use self::replicas::SharedEviction;
 use self::resident::ResidentMemory;
 use self::usage::{MemoryUsage, RESERVE_SHARE};
 use super::clients::Clients;
-use super::node::Node;
+use super::node::{Node, SlotLock};
 use super::stats;
 use crate::config::Config;
 pub(crate) use crate::config::eviction_policy::EvictionPolicy;
@@ -123,6 +126,11 @@ impl MemoryLimit {
         }
     }
 
+    /// Wakes the background eviction, if it is idle.
+    pub(crate) fn note_shortage(&self) {
+        self.shortage.notify_one();
+    }
+
     /// Sets the limit, and from it the limit for the buffers of `clients`.
     pub(crate) fn set_max(&self, bytes: u64, clients: &Clients) {
         self.max.store(bytes, Relaxed);
@@ -198,21 +206,6 @@ fn counted_bytes(node: &Node) -> u64 {
     node.keyspace().used_bytes() + node.memory.resident.wasted()
 }
 
-/// Returns whether the keys take an eighth more than the limit. Above that the node holds no further changes for other owners.
-pub(crate) fn is_overdrawn(node: &Node) -> bool {
-    exceeds_limit_by(node, OVERDRAFT_SHARE)
-}
-
-/// Returns whether the keys leave too little of that eighth for a new replica.
-pub(crate) fn is_too_full_for_replica(node: &Node) -> bool {
-    exceeds_limit_by(node, 4 * OVERDRAFT_SHARE)
-}
-
-fn exceeds_limit_by(node: &Node, share: u64) -> bool {
-    let max = node.memory.max();
-    max > 0 && node.keyspace().used_bytes() > max.saturating_add(max / share)
-}
-
 /// Returns the limit in bytes up to which a request is admitted, if that of the node is `max`.
 ///
 /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
@@ -243,7 +236,7 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
         // The limit was removed after the command had checked it.
         return true;
     }
-    node.memory.shortage.notify_one();
+    node.memory.note_shortage();
     let mut has_retried = false;
     let started_ms = clock::boot_millis();
     while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
@@ -294,27 +287,46 @@ fn evict(node: &Node, usage: MemoryUsage, target: u64) -> bool {
 
 /// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.
 fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
-    let Some(rule) = node.memory.policy(kind).rule() else { return false };
     let eviction = &node.memory.evictions[kind as usize];
-    if bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
+    let evicts = node.memory.policy(kind).rule().is_some();
+    if !evicts || bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
         return false;
     }
-    let mut evictor = eviction.evictor.lock();
     // Waits for short commands only, which never take the evictor's lock while they hold a slot.
     let lock = |slot| node.lock(slot).filter(|guard| guard.companion().may_write());
-    let wanted = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
-    let now = UnixMillis(clock::unix_millis());
-    let round = evictor.round(node.keyspace(), rule, now, lock, wanted);
+    let mut evictor = eviction.evictor.lock();
+    let round = select_and_evict(node, &mut evictor, kind, bytes, lock);
     // To find nothing takes long: all slots are examined.
     let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
     eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
     eviction.has_skipped.store(round.has_skipped, Relaxed);
     drop(evictor);
+    let is_exhausted = round.is_exhausted;
+    dispose_of_evicted(node, round);
+    !is_exhausted
+}
+
+/// Lets an evictor remove up to `bytes` from the slots that `lock` returns, by the policy of a keyspace.
+fn select_and_evict<'n>(
+    node: &'n Node,
+    evictor: &mut Evictor,
+    kind: DbKind,
+    bytes: u64,
+    lock: impl Fn(Slot) -> Option<SlotLock<'n>>,
+) -> EvictionResult {
+    let Some(rule) = node.memory.policy(kind).rule() else {
+        return EvictionResult { is_exhausted: true, ..EvictionResult::default() };
+    };
+    let goal = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
+    evictor.round(node.keyspace(), rule, UnixMillis(clock::unix_millis()), lock, goal)
+}
+
+/// Counts and frees evicted entries, and publishes their events.
+fn dispose_of_evicted(node: &Node, round: EvictionResult) {
     stats::add(&node.memory.evicted, round.garbage.len() as u64);
     stats::add(&node.memory.evicted_bytes, round.bytes);
     node.publish_evicted(round.garbage.evicted());
     free_here(vec![round.garbage]);
-    !round.is_exhausted
 }
 
 /// Keeps memory free for writes, until the node stops.
@@ -326,7 +338,7 @@ pub(crate) async fn run_background_eviction(node: Arc<Node>) {
     let mut headroom = EvictionHeadroom::default();
     node.memory.resident.note_empty(process::resident_bytes());
     let (mut key_bytes, mut active_at) = (0, clock::boot_millis());
-    let mut woken_at = active_at;
+    let (mut woken_at, mut shared_eviction) = (active_at, SharedEviction::default());
     loop {
         let is_idle = Duration::from_millis(clock::boot_millis() - active_at) >= IDLE_INTERVAL;
         let pause = if is_idle { IDLE_INTERVAL } else { INTERVAL };
@@ -338,6 +350,9 @@ pub(crate) async fn run_background_eviction(node: Arc<Node>) {
             () = node.clients.large_requests() => {}
         }
         woken_at = clock::boot_millis();
+        if shared_eviction.run(&node) {
+            active_at = woken_at;
+        }
         let max = node.memory.max();
         if max == 0 {
             node.memory.resident.measure_waste(0, 0, max, || 0);

@@ -1,5 +1,6 @@
 //! State that all parts of one DataNode share: identity, keyspace, and the view of the cluster.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -123,6 +124,8 @@ pub(crate) struct OwnedSlotTotals {
     /// Number of keys that have expired since the start, removed by commands or in the background.
     pub(crate) expired: u64,
     pub(crate) unevictable: UnevictableMemory,
+    /// By owner: the bytes of the slots of which this node is a replica.
+    pub(crate) replica_bytes: BTreeMap<NodeRef, u64>,
 }
 
 impl Node {
@@ -324,7 +327,7 @@ impl Node {
 
     /// Returns sums over the slots that this node serves, and the number of expired keys of all slots.
     pub(crate) fn served(&self) -> OwnedSlotTotals {
-        let mut served = OwnedSlotTotals::default();
+        let (mut served, view, me) = (OwnedSlotTotals::default(), self.view(), self.me());
         let (capacity, mut sizes, mut slots) = (ImportCapacity::of(self), Vec::new(), 0);
         for slot in Slot::all() {
             let figures = self.slot_stats(slot);
@@ -335,6 +338,10 @@ impl Node {
                 slots += 1;
                 let size = capacity.slot_size(slot, &figures);
                 sizes.extend((size.total_bytes() > 0).then_some(size));
+            } else if let Some(owner) =
+                view.owner(slot).filter(|_| view.replicas(slot).contains(&me))
+            {
+                *served.replica_bytes.entry(owner.clone()).or_default() += figures.bytes;
             }
         }
         served.unevictable = capacity.summary(&sizes, slots);

@@ -18,19 +18,21 @@
 pub(crate) mod dedup;
 mod gate;
 mod held_messages;
+pub(crate) mod memory_pressure;
 pub(crate) mod record;
 mod stream;
+mod tail;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use annulet_cluster::replication::{LeaseGrants, ReplicationMode, ReplicationPolicy, SlotVersion};
 use annulet_cluster::view::View;
 use annulet_net::clock;
 use annulet_ring::{Epoch, NodeRef, Slot};
-use annulet_store::{ChangeRecord, ChangeSink};
+use annulet_store::{ChangeRecord, ChangeSink, DbKind};
 use arc_swap::ArcSwap;
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
@@ -43,6 +45,7 @@ use self::held_messages::HeldMessages;
 pub(crate) use self::held_messages::PUBLISHED_LATER;
 use self::record::Record;
 pub(crate) use self::stream::{RecordBatch, ReplicationStream};
+pub(crate) use self::tail::{RecordTail, TailRecipient};
 use super::node::SlotLock;
 
 /// The replication streams from and to one node, and the replies that wait for them.
@@ -50,8 +53,12 @@ use super::node::SlotLock;
 pub(crate) struct Replication {
     /// Whether replies wait for replicas.
     is_sync: AtomicBool,
-    /// Whether the mode is sync and slots should have replicas.
-    allows_retries: AtomicBool,
+    /// The number of replicas that slots should have.
+    replicas: AtomicUsize,
+    /// The setting `min-replicas-to-write`.
+    pub(crate) min_replicas_to_write: AtomicUsize,
+    /// The latest topology version in which a slot may have lost acknowledged writes.
+    loss_version: AtomicU64,
     /// The position of the latest record.
     position: AtomicU64,
     /// Replies that depend on records before this position are never sent: this node has lost a slot to a failover since.
@@ -72,6 +79,10 @@ pub(crate) struct Replication {
     pub(crate) is_promoting: AtomicBool,
     /// How far this node has received the stream of each owner. It outlasts a connection, so that the next one resumes.
     pub(crate) inbound: Mutex<BTreeMap<NodeRef, Arc<tokio::sync::Mutex<InboundStream>>>>,
+    /// The former owners of slots that have had a failover, whose last records the other replicas may lack, and those replicas.
+    pub(crate) tails_to_share: Mutex<BTreeSet<TailRecipient>>,
+    /// By owner: the bytes of the slots of which this node is a replica, at the last measurement.
+    pub(crate) replica_bytes: Mutex<BTreeMap<NodeRef, u64>>,
     pub(crate) dedup: DedupTable,
     /// Number of full syncs from this node, in slots.
     pub(crate) full_syncs: AtomicU64,
@@ -102,6 +113,8 @@ pub(crate) struct InboundStream {
     pub(crate) offset: u64,
     /// The last of them, which have not been applied.
     pub(crate) unapplied: BytesMut,
+    /// The latest records that were applied, while slots have several replicas.
+    pub(crate) tail: RecordTail,
     /// The topology version of the owner's latest frame.
     pub(crate) topology: u64,
 }
@@ -134,12 +147,59 @@ impl Replication {
     /// Returns whether forwarded requests are retried after a failover.
     #[inline]
     pub(crate) fn allows_retries(&self) -> bool {
-        self.allows_retries.load(Relaxed)
+        self.is_enabled() && self.is_sync.load(Relaxed)
+    }
+
+    /// Returns whether slots should have replicas.
+    #[inline]
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.replicas.load(Relaxed) > 0
+    }
+
+    /// Returns whether slots should have more than one replica.
+    pub(crate) fn has_several_replicas(&self) -> bool {
+        self.replicas.load(Relaxed) > 1
+    }
+
+    /// Notes that a slot has started empty in this topology version, or has had a failover in async mode.
+    pub(crate) fn note_loss(&self, version: u64) {
+        self.loss_version.fetch_max(version, SeqCst);
+    }
+
+    /// Returns whether a write that was acknowledged after topology `version` may be lost.
+    pub(crate) fn may_have_lost_writes_since(&self, version: u64) -> bool {
+        self.loss_version.load(SeqCst) > version
+    }
+
+    /// Returns whether a locked slot has fewer in-sync replicas than `min-replicas-to-write`.
+    #[inline]
+    pub(crate) fn lacks_replicas(&self, slot: Slot) -> bool {
+        let needed = self.min_replicas_to_write.load(Relaxed);
+        needed > 0 && self.count_streams(slot, |stream| !stream.is_unresponsive()) < needed
+    }
+
+    /// Returns the number of a slot's streams that meet a condition.
+    #[inline(never)]
+    fn count_streams(&self, slot: Slot, is_meant: impl Fn(&ReplicationStream) -> bool) -> usize {
+        self.slots.get().map_or(0, |slots| {
+            slots[slot.index()].lock().streams.iter().filter(|it| is_meant(it)).count()
+        })
+    }
+
+    /// Returns whether a replica of one of these slots is full, and this node has no key to evict for it.
+    #[inline]
+    pub(crate) fn is_replica_out_of_memory(&self, slots: &[Slot], kind: DbKind) -> bool {
+        let is_out = |stream: &ReplicationStream| {
+            stream.memory.is_full(kind) && !stream.memory.can_evict(kind)
+        };
+        self.is_enabled()
+            && self.streams.load().iter().any(|stream| is_out(stream))
+            && slots.iter().any(|&slot| self.count_streams(slot, is_out) > 0)
     }
 
     /// Sets whether replies wait for replicas.
     pub(crate) fn set_policy(&self, policy: ReplicationPolicy) {
-        self.allows_retries.store(policy.is_sync(), Relaxed);
+        self.replicas.store(policy.replicas, Relaxed);
         let is_sync = policy.mode == ReplicationMode::Sync;
         let mut switch = self.sync_switch.lock();
         // A command that has read the old flag had appended its record before.

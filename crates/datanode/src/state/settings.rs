@@ -47,6 +47,9 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         "migration-rate-limit" => {
             |node, new| node.migration.rate_limiter.set(new.migration_rate_limit)
         }
+        "min-replicas-to-write" => |node, new| {
+            node.replication.min_replicas_to_write.store(new.min_replicas_to_write, Relaxed)
+        },
         "notify-keyspace-events" => |node, new| {
             let classes = EventClasses::parse(&new.notify_keyspace_events).unwrap_or_default();
             node.key_events.set_classes(classes);

@@ -169,6 +169,7 @@ fn measure(node: &Node) {
     node.stats.used_bytes.store(served.bytes, Relaxed);
     let databases = unsharded_db_sizes::database_loads(node);
     *node.stats.databases.lock() = databases;
+    *node.replication.replica_bytes.lock() = served.replica_bytes;
     *node.unevictable.lock() = served.unevictable;
     node.stats.used_bytes_peak.fetch_max(memory::used_bytes(node), Relaxed);
 }

@@ -7,23 +7,33 @@
 //! |---|---|---|
 //! | `RECORDS header bytes` | owner | the stream's bytes from an offset on, which may end within a record; none to renew the lease |
 //! | `ACK header` | replica | all whole records up to an offset are applied, and the lease is granted |
+//! | `TAIL now records` | replica | to another replica after a failover: the last records of the former owner |
 //!
 //! The owner keeps what is not acknowledged, and repeats it on a new connection. The replica drops the bytes that it has already.
 
+mod apply;
 mod frames;
 pub(crate) mod receiver;
 mod sender;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use annulet_net::clock;
+use annulet_store::UnixMillis;
 
+use self::frames::TailFrame;
+use crate::peer::open;
+use crate::peer::wire::LinkPurpose;
 use crate::state::node::Node;
+use crate::state::replication::TailRecipient;
 use crate::util::notify;
 
 /// How often old deduplication records are dropped, in milliseconds.
 const EXPIRY_INTERVAL_MS: u64 = 10_000;
+/// How long sending a tail to another replica may take.
+const TAIL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a promotion checks whether the other owners have heard of it, in milliseconds.
 const PROMOTION_POLL_MS: u64 = 5;
 
@@ -38,6 +48,12 @@ pub(crate) async fn run(node: Arc<Node>) {
                 let (sending, stream) = (Arc::clone(&node), Arc::clone(stream));
                 node.workers.spawn(move |_| sender::run(sending, stream)).await;
             }
+        }
+        for recipient in std::mem::take(&mut *node.replication.tails_to_share.lock()) {
+            tokio::task::spawn_local(tokio::time::timeout(
+                TAIL_TIMEOUT,
+                share_tail(Arc::clone(&node), recipient),
+            ));
         }
         if clock::boot_millis() >= expiry_ms {
             expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
@@ -55,6 +71,24 @@ pub(crate) async fn run(node: Arc<Node>) {
             _ = notify::for_change(&mut changes, wake_ms) => {}
         }
     }
+}
+
+/// Sends the last records of a failed owner to another replica of its slots.
+async fn share_tail(
+    node: Arc<Node>,
+    TailRecipient { owner, replica }: TailRecipient,
+) -> Option<()> {
+    let inbound = node.replication.inbound.lock().get(&owner).cloned()?;
+    let view = node.view();
+    let member = view.members().iter().find(|member| member.node == replica)?;
+    let mut socket = open(&node, member, LinkPurpose::Replication).await.ok()?;
+    {
+        let tail = &inbound.lock().await.tail;
+        let now = UnixMillis(clock::unix_millis().saturating_add_signed(tail.clock_ahead_ms));
+        TailFrame { now, records: &tail.records() }.encode(&mut socket.output);
+    }
+    socket.finish().await;
+    Some(())
 }
 
 /// Drops old deduplication records, and what is kept for nodes that have left the cluster.

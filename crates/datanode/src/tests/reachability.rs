@@ -8,6 +8,8 @@ impl Member {
         let addresses = Addresses { peer: peer.to_owned(), ..owner.node.resolved.announce.clone() };
         let (node, state) = (owner.node.me(), MemberState::Active);
         let slots = SlotsConfig {
+            replicas: Vec::new(),
+            failover: Epoch(0),
             slots: Slot::all().collect(),
             epoch: Epoch(2),
             owner: Some(node.clone()),
@@ -20,8 +22,16 @@ impl Member {
             from_version: None,
             version: 2,
             settings: Default::default(),
+            replication: Default::default(),
             slots: vec![slots],
-            members: vec![MemberInfo { node, addresses, state, weight: 100, pid: 1 }],
+            members: vec![MemberInfo {
+                domain: Default::default(),
+                node,
+                addresses,
+                state,
+                weight: 100,
+                pid: 1,
+            }],
         };
         drop(self.node.configure(&topology).expect("a configuration"));
     }

@@ -232,6 +232,7 @@ impl Link {
         let view = self.seen.lock().expect("no panic").view.clone();
         let [client, cluster, drain] = [1, 2, 3].map(|port| format!("127.0.0.1:{port}"));
         Registration {
+            domain: Default::default(),
             protocol: PROTOCOL_VERSION,
             cluster_id: None,
             node: self.node.clone(),

@@ -93,6 +93,17 @@ pub enum Effect<'a> {
         /// The change as [`Collection::encode`](crate::value::Collection::encode) writes it.
         edit: &'a [u8],
     },
+    /// Sets a key to the value and the deadline of another key of the slot. Only in change records, for large values.
+    Copy {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
+        /// The database of the other key.
+        source_db: Db,
+        /// The other key.
+        source: &'a [u8],
+    },
     /// Sets idle time and frequency of the key of the preceding effect, which must be in the same chunk. Never logged.
     Access {
         /// The second of the last access on the sender's clock (24 bits), and the heat (8 bits).
@@ -129,6 +140,7 @@ const PERSIST: u8 = 6;
 const FLUSH: u8 = 7;
 const WRITE_AT: u8 = 8;
 const RESERVE: u8 = 9;
+const COPY: u8 = 10;
 const ACCESS: u8 = 15;
 /// The kind of [`Effect::Edit`] is this number plus the number of the type.
 const EDIT: u8 = 16;
@@ -191,6 +203,12 @@ impl<'a> Effect<'a> {
                 put_bytes(out, key);
                 put_bytes(out, edit);
             }
+            Effect::Copy { db, key, source_db, source } => {
+                out.extend_from_slice(&[COPY, db.code()]);
+                put_bytes(out, key);
+                out.push(source_db.code());
+                put_bytes(out, source);
+            }
             Effect::Access { statistics } => {
                 out.push(ACCESS);
                 out.extend_from_slice(&statistics.to_le_bytes());
@@ -216,6 +234,7 @@ impl<'a> Effect<'a> {
             | Effect::Delete { db, key }
             | Effect::Expire { db, key, .. }
             | Effect::Edit { db, key, .. }
+            | Effect::Copy { db, key, .. }
             | Effect::Persist { db, key } => Some((db, key)),
             Effect::Access { .. } | Effect::Flush { .. } => None,
         }
@@ -235,6 +254,7 @@ impl<'a> Effect<'a> {
             }
             Effect::Append { suffix, .. } => bytes(suffix),
             Effect::Edit { edit, .. } => bytes(edit),
+            Effect::Copy { source, .. } => 1 + bytes(source),
             Effect::WriteAt { offset, part, .. } => number_bytes(offset as u64) + bytes(part),
             Effect::Reserve { length, .. } => number_bytes(length as u64),
             Effect::Access { statistics } => return 1 + size_of_val(&statistics),
@@ -308,6 +328,10 @@ impl<'a> ByteReader<'a> {
                 Effect::Expire { db, key: self.bytes()?, at }
             }
             PERSIST => Effect::Persist { db, key: self.bytes()? },
+            COPY => {
+                let (key, [source_db]) = (self.bytes()?, self.array()?);
+                Effect::Copy { db, key, source_db: Db::of_code(source_db)?, source: self.bytes()? }
+            }
             EDIT.. => {
                 let of = Type::of(kind - EDIT).filter(|of| *of != Type::String)?;
                 Effect::Edit { db, key: self.bytes()?, of, edit: self.bytes()? }

@@ -302,7 +302,7 @@ impl Entries<'_> {
             | Effect::Persist { db, key } => self.save_key(db, key, WriteKind::Modify),
             // These are saved where the value, the entry or the tables are taken out.
             Effect::Edit { .. } | Effect::Delete { .. } | Effect::Flush { .. } => {}
-            Effect::Reserve { .. } | Effect::Access { .. } => {}
+            Effect::Reserve { .. } | Effect::Access { .. } | Effect::Copy { .. } => {}
         }
         let is_removal = matches!(effect, Effect::Delete { .. });
         let kind = if is_removal { ChangeKind::Removed } else { ChangeKind::Changed };
@@ -376,7 +376,7 @@ impl Entries<'_> {
                     return later.push(effect, budget);
                 }
             }
-            Effect::Reserve { .. } | Effect::Access { .. } => {}
+            Effect::Reserve { .. } | Effect::Access { .. } | Effect::Copy { .. } => {}
         }
         log.push(effect, budget)
     }

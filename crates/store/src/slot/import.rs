@@ -1,5 +1,8 @@
 //! Applies the effects that another node sends, on a migration target or a replica.
 
+use std::sync::Arc;
+
+use crate::entry::{Entry, EntryHeader};
 use crate::log::{CorruptEffects, Effect};
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::{ClockShift, Db};
@@ -86,6 +89,19 @@ impl Entries<'_> {
             }
             Effect::Edit { db, key, of, edit } => {
                 of.with(EditApplier { entries: self, db, key, edit, shift })??;
+            }
+            Effect::Copy { db, key, source_db, source } => {
+                (source_db.slot_of(source) == self.slot).then_some(())?;
+                let source = self.tables.get(self.find(source_db, source)?)?;
+                let header = EntryHeader { db, key, ..source.header() };
+                let entry = match source.shared_value() {
+                    Some(value) => Entry::from_shared(header, Arc::clone(value)),
+                    None => match source.value().collection() {
+                        Some(members) => Entry::of_collection(header, members),
+                        None => Entry::new(header, source.string()),
+                    },
+                };
+                self.set(self.locate(db, key), entry);
             }
             Effect::Access { statistics } => {
                 let (db, key) = previous?.identity()?;

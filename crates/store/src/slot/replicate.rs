@@ -4,6 +4,7 @@
 use std::cell::Cell;
 
 use crate::log::{ChangeRecord, Effect};
+use crate::primitives::Db;
 use crate::slot::{Entries, SlotGuard};
 
 /// Largest buffer that a thread keeps for its next record, in bytes.
@@ -30,6 +31,22 @@ impl Entries<'_> {
         if let Some(effects) = self.open_record() {
             effect.encode(effects);
         }
+    }
+
+    /// Runs `put`, which must set `key` to a clone of the value of `source` in this slot, with its deadline. Replicas get only the two
+    /// names, so a large value is not encoded.
+    pub fn put_copy(
+        &mut self,
+        (source_db, source): (Db, &[u8]),
+        db: Db,
+        key: &[u8],
+        put: impl FnOnce(&mut Self),
+    ) {
+        let is_replicated = self.metadata.is_replicated();
+        self.metadata.set_replicated(false);
+        put(self);
+        self.metadata.set_replicated(is_replicated);
+        self.replicate(Effect::Copy { db, key, source_db, source });
     }
 
     /// Returns the length of the effects that are not sealed yet, in bytes.

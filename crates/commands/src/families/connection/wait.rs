@@ -1,6 +1,7 @@
 //! WAIT replicas milliseconds
 //!
-//! How many replicas have what this connection wrote. There are none yet, so it is 0, and there is nothing to wait for.
+//! How many replicas have what this connection wrote. This file checks the arguments and replies 0, which holds for a cluster
+//! without replicas. With replicas the node asks the owners of the written slots.
 //!
 //! > WAIT 0 100
 //! (integer) 0

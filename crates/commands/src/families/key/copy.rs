@@ -41,11 +41,12 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if let Some(other) = db {
         database::check_locked(cx, other, destination)?;
     }
+    let source_db = cx.db();
     let copied = match cx.cloned(source) {
         Some((value, expiry)) => cx.in_db(db.unwrap_or(cx.db()), |cx| {
             let free = replace || !cx.exists(destination);
             if free {
-                cx.put_cloned(destination, value, expiry);
+                cx.put_copy((source_db, source), destination, value, expiry);
             }
             free
         }),

@@ -40,10 +40,11 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         reply.integer(0);
         return Ok(());
     };
+    let source = (cx.db(), key);
     let is_free = cx.in_db(target, |cx| {
         let is_free = !cx.exists(key);
         if is_free {
-            cx.put_cloned(key, value, expiry);
+            cx.put_copy(source, key, value, expiry);
         }
         is_free
     });

@@ -31,8 +31,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, new) = (args.at(1), args.at(2));
     let (value, expiry) = cx.cloned(key).ok_or(Error::NoSuchKey)?;
     if key != new {
+        cx.put_copy((cx.db(), key), new, value, expiry);
         cx.remove(key);
-        cx.put_cloned(new, value, expiry);
     }
     reply.ok();
     Ok(())

@@ -30,8 +30,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (value, expiry) = cx.cloned(key).ok_or(Error::NoSuchKey)?;
     let free = !cx.exists(new);
     if free {
+        cx.put_copy((cx.db(), key), new, value, expiry);
         cx.remove(key);
-        cx.put_cloned(new, value, expiry);
     }
     reply.integer(i64::from(free));
     Ok(())

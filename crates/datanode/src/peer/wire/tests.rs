@@ -17,6 +17,7 @@ fn reparsed(bytes: &[u8]) -> OwnedArgs {
 fn every_frame_reads_as_it_was_written() {
     let mut out = BytesMut::new();
     let forward = ForwardRequest {
+        ids: b"",
         id: u64::MAX,
         db: Db::new(15).expect("a database"),
         version: Version::Resp3,

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll, Waker};
 
 use annulet_resp::Error;
+use annulet_ring::Slot;
 
 use super::Replication;
 
@@ -105,6 +106,18 @@ impl Replication {
         streams.iter().all(|it| it.bit & barrier.streams == 0 || it.has_acknowledged(barrier.last))
     }
 
+    /// Returns whether this node has lost a slot to a failover since the first record of a barrier.
+    pub(crate) fn was_deposed_since(&self, barrier: ReplyBarrier) -> bool {
+        barrier.first < self.deposed_at.load(SeqCst).max(1)
+    }
+
+    /// Returns the number of a slot's replicas that have what a barrier waits for.
+    pub(crate) fn count_acknowledged(&self, slot: Slot, barrier: ReplyBarrier) -> usize {
+        self.count_streams(slot, |it| {
+            it.bit & barrier.streams == 0 || it.has_acknowledged(barrier.last)
+        })
+    }
+
     /// Returns whether a reply may be sent, or never may.
     pub(crate) fn check(&self, barrier: ReplyBarrier) -> Poll<Result<(), NotAcknowledged>> {
         if barrier.is_empty() {
@@ -112,7 +125,7 @@ impl Replication {
         }
         let has_passed = self.has_passed(barrier);
         // Read second: a barrier that has passed because this node learned of its replacement sees that here.
-        if barrier.first < self.deposed_at.load(SeqCst).max(1) {
+        if self.was_deposed_since(barrier) {
             return Poll::Ready(Err(NotAcknowledged));
         }
         if has_passed {

@@ -7,6 +7,8 @@ use annulet_ring::{NodeRef, SlotSet};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::memory_pressure::ReplicaMemory;
+
 /// Bytes that a replica may leave unacknowledged, above which writes to its slots wait.
 const BACKLOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
@@ -27,6 +29,7 @@ pub(crate) struct ReplicationStream {
     backlog_bytes: AtomicU64,
     /// When the replica's lease ends, in boot milliseconds.
     lease_until_ms: AtomicU64,
+    pub(crate) memory: ReplicaMemory,
     is_unresponsive: AtomicBool,
     is_closed: AtomicBool,
     /// Whether a sender was started.
@@ -56,6 +59,7 @@ impl ReplicationStream {
             oldest_position: AtomicU64::new(u64::MAX),
             backlog_bytes: AtomicU64::new(0),
             lease_until_ms: AtomicU64::new(0),
+            memory: ReplicaMemory::default(),
             is_unresponsive: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             has_sender: AtomicBool::new(false),
@@ -118,7 +122,7 @@ impl ReplicationStream {
 
     /// Returns whether writes have to wait.
     pub(crate) fn is_full(&self) -> bool {
-        self.backlog_bytes() >= BACKLOG_BYTES_MAX
+        self.backlog_bytes() >= BACKLOG_BYTES_MAX || self.memory.awaits_eviction()
     }
 
     /// Returns whether the replica has been silent for so long that replies wait for it no longer, and fail.

@@ -269,7 +269,9 @@ impl Importer<'_> {
         }
         let Some(batch) = &mut self.batch else { return Ok(()) };
         // Only an owner evicts, so a replica must fit as it is.
-        if batch.kind == MigrationKind::FullSync && memory::is_too_full_for_replica(self.node) {
+        if batch.kind == MigrationKind::FullSync
+            && memory::replicas::is_too_full_for_replica(self.node)
+        {
             let reason = "it has no memory for a replica".to_owned();
             return Err(ImportRefusal { cause: AbortCause::TargetFull, reason });
         }

@@ -52,7 +52,14 @@ impl Member {
         node.join("c".repeat(32), 7);
         node.control_link.send_replace(ControlLinkState::Linked);
         let state = MemberState::Active;
-        let info = MemberInfo { node: node.me(), addresses, state, weight: 100, pid: 1 };
+        let info = MemberInfo {
+            domain: Default::default(),
+            node: node.me(),
+            addresses,
+            state,
+            weight: 100,
+            pid: 1,
+        };
         (Member { node, said, info }, peer)
     }
 
@@ -111,6 +118,8 @@ fn decide(
     let owner = Some(owner.node.me());
     for member in members {
         let slots = vec![SlotsConfig {
+            replicas: Vec::new(),
+            failover: Epoch(0),
             slots: slots.clone(),
             epoch: Epoch(epoch),
             owner: owner.clone(),
@@ -126,6 +135,7 @@ fn decide(
             slots,
             members: infos.clone(),
             settings: Settings::default(),
+            replication: Default::default(),
         };
         drop(member.node.configure(&config).expect("a configuration"));
     }
@@ -138,7 +148,11 @@ fn slots_of(keys: &[&str]) -> SlotSet {
 
 fn start(source: &Member, target: &NodeRef, attempt: AttemptId, slots: &SlotSet) {
     let node = Arc::clone(&source.node);
-    super::source::start(&node, attempt, target.clone(), slots.clone(), 0);
+    let (kind, target, slots) = (Default::default(), target.clone(), slots.clone());
+    super::source::start(
+        &node,
+        super::source::MigrationOrder { attempt, kind, target, slots, overcommit_bytes: 0 },
+    );
 }
 
 /// Waits until a condition holds.

@@ -4,6 +4,7 @@ use annulet_resp::{Args, write_request};
 use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
+use crate::state::replication::memory_pressure::MemoryPressure;
 use crate::util::parse::words;
 
 /// `RECORDS header bytes`
@@ -29,6 +30,28 @@ pub(super) struct AckFrame {
     pub(super) offset: u64,
     /// When the latest frame was sent: the lease counts from then.
     pub(super) sent_ms: u64,
+    /// By [`DbKind`](annulet_store::DbKind).
+    pub(super) memory: [MemoryPressure; 2],
+}
+
+/// `TAIL now records`
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct TailFrame<'a> {
+    /// The wall clock of the failed owner, as the sender estimates it.
+    pub(super) now: UnixMillis,
+    /// Whole records of that owner.
+    pub(super) records: &'a [u8],
+}
+
+impl<'a> TailFrame<'a> {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        write_request(out, [b"TAIL", &self.now.0.to_le_bytes()[..], self.records]);
+    }
+
+    pub(super) fn decode(args: Args<'a>) -> Option<Self> {
+        (args.len() == 3 && args.name() == b"TAIL").then_some(())?;
+        words(args.at(1)).map(|[now]| Self { now: UnixMillis(now), records: args.at(2) })
+    }
 }
 
 impl<'a> RecordsFrame<'a> {
@@ -46,14 +69,13 @@ impl<'a> RecordsFrame<'a> {
 
 impl AckFrame {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        write_request(
-            out,
-            [b"ACK", [self.offset, self.sent_ms].map(u64::to_le_bytes).as_flattened()],
-        );
+        let header = [self.offset, self.sent_ms, self.memory[0].encode(), self.memory[1].encode()];
+        write_request(out, [b"ACK", header.map(u64::to_le_bytes).as_flattened()]);
     }
 
     pub(super) fn decode(args: Args<'_>) -> Option<Self> {
         (args.len() == 2 && args.name() == b"ACK").then_some(())?;
-        words(args.at(1)).map(|[offset, sent_ms]| Self { offset, sent_ms })
+        let [offset, sent_ms, sharded, unsharded] = words(args.at(1))?;
+        Some(Self { offset, sent_ms, memory: [sharded, unsharded].map(MemoryPressure::decode) })
     }
 }

@@ -1,26 +1,27 @@
-//! The replica's end of a replication stream: applies each record whole, under the lock of its slot, and acknowledges it.
+//! The replica's end of a replication stream: takes frames, has their records applied, and acknowledges them.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::ToNameNode;
-use annulet_cluster::slot::{Access, Assignment, RecordAction, Role, SlotEvent};
-use annulet_commands::Mode;
-use annulet_net::clock;
+use annulet_cluster::replication::LEASE_RENEWAL_MS;
+use annulet_net::{clock, task};
 use annulet_resp::{Progress, RequestParser};
-use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
+use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::{ClockShift, UnixMillis};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
-use super::frames::{AckFrame, RecordsFrame};
+use super::apply::{Applier, RefusedRecord, is_large};
+use super::frames::{AckFrame, RecordsFrame, TailFrame};
 use crate::peer::wire::LIMITS;
-use crate::state::memory;
+use crate::state::memory::replicas::{make_room_for_replica, pressure_on};
 use crate::state::node::Node;
 use crate::state::replication::InboundStream;
-use crate::state::replication::record::{Attach, Changes, DecodeError, Record, RecordBody};
+use crate::state::replication::record::{DecodeError, Record, RecordBody};
 use crate::util::clock_offset::ClockOffset;
 use crate::util::socket::{IoOutcome, Socket};
-use crate::util::{lazy_free, notify, time_slice};
+use crate::util::{notify, time_slice};
 
 /// A connection on which the owner sends nothing, not even to renew its lease, is closed after this time.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -28,15 +29,17 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const RESIGN_INTERVAL_MS: u64 = 200;
 /// Largest buffer that is kept when all records are applied, in bytes.
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes of records that are applied before other connections of the worker get their turn.
+const TURN_BYTES_MAX: usize = 256 * 1024;
 
 /// Serves the stream of `owner` until its connection ends.
-pub(crate) async fn serve(node: &Node, mut socket: Socket, owner: NodeRef) {
-    let inbound = Arc::clone(node.replication.inbound.lock().entry(owner.clone()).or_default());
-    let mut receiver = Receiver { node, me: node.me(), owner, clock: ClockOffset::default() };
+pub(crate) async fn serve(node: &Arc<Node>, socket: Socket, owner: NodeRef) {
+    let mut receiver =
+        Receiver { node, me: node.me(), owner, socket, clock: ClockOffset::default() };
     let mut stop = node.stop.subscribe();
     let ended = tokio::select! {
         biased;
-        ended = receiver.receive(&mut socket, &inbound) => ended,
+        ended = receiver.receive() => ended,
         _ = stop.wait_for(|stop| *stop) => Ok(()),
     };
     if let Err(reason) = ended {
@@ -45,37 +48,41 @@ pub(crate) async fn serve(node: &Node, mut socket: Socket, owner: NodeRef) {
 }
 
 struct Receiver<'a> {
-    node: &'a Node,
+    node: &'a Arc<Node>,
     /// The incarnation that the owner has connected to.
     me: NodeRef,
     owner: NodeRef,
+    socket: Socket,
     clock: ClockOffset,
 }
 
-/// A record that this node cannot apply, and so must not acknowledge while it is an in-sync replica of the slot.
-struct RefusedRecord {
-    slot: Slot,
-    reason: &'static str,
+/// Why no further record was applied.
+enum BatchEnd {
+    /// No whole record is left.
+    Done,
+    /// Other tasks should run first.
+    Turn,
+    /// The next record, of this many bytes, is too large for a worker.
+    Large(usize),
+    Refused(RefusedRecord),
 }
 
 impl Receiver<'_> {
-    async fn receive(
-        &mut self,
-        socket: &mut Socket,
-        inbound: &tokio::sync::Mutex<InboundStream>,
-    ) -> Result<(), String> {
+    async fn receive(&mut self) -> Result<(), String> {
+        let inbound =
+            Arc::clone(self.node.replication.inbound.lock().entry(self.owner.clone()).or_default());
         let (mut parser, mut missing) = (RequestParser::new(LIMITS), 0);
-        let mut silence = std::pin::pin!(tokio::time::sleep(SILENCE_MAX));
+        let mut silence = pin!(tokio::time::sleep(SILENCE_MAX));
         loop {
             tokio::select! {
                 biased;
-                turn = socket.turn(true, missing) => {
+                turn = self.socket.turn(true, missing) => {
                     if turn.map_err(|error| error.to_string())? == IoOutcome::Closed {
                         return Ok(());
                     }
                 }
                 () = &mut silence => {
-                    if std::mem::take(&mut socket.traffic.reads) == 0 {
+                    if std::mem::take(&mut self.socket.traffic.reads) == 0 {
                         return Err("the owner is silent".to_owned());
                     }
                     silence.set(tokio::time::sleep(SILENCE_MAX));
@@ -84,154 +91,100 @@ impl Receiver<'_> {
             // An earlier connection of the same owner may still be read: the offsets keep the two apart.
             let (mut inbound, mut latest) = (inbound.lock().await, None);
             missing = loop {
-                match parser.parse(&socket.input).map_err(|error| error.to_string())? {
+                let input = &mut self.socket.input;
+                let length = match parser.parse(input).map_err(|error| error.to_string())? {
                     Progress::Incomplete { missing_bytes_min } => break missing_bytes_min,
-                    Progress::Request { length, .. } => {
-                        let frame = RecordsFrame::decode(parser.args(&socket.input));
-                        let frame = frame.ok_or("the owner sent an unexpected frame")?;
-                        take_frame(&mut inbound, &frame)?;
-                        latest = Some(RecordsFrame { bytes: &[], ..frame });
-                        socket.input.advance(length);
-                    }
+                    Progress::Request { length, .. } => length,
+                };
+                if let Some(tail) = TailFrame::decode(parser.args(input)) {
+                    // Its sender may have a stream of its own, which must not wait.
+                    drop(inbound);
+                    apply_tail(self.node, tail);
+                    return Ok(());
                 }
+                let frame = RecordsFrame::decode(parser.args(input))
+                    .ok_or("the owner sent an unexpected frame")?;
+                take_frame(&mut inbound, &frame)?;
+                latest = Some(RecordsFrame { bytes: &[], ..frame });
+                input.advance(length);
             };
             let Some(frame) = latest else { continue };
             let shift = self.clock.heard(frame.now, UnixMillis(clock::unix_millis()));
-            while let Some(refused) = self.apply_records(&mut inbound.unapplied, shift)? {
-                self.resign(refused).await;
-            }
+            self.apply_all(&mut inbound, shift).await?;
             // After the records: one that was skipped because this node is promoted finds the fence raised.
             if self.node.replication.grants.lock().grant(
                 clock::boot_millis(),
                 &self.owner,
                 frame.topology,
             ) {
-                AckFrame { offset: inbound.offset, sent_ms: frame.sent_ms }
-                    .encode(&mut socket.output);
-                socket.write_ready().map_err(|error| error.to_string())?;
+                self.acknowledge(inbound.offset, frame.sent_ms)?;
             }
             drop(inbound);
             time_slice::turn().await;
         }
     }
 
-    /// Applies the whole records at the start of `input` and removes them, up to one that is refused.
-    fn apply_records(
-        &self,
-        input: &mut BytesMut,
+    fn acknowledge(&mut self, offset: u64, sent_ms: u64) -> Result<(), String> {
+        AckFrame { offset, sent_ms, memory: pressure_on(self.node, Some(&self.owner)) }
+            .encode(&mut self.socket.output);
+        self.socket.write_ready().map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Applies or skips all whole records that have arrived, and removes them.
+    async fn apply_all(
+        &mut self,
+        inbound: &mut InboundStream,
         shift: ClockShift,
-    ) -> Result<Option<RefusedRecord>, String> {
-        if self.node.me() != self.me {
-            return Err("this node has started over".to_owned());
-        }
-        let (is_full, now_ms) = (!input.is_empty() && !self.make_room(), clock::boot_millis());
-        let (mut rest, mut applied_bytes) = (&input[..], 0);
-        let refused = loop {
-            let Record { slot, term, body } = match Record::decode(&mut rest) {
-                Ok(record) => record,
-                Err(DecodeError::Incomplete) => break None,
-                Err(DecodeError::Malformed) => return Err("malformed record".to_owned()),
-            };
-            let outcome = match body {
-                RecordBody::Attach(attach) => self.attach(slot, term, attach),
-                RecordBody::Changes(changes) => {
-                    self.apply(slot, term, changes, shift, is_full, now_ms)
+    ) -> Result<(), String> {
+        while !inbound.unapplied.is_empty() {
+            if self.node.me() != self.me {
+                return Err("this node has started over".to_owned());
+            }
+            let applier = Applier::new(shift, !make_room_for_replica(self.node));
+            let (applied_bytes, end) = apply_short_records(self.node, applier, &inbound.unapplied)?;
+            let InboundStream { unapplied, tail, .. } = inbound;
+            if self.node.replication.has_several_replicas() {
+                tail.extend(&unapplied[..applied_bytes]);
+                tail.clock_ahead_ms =
+                    shift.sender_now.0.wrapping_sub(shift.receiver_now.0).cast_signed();
+            }
+            match applied_bytes == unapplied.len() {
+                true if unapplied.capacity() > KEPT_BYTES_MAX => *unapplied = BytesMut::new(),
+                true => unapplied.clear(),
+                false => unapplied.advance(applied_bytes),
+            }
+            match end {
+                BatchEnd::Done => break,
+                BatchEnd::Turn => tokio::task::yield_now().await,
+                BatchEnd::Large(length) => {
+                    let rest = BytesMut::from(&unapplied[length..]);
+                    let record = std::mem::replace(unapplied, rest).freeze();
+                    while let Err(refused) = self.apply_large(applier, record.clone()).await {
+                        self.resign(refused).await;
+                    }
                 }
-            };
-            match outcome {
-                Ok(()) => applied_bytes = input.len() - rest.len(),
-                Err(reason) => break Some(RefusedRecord { slot, reason }),
+                BatchEnd::Refused(refused) => self.resign(refused).await,
             }
-        };
-        match applied_bytes == input.len() {
-            true if input.capacity() > KEPT_BYTES_MAX => *input = BytesMut::new(),
-            true => input.clear(),
-            false => input.advance(applied_bytes),
-        }
-        Ok(refused)
-    }
-
-    /// Evicts keys of this node's own slots for what arrives. Returns false if the node is far above its limit all the same.
-    fn make_room(&self) -> bool {
-        for db in [Mode::Standalone, Mode::Unsharded].map(Mode::first_db) {
-            if !memory::is_below_limit(self.node, db, None) {
-                memory::evict_to_fit(self.node, db, None);
-            }
-        }
-        !memory::is_overdrawn(self.node)
-    }
-
-    /// Begins to follow a new term of a slot.
-    fn attach(
-        &self,
-        slot: Slot,
-        term: Epoch,
-        Attach { base, began, topology }: Attach,
-    ) -> Result<(), &'static str> {
-        // The owner has received the decision, so the stream does not wait for the NameNode to tell this node.
-        let decision = Assignment {
-            epoch: term,
-            role: Role::Replica,
-            attempt: None,
-            began,
-            failover: Epoch(0),
-        };
-        let (mut guard, mut effects) = (self.node.keyspace().lock(slot), Vec::new());
-        let was_here = guard.companion().access(false) != Access::NotOwner;
-        let dropped =
-            self.node.assign_slot(&mut guard, SlotEvent::Config(decision), topology, &mut effects);
-        let sequence = guard.sequence();
-        let action = guard.companion_mut().attach(term, base, sequence);
-        drop(guard);
-        lazy_free::free_large(dropped.into_iter().collect());
-        if was_here && !effects.is_empty() {
-            self.node.changed();
-            self.node.open_gate();
-        }
-        match action {
-            RecordAction::Apply | RecordAction::Skip => Ok(()),
-            RecordAction::Diverged => Err("its copy has another version than the owner's"),
-        }
-    }
-
-    fn apply(
-        &self,
-        slot: Slot,
-        term: Epoch,
-        changes: Changes<'_>,
-        shift: ClockShift,
-        is_full: bool,
-        now_ms: u64,
-    ) -> Result<(), &'static str> {
-        let mut guard = self.node.keyspace().lock(slot);
-        let sequence = guard.sequence();
-        match guard.companion().check_record(term, changes.base, sequence) {
-            RecordAction::Skip => return Ok(()),
-            RecordAction::Diverged => return Err("it has missed a record"),
-            RecordAction::Apply if is_full && !changes.effects.is_empty() => {
-                return Err("it has no memory left");
-            }
-            RecordAction::Apply => {}
-        }
-        let is_valid = guard.entries().apply(changes.effects, shift).is_ok()
-            && (changes.annotation.is_empty()
-                || self.node.replication.dedup.insert(slot, changes.annotation, now_ms).is_some());
-        if !is_valid {
-            tracing::error!(%slot, owner = %self.owner, "a replicated change does not fit this copy, which is dropped");
-            let dropped = guard.detach();
-            // No record continues this number, and no owner attaches to it.
-            guard.entries().set_sequence(u64::MAX / 2);
-            drop(guard);
-            lazy_free::free_large(vec![dropped]);
-            return Err("a change does not fit its copy");
-        }
-        guard.entries().set_sequence(changes.sequence);
-        if guard.has_garbage() {
-            let garbage = guard.take_garbage();
-            drop(guard);
-            lazy_free::free_large(garbage);
         }
         Ok(())
+    }
+
+    /// Applies the record at the start of `bytes` on a background thread, and shows the owner meanwhile that this node is at work.
+    async fn apply_large(&mut self, applier: Applier, bytes: Bytes) -> Result<(), RefusedRecord> {
+        let node = Arc::clone(self.node);
+        let mut applying = task::blocking(move || {
+            Record::decode(&mut &bytes[..]).map_or(Ok(()), |record| applier.apply(&node, record))
+        });
+        loop {
+            match tokio::time::timeout(Duration::from_millis(LEASE_RENEWAL_MS), &mut applying).await
+            {
+                Ok(Ok(outcome)) => return outcome,
+                // The process is ending.
+                Ok(Err(_)) => std::future::pending().await,
+                // It acknowledges nothing and grants no lease. A broken connection is noticed afterwards.
+                Err(_) => drop(self.acknowledge(0, 0)),
+            }
+        }
     }
 
     /// Asks the NameNode to remove this node from the in-sync replicas of a slot, and waits for a decision about it. Once it is
@@ -251,6 +204,43 @@ impl Receiver<'_> {
             });
         }
         while epoch() == before && notify::for_change(&mut changes, deadline).await {}
+    }
+}
+
+/// Applies records from the start of `input` on this thread. Returns their length in bytes, and why there are no more.
+fn apply_short_records(
+    node: &Node,
+    applier: Applier,
+    input: &[u8],
+) -> Result<(usize, BatchEnd), String> {
+    let mut rest = input;
+    loop {
+        let applied_bytes = input.len() - rest.len();
+        let end = match Record::decode(&mut rest) {
+            Err(DecodeError::Malformed) => return Err("malformed record".to_owned()),
+            Err(DecodeError::Incomplete) => BatchEnd::Done,
+            Ok(_) if applied_bytes >= TURN_BYTES_MAX => BatchEnd::Turn,
+            Ok(record) if is_large(&record) => {
+                BatchEnd::Large(input.len() - rest.len() - applied_bytes)
+            }
+            Ok(record) => match applier.apply(node, record) {
+                Ok(()) => continue,
+                Err(refused) => BatchEnd::Refused(refused),
+            },
+        };
+        return Ok((applied_bytes, end));
+    }
+}
+
+/// Applies those records of a failed owner, from another replica, that continue a copy of this node.
+fn apply_tail(node: &Node, TailFrame { now, mut records }: TailFrame<'_>) {
+    let shift = ClockShift { sender_now: now, receiver_now: UnixMillis(clock::unix_millis()) };
+    let applier = Applier::new(shift, false);
+    while let Ok(record) = Record::decode(&mut records) {
+        if matches!(record.body, RecordBody::Changes(_)) && !is_large(&record) {
+            // Most of them are refused: this node has applied them already.
+            let _ = applier.apply(node, record);
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use annulet_cluster::message::ToNameNode;
 use annulet_cluster::replication::{LEASE_MS, LEASE_RENEWAL_MS};
 use annulet_net::clock;
 use annulet_resp::{Progress, RequestParser};
-use annulet_store::UnixMillis;
+use annulet_store::{DbKind, UnixMillis};
 use bytes::Buf;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
@@ -221,6 +221,12 @@ impl Sender<'_> {
         let oldest = self.unacknowledged.iter().map(|batch| batch.oldest_position).min();
         self.stream.acknowledge(self.start - before, oldest.unwrap_or(u64::MAX));
         self.stream.extend_lease(ack.sent_ms.saturating_add(LEASE_MS));
+        for (kind, pressure) in DbKind::ALL.into_iter().zip(ack.memory) {
+            self.stream.memory.report(kind, pressure);
+            if pressure.excess_bytes > 0 {
+                self.node.memory.note_shortage();
+            }
+        }
         self.stream.is_online.store(true, Relaxed);
         self.silence.ms.set(0);
         if self.stream.set_unresponsive(false) || was_full && !self.stream.is_full() {

@@ -15,15 +15,27 @@ fn member(id: &str) -> StoredMember {
     let address = format!("{id}:1");
     let [client, cluster, peer, drain] = std::array::from_fn(|_| address.clone());
     let addresses = Addresses { client, cluster, unsharded: String::new(), peer, drain };
-    let info =
-        MemberInfo { node: node(id), addresses, state: MemberState::Draining, weight: 3, pid: 9 };
+    let info = MemberInfo {
+        domain: Default::default(),
+        node: node(id),
+        addresses,
+        state: MemberState::Draining,
+        weight: 3,
+        pid: 9,
+    };
     StoredMember { info, stay: true }
 }
 
 fn slots(text: &str, expected: u64, epoch: u64, owner: Option<&str>) -> Decision {
     let attempt = Some(AttemptId { generation: Generation(1), number: epoch });
-    let record =
-        SlotRecord { epoch: Epoch(epoch), owner: owner.map(node), attempt, began: Epoch(1) };
+    let record = SlotRecord {
+        replicas: Vec::new(),
+        failover: Epoch(0),
+        epoch: Epoch(epoch),
+        owner: owner.map(node),
+        attempt,
+        began: Epoch(1),
+    };
     Decision::Slots { slots: text.parse().unwrap(), expected: Epoch(expected), record }
 }
 

@@ -40,6 +40,7 @@ fn learn_tells_the_epoch_and_the_size_of_each_slot() {
     };
     let offers = vec![offer(1, 4), offer(2, 4), offer(9, 4), offer(3, 5), offer(0, 6)];
     let learn = ImportOfferFrame {
+        kind: Default::default(),
         attempt: ATTEMPT,
         now: UnixMillis(1_795_259_747_436),
         overcommit_bytes: 7,

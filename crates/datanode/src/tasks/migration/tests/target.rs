@@ -22,8 +22,14 @@ fn put<'a>(key: &'a str, value: &'a [u8], expires_at: Option<UnixMillis>) -> Eff
 
 impl Hand {
     async fn learn(&mut self, attempt: AttemptId, now: u64, offers: Vec<SlotOffer>) {
-        ImportOfferFrame { attempt, now: UnixMillis(now), overcommit_bytes: 0, offers }
-            .encode(&mut self.0.output);
+        ImportOfferFrame {
+            kind: Default::default(),
+            attempt,
+            now: UnixMillis(now),
+            overcommit_bytes: 0,
+            offers,
+        }
+        .encode(&mut self.0.output);
         self.flush().await;
     }
 

@@ -1,0 +1,142 @@
+//! Applies the records of an owner to the slots of which this node is a replica.
+
+use std::sync::Arc;
+
+use annulet_cluster::slot::{Access, Assignment, RecordAction, Role, SlotEvent};
+use annulet_net::clock;
+use annulet_ring::{Epoch, Slot};
+use annulet_store::{ClockShift, Db};
+
+use crate::state::busy_slots::OffloadedCall;
+use crate::state::node::{Node, SlotLock};
+use crate::state::replication::record::{Attach, Changes, Record, RecordBody};
+use crate::util::lazy_free;
+
+/// Effects of more bytes are applied on a background thread, with the slot checked out.
+const SHORT_EFFECTS_BYTES_MAX: usize = 512 * 1024;
+/// A sequence number that no record continues and no owner attaches to.
+const NO_SEQUENCE: u64 = u64::MAX / 2;
+
+/// Why this node cannot apply a record. It must not acknowledge the record while it is an in-sync replica of the slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct RefusedRecord {
+    pub(super) slot: Slot,
+    pub(super) reason: &'static str,
+}
+
+/// Applies the records that have arrived together.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Applier {
+    shift: ClockShift,
+    /// Whether the node has no memory for further changes.
+    is_full: bool,
+    now_ms: u64,
+}
+
+/// Returns whether applying a record would keep a worker for too long.
+pub(super) fn is_large(record: &Record<'_>) -> bool {
+    matches!(record.body, RecordBody::Changes(changes) if changes.effects.len() > SHORT_EFFECTS_BYTES_MAX)
+}
+
+impl Applier {
+    pub(super) fn new(shift: ClockShift, is_full: bool) -> Self {
+        Self { shift, is_full, now_ms: clock::boot_millis() }
+    }
+
+    /// Applies a record whole, or skips it if it is outdated. One that [is large](is_large) must not be applied on a worker.
+    pub(super) fn apply(&self, node: &Node, record: Record<'_>) -> Result<(), RefusedRecord> {
+        let Record { slot, term, body } = record;
+        let outcome = match body {
+            RecordBody::Attach(attach) => begin_term(node, slot, term, attach),
+            RecordBody::Changes(changes) => self.apply_changes(node, slot, term, changes),
+        };
+        outcome.map_err(|reason| RefusedRecord { slot, reason })
+    }
+
+    fn apply_changes(
+        &self,
+        node: &Node,
+        slot: Slot,
+        term: Epoch,
+        changes: Changes<'_>,
+    ) -> Result<(), &'static str> {
+        let mut guard = node.keyspace().lock(slot);
+        let sequence = settled_sequence(&mut guard);
+        match guard.companion().check_record(term, changes.base, sequence) {
+            RecordAction::Skip => return Ok(()),
+            RecordAction::Diverged => return Err("it has missed a record"),
+            RecordAction::Apply if self.is_full && !changes.effects.is_empty() => {
+                return Err("it has no memory left");
+            }
+            RecordAction::Apply => {}
+        }
+        let applied = if changes.effects.len() <= SHORT_EFFECTS_BYTES_MAX {
+            guard.entries().apply(changes.effects, self.shift)
+        } else {
+            // Configurations do not wait for the slot meanwhile, and nothing sees a part of the record: a promotion waits for the check-in.
+            let call = Arc::new(OffloadedCall::new(Db::default()));
+            let mut entries =
+                node.busy.check_out(&call, std::slice::from_mut(&mut guard)).remove(0);
+            drop(guard);
+            let applied = entries.entries().apply(changes.effects, self.shift);
+            guard = node.keyspace().lock(slot);
+            let checked_in = guard.check_in(entries);
+            if node.busy.remove(&call) {
+                node.changed();
+            }
+            if let Err(dropped) = checked_in {
+                // This node is no replica of the slot any more.
+                drop(guard);
+                drop(dropped);
+                return Ok(());
+            }
+            applied
+        };
+        let dedup = || node.replication.dedup.insert(slot, changes.annotation, self.now_ms);
+        let is_valid = applied.is_ok() && (changes.annotation.is_empty() || dedup().is_some());
+        if !is_valid {
+            tracing::error!(%slot, "a replicated change does not fit this copy, which is dropped");
+            let dropped = guard.detach();
+            guard.entries().discard_all(dropped);
+        }
+        guard.entries().set_sequence(if is_valid { changes.sequence } else { NO_SEQUENCE });
+        if guard.has_garbage() {
+            let garbage = guard.take_garbage();
+            drop(guard);
+            lazy_free::free_large(garbage);
+        }
+        is_valid.then_some(()).ok_or("a change does not fit its copy")
+    }
+}
+
+/// Begins to follow a new term of a slot.
+fn begin_term(
+    node: &Node,
+    slot: Slot,
+    term: Epoch,
+    Attach { base, began, topology }: Attach,
+) -> Result<(), &'static str> {
+    // The owner has received the decision, so the stream does not wait for the NameNode to tell this node.
+    let decision =
+        Assignment { epoch: term, role: Role::Replica, attempt: None, began, failover: Epoch(0) };
+    let (mut guard, mut effects) = (node.keyspace().lock(slot), Vec::new());
+    let was_here = guard.companion().access(false) != Access::NotOwner;
+    let dropped = node.assign_slot(&mut guard, SlotEvent::Config(decision), topology, &mut effects);
+    let sequence = settled_sequence(&mut guard);
+    let action = guard.companion_mut().attach(term, base, sequence);
+    drop(guard);
+    lazy_free::free_large(dropped.into_iter().collect());
+    if was_here && !effects.is_empty() {
+        node.changed();
+        node.open_gate();
+    }
+    match action {
+        RecordAction::Apply | RecordAction::Skip => Ok(()),
+        RecordAction::Diverged => Err("its copy has another version than the owner's"),
+    }
+}
+
+/// Returns the sequence number of a slot, or [`NO_SEQUENCE`] while a large record of another stream is being applied to it.
+fn settled_sequence(guard: &mut SlotLock<'_>) -> u64 {
+    if guard.is_checked_out() { NO_SEQUENCE } else { guard.sequence() }
+}
