@@ -6,12 +6,14 @@
 mod bootstrap;
 mod concurrent_resizes;
 mod drain;
+mod failover;
 mod failure_detector;
 mod migrations;
 mod placement;
 mod random_events;
 mod rebalance;
 mod registration;
+mod replicas;
 mod restart;
 mod settings;
 mod stale_store;
@@ -105,6 +107,8 @@ struct TestCluster {
     withheld: VecDeque<Event>,
     /// How often each slot has changed its owner by a commit.
     moved: Vec<usize>,
+    /// The lowest number of copies that a decision has left a slot with.
+    copies_min: usize,
 }
 
 impl TestCluster {
@@ -134,6 +138,7 @@ impl TestCluster {
             commits_left: usize::MAX,
             withheld: VecDeque::new(),
             moved: vec![0; SLOT_COUNT],
+            copies_min: usize::MAX,
         }
     }
 
@@ -315,6 +320,7 @@ impl TestCluster {
                     if let Decision::Slots { slots, expected, record } = decision {
                         assert!(record.epoch > *expected, "an epoch did not rise: {decision:?}");
                         self.count_moves(slots, record);
+                        self.check_copies(slots, record);
                     }
                     self.stored.apply(decision).expect("the decision fits the store");
                 }
@@ -390,6 +396,19 @@ impl TestCluster {
         }
     }
 
+    /// Checks that copies are on different nodes, and that only an in-sync replica is promoted.
+    fn check_copies(&mut self, slots: &SlotSet, record: &SlotRecord) {
+        let ids: BTreeSet<&NodeId> = record.holders().map(|node| &node.id).collect();
+        assert_eq!(ids.len(), record.holders().count(), "two copies on one node: {record:?}");
+        self.copies_min = self.copies_min.min(ids.len());
+        for before in slots.iter().map(|slot| &self.stored.slots[slot]) {
+            let is_promotion =
+                record.failover > before.epoch && record.epoch == before.epoch.next();
+            let is_in_sync = record.owner.as_ref().is_some_and(|it| before.replicas.contains(it));
+            assert!(!is_promotion || is_in_sync, "{before:?} is followed by {record:?}");
+        }
+    }
+
     /// Allows only this many commits, until [`Self::let_go`].
     fn hold_after(&mut self, commits: usize) {
         self.commits_left = commits;
@@ -423,7 +442,8 @@ impl TestCluster {
             if process.running && !process.mute && process.link.is_some() {
                 process.sequence += 1;
                 let (sequence, version) = (process.sequence, process.view.version());
-                self.send(name, ToNameNode::Heartbeat { sequence, version, load: Load::default() });
+                let load = Load { replicates_synchronously: true, ..Load::default() };
+                self.send(name, ToNameNode::Heartbeat { sequence, version, load });
             }
         }
     }

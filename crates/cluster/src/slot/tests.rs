@@ -1,5 +1,7 @@
 //! Tests of single slots as sequences of events.
 
+mod replicas;
+
 use annulet_ring::{Generation, Incarnation, NodeId};
 
 use super::*;

@@ -1,4 +1,4 @@
-//! Tests that the cluster always settles with fair shares, whatever has happened before.
+//! Tests that the cluster always settles with fair shares and all replicas, whatever has happened before.
 
 use proptest::prelude::*;
 
@@ -17,6 +17,8 @@ enum RandomEvent {
     Query(usize),
     Disobey(usize),
     Obey(usize),
+    RemoveReplica(usize, usize),
+    SetReplicas(usize, usize),
     RestartNameNode,
     Wait(u64),
 }
@@ -32,6 +34,8 @@ fn happening() -> impl Strategy<Value = RandomEvent> {
         2 => node.clone().prop_map(RandomEvent::Abort),
         2 => node.clone().prop_map(RandomEvent::Query),
         2 => node.clone().prop_map(RandomEvent::Disobey),
+        1 => (node.clone(), node.clone()).prop_map(|(owner, replica)| RandomEvent::RemoveReplica(owner, replica)),
+        1 => (node.clone(), 0..=2_usize).prop_map(|(node, count)| RandomEvent::SetReplicas(node, count)),
         1 => node.prop_map(RandomEvent::Obey),
         1 => Just(RandomEvent::RestartNameNode),
         4 => (50..2000_u64).prop_map(RandomEvent::Wait),
@@ -81,6 +85,14 @@ fn apply(world: &mut TestCluster, happening: &RandomEvent) {
         RandomEvent::Obey(node) if running(world, NAMES[node]) => {
             world.process(NAMES[node]).obedient = true
         }
+        RandomEvent::RemoveReplica(owner, replica)
+            if running(world, NAMES[owner]) && running(world, NAMES[replica]) =>
+        {
+            world.remove_replica(NAMES[owner], NAMES[replica], &SlotSet::all())
+        }
+        RandomEvent::SetReplicas(node, count) if running(world, NAMES[node]) => {
+            super::settings::change(world, NAMES[node], &[("replicas", &count.to_string())]);
+        }
         RandomEvent::RestartNameNode => world.restart_name_node(),
         RandomEvent::Wait(span_ms) => world.run(span_ms),
         _ => {}
@@ -91,8 +103,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_history_ends_at_rest(history in proptest::collection::vec(happening(), 1..30)) {
-        let mut world = TestCluster::new();
+    fn every_history_ends_at_rest(
+        history in proptest::collection::vec(happening(), 1..30),
+        replicas in 0..=2_usize,
+    ) {
+        let replication = ReplicationPolicy { replicas, ..ReplicationPolicy::default() };
+        let mut world = TestCluster::with(Options { replication, ..Options::default() });
         for happening in &history {
             apply(&mut world, happening);
         }
@@ -106,14 +122,20 @@ proptest! {
                 world.connect(name);
             }
         }
-        world.run(90_000);
+        // Killed nodes with the last copy of a slot are still members.
+        world.run(5000);
+        for name in NAMES {
+            drop(super::failover::forget(&mut world, name));
+        }
+        world.run(85_000);
         world.settle();
         let shared: Vec<&str> = NAMES
             .into_iter()
             .chain(["fresh"])
             .filter(|name| world.state(name) == Some(MemberState::Active))
             .collect();
-        world.assert_balanced(&shared);
+        let replicas = world.coordinator.replication().replicas.min(shared.len() - 1);
+        world.assert_replicated(&shared, replicas);
         prop_assert!(world.status().settled);
     }
 }

@@ -3,7 +3,11 @@
 use super::*;
 
 /// Asks for a change as a node; returns the answer, if there is one yet.
-fn change(world: &mut TestCluster, name: &str, values: &[(&str, &str)]) -> Option<Option<String>> {
+pub(super) fn change(
+    world: &mut TestCluster,
+    name: &str,
+    values: &[(&str, &str)],
+) -> Option<Option<String>> {
     let text = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
     let settings = values.iter().map(text).collect();
     world.send(name, ToNameNode::Change { number: 7, settings });

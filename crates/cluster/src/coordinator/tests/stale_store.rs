@@ -41,7 +41,7 @@ fn a_namenode_whose_store_was_emptied_takes_its_cluster_over_from_the_nodes() {
 }
 
 /// Starts the NameNode with a backup, which was started `starts` times before.
-fn restore(world: &mut TestCluster, copy: DurableState, starts: u64) {
+pub(super) fn restore(world: &mut TestCluster, copy: DurableState, starts: u64) {
     world.stored = copy;
     world.stored.generation.0 += starts;
     world.restart_name_node();

@@ -11,7 +11,8 @@ use crate::coordinator::{
     PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, RequestId,
 };
 use crate::message::{
-    AbortCause, AttemptId, Load, MigrationKind, SlotsAtEpoch, SlotsConfig, ToNameNode, ToNode,
+    AbortCause, AttemptId, Load, MemberState, MigrationKind, SlotsAtEpoch, SlotsConfig, ToNameNode,
+    ToNode,
 };
 use crate::model::control_link::HashedRc;
 use crate::model::world::ModelCluster;
@@ -140,8 +141,13 @@ impl ModelNameNode {
 
     /// Returns the number of replicas that the members can hold of each slot.
     pub(super) fn replicas_due(&self) -> usize {
-        let sharing = self.coordinator.ring().nodes().len();
-        self.view.replication().replicas.min(sharing.saturating_sub(1))
+        self.view.replication().replicas.min(self.sharing_nodes().saturating_sub(1))
+    }
+
+    /// Returns the number of members that should hold slots.
+    pub(super) fn sharing_nodes(&self) -> usize {
+        let states = self.view.members().iter().map(|member| member.state);
+        states.filter(|state| matches!(state, MemberState::Joining | MemberState::Active)).count()
     }
 
     fn handle(&mut self, input: &Input) {

@@ -157,8 +157,7 @@ impl ReplicatedCluster {
     fn unsettled_reason(&self) -> Option<&'static str> {
         let record = &self.name_node.latest.record;
         let Some(owner) = record.owner.as_ref().map(|it| &self.nodes[index(it)]) else {
-            let is_empty = !(0..self.nodes.len()).any(|n| self.name_node.is_member(n));
-            return (!is_empty).then_some("I25: the slot has no owner");
+            return (self.name_node.sharing_nodes() > 0).then_some("I25: the slot has no owner");
         };
         let is_attached = |it: &NodeRef| {
             let replica = &self.nodes[index(it)];

@@ -1,0 +1,232 @@
+//! Tests of the number and the places of replicas.
+
+use super::settings::change;
+use super::stale_store::restore;
+use super::*;
+use crate::message::MigrationKind;
+
+impl TestCluster {
+    /// Creates a settled cluster of these nodes, with this many replicas of each slot.
+    pub(super) fn replicated(names: &[&'static str], replicas: usize) -> Self {
+        let replication = ReplicationPolicy { replicas, ..ReplicationPolicy::default() };
+        let mut world = Self::with(Options { replication, ..Options::default() });
+        names.iter().for_each(|name| world.start(name));
+        world.settle();
+        world.copies_min = usize::MAX;
+        world
+    }
+
+    /// Checks that these nodes own even shares, and that each slot has this many replicas on them.
+    pub(super) fn assert_replicated(&self, names: &[&str], replicas: usize) {
+        self.assert_balanced(names);
+        let nodes: Vec<NodeRef> = names.iter().map(|name| self.node(name)).collect();
+        for record in self.stored.slots.iter() {
+            assert_eq!(record.replicas.len(), replicas, "{record:?}");
+            assert!(record.holders().all(|it| nodes.contains(it)), "{record:?}");
+        }
+    }
+
+    /// Returns the slots of one owner that have a replica on another node.
+    pub(super) fn shared(&self, owner: &str, replica: &str) -> SlotSet {
+        let replica = self.node(replica);
+        let slots = self.owned(owner);
+        slots.iter().filter(|&slot| self.stored.slots[slot].replicas.contains(&replica)).collect()
+    }
+
+    /// Returns the slots that have become empty since the bootstrap.
+    pub(super) fn emptied(&self) -> SlotSet {
+        Slot::all().filter(|&slot| self.stored.slots[slot].began > Epoch(1)).collect()
+    }
+
+    /// Returns the number of slots that nodes were asked to migrate in this way.
+    fn migrated(&self, wanted: MigrationKind) -> usize {
+        let slots = |message: &ToNode| match message {
+            ToNode::Migrate { kind, slots, .. } if *kind == wanted => slots.len(),
+            _ => 0,
+        };
+        self.processes.values().flat_map(|process| &process.inbox).map(slots).sum()
+    }
+
+    pub(super) fn remove_replica(&mut self, sender: &str, replica: &str, slots: &SlotSet) {
+        let (replica, slots, reason) = (self.node(replica), slots.clone(), "it lags".to_owned());
+        self.send(sender, ToNameNode::RemoveReplica { replica, slots, reason });
+    }
+}
+
+const THREE: [&str; 3] = ["a", "b", "c"];
+
+#[test]
+fn a_new_cluster_has_its_replicas_without_a_migration() {
+    let world = TestCluster::replicated(&THREE, 1);
+    world.assert_replicated(&THREE, 1);
+    assert!(world.processes.values().all(|process| process.migrations().is_empty()));
+    let status = world.coordinator.replication_status();
+    assert_eq!((status.in_sync_min, status.under_replicated_slots), (1, 0));
+}
+
+#[test]
+fn config_set_adds_and_removes_replicas_and_moves_no_slot() {
+    let mut world = TestCluster::of(&THREE);
+    for replicas in [1, 2, 0] {
+        assert_eq!(change(&mut world, "a", &[("replicas", &replicas.to_string())]), Some(None));
+        world.settle();
+        world.assert_replicated(&THREE, replicas);
+        assert_eq!(world.process("b").view.replication().replicas, replicas);
+    }
+    assert_eq!(world.migrated(MigrationKind::FullSync), 2 * SLOT_COUNT);
+    assert_eq!(world.moved.iter().sum::<usize>(), 0);
+    assert!(change(&mut world, "a", &[("replicas", "9")]).flatten().is_some());
+}
+
+#[test]
+fn replicas_that_are_turned_off_during_their_full_syncs_do_not_stay() {
+    let mut world = TestCluster::of(&THREE);
+    world.hold_after(5);
+    change(&mut world, "a", &[("replicas", "1")]);
+    world.run(200);
+    change(&mut world, "a", &[("replicas", "0")]);
+    world.let_go();
+    world.settle();
+    world.assert_replicated(&THREE, 0);
+}
+
+#[test]
+fn a_join_never_lowers_the_number_of_copies() {
+    for replicas in [1, 2] {
+        let mut world = TestCluster::replicated(&THREE, replicas);
+        world.start("d");
+        world.settle();
+        world.assert_replicated(&["a", "b", "c", "d"], replicas);
+        assert_eq!(world.copies_min, replicas + 1);
+        let copied = world.migrated(MigrationKind::Move) + world.migrated(MigrationKind::FullSync);
+        let share = (replicas + 1) * SLOT_COUNT / 4;
+        assert!(copied <= share + share / 10, "{copied} slots are copied for a share of {share}");
+    }
+}
+
+#[test]
+fn a_drain_never_lowers_the_number_of_copies() {
+    for replicas in [1, 2] {
+        let mut world = TestCluster::replicated(&["a", "b", "c", "d"], replicas);
+        world.drain("d", false).unwrap();
+        world.settle();
+        assert!(world.process("d").has_drained());
+        world.assert_replicated(&THREE, replicas);
+        assert_eq!(world.copies_min, replicas + 1);
+        assert!(world.migrated(MigrationKind::Switchover) > 0);
+    }
+}
+
+#[test]
+fn a_join_during_a_drain_never_lowers_the_number_of_copies() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.hold_after(20);
+    world.drain("a", false).unwrap();
+    world.start("d");
+    world.let_go();
+    world.settle();
+    world.assert_replicated(&["b", "c", "d"], 1);
+    assert_eq!(world.copies_min, 2);
+}
+
+#[test]
+fn too_few_nodes_settle_with_a_warning_until_another_one_joins() {
+    let is_warned = |world: &mut TestCluster| {
+        world.status().warnings.iter().any(|it| it.contains("needs 3 DataNodes"))
+    };
+    let mut world = TestCluster::replicated(&["a", "b"], 2);
+    world.assert_replicated(&["a", "b"], 1);
+    assert!(is_warned(&mut world));
+    assert_eq!(world.status().replication.under_replicated_slots, SLOT_COUNT);
+    world.start("c");
+    world.settle();
+    world.assert_replicated(&THREE, 2);
+    assert!(!is_warned(&mut world));
+}
+
+#[test]
+fn a_drain_that_leaves_too_few_nodes_copies_nothing_and_ends() {
+    let mut world = TestCluster::replicated(&["a", "b"], 1);
+    world.drain("b", false).unwrap();
+    world.settle();
+    assert!(world.process("b").has_drained());
+    world.assert_replicated(&["a"], 0);
+    assert_eq!(world.migrated(MigrationKind::Move), 0);
+}
+
+#[test]
+fn a_replica_is_removed_on_request_and_rebuilt_after_a_backoff() {
+    for sender in ["a", "b"] {
+        let mut world = TestCluster::replicated(&THREE, 1);
+        let slots = world.shared("a", "b");
+        world.remove_replica("c", "b", &slots);
+        assert_eq!(world.shared("a", "b"), slots, "only the owner and the replica may ask");
+        world.remove_replica(sender, "b", &slots);
+        world.run(MIGRATION_BACKOFF_FIRST_MS / 2);
+        assert!(world.shared("a", "b").is_empty());
+        assert_eq!(world.status().replication.under_replicated_slots, slots.len());
+        world.settle();
+        world.assert_replicated(&THREE, 1);
+    }
+}
+
+#[test]
+fn a_replica_cannot_leave_while_its_owner_does_not_answer() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    let slots = world.shared("a", "b");
+    world.kill("a");
+    world.remove_replica("b", "b", &slots);
+    world.settle();
+    assert!(world.emptied().is_empty());
+}
+
+#[test]
+fn a_restart_of_the_name_node_changes_no_slot() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.start("d");
+    world.settle();
+    let before = world.stored.slots.clone();
+    world.restart_name_node();
+    ["a", "b", "c", "d"].into_iter().for_each(|name| world.connect(name));
+    world.settle();
+    assert!(world.stored.slots == before);
+}
+
+#[test]
+fn full_syncs_go_on_after_a_restart_of_the_name_node() {
+    let mut world = TestCluster::of(&THREE);
+    world.hold_after(10);
+    change(&mut world, "a", &[("replicas", "1")]);
+    world.run(200);
+    world.restart_name_node();
+    world.let_go();
+    THREE.into_iter().for_each(|name| world.connect(name));
+    world.settle();
+    world.assert_replicated(&THREE, 1);
+}
+
+#[test]
+fn a_stale_store_learns_the_replicas_and_their_number_from_the_nodes() {
+    let mut world = TestCluster::of(&THREE);
+    let backup = world.stored.clone();
+    change(&mut world, "a", &[("replicas", "1")]);
+    world.settle();
+    let before = world.stored.slots.clone();
+    restore(&mut world, backup, 0);
+    THREE.into_iter().for_each(|name| world.connect(name));
+    world.settle();
+    assert!(Slot::all().all(|slot| world.stored.slots[slot].holders().eq(before[slot].holders())));
+}
+
+#[test]
+fn a_stale_store_does_not_promote_a_replica_that_was_removed_since() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    let (backup, slots) = (world.stored.clone(), world.shared("a", "b"));
+    world.remove_replica("a", "b", &slots);
+    world.kill("a");
+    restore(&mut world, backup, 0);
+    ["b", "c"].into_iter().for_each(|name| world.connect(name));
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert_eq!(world.owned("a"), slots, "they wait for their only copy");
+    assert!(world.emptied().is_empty());
+}
