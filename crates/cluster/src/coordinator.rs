@@ -268,6 +268,7 @@ impl Coordinator {
         self.suspect(now_ms);
         self.probe_takeovers(now_ms);
         self.promote_returned_replicas();
+        self.resume_trimming();
         self.log_overdue_migrations(now_ms);
     }
 

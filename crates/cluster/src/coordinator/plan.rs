@@ -49,6 +49,8 @@ pub(super) struct MigrationPlan {
     /// pair, one by one, and those that failed last at the end, so that a slot that cannot move does not delay others.
     pub(super) failed_slots: BTreeMap<Slot, u64>,
     pub(super) placement: Placement,
+    /// Whether some slots have surplus replicas that could not be removed yet.
+    pub(super) is_trimming_deferred: bool,
     /// Number of attempts of this generation.
     pub(super) attempts: u64,
     /// Number of slots moved since the plan was last empty.

@@ -85,21 +85,32 @@ impl Coordinator {
         Some(NextMigration { kind, source, target })
     }
 
-    /// Removes the surplus replicas of those slots that do not migrate now.
+    /// Removes surplus replicas. Slots that migrate now, or whose owner does not answer, are left to [`Self::resume_trimming`].
     pub(super) fn trim_replicas(&mut self) {
         let moving = self.plan.moving_slots();
-        for slot in Slot::all().filter(|&slot| !moving.contains(slot)) {
-            let replicas = self.slots.get(slot).replicas.len();
-            let owner = self.slots.get(slot).owner.as_ref().and_then(|it| self.members.get(&it.id));
+        let has_surplus =
+            |&slot: &Slot| self.slots.get(slot).replicas.len() > self.target_replicas(slot).len();
+        let slots: SlotSet = Slot::all().filter(has_surplus).collect();
+        self.plan.is_trimming_deferred = false;
+        for slot in slots.iter() {
+            let mut record = self.slots.get(slot).clone();
+            let owner = record.owner.as_ref().and_then(|it| self.members.get(&it.id));
             // Without an owner that answers, the replicas may be the only copies that are left.
-            if replicas > self.target_replicas(slot).len() && owner.is_some_and(Member::can_migrate)
-            {
-                let mut record = self.slots.get(slot).clone();
-                self.remove_surplus_replicas(slot, &mut record);
-                if record.replicas.len() < replicas {
-                    self.decide(slot, record);
-                }
+            if moving.contains(slot) || !owner.is_some_and(Member::can_migrate) {
+                self.plan.is_trimming_deferred = true;
+                continue;
             }
+            self.remove_surplus_replicas(slot, &mut record);
+            if record != *self.slots.get(slot) {
+                self.decide(slot, record);
+            }
+        }
+    }
+
+    /// Removes the surplus replicas that had to stay when the plan was made.
+    pub(super) fn resume_trimming(&mut self) {
+        if self.plan.is_trimming_deferred && !self.are_decisions_paused() {
+            self.trim_replicas();
         }
     }
 

@@ -1,5 +1,6 @@
 //! Tests of the number and the places of replicas.
 
+use super::failure_detector::silence;
 use super::settings::change;
 use super::stale_store::restore;
 use super::*;
@@ -229,4 +230,34 @@ fn a_stale_store_does_not_promote_a_replica_that_was_removed_since() {
     world.run(2 * RECOVERY_WAIT_MS);
     assert_eq!(world.owned("a"), slots, "they wait for their only copy");
     assert!(world.emptied().is_empty());
+}
+
+#[test]
+fn a_surplus_replica_is_removed_when_the_migration_of_its_slot_is_aborted() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.hold_after(0);
+    change(&mut world, "a", &[("replicas", "2")]);
+    world.run(200);
+    change(&mut world, "a", &[("replicas", "0")]);
+    for name in THREE {
+        for (attempt, ..) in world.process(name).migrations() {
+            let (reason, cause) = ("timeout".to_owned(), AbortCause::Other);
+            world.send(name, ToNameNode::Abort { attempt, reason, cause });
+        }
+    }
+    world.settle();
+    world.assert_replicated(&THREE, 0);
+}
+
+#[test]
+fn a_surplus_replica_stays_only_while_the_owner_is_suspected() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    silence(&mut world, &["a"], true);
+    world.run(SILENCE_MS);
+    change(&mut world, "b", &[("replicas", "0")]);
+    assert!(!world.shared("a", "b").is_empty());
+    silence(&mut world, &["a"], false);
+    world.heartbeats();
+    world.settle();
+    world.assert_replicated(&THREE, 0);
 }
