@@ -140,6 +140,7 @@ pub enum Effect {
 }
 
 /// The answer to an administrator.
+#[allow(clippy::large_enum_variant, reason = "few answers are there at a time")]
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AdminReply {
     /// The drain has begun, or the reason why it has not.

@@ -28,7 +28,7 @@ pub(super) struct Budget {
 
 /// One step. Nodes are numbers.
 #[derive(Debug, Clone)]
-pub(super) enum Action {
+pub(super) enum ReplicationAction {
     Write(usize),
     Read(usize),
     /// A node handles the next message of the NameNode.
@@ -51,76 +51,82 @@ pub(super) enum Action {
 
 impl ReplicatedCluster {
     /// Appends the steps that a node takes by itself.
-    pub(super) fn progress(&self, n: usize, actions: &mut Vec<Action>) {
+    pub(super) fn progress(&self, n: usize, actions: &mut Vec<ReplicationAction>) {
         let node = &self.nodes[n];
-        actions.extend((!node.inbox.is_empty()).then_some(Action::Hear(n)));
+        actions.extend((!node.inbox.is_empty()).then_some(ReplicationAction::Hear(n)));
         let can_submit = !node.outbox.is_empty() && self.name_node.is_linked[n];
-        actions.extend(can_submit.then_some(Action::Submit(n)));
+        actions.extend(can_submit.then_some(ReplicationAction::Submit(n)));
         for (peer, stream) in node.streams.iter().enumerate() {
             let is_due = !stream.records.is_empty() || stream.is_awaited && !stream.has_lease;
             if is_due && stream.peer.as_ref() == Some(&self.nodes[peer].me) {
-                actions.push(Action::Deliver(n, peer));
+                actions.push(ReplicationAction::Deliver(n, peer));
             }
         }
         actions.extend(match node.slot.state() {
             SlotState::Promoting { .. } if node.grants.fenced_until_ms() == 0 => {
-                Some(Action::Activate(n))
+                Some(ReplicationAction::Activate(n))
             }
-            SlotState::Exporting { .. } => Some(Action::Freeze(n)),
-            SlotState::Frozen { .. } if node.is_replicated() => Some(Action::Finish(n)),
+            SlotState::Exporting { .. } => Some(ReplicationAction::Freeze(n)),
+            SlotState::Frozen { .. } if node.is_replicated() => Some(ReplicationAction::Finish(n)),
             _ => None,
         });
     }
 
     /// Appends the commands and faults at a node that the budget allows.
-    pub(super) fn disturbances(&self, n: usize, actions: &mut Vec<Action>) {
+    pub(super) fn disturbances(&self, n: usize, actions: &mut Vec<ReplicationAction>) {
         let (node, budget, name_node) = (&self.nodes[n], self.budget, &self.name_node);
         let mut allow = |is_possible: bool, action| actions.extend(is_possible.then_some(action));
-        allow(budget.writes > 0 && node.slot.access(true) == Access::Run, Action::Write(n));
-        allow(node.slot.access(false) == Access::Run, Action::Read(n));
-        allow(budget.aborts > 0 && node.migration.is_some(), Action::Abort(n));
+        allow(
+            budget.writes > 0 && node.slot.access(true) == Access::Run,
+            ReplicationAction::Write(n),
+        );
+        allow(node.slot.access(false) == Access::Run, ReplicationAction::Read(n));
+        allow(budget.aborts > 0 && node.migration.is_some(), ReplicationAction::Abort(n));
         for (peer, stream) in node.streams.iter().enumerate() {
-            allow(budget.removals > 0 && stream.is_awaited, Action::Remove(n, peer));
+            allow(budget.removals > 0 && stream.is_awaited, ReplicationAction::Remove(n, peer));
         }
         let is_awaited = !name_node.is_linked[n] && name_node.is_member(n);
         // Without a configuration to miss, a new link changes nothing that an abort does not.
         let may_miss = budget.reconnects > 0 && name_node.is_linked[n] && !node.inbox.is_empty();
-        allow(is_awaited || may_miss, Action::NameNode(Input::Connect(n)));
-        allow(budget.forgets > 0 && is_awaited, Action::NameNode(Input::Forget(n)));
-        allow(budget.restarts > 0, Action::NameNode(Input::Restart(n)));
+        allow(is_awaited || may_miss, ReplicationAction::NameNode(Input::Connect(n)));
+        allow(budget.forgets > 0 && is_awaited, ReplicationAction::NameNode(Input::Forget(n)));
+        allow(budget.restarts > 0, ReplicationAction::NameNode(Input::Restart(n)));
         for other in
             (n..self.nodes.len()).filter(|&it| name_node.is_linked[n] && name_node.is_linked[it])
         {
-            allow(budget.failures > u8::from(other != n), Action::NameNode(Input::Fail(n, other)));
+            allow(
+                budget.failures > u8::from(other != n),
+                ReplicationAction::NameNode(Input::Fail(n, other)),
+            );
         }
     }
 
     /// Takes a step. Returns false if it turns out to be impossible; the state must be discarded then.
-    pub(super) fn perform(&mut self, action: &Action) -> bool {
+    pub(super) fn perform(&mut self, action: &ReplicationAction) -> bool {
         let (seen, spend) = (self.seen, |left: &mut u8| *left = left.saturating_sub(1));
         match *action {
-            Action::Write(n) => {
+            ReplicationAction::Write(n) => {
                 let write = self.budget.writes;
                 spend(&mut self.budget.writes);
                 self.node(n).execute(Some(write), seen);
             }
-            Action::Read(n) => return self.read(n),
-            Action::Hear(n) => self.node(n).hear(),
-            Action::Submit(n) => {
+            ReplicationAction::Read(n) => return self.read(n),
+            ReplicationAction::Hear(n) => self.node(n).hear(),
+            ReplicationAction::Submit(n) => {
                 let Some(request) = self.node(n).outbox.pop_front() else { return false };
                 self.tell_name_node(&Input::Request(n, request));
             }
-            Action::Deliver(from, to) => return self.deliver(from, to),
-            Action::ExpireLeases => {
+            ReplicationAction::Deliver(from, to) => return self.deliver(from, to),
+            ReplicationAction::ExpireLeases => {
                 (0..self.nodes.len()).for_each(|n| self.node(n).expire_leases())
             }
-            Action::Activate(n) => {
+            ReplicationAction::Activate(n) => {
                 self.node(n).step(SlotEvent::Activate);
                 self.node(n).start_export();
             }
-            Action::Freeze(n) => return self.freeze(n),
-            Action::Finish(n) => return self.finish(n),
-            Action::Abort(n) => {
+            ReplicationAction::Freeze(n) => return self.freeze(n),
+            ReplicationAction::Finish(n) => return self.finish(n),
+            ReplicationAction::Abort(n) => {
                 spend(&mut self.budget.aborts);
                 let Some(MigrationOrder { attempt, .. }) = self.node(n).migration.take() else {
                     return false;
@@ -128,7 +134,7 @@ impl ReplicatedCluster {
                 self.node(n).step(SlotEvent::Cancel { attempt });
                 self.node(n).request(Request::Abort(attempt));
             }
-            Action::Remove(n, peer) => {
+            ReplicationAction::Remove(n, peer) => {
                 spend(&mut self.budget.removals);
                 let Some(replica) = self.nodes[n].streams[peer].peer.clone() else { return false };
                 self.node(n).request(Request::RemoveReplica(replica));
@@ -136,7 +142,7 @@ impl ReplicatedCluster {
                     self.node(n).stop_waiting_for(peer);
                 }
             }
-            Action::NameNode(ref input) => self.disturb(input),
+            ReplicationAction::NameNode(ref input) => self.disturb(input),
         }
         true
     }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use annulet_ring::{NodeRef, Slot};
 
-use super::action::{Action, Budget};
+use super::action::{Budget, ReplicationAction};
 use super::data_node::{ReplicatingNode, Reply, Writes};
 use super::name_node::{Input, ModelNameNode, Notice, index};
 use crate::message::{MigrationKind, SlotsConfig};
@@ -134,16 +134,21 @@ impl ReplicatedCluster {
         for _ in 0..SETTLE_STEPS_MAX {
             let members = || (0..world.nodes.len()).filter(|&n| world.name_node.is_member(n));
             let absent = members().filter(|&n| !world.name_node.is_linked[n]);
-            let mut actions: Vec<Action> =
-                absent.map(|n| Action::NameNode(Input::Connect(n))).collect();
+            let mut actions: Vec<ReplicationAction> =
+                absent.map(|n| ReplicationAction::NameNode(Input::Connect(n))).collect();
             members().for_each(|n| world.progress(n, &mut actions));
             // Messages of the NameNode come first: a diverged replica repeats its request until it has heard the answer.
             actions.sort_by_key(|it| {
-                !matches!(it, Action::NameNode(_) | Action::Hear(_) | Action::Submit(_))
+                !matches!(
+                    it,
+                    ReplicationAction::NameNode(_)
+                        | ReplicationAction::Hear(_)
+                        | ReplicationAction::Submit(_)
+                )
             });
             if members().any(|n| matches!(world.nodes[n].slot.state(), SlotState::Promoting { .. }))
             {
-                actions.push(Action::ExpireLeases);
+                actions.push(ReplicationAction::ExpireLeases);
             }
             match actions.iter().find_map(|action| world.try_after(action)) {
                 Some(next) => world = next,
@@ -175,7 +180,7 @@ impl ReplicatedCluster {
     }
 
     /// Returns the state after an action, unless that is impossible.
-    fn try_after(&self, action: &Action) -> Option<Self> {
+    fn try_after(&self, action: &ReplicationAction) -> Option<Self> {
         let mut next = self.clone();
         next.action_log.tell(|| format!("{action:?}"));
         next.perform(action).then_some(())?;
@@ -200,10 +205,10 @@ impl ReplicatedCluster {
 }
 
 impl TransitionSystem for ReplicatedCluster {
-    type Action = Action;
+    type Action = ReplicationAction;
 
-    fn actions(&self) -> Vec<Action> {
-        let mut actions = vec![Action::ExpireLeases];
+    fn actions(&self) -> Vec<ReplicationAction> {
+        let mut actions = vec![ReplicationAction::ExpireLeases];
         for n in 0..self.nodes.len() {
             self.progress(n, &mut actions);
             self.disturbances(n, &mut actions);
@@ -211,7 +216,7 @@ impl TransitionSystem for ReplicatedCluster {
         actions
     }
 
-    fn after(&self, action: &Action) -> Self {
+    fn after(&self, action: &ReplicationAction) -> Self {
         self.try_after(action).unwrap_or_else(|| self.clone())
     }
 
