@@ -1,6 +1,6 @@
 //! Moves slots from one node to another: an export of each slot and all changes to it meanwhile, as one stream.
 //!
-//! The same steps give a slot a new replica (a *full sync*), and make a replica its owner (a *switchover*, which sends no entries).
+//! These steps also give a slot a new replica (a *full sync*), and make a replica its owner (a *switchover*, which sends no entries).
 //! They differ in what the NameNode commits.
 //!
 //! A connection carries one batch at a time and is reused for the next.

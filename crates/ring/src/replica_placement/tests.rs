@@ -1,3 +1,5 @@
+//! Properties of the placement of replicas.
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;

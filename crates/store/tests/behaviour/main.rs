@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic, in its helpers too")]
 
+mod change_records;
 mod checkout;
 mod chunk_limits;
 mod effects;

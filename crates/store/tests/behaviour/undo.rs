@@ -14,14 +14,14 @@ use crate::{DAWN, db, key, keyspace, sent, slot};
 
 /// A random operation on one of a few keys.
 #[derive(Clone, Copy, Debug)]
-struct Operation {
+pub(crate) struct Operation {
     kind: u8,
     key: usize,
     number: usize,
     size: usize,
 }
 
-fn operations() -> impl Strategy<Value = Vec<Operation>> {
+pub(crate) fn operations() -> impl Strategy<Value = Vec<Operation>> {
     let size = prop::sample::select(&[1, 300, 5_000, 70_000][..]);
     let operation = (0..26_u8, 0..7_usize, 0..5_000_usize, size)
         .prop_map(|(kind, key, number, size)| Operation { kind, key, number, size });
@@ -101,7 +101,7 @@ impl Operation {
         }
     }
 
-    fn run(self, entries: &mut Entries<'_>, now: UnixMillis) {
+    pub(crate) fn run(self, entries: &mut Entries<'_>, now: UnixMillis) {
         let (db, name, bytes) = (self.db(), &key(self.key), vec![self.number as u8; self.size]);
         let token = WatchToken { node: 1, number: self.number as u64 % 2, is_strict: false };
         let entry = entries.peek(now, db, name);
@@ -165,7 +165,7 @@ fn state(entries: &mut Entries<'_>, now: UnixMillis) -> impl PartialEq + use<> {
 }
 
 /// Returns what a migration must preserve of each key.
-fn fingerprint(entries: &Entries<'_>) -> impl PartialEq + use<> {
+pub(crate) fn fingerprint(entries: &Entries<'_>) -> impl PartialEq + use<> {
     let mut keys = BTreeMap::new();
     for db in [db(0), db(1)] {
         entries.for_each(DAWN, db, |key, entry| {

@@ -29,6 +29,9 @@ pub(crate) const SHORT_PEER_TIMEOUT: Variable = ("ANNULET_DATANODE__PEER_TIMEOUT
 /// A timeout for the link to the NameNode that is just longer than heartbeats and probes take together.
 pub(crate) const SHORT_NAMENODE_TIMEOUT: Variable =
     ("ANNULET_DATANODE__NAMENODE_TIMEOUT_MS", "1800");
+/// Each slot has one replica, or two.
+pub(crate) const ONE_REPLICA: Variable = ("ANNULET_NAMENODE__REPLICAS", "1");
+pub(crate) const TWO_REPLICAS: Variable = ("ANNULET_NAMENODE__REPLICAS", "2");
 /// Distances of a DataNode's other ports from its client port.
 pub(crate) const CLUSTER: u16 = 100;
 pub(crate) const DRAIN: u16 = 300;
@@ -46,7 +49,7 @@ pub(crate) struct Cluster {
     block: PortRange,
     /// The cluster secret, which every process of the test has.
     secret: Option<&'static str>,
-    /// The settings of every DataNode.
+    /// The settings of every process.
     variables: Vec<Variable>,
 }
 
@@ -56,7 +59,7 @@ impl Cluster {
         Self::start_on(PortRange::take(), nodes, None, &[])
     }
 
-    /// Starts a cluster whose DataNodes, also later ones, have these environment variables.
+    /// Starts a cluster whose processes, also later ones, have these environment variables.
     pub(crate) fn start_with(nodes: u16, variables: &[Variable]) -> Self {
         Self::start_on(PortRange::take(), nodes, None, variables)
     }
@@ -89,7 +92,7 @@ impl Cluster {
     ) -> Self {
         let directory = TempDir::new().expect("a temporary directory");
         let bootstrap = nodes.to_string();
-        let namenode = start_namenode(&directory, block.base, &bootstrap, secret);
+        let namenode = start_namenode(&directory, block.base, &bootstrap, secret, variables);
         let last_port = block.base;
         let started = BTreeMap::new();
         let mut cluster = Self {
@@ -197,7 +200,7 @@ impl Cluster {
     /// Starts the NameNode again with its data. The old process has ended before, and its locks are released.
     pub(crate) fn restart_namenode(&mut self) {
         self.namenode.kill();
-        self.namenode = start_namenode(&self.directory, self.block.base, "0", self.secret);
+        self.namenode = start_namenode(&self.directory, self.block.base, "0", self.secret, &self.variables);
         wait_open(&mut self.namenode, self.block.base);
     }
 
@@ -313,6 +316,7 @@ fn start_namenode(
     port: u16,
     bootstrap_nodes: &str,
     secret: Option<&str>,
+    settings: &[Variable],
 ) -> Process {
     let listen = address(port);
     let data = directory.path().join("data");
@@ -323,6 +327,7 @@ fn start_namenode(
         ("ANNULET_NAMENODE__BOOTSTRAP_MS", "10000"),
     ];
     variables.extend(secret.map(|secret| (SECRET, secret)));
+    variables.extend(settings);
     let arguments = ["namenode", "--listen", &listen, "--data-dir", data];
     Process::start(directory.path(), "namenode", &arguments, &variables)
 }

@@ -91,15 +91,15 @@ pub(super) const REPLICATION: &[MetricRow] = &[
         streams.iter().filter(|stream| stream.is_online.load(Relaxed)).count() as u64
     })
     .exported("redis_connected_slaves", "Nodes that follow slots of this node as replicas"),
-    MetricRow::text("replication_mode", |it| it.node.view().replication().mode.to_string()),
-    MetricRow::gauge("replicas_configured", |it| it.node.view().replication().replicas as u64)
+    MetricRow::text("annulet_replication_mode", |it| it.node.view().replication().mode.to_string()),
+    MetricRow::gauge("annulet_replicas_configured", |it| it.node.view().replication().replicas as u64)
         .exported("annulet_replicas_configured", "Replicas that each slot should have"),
-    MetricRow::gauge("replica_slots", |it| {
+    MetricRow::gauge("annulet_replica_slots", |it| {
         let (view, me) = (it.node.view(), it.node.me());
         Slot::all().filter(|&slot| view.replicas(slot).contains(&me)).count() as u64
     })
     .exported("annulet_replica_slots", "Slots of which this node is an in-sync replica"),
-    MetricRow::gauge("under_replicated_slots", |it| {
+    MetricRow::gauge("annulet_under_replicated_slots", |it| {
         let (view, me) = (it.node.view(), it.node.me());
         let lacks = |slot: &Slot| view.replicas(*slot).len() < view.replication().replicas;
         Slot::all().filter(lacks).filter(|&slot| view.owner(slot) == Some(&me)).count() as u64
@@ -108,7 +108,7 @@ pub(super) const REPLICATION: &[MetricRow] = &[
         "annulet_under_replicated_slots",
         "Slots of this node that have too few in-sync replicas",
     ),
-    MetricRow::gauge("replication_lag_bytes", |it| it.node.replication.lag_bytes()).exported(
+    MetricRow::gauge("annulet_replication_lag_bytes", |it| it.node.replication.lag_bytes()).exported(
         "annulet_replication_lag_bytes",
         "Bytes of changes that the slowest replica has not acknowledged",
     ),

@@ -1,0 +1,245 @@
+//! The owner of replicated slots fails.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::support::background::BackgroundTask;
+use crate::support::cluster::{
+    Cluster, FORWARD_TIMEOUT, LONG_FORWARD_TIMEOUT, ONE_REPLICA, TWO_REPLICAS, address,
+    assert_holds, fill, info, info_text, key_of_each, text,
+};
+use crate::support::load::ClusterChange;
+use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
+use crate::support::resp::request;
+use crate::support::{Client, Load, Value, process, wait};
+use crate::unsharded::UNSHARDED;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn wait_for_departure(cluster: &Cluster, port: u16) {
+    wait::until("the node is declared dead", TIMEOUT, || !cluster.shares().contains_key(&port));
+}
+
+#[test]
+fn clients_of_the_other_nodes_do_not_notice_a_kill_and_no_write_is_lost_or_runs_twice() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let ports = cluster.ports();
+    let (victim, stay) = (ports[1], [ports[0], ports[2]]);
+    fill(victim, "k", 3000);
+    let load = Load::start(&stay, ClusterChange::Resize);
+    let counters = stay.map(|port| {
+        let key = format!("{{{}}}:{port}", key_of_each(&cluster)[&victim]);
+        BackgroundTask::start(move |stop| {
+            let (mut client, mut count) = (Client::connect(port), 0);
+            while !stop.load(Ordering::Relaxed) {
+                for reply in client.pipeline(&vec![vec!["INCR", &key]; 20]) {
+                    count += 1;
+                    assert_eq!(reply, Value::Integer(count));
+                }
+            }
+        })
+    });
+    load.wait_for_more(1000);
+
+    cluster.take_node(victim).kill();
+    wait_for_departure(&cluster, victim);
+    cluster.settle();
+    load.wait_for_more(1000);
+    counters.into_iter().for_each(BackgroundTask::stop);
+    load.finish().assert_no_faults();
+    assert_holds(stay[0], "k", 3000);
+    cluster.assert_fair();
+
+    // The lost replicas were rebuilt.
+    cluster.take_node(stay[0]).kill();
+    assert_holds(stay[1], "k", 3000);
+    assert_eq!(info(cluster.namenode_port(), "lost_slots"), 0);
+}
+
+#[test]
+fn a_command_whose_reply_died_with_its_owner_gets_that_reply_and_does_not_run_again() {
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let owner = ProxiedNode::start(&mut cluster);
+    cluster.settle();
+    let key = &key_of_each(&cluster)[&owner.port];
+    let mut client = Client::connect(cluster.ports()[0]);
+    assert_eq!(client.call(&["RPUSH", key, "first", "second"]), Value::Integer(2));
+
+    let pid = owner.pid;
+    let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
+    owner.peer.set_trap(("RES", Direction::Out, 0), FrameAction::Cut, kill);
+    assert_eq!(client.call(&["LPOP", key]), Value::bulk("first"));
+    owner.peer.wait_until_fired();
+    assert_eq!(client.call(&["LRANGE", key, "0", "-1"]).items(), [Value::bulk("second")]);
+}
+
+#[test]
+fn a_node_that_restarts_at_once_under_its_name_takes_no_key_with_it() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let victim = cluster.ports()[0];
+    fill(victim, "k", 3000);
+    cluster.take_node(victim).kill();
+    cluster.start_node(victim);
+    cluster.settle();
+    assert_holds(victim, "k", 3000);
+    cluster.assert_keys(3000);
+}
+
+#[test]
+fn two_replicas_survive_the_death_of_two_nodes_at_once() {
+    let mut cluster = Cluster::start_with(4, &[TWO_REPLICAS, LONG_FORWARD_TIMEOUT]);
+    let ports = cluster.ports();
+    fill(ports[0], "k", 3000);
+    let load = Load::start(&[ports[1], ports[3]], ClusterChange::Resize);
+    let mut victims = [cluster.take_node(ports[0]), cluster.take_node(ports[2])];
+    victims.iter_mut().for_each(process::Process::kill);
+    wait_for_departure(&cluster, ports[0]);
+    wait_for_departure(&cluster, ports[2]);
+    load.wait_for_more(1000);
+    load.finish().assert_no_faults();
+    assert_holds(ports[1], "k", 3000);
+    let warnings = cluster.ask("STATUS")["warnings"].to_string();
+    assert!(warnings.contains("replicas = 2 needs 3 DataNodes"), "{warnings}");
+}
+
+#[test]
+fn every_type_with_its_expiry_time_and_the_scripts_survive_a_failover() {
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let mut ports = cluster.ports();
+    let mut client = Client::connect(ports[0] + UNSHARDED);
+    let large = "x".repeat(3 << 20);
+    let members: Vec<String> = (0..20_000).map(|number| format!("member:{number}")).collect();
+    let members = members.join(" ");
+    let writes = format!(
+        "SET string v PX 900000; APPEND string w; SET large {large}; SETRANGE large 7 y; HSET hash a 1 b 2; HDEL hash a; \
+         RPUSH list a b c; LMOVE list other LEFT RIGHT; SADD set {members}; SPOP set 100; COPY set copied; RENAME copied renamed; \
+         SREM renamed member:1; ZADD zset 1 a 2 b; ZINCRBY zset 0.1 a; XADD stream * f v; XGROUP CREATE stream g 0; \
+         XREADGROUP GROUP g c STREAMS stream >; PFADD hll a b; SET gone v; DEL gone; MULTI; INCR counter; EXPIRE counter 900; EXEC"
+    );
+    for write in writes.split("; ") {
+        let reply = client.call(&write.split(' ').collect::<Vec<_>>());
+        assert!(!reply.is_error(), "{write:.40}: {reply:?}");
+    }
+    let script = client.call(&["SCRIPT", "LOAD", "return redis.call('INCR', 'counter')"]).text();
+    assert_eq!(client.call(&["EVALSHA", &script, "0"]), Value::Integer(2));
+    let reads = "GET string; GET large; HGETALL hash; LRANGE list 0 -1; LRANGE other 0 -1; SORT set ALPHA; SORT renamed ALPHA; \
+                 ZRANGE zset 0 -1 WITHSCORES; XRANGE stream - +; XPENDING stream g; PFCOUNT hll; GET counter; DBSIZE";
+    let reads: Vec<Vec<&str>> = reads.split("; ").map(|read| read.split(' ').collect()).collect();
+    let before = client.pipeline(&reads);
+
+    ports.sort_by_key(|&port| info(port, "annulet_unsharded_keys"));
+    cluster.take_node(ports[1]).kill();
+    let mut client = Client::connect(ports[0] + UNSHARDED);
+    for ((read, before), after) in reads.iter().zip(before).zip(client.pipeline(&reads)) {
+        assert!(before == after && !after.is_error(), "{read:?} differs");
+    }
+    for key in ["string", "counter"] {
+        assert!((800..=900).contains(&client.call(&["TTL", key]).integer()), "{key}");
+    }
+    assert_eq!(client.call(&["EVALSHA", &script, "0"]), Value::Integer(3));
+}
+
+#[test]
+fn a_blocked_client_goes_on_waiting_through_a_failover() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let ports = cluster.ports();
+    let (victim, key) = (ports[0], &key_of_each(&cluster)[&ports[0]]);
+    let mut workers = [Client::connect(ports[1]), Client::connect(ports[2])];
+    for (worker, port) in workers.iter_mut().zip(&ports[1..]) {
+        worker.send(&request(&["BRPOP", key, "0"])).expect("a connection");
+        wait::until("it waits", TIMEOUT, || info(*port, "blocked_clients") == 1);
+    }
+    cluster.take_node(victim).kill();
+    let mut producer = Client::connect(ports[1]);
+    assert_eq!(producer.call(&["RPUSH", key, "a", "b", "c"]), Value::Integer(3));
+    let mut jobs = workers.map(|mut worker| worker.read().expect("a job").items()[1].text());
+    jobs.sort();
+    assert_eq!(jobs, ["b", "c"]);
+    assert_eq!(producer.call(&["LLEN", key]), Value::Integer(1));
+}
+
+#[test]
+fn an_owner_that_was_paused_and_replaced_serves_no_stale_read_and_acknowledges_no_write() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let ports = cluster.ports();
+    let (victim, key) = (ports[0], &key_of_each(&cluster)[&ports[0]]);
+    let lock = &format!("{{{key}}}:lock");
+    let [mut reader, mut locker] = [(); 2].map(|()| Client::connect(victim));
+    assert_eq!(reader.call(&["SET", key, "old"]), Value::ok());
+    assert_eq!(locker.call(&["GET", lock]), Value::Null);
+
+    cluster.node(victim).signal(Signal::STOP);
+    let mut other = Client::connect(ports[1]);
+    wait_for_departure(&cluster, victim);
+    assert_eq!(other.call(&["SET", key, "new"]), Value::ok());
+    assert_eq!(other.call(&["SET", lock, "other", "NX"]), Value::ok());
+    // The requests are there before the node can hear of its replacement.
+    reader.send(&request(&["GET", key])).expect("a connection");
+    locker.send(&request(&["SET", lock, "paused", "NX"])).expect("a connection");
+    cluster.node(victim).signal(Signal::CONT);
+
+    assert_ne!(reader.read().ok(), Some(Value::bulk("old")));
+    assert_ne!(locker.read().ok(), Some(Value::ok()));
+    assert_eq!(other.call(&["GET", lock]), Value::bulk("other"));
+}
+
+#[test]
+fn slots_whose_copies_are_all_silent_wait_until_one_returns_or_they_are_forgotten() {
+    let mut cluster = Cluster::start_with(4, &[ONE_REPLICA, (FORWARD_TIMEOUT, "300")]);
+    let ports = cluster.ports();
+    let namenode = cluster.namenode_port();
+    fill(ports[0], "k", 3000);
+    let unavailable_slots = |cluster: &Cluster| {
+        cluster.ask("STATUS")["replication"]["unavailable_slots"].as_u64().expect("a number")
+    };
+
+    ports[2..].iter().for_each(|&port| cluster.node(port).signal(Signal::STOP));
+    wait::until("slots wait", TIMEOUT, || unavailable_slots(&cluster) > 0);
+    let gets: Vec<_> = (0..100).map(|it| vec!["GET".to_owned(), format!("k:{it}")]).collect();
+    let replies = Client::connect(ports[0]).pipeline(&gets);
+    assert!(replies.iter().any(Value::is_error) && !replies.contains(&Value::Null));
+    cluster.take_node(ports[3]).kill();
+    cluster.node(ports[2]).signal(Signal::CONT);
+    cluster.settle();
+    assert_holds(ports[0], "k", 3000);
+    let refused = cluster.annulet(&["forget", &address(ports[2])]);
+    assert!(text(&refused).contains("has not failed"), "{}", text(&refused));
+
+    let mut victims = [cluster.take_node(ports[1]), cluster.take_node(ports[2])];
+    victims.iter_mut().for_each(process::Process::kill);
+    wait::until("both have failed", TIMEOUT, || {
+        cluster.ask("STATUS")["reasons"].to_string().matches("annulet forget").count() == 2
+    });
+    assert_eq!(info(namenode, "lost_slots"), 0);
+    for port in [ports[1], ports[2]] {
+        let forgotten = cluster.annulet(&["forget", &address(port)]);
+        assert!(forgotten.status.success(), "{}", text(&forgotten));
+    }
+    cluster.settle();
+    assert!(info(namenode, "lost_slots") > 0);
+    assert!(text(&cluster.annulet(&["status"])).contains("lost:"));
+    assert!(cluster.namenode().log().contains("go, empty, to their ring successors"));
+    cluster.assert_fair();
+}
+
+#[test]
+fn without_the_namenode_replicated_slots_are_served() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA]);
+    let ports = cluster.ports();
+    let load = Load::start(&ports, ClusterChange::Resize);
+    cluster.namenode().signal(Signal::STOP);
+    for &port in &ports {
+        wait::until("the node has given the link up", TIMEOUT, || {
+            info_text(port, "annulet_namenode_link") == "down"
+        });
+    }
+    load.wait_for_more(1000);
+    fill(ports[0], "k", 1000);
+    cluster.restart_namenode();
+    cluster.settle();
+    load.finish().assert_no_faults();
+    cluster.take_node(ports[0]).kill();
+    assert_holds(ports[1], "k", 1000);
+}

@@ -1,0 +1,161 @@
+//! Replicas while no owner fails: their number, their mode, their memory, and what the cluster says about them.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::support::background::BackgroundTask;
+use crate::support::cluster::{
+    Cluster, LONG_FORWARD_TIMEOUT, ONE_REPLICA, address, assert_holds, fill, info, info_text,
+    key_of_each, text,
+};
+use crate::support::load::ClusterChange;
+use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
+use crate::support::{Client, Load, Value, wait};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn config_set(cluster: &Cluster, name: &str, value: &str) {
+    let reply = Client::connect(cluster.ports()[0]).call(&["CONFIG", "SET", name, value]);
+    assert_eq!(reply, Value::ok());
+}
+
+/// Returns the sum of a number in the INFO of all nodes.
+fn total(cluster: &Cluster, field: &str) -> u64 {
+    cluster.ports().into_iter().map(|port| info(port, field)).sum()
+}
+
+#[test]
+fn replicas_and_their_mode_change_under_load() {
+    let mut cluster = Cluster::start_patient(3);
+    let ports = cluster.ports();
+    fill(ports[0], "k", 3000);
+    let load = Load::start(&ports[1..], ClusterChange::Resize);
+    config_set(&cluster, "replication", "async");
+    for replicas in [1, 2, 0, 1] {
+        config_set(&cluster, "replicas", &replicas.to_string());
+        cluster.settle();
+        assert_eq!(total(&cluster, "annulet_replica_slots"), replicas * 16384);
+        assert_eq!(cluster.ask("STATUS")["replication"]["in_sync_min"], replicas);
+    }
+    config_set(&cluster, "replication", "sync");
+    cluster.settle();
+    assert_eq!(info_text(ports[1], "annulet_replication_mode"), "sync");
+
+    cluster.take_node(ports[0]).kill();
+    assert_holds(ports[1], "k", 3000);
+    load.wait_for_more(1000);
+    load.finish().assert_no_faults();
+}
+
+#[test]
+fn no_slot_has_fewer_copies_during_a_join_or_a_drain() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let (ports, namenode) = (cluster.ports(), cluster.namenode_port());
+    fill(ports[0], "k", 3000);
+    let load = Load::start(&ports[1..], ClusterChange::Resize);
+    let observer = BackgroundTask::start(move |stop| {
+        let mut client = Client::connect(namenode);
+        while !stop.load(Ordering::Relaxed) {
+            let status = client.call(&["STATUS"]).text();
+            assert!(status.contains("\"under_replicated_slots\":0"), "{status}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    });
+    let newcomer = cluster.add_node();
+    cluster.settle();
+    cluster.assert_fair();
+    assert!(info(newcomer, "annulet_replica_slots") > 3000);
+    let drained = cluster.annulet(&["drain", &address(ports[0])]);
+    assert!(drained.status.success(), "{}", text(&drained));
+    drop(cluster.take_node(ports[0]));
+    cluster.settle();
+    observer.stop();
+    assert_eq!(total(&cluster, "annulet_replica_slots"), 16384);
+
+    cluster.take_node(newcomer).kill();
+    assert_holds(ports[1], "k", 3000);
+    load.finish().assert_no_faults();
+}
+
+#[test]
+fn a_broken_stream_is_resumed_without_a_full_sync() {
+    let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let owner = cluster.ports()[0];
+    let replica = ProxiedNode::start(&mut cluster);
+    cluster.settle();
+    let (key, full_syncs) = (&key_of_each(&cluster)[&owner], total(&cluster, "sync_full"));
+    let (mut client, mut count) = (Client::connect(owner), 0);
+    for fault in [FrameAction::Cut, FrameAction::ForwardAndCut] {
+        let resumed = info(owner, "sync_partial_ok");
+        replica.peer.set_trap(("RECORDS", Direction::In, 3), fault, |_| {});
+        while info(owner, "sync_partial_ok") == resumed {
+            count += 1;
+            assert_eq!(client.call(&["APPEND", key, "x"]), Value::Integer(count));
+        }
+    }
+    assert_eq!(total(&cluster, "sync_full"), full_syncs);
+    cluster.take_node(owner).kill();
+    assert_eq!(Client::connect(replica.port).call(&["STRLEN", key]), Value::Integer(count));
+}
+
+#[test]
+fn wait_and_min_replicas_to_write_count_the_replicas_that_have_the_writes() {
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    config_set(&cluster, "replication", "async");
+    cluster.settle();
+    let (ports, keys) = (cluster.ports(), key_of_each(&cluster));
+    let mut client = Client::connect(ports[0]);
+    for key in keys.values() {
+        assert_eq!(client.call(&["SET", key, "1"]), Value::ok());
+        assert_eq!(client.call(&["WAIT", "1", "0"]), Value::Integer(1));
+    }
+    assert_eq!(client.call(&["SET", &keys[&ports[0]], "2"]), Value::ok());
+    wait::until("one replica has it", TIMEOUT, || client.call(&["WAIT", "2", "20"]).integer() == 1);
+
+    config_set(&cluster, "min-replicas-to-write", "1");
+    cluster.node(ports[1]).signal(Signal::STOP);
+    let key = &keys[&ports[0]];
+    // It is refused if the replica has been removed already.
+    if client.call(&["SET", key, "3"]) == Value::ok() {
+        assert_eq!(client.call(&["WAIT", "1", "50"]), Value::Integer(0));
+    }
+    cluster.take_node(ports[1]).kill();
+    let refusal = Value::error("NOREPLICAS Not enough good replicas to write.");
+    wait::until("writes are refused", TIMEOUT, || client.call(&["SET", key, "4"]) == refusal);
+    assert_eq!(client.call(&["GET", &keys[&ports[1]]]), Value::bulk("1"));
+    assert_eq!(cluster.ask("STATUS")["replication"]["under_replicated_slots"], 16384);
+
+    cluster.add_node();
+    cluster.settle();
+    assert_eq!(client.call(&["SET", key, "5"]), Value::ok());
+}
+
+#[test]
+fn a_full_cache_with_replicas_evicts_and_its_replicas_have_the_same_keys() {
+    const LIMIT: u64 = 8 << 20;
+    let limit = ("ANNULET_DATANODE__MAXMEMORY", "8mb");
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT, limit]);
+    let ports = cluster.ports();
+    let (mut client, value) = (Client::connect(ports[0]), "x".repeat(2000));
+    for first in (0..20_000).step_by(100) {
+        let set = |number| vec!["SET".to_owned(), format!("k:{number}"), value.clone()];
+        let replies = client.pipeline(&(first..first + 100).map(set).collect::<Vec<_>>());
+        assert!(replies.iter().all(|reply| *reply == Value::ok()), "{replies:?}");
+    }
+    for &port in &ports {
+        wait::until("the node is within its limit", TIMEOUT, || {
+            (LIMIT * 3 / 4..=LIMIT).contains(&info(port, "used_memory_dataset"))
+        });
+    }
+    assert_eq!(total(&cluster, "sync_full"), 0, "a replica was dropped");
+
+    config_set(&cluster, "maxmemory", "64mb");
+    cluster.settle();
+    let keys = client.call(&["DBSIZE"]).integer() as u64;
+    assert!((LIMIT..LIMIT * 3 / 2).contains(&(keys * 2000)), "{keys} keys");
+    cluster.take_node(ports[2]).kill();
+    cluster.settle();
+    cluster.assert_keys(keys as usize);
+}

@@ -1,0 +1,82 @@
+//! Change records: a replica that applies them has the owner's entries after each one.
+
+use std::sync::{Arc, Mutex};
+
+use annulet_store::{ChangeRecord, ChangeSink, ClockShift};
+use proptest::prelude::*;
+
+use crate::undo::{fingerprint, operations};
+use crate::{DAWN, db, key, keyspace, slot};
+
+/// The effects of each record.
+#[derive(Debug, Default)]
+struct Records(Mutex<Vec<Vec<u8>>>);
+
+impl ChangeSink for Records {
+    fn append(&self, record: ChangeRecord<'_>) {
+        self.0.lock().unwrap().push(record.effects.to_vec());
+    }
+}
+
+impl Records {
+    fn take(&self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.0.lock().unwrap())
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_writes_under_one_lock_are_one_record_and_rolled_back_ones_are_none(
+        rounds in prop::collection::vec((operations(), any::<[bool; 3]>()), 1..10),
+    ) {
+        let records = Arc::new(Records::default());
+        let (owner, replica) = (keyspace().with_change_sink(records.clone()), keyspace());
+        owner.lock(slot()).set_replicated(true);
+        let mut now = DAWN;
+        for (operations, [commits, checks_out, expires]) in rounds {
+            now.0 += 1_000;
+            let mut guard = owner.lock(slot());
+            if expires {
+                guard.entries().expire_due(now, usize::MAX);
+            }
+            let mut owned = checks_out.then(|| guard.check_out());
+            let mut entries = owned.as_mut().map_or_else(|| guard.entries(), |it| it.entries());
+            entries.begin_undo();
+            operations.iter().for_each(|it| it.run(&mut entries, now));
+            if commits { entries.commit() } else { entries.rollback(now) }
+            prop_assert!(owned.is_none_or(|owned| guard.check_in(owned).is_ok()));
+            drop(guard);
+
+            let (records, mut replica) = (records.take(), replica.lock(slot()));
+            prop_assert!(records.len() <= usize::from(commits || expires));
+            for effects in records {
+                replica.entries().apply(&effects, ClockShift::NONE).unwrap();
+            }
+            prop_assert!(fingerprint(&owner.lock(slot()).entries()) == fingerprint(&replica.entries()));
+        }
+    }
+}
+
+#[test]
+fn a_copy_of_a_large_value_is_replicated_by_its_name() {
+    let records = Arc::new(Records::default());
+    let (owner, replica) = (keyspace().with_change_sink(records.clone()), keyspace());
+    let value = vec![7; 1 << 20];
+    for keyspace in [&owner, &replica] {
+        keyspace.lock(slot()).entries().put(DAWN, db(0), &key(0), &value, None);
+    }
+    assert!(records.take().is_empty(), "a slot without replicas makes no record");
+
+    let mut guard = owner.lock(slot());
+    guard.set_replicated(true);
+    guard.entries().put_copy((db(0), &key(0)), db(1), &key(1), |entries| {
+        entries.put(DAWN, db(1), &key(1), &value, None);
+    });
+    guard.seal(&[]);
+    let (effects, mut replica) = (records.take().concat(), replica.lock(slot()));
+    assert!(effects.len() < 100);
+    replica.entries().apply(&effects, ClockShift::NONE).unwrap();
+    assert!(fingerprint(&guard.entries()) == fingerprint(&replica.entries()));
+}
