@@ -43,8 +43,8 @@ class Process(subprocess.Popen):
         if not wait_until(lambda: condition() or self.has_exited(), timeout_s) or (self.has_exited() and not condition()):
             raise Failed(f"{' '.join(self.args)} did not {what} (exit code {self.returncode}):\n{self.tail()}")
 
-    def wait_for_port(self, port):
-        self.wait_for(f"listen on port {port}", lambda: _is_open(port))
+    def wait_for_port(self, port, host="127.0.0.1"):
+        self.wait_for(f"listen on port {port}", lambda: _is_open(host, port))
 
     def cpu_seconds(self):
         """Processor time of all threads so far, user and kernel."""
@@ -126,9 +126,9 @@ def free_port(offsets=(0,)):
             return base
 
 
-def _is_open(port):
+def _is_open(host, port):
     with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+        return probe.connect_ex((host, port)) == 0
 
 
 def _pin(cores):

@@ -9,11 +9,11 @@ SLOTS = 16384
 
 
 class Connection:
-    """A client connection to this machine. A command is a sequence of bytes, strings and numbers."""
+    """A client connection. A command is a sequence of bytes, strings and numbers."""
 
-    def __init__(self, port, timeout_s=60):
+    def __init__(self, port, timeout_s=60, host="127.0.0.1"):
         self.port = port
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout_s)
+        self.socket = socket.create_connection((host, port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.file = self.socket.makefile("rb")
 

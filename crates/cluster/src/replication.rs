@@ -21,7 +21,7 @@ pub const REPLICAS_MAX: usize = 8;
 /// How long a lease lasts at the owner, from the sending of the frame that was acknowledged, in milliseconds.
 pub const LEASE_MS: u64 = 400;
 /// How long a replica honours a lease, from its acknowledgement, in milliseconds. The margin covers clocks that run at different rates.
-pub const LEASE_HONOURED_MS: u64 = 500;
+pub const LEASE_GRACE_PERIOD_MS: u64 = 500;
 /// How often an owner renews its leases while it has no changes to send, in milliseconds.
 pub const LEASE_RENEWAL_MS: u64 = 100;
 
@@ -140,7 +140,7 @@ impl LeaseGrants {
         if version < self.fence && !mutant::is(Mutant::M14) {
             return false;
         }
-        let grant = Grant { version, until_ms: now_ms + LEASE_HONOURED_MS };
+        let grant = Grant { version, until_ms: now_ms + LEASE_GRACE_PERIOD_MS };
         match self.latest.get_mut(owner) {
             Some(latest) => *latest = grant,
             None => {
@@ -178,10 +178,10 @@ mod tests {
         assert!(grants.grant(1000, &a, 7) && grants.grant(1300, &b, 7));
         assert_eq!(grants.fenced_until_ms(), 0);
         grants.fence(8);
-        assert_eq!(grants.fenced_until_ms(), 1300 + LEASE_HONOURED_MS);
+        assert_eq!(grants.fenced_until_ms(), 1300 + LEASE_GRACE_PERIOD_MS);
         assert!(grants.grant(1310, &b, 8));
         assert!(!grants.grant(1320, &a, 7), "a may have been replaced");
-        assert_eq!(grants.fenced_until_ms(), 1000 + LEASE_HONOURED_MS);
+        assert_eq!(grants.fenced_until_ms(), 1000 + LEASE_GRACE_PERIOD_MS);
     }
 
     #[test]

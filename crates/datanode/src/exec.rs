@@ -21,7 +21,6 @@
 //! - This layer talks to no other node.
 
 pub(crate) mod accounting;
-pub(crate) mod acknowledged;
 mod admission;
 pub(crate) mod blocking;
 pub(crate) mod call;
@@ -32,3 +31,4 @@ pub(crate) mod offload;
 pub(crate) mod run;
 pub(crate) mod scan;
 mod supervisor;
+pub(crate) mod wait;

@@ -37,7 +37,9 @@ def submitting(number, *connection_errors):
     except Exception as error:
         if "maxmemory" in str(error):
             raise SystemExit(0) from None
-        if not isinstance(error, (redis.ConnectionError, *connection_errors)):
+        # A failover closes no connection to a surviving node, but it aborts a transaction that watches a key.
+        is_failover = os.environ["SCENARIO"] == "failover"
+        if not isinstance(error, redis.WatchError if is_failover else (redis.ConnectionError, *connection_errors)):
             raise
     else:
         _note("accepted", number)

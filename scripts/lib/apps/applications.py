@@ -4,12 +4,16 @@ import os
 from . import packages
 from .packages import SOURCES
 
+# The programs in scripts/apps.d/failover, and the clients that each takes as its argument.
+CLUSTER_CLIENTS = {"cluster_client.py": ("redis-py-cluster", "valkey-glide-cluster"),
+                   "cluster_client.mjs": ("ioredis-cluster", "node-redis-cluster")}
+
 
 class Application:
     """A program in Python or JavaScript that exits with 0 when nothing was wrong."""
 
-    def __init__(self, path):
-        self.path = path
+    def __init__(self, path, *arguments):
+        self.path, self.arguments = path, arguments
         # A file `celery.py` would stand in the way of the package.
         self.name = path.stem.removesuffix("_app").replace("_", "-")
         self.summary = path.read_text().splitlines()[0].strip('"/* ')
@@ -17,7 +21,7 @@ class Application:
     def run(self, processes, cluster, timeout_s):
         """Changes the cluster as soon as the application is at work. Returns its last line, or raises `Failed`."""
         folder = processes.folder()
-        process = start(processes, self.path, folder, cluster.connect())
+        process = start(processes, self.path, folder, cluster.connect(), *self.arguments)
         process.wait_for("begin to work", (folder / "working").exists, timeout_s)
         cluster.change()
         (folder / "changed").touch()
@@ -44,3 +48,13 @@ def found():
     """Every application by its name."""
     files = sorted(file for suffix in ("*.py", "*.mjs") for file in SOURCES.glob(suffix) if file.stem != "harness")
     return {application.name: application for application in map(Application, files)}
+
+
+def cluster_clients():
+    """The applications that use a cluster client during a failover, by the name of the client."""
+    clients = {}
+    for file, names in CLUSTER_CLIENTS.items():
+        for name in names:
+            clients[name] = Application(SOURCES / "failover" / file, name)
+            clients[name].name = name
+    return clients

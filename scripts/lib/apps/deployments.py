@@ -6,6 +6,7 @@ from ..resp import Connection
 from ..servers import CLUSTER_OFFSET, UNSHARDED_OFFSET, Cluster, start_redis
 
 NODES = 3
+REPLICAS = 1
 
 
 class SingleValkey:
@@ -55,3 +56,19 @@ class ResizedCluster(Cluster):
             if "0" in client.info()["annulet_databases"].split(","):
                 return port
         raise Failed("no node owns unsharded database 0")
+
+
+class FailoverCluster(ResizedCluster):
+    """A cluster with replicas that loses a node while an application uses it."""
+
+    def __init__(self, processes, annulet, nodes):
+        super().__init__(processes, annulet, nodes)
+        Connection(self.port).query("CONFIG", "SET", "replicas", REPLICAS)
+        self.settle()
+
+    def change(self):
+        """Sends SIGKILL to the owner of unsharded database 0, and waits until the other nodes have replaced its copies."""
+        owner = self._owner()
+        self.nodes.pop(owner).kill()
+        self.namenode.wait_for("remove the killed node", lambda: f"127.0.0.1:{owner}" not in self.admin("nodes"))
+        self.settle()

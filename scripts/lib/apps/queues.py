@@ -1,4 +1,4 @@
-"""Job queues whose connections are closed or whose server is full: every accepted job is done, and no worker exits."""
+"""Job queues whose connections are closed or whose server is full or fails: every accepted job is done, and no worker exits."""
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -22,7 +22,7 @@ LOSSES_ON_VALKEY = {("haproxy", "celery"): WORKERS * NODES}
 
 
 class Queue:
-    """A program in scripts/apps.d/queues, in the scenario `haproxy`, `idle` (behind HAProxy, without jobs meanwhile) or `full`."""
+    """A program in scripts/apps.d/queues, in a scenario: `haproxy`, `idle` (behind HAProxy, no jobs meanwhile), `full` or `failover`."""
 
     def __init__(self, path, scenario):
         self.path, self.scenario = path, scenario
@@ -68,6 +68,10 @@ class QueueRun:
             self._produce_during(self._every_worker_works, self._change)
         self._wait_for_jobs()
         self._produce_during(self._every_worker_works)
+        # No connection closes in a failover, so no library has a reason to repeat a job.
+        if self._queue.scenario == "failover":
+            if extra := len((self._folder / "done").read_text().split()) - len(self._noted("accepted")):
+                raise Failed(f"{extra} jobs were done twice, or done though they were refused")
 
     def _every_worker_works(self):
         (self._folder / "workers").write_text("")
@@ -76,7 +80,7 @@ class QueueRun:
     def _change(self):
         with ThreadPoolExecutor(1) as pool:
             change = pool.submit(self._cluster.change)
-            self._wait("the nodes are replaced", change.done)
+            self._wait("the cluster has changed", change.done)
             change.result()
 
     def _fill(self):

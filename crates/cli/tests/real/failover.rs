@@ -60,19 +60,60 @@ fn clients_of_the_other_nodes_do_not_notice_a_kill_and_no_write_is_lost_or_runs_
 
 #[test]
 fn a_command_whose_reply_died_with_its_owner_gets_that_reply_and_does_not_run_again() {
-    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
-    let owner = ProxiedNode::start(&mut cluster);
-    cluster.settle();
-    let key = &key_of_each(&cluster)[&owner.port];
+    // The first node becomes the replica of slots that it has owned.
+    let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let mut client = Client::connect(cluster.ports()[0]);
-    assert_eq!(client.call(&["RPUSH", key, "first", "second"]), Value::Integer(2));
+    for is_transaction in [false, true] {
+        let owner = ProxiedNode::start(&mut cluster);
+        cluster.settle();
+        let key = &format!("{{{}}}{is_transaction}", key_of_each(&cluster)[&owner.port]);
+        assert_eq!(client.call(&["RPUSH", key, "first", "second"]), Value::Integer(2));
+        let (mut pop, mut popped) = (vec!["LPOP", key], Value::bulk("first"));
+        if is_transaction {
+            client.pipeline(&[vec!["WATCH", key], vec!["MULTI"], pop]);
+            (pop, popped) = (vec!["EXEC"], Value::Array(vec![popped]));
+        }
 
-    let pid = owner.pid;
-    let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
-    owner.peer.set_trap(("RES", Direction::Out, 0), FrameAction::Cut, kill);
-    assert_eq!(client.call(&["LPOP", key]), Value::bulk("first"));
-    owner.peer.wait_until_fired();
-    assert_eq!(client.call(&["LRANGE", key, "0", "-1"]).items(), [Value::bulk("second")]);
+        let pid = owner.pid;
+        let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
+        owner.peer.set_trap(("RES", Direction::Out, 0), FrameAction::Cut, kill);
+        assert_eq!(client.call(&pop), popped);
+        owner.peer.wait_until_fired();
+        assert_eq!(client.call(&["LRANGE", key, "0", "-1"]).items(), [Value::bulk("second")]);
+        drop(cluster.take_node(owner.port));
+    }
+}
+
+#[test]
+fn wait_never_confirms_a_write_that_an_async_failover_may_have_lost() {
+    let mode = ("ANNULET_NAMENODE__REPLICATION", "async");
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, mode]);
+    let ports = cluster.ports();
+    let (key, mut client) = (&key_of_each(&cluster)[&ports[0]], Client::connect(ports[1]));
+    assert_eq!(client.call(&["SET", key, "v"]), Value::ok());
+    cluster.take_node(ports[0]).kill();
+    wait_for_departure(&cluster, ports[0]);
+    cluster.settle();
+    for _ in 0..2 {
+        assert_eq!(client.call(&["WAIT", "1", "0"]), Value::Integer(0));
+    }
+    assert_eq!(client.call(&["SET", key, "again"]), Value::ok());
+    assert_eq!(client.call(&["WAIT", "1", "0"]), Value::Integer(1));
+}
+
+#[test]
+fn a_write_whose_replica_fails_is_not_acknowledged_below_min_replicas_to_write() {
+    let minimum = ("ANNULET_DATANODE__MIN_REPLICAS_TO_WRITE", "1");
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, minimum]);
+    let ports = cluster.ports();
+    let key = &key_of_each(&cluster)[&ports[0]];
+    let [mut writer, mut worker] = [(); 2].map(|()| Client::connect(ports[0]));
+    worker.send(&request(&["BLPOP", &format!("{{{key}}}:jobs"), "3"])).expect("a connection");
+    wait::until("it waits", TIMEOUT, || info(ports[0], "blocked_clients") == 1);
+    cluster.take_node(ports[1]).kill();
+    let reply = writer.call(&["SET", key, "v"]).text();
+    assert!(reply.starts_with("INDETERMINATE") || reply.starts_with("NOREPLICAS"), "{reply}");
+    assert_eq!(worker.read().expect("its timeout"), Value::Null);
 }
 
 #[test]

@@ -16,7 +16,7 @@ impl Coordinator {
     /// Handles a member that has failed its health check, in every step for as long as it stays a member.
     pub(super) fn handle_failure(&mut self, now_ms: u64, id: &NodeId, reason: &str) {
         let Some(member) = self.members.get(id) else { return };
-        if member.awaited_at_ms.is_some_and(|checked_ms| now_ms < checked_ms + RECHECK_MS) {
+        if member.failure_checked_ms.is_some_and(|checked_ms| now_ms < checked_ms + RECHECK_MS) {
             return;
         }
         let node = member.node().clone();
@@ -30,11 +30,13 @@ impl Coordinator {
             self.declare_dead(id, reason);
             return;
         }
-        let is_new =
-            self.members.get_mut(id).is_some_and(|it| it.awaited_at_ms.replace(now_ms).is_none());
+        let is_new = self
+            .members
+            .get_mut(id)
+            .is_some_and(|it| it.failure_checked_ms.replace(now_ms).is_none());
         if is_new {
             self.log_warning(format!(
-                "{node}: failed: {reason}; {} of its slots have no other copy that answers, and wait for one; \"annulet forget {id}\" gives its data up",
+                "{node}: failed: {reason}; {} of its slots have no other copy that answers, and wait for one; \"annulet forget {id}\" discards its data",
                 awaited.len()
             ));
             self.abort_migrations_of(&node);

@@ -44,8 +44,8 @@ impl Coordinator {
             member.load = load;
             member.health_check = None;
             member.absence_noted = false;
-            member.heard_slots = self.slots.owned(&node.id);
-            if member.awaited_at_ms.take().is_some() {
+            member.slots_at_last_heartbeat = self.slots.owned(&node.id);
+            if member.failure_checked_ms.take().is_some() {
                 self.log_info(format!("{node}: is back"));
                 self.replan();
             }

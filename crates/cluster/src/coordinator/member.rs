@@ -29,9 +29,9 @@ pub(super) struct Member {
     pub(super) absence_noted: bool,
     /// Set while the node has failed its health check and stays a member because it has the last copy of some slots: when that was
     /// last checked.
-    pub(super) awaited_at_ms: Option<u64>,
+    pub(super) failure_checked_ms: Option<u64>,
     /// The number of slots that the node owned at its last heartbeat.
-    pub(super) heard_slots: usize,
+    pub(super) slots_at_last_heartbeat: usize,
     /// The topology version at which a node that drains had no slots any more.
     pub(super) empty_at_version: Option<u64>,
 }
@@ -51,8 +51,8 @@ impl Member {
             trusted_until_ms,
             health_check: None,
             absence_noted: false,
-            awaited_at_ms: None,
-            heard_slots: 0,
+            failure_checked_ms: None,
+            slots_at_last_heartbeat: 0,
             empty_at_version: None,
         }
     }
@@ -64,7 +64,7 @@ impl Member {
     /// Whether the node should have a share of the slots.
     pub(super) fn has_share(&self) -> bool {
         match self.info.state {
-            MemberState::Joining | MemberState::Active => self.awaited_at_ms.is_none(),
+            MemberState::Joining | MemberState::Active => self.failure_checked_ms.is_none(),
             MemberState::Draining | MemberState::Drained => false,
         }
     }

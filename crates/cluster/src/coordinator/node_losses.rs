@@ -65,7 +65,9 @@ impl Coordinator {
         let unsharded_keys = member.load.databases.iter().map(|it| it.keys).sum();
         let mut keys = if slots > 0 { member.load.keys.max(unsharded_keys) } else { 0 };
         if is_replicated {
-            keys = keys.saturating_mul(slots as u64).div_ceil(member.heard_slots.max(1) as u64);
+            keys = keys
+                .saturating_mul(slots as u64)
+                .div_ceil(member.slots_at_last_heartbeat.max(1) as u64);
         }
         match keys {
             _ if is_replicated && slots > 0 => {

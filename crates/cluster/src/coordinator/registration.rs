@@ -209,7 +209,7 @@ impl Coordinator {
         member.acknowledged = 0;
         member.health_check = None;
         member.absence_noted = false;
-        member.awaited_at_ms = None;
+        member.failure_checked_ms = None;
         let replaced = member.link.replace(link).filter(|&old| old != link);
         // If the connection had registered as another node, it is not that one's link any more.
         if let Some(other) =

@@ -186,7 +186,9 @@ impl Coordinator {
                 (min.min(count), under + usize::from(count < replicas))
             });
         let is_unavailable = |record: &SlotRecord| match &record.owner {
-            Some(owner) => self.members.get(&owner.id).is_some_and(|it| it.awaited_at_ms.is_some()),
+            Some(owner) => {
+                self.members.get(&owner.id).is_some_and(|it| it.failure_checked_ms.is_some())
+            }
             None => !record.replicas.is_empty(),
         };
         let lags = self.members.values().map(|member| member.load.replication_lag_bytes);
@@ -204,7 +206,7 @@ impl Coordinator {
     pub(super) fn replication_unsettled_reasons(&self) -> Vec<String> {
         let (mut reasons, is_sync) = (Vec::new(), self.replication().is_sync());
         for (id, member) in &self.members {
-            if member.awaited_at_ms.is_some() {
+            if member.failure_checked_ms.is_some() {
                 let slots = self.slots.owned(id) + self.slots.replicated(id);
                 reasons.push(format!(
                     "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\""

@@ -107,7 +107,7 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             Err(UNAVAILABLE)
         }
         Access::Run
-            if guard.is_replicated() && node.replication.obstacle(slot, is_write).is_some() =>
+            if guard.is_replicated() && node.replication.stall_reason(slot, is_write).is_some() =>
         {
             Err(UNAVAILABLE)
         }

@@ -26,7 +26,7 @@ use super::locked_slots::LockedSlots;
 use super::{offload, run};
 use crate::exec::invoke::Invocation;
 use crate::state::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
-use crate::state::node::{Node, SlotLock};
+use crate::state::node::Node;
 use crate::state::paused_slots::PauseMode;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::lazy_free;
@@ -61,9 +61,7 @@ pub(crate) async fn wait(
         WaitOutcome::Reply(done) => WaitOutcome::Reply(run::await_sendable(node, spec, done).await),
         // The client may be told next that there is no element, which only the owner can know.
         WaitOutcome::Again(args) if node.replication.is_gating() => {
-            let guard = node.lock(slot).filter(SlotLock::is_replicated);
-            let barrier = guard.map(|mut guard| node.replication.reply_barrier(&mut guard, false));
-            match node.replication.pass(barrier.unwrap_or_default()).await {
+            match node.confirm_read(slot).await {
                 Ok(()) => WaitOutcome::Again(args),
                 Err(_) => WaitOutcome::NotRun,
             }
@@ -81,10 +79,13 @@ async fn wait_for_element(
 ) -> WaitOutcome {
     let mut changes = node.changes();
     let mut turn = None;
+    let is_retry = request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
+    let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let waiter = loop {
+        let lacks_replicas = node.replication.lacks_replicas(slot) && node.holds(slot);
         // A retry is not refused: `-OOM` or `-BUSY` would say that it did not run.
         let mut call = call_of(&request);
-        call.is_blocked |= request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
+        call.is_blocked |= is_retry;
         let mut invocation = Invocation::new(node);
         let admitted =
             admit(&mut invocation, &call, &[slot], |locked| match locked.replay(&call) {
@@ -99,7 +100,7 @@ async fn wait_for_element(
             }
             Ok(Err(waiter)) => break waiter,
             Err(Refusal::NotRun(NotRun::Unavailable))
-                if node.will_reopen(slot) || node.is_open(slot) => {}
+                if lacks_replicas || node.will_reopen(slot) || node.is_open(slot) => {}
             Err(refusal) => {
                 let mut done = Completion::default();
                 let answered = refusal.answer(
@@ -113,6 +114,9 @@ async fn wait_for_element(
         tokio::select! {
             biased;
             () = request.cancellation.cancelled() => return WaitOutcome::NotRun,
+            () = &mut timeout, if lacks_replicas => {
+                return if is_retry { WaitOutcome::NotRun } else { WaitOutcome::Again(request.args) };
+            }
             // Requests that wait for the slot get it in their order of arrival.
             first = node.blocked.arrivals(slot).lock_owned(), if turn.is_none() => turn = Some(first),
             _ = changes.changed(), if turn.is_some() => {}
@@ -120,7 +124,6 @@ async fn wait_for_element(
     };
     drop((request, turn));
     let (request, _guard) = (&waiter.request, WaiterGuard { node, waiter: &waiter });
-    let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let mut is_due = false;
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
         && node.holds(slot)

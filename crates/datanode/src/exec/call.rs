@@ -79,7 +79,7 @@ impl OwnedCall {
     }
 
     /// Returns a call at the present time.
-    pub(super) fn call(&self) -> Call<'_> {
+    pub(crate) fn call(&self) -> Call<'_> {
         Call {
             is_blocked: self.is_blocked,
             dedup: self.dedup.as_deref(),

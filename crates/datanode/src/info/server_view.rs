@@ -33,6 +33,8 @@ pub(crate) enum DeferredAction {
     ChangeSettings(ConfigChange),
     /// Discard the reply, and run the command again when the slot is not busy any more.
     AwaitSlot(Slot),
+    /// The reply shows keys of this slot, and waits for its replicas.
+    ConfirmRead(Slot),
 }
 
 impl<'a> ServerView<'a> {
@@ -143,11 +145,13 @@ impl Server for ServerView<'_> {
     }
 
     fn slot_len(&self, db: Db, slot: Slot) -> usize {
+        self.deferred_action.set(Some(DeferredAction::ConfirmRead(slot)));
         let snapshot = self.node.slot_stats(slot);
         if snapshot.serves { snapshot.database(db).keys as usize } else { 0 }
     }
 
     fn slot_keys(&self, db: Db, slot: Slot, keys_max: usize) -> Vec<Vec<u8>> {
+        self.deferred_action.set(Some(DeferredAction::ConfirmRead(slot)));
         let (mut keys, mut next) = (Vec::new(), Some(0));
         let now = UnixMillis(clock::unix_millis());
         // Unlocked after each step, so that other commands can use the slot.

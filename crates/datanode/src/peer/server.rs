@@ -24,11 +24,11 @@ use super::wire::{
 };
 use super::wire_blocking::{BlockRequest, encode_outcome};
 use super::wire_dedup::decode_id;
-use crate::exec::acknowledged::count_acknowledgements;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS};
 use crate::exec::call::{RequestHead, slots_of};
 use crate::exec::gather::gather_local;
 use crate::exec::scan::scan_local;
+use crate::exec::wait::count_acknowledgements;
 use crate::exec::{blocking, gather};
 use crate::state::blocked_clients::BlockedRequest;
 use crate::state::node::Node;

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use super::connection_state::{ConnectionState, Request, is_rejection};
 use super::replies::ReplyIndex;
 use crate::exec::accounting::RequestArgs;
-use crate::exec::call::RequestHead;
+use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::state::stats::{CallReport, Timing};
 
 /// A command that runs as a barrier.
@@ -49,7 +49,7 @@ where
             Run::Split { .. } => head.spec.is_write(),
             run => matches!(run, Run::Transaction(_)),
         };
-        let outcome = tokio::select! {
+        let mut outcome = tokio::select! {
             biased;
             // The connection has ended: the rest of the reply is not needed.
             () = shared.abandoned(), if !must_complete => None,
@@ -58,6 +58,11 @@ where
         let is_blocking = matches!(head.spec.run, Run::Blocking(_));
         if is_blocking && outcome.is_none() {
             return;
+        }
+        // No error may say that the command did not run if an earlier attempt may have.
+        if let (Some(attempt), Some(Err(error))) = (shared.take_in_doubt(reply_index), &mut outcome)
+        {
+            *error = outcome_unknown(head.spec, &attempt.reason);
         }
         let mut report = command.report.take();
         if let Some(Err(error)) = &outcome {

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
 use super::connection_state::{ConnectionState, Request};
-use super::failover::LostAttempt;
+use super::failover::InDoubtRequest;
 use super::retry::{Retry, WaitReason};
 use super::{barrier, forward};
 use crate::exec::blocking;
@@ -49,11 +49,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
     shared.is_blocked.set(true);
     barrier::spawn(shared, request, async move |shared, command, out| {
-        let mut ended = run(shared, command, out).await;
-        // No error may say that the command did not run if an earlier attempt may have.
-        if let Some(lost) = shared.take_lost(command.reply_index) {
-            ended = ended.map_err(|_| outcome_unknown(command.head.spec, &lost.reason));
-        }
+        let ended = run(shared, command, out).await;
         shared.is_blocked.set(false);
         ended
     });
@@ -94,7 +90,7 @@ async fn run(
             // No reply: a null would say that the timeout is over, which cannot be for a command without one.
             return Ok(());
         }
-        if let Some(reason) = shared.awaited_failover(slot) {
+        if let Some(reason) = shared.pending_failover_reason(slot) {
             retry.wait(slot, &WaitReason::Unreachable(reason)).await?;
             continue;
         }
@@ -108,8 +104,12 @@ async fn run(
                 return Ok(());
             }
         }
-        let turn_ms =
-            if shared.node.replication.allows_retries() { LONG_POLL_MS_MAX } else { TURN_MS };
+        let turn_ms = match spec.run {
+            _ if !shared.node.replication.allows_retries() => TURN_MS,
+            // The owner says at once what `$` stands for, which its successor could not.
+            Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
+            _ => LONG_POLL_MS_MAX,
+        };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
         let turn = LongPoll { slot, since, has_waited: has_run, budget_ms };
         match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
@@ -125,7 +125,7 @@ async fn run(
                 if blocking.cancellation.is_cancelled()
                     && shared.local_retry(command.reply_index).is_none() => {}
             WaitOutcome::Again(pinned) => {
-                shared.take_lost(command.reply_index);
+                shared.take_in_doubt(command.reply_index);
                 (has_run, is_failing, args) = (true, false, pinned);
                 if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
                     // The slot has migrated; this node may learn the new owner later than the old one did.
@@ -227,7 +227,7 @@ async fn ask(
         }
         PeerResponse::Unknown(reason, _) if head.spec.is_write() => {
             let Some(sent) = sent else { return Err(outcome_unknown(head.spec, &reason)) };
-            shared.note_lost(command.reply_index, LostAttempt { slot, owner, sent, reason });
+            shared.note_in_doubt(command.reply_index, InDoubtRequest { slot, owner, sent, reason });
             Ok(WaitOutcome::NotRun)
         }
         PeerResponse::Unsent(_)

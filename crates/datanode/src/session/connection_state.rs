@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::blocking::RemoteWait;
-use super::failover::LostAttempts;
+use super::failover::InDoubtRequests;
 use super::forward::RouteCache;
 use super::held_replies::HeldReplies;
 use super::order::{CommandOrder, PendingCommand};
@@ -93,7 +93,7 @@ pub(super) struct ConnectionState {
     pub(super) held: RefCell<Option<Box<HeldReplies>>>,
     /// The number of held replies.
     pub(super) held_count: Cell<usize>,
-    pub(super) lost: RefCell<Option<Box<LostAttempts>>>,
+    pub(super) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
     pub(super) unconfirmed: RefCell<Option<Box<UnconfirmedWrites>>>,
     /// Raised when there is a reply, or a command to start: the loop calls [`Self::start_new`] and takes the replies.
     pub(super) wake: Signal,
@@ -157,7 +157,7 @@ impl ConnectionState {
             replies: RefCell::default(),
             held: RefCell::default(),
             held_count: Cell::new(0),
-            lost: RefCell::default(),
+            in_doubt: RefCell::default(),
             unconfirmed: RefCell::default(),
             wake: Signal::default(),
             in_barrier: Cell::new(false),
@@ -457,7 +457,8 @@ impl ConnectionState {
     /// Records a queued command that its owner has not answered, and replies with an error.
     pub(super) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, error: &Error) {
         // No error may say that a command did not run if an earlier attempt may have.
-        let unknown = self.take_lost(reply_index).map(|lost| outcome_unknown(spec, &lost.reason));
+        let unknown =
+            self.take_in_doubt(reply_index).map(|lost| outcome_unknown(spec, &lost.reason));
         let error = unknown.as_ref().unwrap_or(error);
         let (report, reply) = (
             CallReport { is_rejected: is_rejection(error), ..CallReport::default() },

@@ -19,7 +19,7 @@ use super::split::SplitRequest;
 use super::watch::WatchRegistration;
 use super::{barrier, forward, split, watch};
 use crate::exec::call::outcome_unknown;
-use crate::exec::call::{RequestHead, slots_of};
+use crate::exec::call::{OwnedCall, RequestHead, slots_of};
 use crate::peer::PeerResponse;
 
 /// How often a key is moved anew because it has changed meanwhile.
@@ -40,12 +40,17 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             }
             let reason = match forward::route(shared, &view, slots[0]) {
                 None if owner != Some(&shared.node.me()) => WaitReason::NoOwner,
-                None => match split::run_local(shared, head, command.args.clone()).await {
+                None => match split::run_local(shared, OwnedCall::new(head, command.args.clone()))
+                    .await
+                {
                     Some(done) => break done,
                     None => WaitReason::Unavailable,
                 },
                 Some(route) => {
-                    match split::send(shared, route, head, retry.deadline, args).response().await {
+                    match split::send(shared, route, head, retry.deadline, args, &[])
+                        .response()
+                        .await
+                    {
                         PeerResponse::Reply(done) => break done,
                         PeerResponse::NotOwner | PeerResponse::Gathered(_) => {
                             WaitReason::Unavailable

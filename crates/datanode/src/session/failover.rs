@@ -15,7 +15,7 @@ use crate::state::replication::dedup::{DedupRequest, RequestId, SendTime};
 
 /// An attempt whose answer was lost.
 #[derive(Debug, Clone)]
-pub(super) struct LostAttempt {
+pub(super) struct InDoubtRequest {
     pub(super) slot: Slot,
     /// The node to which the command was last sent.
     pub(super) owner: NodeRef,
@@ -26,12 +26,13 @@ pub(super) struct LostAttempt {
 }
 
 /// The commands of one connection that may have run, by their replies.
-pub(super) type LostAttempts = BTreeMap<ReplyIndex, LostAttempt>;
+pub(super) type InDoubtRequests = BTreeMap<ReplyIndex, InDoubtRequest>;
 
 impl ConnectionState {
     /// Returns the time for a request that is sent now, if it could be retried after a failover.
     pub(super) fn retryable_send_time(&self) -> Option<SendTime> {
-        let is_retryable = self.node.replication.allows_retries() || self.lost.borrow().is_some();
+        let is_retryable =
+            self.node.replication.allows_retries() || self.in_doubt.borrow().is_some();
         is_retryable.then(|| SendTime {
             topology: self.node.view().version(),
             boot_ms: clock::boot_millis(),
@@ -45,12 +46,12 @@ impl ConnectionState {
         commands: impl Iterator<Item = ReplyIndex> + Clone,
     ) -> EncodedIds {
         let answered_below = self.replies.borrow().first_missing();
-        let mut lost = self.lost.borrow_mut();
-        if let Some(attempts) = lost.as_mut() {
+        let mut in_doubt = self.in_doubt.borrow_mut();
+        if let Some(attempts) = in_doubt.as_mut() {
             attempts.retain(|index, _| *index >= answered_below);
         }
-        lost.take_if(|attempts| attempts.is_empty());
-        let first_attempts: Vec<Option<SendTime>> = match lost.as_ref() {
+        in_doubt.take_if(|attempts| attempts.is_empty());
+        let first_attempts: Vec<Option<SendTime>> = match in_doubt.as_ref() {
             Some(attempts) => {
                 commands.clone().map(|index| Some(attempts.get(&index)?.sent)).collect()
             }
@@ -62,28 +63,28 @@ impl ConnectionState {
     }
 
     /// Notes that a command may have run.
-    pub(super) fn note_lost(&self, reply_index: ReplyIndex, mut attempt: LostAttempt) {
-        let mut lost = self.lost.borrow_mut();
-        let attempts = lost.get_or_insert_default();
+    pub(super) fn note_in_doubt(&self, reply_index: ReplyIndex, mut attempt: InDoubtRequest) {
+        let mut in_doubt = self.in_doubt.borrow_mut();
+        let attempts = in_doubt.get_or_insert_default();
         attempt.sent = attempts.get(&reply_index).map_or(attempt.sent, |first| first.sent);
         attempts.insert(reply_index, attempt);
     }
 
     /// Forgets the lost attempt of a command whose outcome is settled, and returns it.
-    pub(super) fn take_lost(&self, reply_index: ReplyIndex) -> Option<LostAttempt> {
-        self.lost.borrow_mut().as_mut()?.remove(&reply_index)
+    pub(super) fn take_in_doubt(&self, reply_index: ReplyIndex) -> Option<InDoubtRequest> {
+        self.in_doubt.borrow_mut().as_mut()?.remove(&reply_index)
     }
 
     /// Returns why no command on a slot may be sent yet: an earlier attempt on it may still take effect.
-    pub(super) fn awaited_failover(&self, slot: Slot) -> Option<String> {
-        let lost = self.lost.borrow();
-        let (mut attempts, view) = (lost.as_ref()?.values(), self.node.view());
+    pub(super) fn pending_failover_reason(&self, slot: Slot) -> Option<String> {
+        let in_doubt = self.in_doubt.borrow();
+        let (mut attempts, view) = (in_doubt.as_ref()?.values(), self.node.view());
         attempts.find(|it| it.slot == slot && view.knows(&it.owner)).map(|it| it.reason.clone())
     }
 
     /// Returns the id of a retry that runs on this node; `None` if the command is no retry.
     pub(super) fn local_retry(&self, reply_index: ReplyIndex) -> Option<DedupRequest> {
-        let sent = self.lost.borrow().as_ref()?.get(&reply_index)?.sent;
+        let sent = self.in_doubt.borrow().as_ref()?.get(&reply_index)?.sent;
         let id = RequestId {
             origin: self.node.me().inc.0 as u64,
             client: self.client_id,

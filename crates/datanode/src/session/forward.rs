@@ -13,7 +13,7 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::connection_state::ConnectionState;
-use super::failover::LostAttempt;
+use super::failover::InDoubtRequest;
 use super::frame::Route;
 use super::order::{AttemptOutcome, Executor, FrameId, FrameOutcome, PendingCommand};
 use super::retry::WaitReason;
@@ -176,7 +176,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         }
         let deadline = command.deadline.get();
         let is_late = now >= deadline;
-        if let Some(reason) = shared.awaited_failover(slot) {
+        if let Some(reason) = shared.pending_failover_reason(slot) {
             let wait_reason = WaitReason::Unreachable(reason);
             if !is_late {
                 return AttemptOutcome::Blocked(wait_reason);
@@ -408,9 +408,14 @@ impl ConnectionState {
             let settled = match retryable.clone() {
                 _ if again => blocked,
                 Some((owner, sent)) => {
-                    self.note_lost(
+                    self.note_in_doubt(
                         command.reply_index,
-                        LostAttempt { slot: command.slot, owner, sent, reason: reason.to_owned() },
+                        InDoubtRequest {
+                            slot: command.slot,
+                            owner,
+                            sent,
+                            reason: reason.to_owned(),
+                        },
                     );
                     blocked
                 }

@@ -22,7 +22,10 @@ impl Connection {
             && self.shared.node.clients.count_blocked() > 0;
         if !unblocks
             && spec.group != Group::Scripting
-            && !matches!(spec.name, "config|set" | "cluster|getkeysinslot")
+            && !matches!(
+                spec.name,
+                "config|set" | "cluster|getkeysinslot" | "cluster|countkeysinslot"
+            )
         {
             return self.respond(request, |it, reply| {
                 it.run_keyless(spec, args, now_micros, reply).map(drop)
@@ -89,6 +92,10 @@ pub(super) async fn run_on_connection(
             (out, None) => return Ok(out),
             (out, Some(DeferredAction::ChangeSettings(change))) => {
                 return change_cluster(&shared.node, change).await.map(|()| out);
+            }
+            (out, Some(DeferredAction::ConfirmRead(slot))) => {
+                let confirmed = shared.node.confirm_read(slot).await;
+                return confirmed.map(|()| out).map_err(|failure| failure.error(false));
             }
             (_, Some(DeferredAction::AwaitSlot(slot))) => shared.node.until_not_busy(slot).await?,
         }

@@ -13,11 +13,14 @@ use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::barrier::BarrierCommand;
 use super::connection_state::{ConnectionState, is_rejection};
+use super::failover::InDoubtRequest;
 use super::frame::Route;
 use super::merge::MergedReply;
 use super::order::PendingCommand;
 use super::owners::{OwnerGroups, by_owner};
+use super::replies::ReplyIndex;
 use super::retry::{Retry, WaitReason};
 use crate::exec::call::outcome_unknown;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
@@ -54,7 +57,7 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
     let (split, report) = (SplitRequest { head: command.head, args }, RefCell::default());
     let mut retry = Retry::new(&shared.node);
     retry.deadline = command.deadline.get();
-    let merged = run_parts_until(shared, &split, 0..split.keys(), &report, retry).await;
+    let merged = run_parts_until(shared, &split, 0..split.keys(), &report, retry, None).await;
     let (mut report, mut out): (CallReport, _) = (report.into_inner(), BytesMut::new());
     match merged {
         Ok(merged) => merged.write(&mut Reply::new(&mut out, command.head.version)),
@@ -78,7 +81,17 @@ pub(super) async fn run_parts(
     keys: Range<usize>,
     report: &RefCell<CallReport>,
 ) -> Result<MergedReply, Error> {
-    run_parts_until(shared, split, keys, report, Retry::new(&shared.node)).await
+    run_parts_until(shared, split, keys, report, Retry::new(&shared.node), None).await
+}
+
+/// Runs a barrier command whose keys are in one slot, exactly once even if the owner [fails](super::failover).
+pub(super) async fn run_in_one_slot(
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
+    command: &BarrierCommand,
+) -> Result<MergedReply, Error> {
+    let (keys, retry) = (0..split.keys(), Retry::new(&shared.node));
+    run_parts_until(shared, split, keys, &command.report, retry, Some(command.reply_index)).await
 }
 
 async fn run_parts_until(
@@ -87,12 +100,17 @@ async fn run_parts_until(
     keys: Range<usize>,
     report: &RefCell<CallReport>,
     mut retry: Retry<'_>,
+    retry_as: Option<ReplyIndex>,
 ) -> Result<MergedReply, Error> {
     let mut merged = MergedReply::new(&split.head.spec.run, keys.clone());
     let mut todo: KeyIndices = keys.clone().collect();
     loop {
+        if let Some(reason) = retry_as.and_then(|_| shared.pending_failover_reason(split.slot(0))) {
+            retry.wait(split.slot(0), &WaitReason::Unreachable(reason)).await?;
+            continue;
+        }
         let SplitAttempt { left, wait_reason, replies } =
-            round(shared, split, &todo, retry.deadline).await?;
+            round(shared, split, &todo, retry.deadline, retry_as).await?;
         todo = left;
         // The error reply of an owner, such as `-OOM`.
         let mut refusal = None;
@@ -127,12 +145,14 @@ struct SplitAttempt {
     replies: Vec<(KeyIndices, Completion)>,
 }
 
-/// Tries all remaining keys once, and waits for all owners.
+/// Tries all remaining keys once, and waits for all owners. With `retry_as`, the reply's index, a write without an answer is left for
+/// a retry.
 async fn round(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
     todo: &[usize],
     deadline: u64,
+    retry_as: Option<ReplyIndex>,
 ) -> Result<SplitAttempt, Error> {
     let spec = split.head.spec;
     let keys = todo.iter().map(|&key| (split.slot(key), key));
@@ -140,11 +160,26 @@ async fn round(
         by_owner::<KeyIndices, usize>(shared, keys);
     let mut wait_reason = WaitReason::NoOwner;
     let (mut sent, mut replies) = (Vec::new(), Vec::new());
+    let retryable = retry_as.and_then(|index| Some((index, shared.retryable_send_time()?)));
+    let ids = retryable
+        .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
+        .unwrap_or_default();
     for (route, keys) in remote {
-        sent.push((send(shared, route, split.head, deadline, split.part(&keys).as_args()), keys));
+        let owner = Rc::clone(&route.owner);
+        sent.push((
+            send(shared, route, split.head, deadline, split.part(&keys).as_args(), &ids),
+            owner,
+            keys,
+        ));
     }
     if !local.is_empty() {
-        match run_local(shared, split.head, split.part(&local)).await {
+        let dedup = retry_as.and_then(|index| shared.local_retry(index)).map(Box::new);
+        match run_local(
+            shared,
+            OwnedCall { dedup, ..OwnedCall::new(split.head, split.part(&local)) },
+        )
+        .await
+        {
             Some(reply) => replies.push((local, reply)),
             None => {
                 left.extend(local);
@@ -152,7 +187,7 @@ async fn round(
             }
         }
     }
-    for (answer, keys) in sent {
+    for (answer, owner, keys) in sent {
         match answer.response().await {
             PeerResponse::Reply(reply) => replies.push((keys, reply)),
             PeerResponse::NotOwner | PeerResponse::Gathered(..) => {
@@ -160,7 +195,13 @@ async fn round(
                 wait_reason = WaitReason::Unavailable;
             }
             PeerResponse::Unknown(reason, _) if spec.is_write() => {
-                return Err(outcome_unknown(spec, &reason));
+                let Some((index, sent)) = retryable else {
+                    return Err(outcome_unknown(spec, &reason));
+                };
+                let (slot, owner) = (split.slot(0), owner.peer().clone());
+                wait_reason = WaitReason::Unreachable(reason.clone());
+                shared.note_in_doubt(index, InDoubtRequest { slot, owner, sent, reason });
+                left.extend(keys);
             }
             PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
                 left.extend(keys);
@@ -172,32 +213,26 @@ async fn round(
 }
 
 /// Runs a command on this node, offloaded if necessary. `None` if it has not run.
-pub(super) async fn run_local(
-    shared: &ConnectionState,
-    head: RequestHead,
-    args: OwnedArgs,
-) -> Option<Completion> {
-    let (node, slots, mut reply) =
-        (&shared.node, slots_of(head.spec, head.db, args.as_args()), BytesMut::new());
-    match run::execute_buffered(node, &head.call(args.as_args()), &slots, &mut reply, head.version)
-    {
+pub(super) async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Option<Completion> {
+    let (node, head, mut reply) = (&shared.node, call.head, BytesMut::new());
+    let slots = slots_of(head.spec, head.db, call.args.as_args());
+    match run::execute_buffered(node, &call.call(), &slots, &mut reply, head.version) {
         Ok(report) => {
             Some(run::await_sendable(node, head.spec, Completion { reply, report }).await)
         }
-        Err(NotRun::NeedsOffload) => {
-            fetch_and_offload(node, OwnedCall::new(head, args), slots, || u64::MAX).await.ok()
-        }
+        Err(NotRun::NeedsOffload) => fetch_and_offload(node, call, slots, || u64::MAX).await.ok(),
         Err(NotRun::NotOwner | NotRun::Unavailable) => None,
     }
 }
 
-/// Sends a command to the owner of its slots.
+/// Sends a command to the owner of its slots. `ids` is empty unless it may be retried after a failover.
 pub(super) fn send(
     shared: &ConnectionState,
     route: Route<Rc<PeerLink>>,
     head: RequestHead,
     deadline: u64,
     args: Args<'_>,
+    ids: &[u8],
 ) -> PendingResponse {
     let mut request = BytesMut::new();
     write_request(&mut request, args.iter());
@@ -210,7 +245,7 @@ pub(super) fn send(
             budget_ms: deadline.saturating_sub(clock::boot_millis()),
             topology: route.topology,
             count: 1,
-            ids: &[],
+            ids,
             requests: &request,
         }
         .encode(out);

@@ -4,7 +4,6 @@
 //! all its slots; on the sharded port each node runs its part atomically. Commands without keys run on this node afterwards,
 //! and only if that request has run, so that a transaction that is aborted has no effect.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -17,6 +16,7 @@ use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::barrier::BarrierCommand;
 use super::batch::BatchFlow;
 use super::connection_state::{ConnectionState, Request};
 use super::merge::MergedReply;
@@ -323,7 +323,7 @@ impl Connection {
         barrier::spawn(&self.shared, request, async move |shared, command, out| {
             shared.add_barrier_bytes(queue.bytes);
             let head = RequestHead { spec: &PARTS, ..command.head };
-            match run_at_owners(shared, head, args, &watched, &command.report).await {
+            match run_at_owners(shared, head, args, &watched, command).await {
                 Ok(MergedReply::Aborted) => Reply::new(out, head.version).null_array(),
                 Ok(merged) => {
                     let replies = merged.into_values().into_iter().skip(watched.len());
@@ -346,7 +346,7 @@ async fn run_at_owners(
     head: RequestHead,
     args: OwnedArgs,
     watched: &[WatchRegistration],
-    report: &RefCell<CallReport>,
+    command: &BarrierCommand,
 ) -> Result<MergedReply, Error> {
     let args = args.as_args();
     if args.len() == 1 {
@@ -356,12 +356,16 @@ async fn run_at_owners(
         let reason = "ERR a watched key is in another database than the one selected now: SELECT the database before WATCH";
         return Err(Error::Other(reason.to_owned()));
     }
-    if !watched.is_empty() && slots_of(head.spec, head.db, args).len() > 1 {
+    let has_one_slot = slots_of(head.spec, head.db, args).len() == 1;
+    if !watched.is_empty() && !has_one_slot {
         return Err(Error::CrossSlot);
     }
     let split = SplitRequest { head, args };
     chunked::check_slot(shared, &split).await?;
-    split::run_parts(shared, &split, 0..split.keys(), report).await
+    match has_one_slot {
+        true => split::run_in_one_slot(shared, &split, command).await,
+        false => split::run_parts(shared, &split, 0..split.keys(), &command.report).await,
+    }
 }
 
 /// Returns a short key by which commands without keys are routed: one in `slot`, or else one that this node owns. It is empty if

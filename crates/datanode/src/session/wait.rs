@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::connection_state::{ConnectionState, Request};
 use super::owners::{OwnerGroups, by_owner};
 use super::{barrier, keyless};
-use crate::exec::acknowledged::count_acknowledgements;
+use crate::exec::wait::count_acknowledgements;
 use crate::peer::{PeerResponse, exchange};
 use crate::util::notify;
 use crate::util::parse::{number, words};
@@ -29,6 +29,8 @@ pub(super) struct UnconfirmedWrites {
     slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
     /// The topology version at the first of them.
     since_version: u64,
+    /// Whether WAIT has found that they may be lost. It says so until the next write.
+    are_lost: bool,
 }
 
 impl ConnectionState {
@@ -37,11 +39,13 @@ impl ConnectionState {
     pub(super) fn note_write(&self, request: &Request<'_>, first_slot: Option<Slot>) {
         let Request { spec, db, .. } = *request;
         let mut unconfirmed = self.unconfirmed.borrow_mut();
+        unconfirmed.take_if(|writes| writes.are_lost);
         let since_version = || self.node.view().version();
         let writes = unconfirmed.get_or_insert_with(|| {
             Box::new(UnconfirmedWrites {
                 slots: Some(SmallVec::new()),
                 since_version: since_version(),
+                are_lost: false,
             })
         });
         // The commands of a transaction were noted when they were queued.
@@ -85,7 +89,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
 
 /// Returns the number of replicas that have all writes of the connection, as soon as it is `wanted` or at the deadline.
 async fn wait(shared: &ConnectionState, wanted: u64, deadline: u64) -> u64 {
-    let (node, writes) = (&shared.node, shared.unconfirmed.take());
+    let (node, mut writes) = (&shared.node, shared.unconfirmed.take());
     let slots = match writes.as_ref().and_then(|it| it.slots.as_ref()) {
         Some(slots) if !slots.is_empty() => slots.iter().copied().collect(),
         Some(_) | None => SlotSet::all(),
@@ -95,10 +99,11 @@ async fn wait(shared: &ConnectionState, wanted: u64, deadline: u64) -> u64 {
         let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
         let count = count_replicas(shared, &slots, budget_ms).await;
         // Checked afterwards: the answers may be from the successor of an owner that took the writes with it.
-        if writes
-            .as_ref()
-            .is_some_and(|it| node.replication.may_have_lost_writes_since(it.since_version))
+        if let Some(mut lost) =
+            writes.take_if(|it| node.replication.may_have_lost_writes_since(it.since_version))
         {
+            lost.are_lost = true;
+            shared.unconfirmed.replace(Some(lost));
             return 0;
         }
         if count >= wanted && count > 0 {

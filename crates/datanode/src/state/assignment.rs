@@ -11,7 +11,7 @@ use annulet_ring::{Incarnation, NodeRef, Slot};
 use annulet_store::DetachedEntries;
 
 use super::node::{Node, SlotLock};
-use super::replication::TailRecipient;
+use super::replication::{NO_SEQUENCE, TailRecipient};
 use super::{settings, stats};
 
 impl Node {
@@ -43,7 +43,7 @@ impl Node {
                 SlotEffect::StartLog if guard.is_checked_out() => {}
                 SlotEffect::StartLog => guard.entries().start_export(),
                 SlotEffect::StopLog => guard.stop_export(),
-                SlotEffect::Deposed => self.replication.note_deposed(),
+                SlotEffect::Deposed => self.replication.fail_held_replies(),
                 SlotEffect::DropData => dropped = Some(self.detach(guard)),
                 SlotEffect::ImportLost => {
                     stats::add(&self.stats.migration_slots_lost, 1);
@@ -78,7 +78,7 @@ impl Node {
             self.replication.is_promoting.store(true, SeqCst);
         }
         let is_replica = matches!(guard.companion().state(), SlotState::Replica { .. });
-        if !had_copy || dropped.is_some() {
+        if !had_copy || dropped.is_some() || was_here && is_replica {
             self.replication.dedup.note_new_copy(slot, version, is_replica);
         }
         if !guard.companion().may_write() {
@@ -179,6 +179,10 @@ impl Node {
                     is_complete = false;
                     continue;
                 }
+                if guard.sequence() == NO_SEQUENCE {
+                    stats::add(&self.stats.migration_slots_lost, 1);
+                    tracing::error!(%slot, "this node was promoted after it had dropped a diverged replica: the slot starts empty, its keys are lost");
+                }
                 // Watchers from an earlier time as the owner have missed the changes since.
                 guard.entries().clear_watchers();
                 self.step_slot(&mut guard, SlotEvent::Activate, &mut effects);
@@ -197,7 +201,9 @@ impl Node {
     /// Starts over after having been declared dead: with a new incarnation and without keys.
     pub(crate) fn start_over(&self) -> Vec<DetachedEntries> {
         let _one_at_a_time = self.configuring.lock();
-        let reborn = NodeRef { id: self.resolved.id.clone(), inc: Incarnation(random::u128()) };
+        // The low half stays: it is part of the ids of requests that may still be retried.
+        let inc = Incarnation(u128::from(random::u64()) << 64 | u128::from(self.me().inc.0 as u64));
+        let reborn = NodeRef { id: self.resolved.id.clone(), inc };
         self.identity.store(Arc::new(reborn));
         let mut dropped = Vec::new();
         // The node may have been declared dead before it received the answer to its registration.
@@ -207,7 +213,7 @@ impl Node {
         for slot in Slot::all() {
             let mut guard = self.keyspace().lock(slot);
             if guard.is_replicated() {
-                self.replication.note_deposed();
+                self.replication.fail_held_replies();
             }
             let epoch = guard.companion().epoch();
             *guard.companion_mut() = SlotRole::new(epoch, SlotState::None);

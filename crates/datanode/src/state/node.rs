@@ -29,7 +29,7 @@ use super::memory::capacity::ImportCapacity;
 use super::migration::SharedMigrationState;
 use super::paused_slots::PausedSlots;
 use super::pubsub::PubSubBroker;
-use super::replication::{ReplicaObstacle, Replication};
+use super::replication::{NotAcknowledged, ReplicaStall, Replication};
 use super::settings::PendingConfigChanges;
 use super::stats::Stats;
 use super::unreachable_peers::UnreachablePeers;
@@ -282,7 +282,15 @@ impl Node {
     /// Returns whether this node owns the slot and has not frozen it, and its replicas answer. Locks the slot.
     pub(crate) fn is_open(&self, slot: Slot) -> bool {
         self.keyspace().lock(slot).companion().may_write()
-            && self.replication.obstacle(slot, true) != Some(ReplicaObstacle::Unresponsive)
+            && self.replication.stall_reason(slot, true) != Some(ReplicaStall::Unresponsive)
+            && !self.replication.lacks_replicas(slot)
+    }
+
+    /// Waits until what has just been read of a slot may be shown to a client. Locks the slot.
+    pub(crate) async fn confirm_read(&self, slot: Slot) -> Result<(), NotAcknowledged> {
+        let guard = self.lock(slot).filter(SlotLock::is_replicated);
+        let barrier = guard.map(|mut guard| self.replication.reply_barrier(&mut guard, false));
+        self.replication.pass(barrier.unwrap_or_default()).await
     }
 
     /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
@@ -299,7 +307,7 @@ impl Node {
             Some(Access::Run) => {
                 self.paused_slots.delays(slot, true)
                     || self.channels.has_backpressure()
-                    || self.replication.obstacle(slot, true) == Some(ReplicaObstacle::Backpressure)
+                    || self.replication.stall_reason(slot, true) == Some(ReplicaStall::Backpressure)
             }
             Some(Access::NotOwner) => false,
         }

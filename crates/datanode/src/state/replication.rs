@@ -48,6 +48,9 @@ pub(crate) use self::stream::{RecordBatch, ReplicationStream};
 pub(crate) use self::tail::{RecordTail, TailRecipient};
 use super::node::SlotLock;
 
+/// The sequence number of a replica that cannot be used: no record continues it, and no owner attaches to it.
+pub(crate) const NO_SEQUENCE: u64 = u64::MAX / 2;
+
 /// The replication streams from and to one node, and the replies that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct Replication {
@@ -61,8 +64,8 @@ pub(crate) struct Replication {
     loss_version: AtomicU64,
     /// The position of the latest record.
     position: AtomicU64,
-    /// Replies that depend on records before this position are never sent: this node has lost a slot to a failover since.
-    deposed_at: AtomicU64,
+    /// Replies that depend on records before this position are never sent.
+    failed_before: AtomicU64,
     /// The records from before the latest switch to sync mode.
     sync_switch: Mutex<ReplyBarrier>,
     /// The streams that have slots.
@@ -121,7 +124,7 @@ pub(crate) struct InboundStream {
 
 /// Why the commands of a slot have to wait for its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ReplicaObstacle {
+pub(crate) enum ReplicaStall {
     /// A replica is behind. That ends by itself.
     Backpressure,
     /// A replica does not answer, and the NameNode has not removed it.
@@ -218,6 +221,13 @@ impl Replication {
     /// this node has received it as a replica.
     pub(crate) fn attach(&self, guard: &mut SlotLock<'_>, view: &View, base_term: Option<Epoch>) {
         let (slot, replicas) = (guard.slot(), view.replicas(guard.slot()));
+        // Too few replicas will have the writes that wait, so the removal of a replica must not release their replies.
+        if replicas.len() < self.min_replicas_to_write.load(Relaxed)
+            && self.count_streams(slot, |_| true) > replicas.len()
+            && !self.slot_barrier(slot).is_empty()
+        {
+            self.fail_held_replies();
+        }
         if replicas.is_empty() {
             return self.detach(guard);
         }
@@ -323,8 +333,8 @@ impl Replication {
         self.append_to_streams(state, |out| Record::encode_changes(&record, term, base, out));
     }
 
-    /// Returns why a command on a replicated slot cannot run now. The end of an obstacle is a change of the node.
-    pub(crate) fn obstacle(&self, slot: Slot, is_write: bool) -> Option<ReplicaObstacle> {
+    /// Returns why a command on a replicated slot cannot run now. The end of a stall is a change of the node.
+    pub(crate) fn stall_reason(&self, slot: Slot, is_write: bool) -> Option<ReplicaStall> {
         let has_many_messages = is_write && self.held_messages.is_full();
         // The usual case needs no look at the slot.
         if !has_many_messages
@@ -332,16 +342,14 @@ impl Replication {
         {
             return None;
         }
-        let obstacle = |stream: &Arc<ReplicationStream>| {
+        let stall_reason = |stream: &Arc<ReplicationStream>| {
             let is_full = has_many_messages || is_write && stream.is_full();
             match stream.is_unresponsive() {
-                true if is_full || self.is_sync.load(Relaxed) => {
-                    Some(ReplicaObstacle::Unresponsive)
-                }
-                _ => is_full.then_some(ReplicaObstacle::Backpressure),
+                true if is_full || self.is_sync.load(Relaxed) => Some(ReplicaStall::Unresponsive),
+                _ => is_full.then_some(ReplicaStall::Backpressure),
             }
         };
-        self.slot(slot).streams.iter().filter_map(obstacle).max()
+        self.slot(slot).streams.iter().filter_map(stall_reason).max()
     }
 
     /// Returns whether this node sends the changes of a slot to `replica`.

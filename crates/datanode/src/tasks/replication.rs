@@ -95,7 +95,7 @@ async fn share_tail(
 fn forget_old_state(node: &Node) {
     let view = node.view();
     let is_member = |origin| view.members().iter().any(|it| it.node.inc.0 as u64 == origin);
-    node.replication.dedup.expire(clock::boot_millis(), is_member);
+    node.replication.dedup.expire(clock::boot_millis(), view.version(), is_member);
     // An owner with a newer topology may have joined since this node's.
     node.replication.inbound.lock().retain(|owner, stream| {
         view.knows(owner)

@@ -4,6 +4,7 @@ use annulet_cluster::coordinator::{
     DatabaseRow, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus, Status,
 };
 use annulet_cluster::message::MemberState;
+use annulet_cluster::replication::ReplicationMode;
 use annulet_ring::SLOT_COUNT;
 
 use crate::output::{
@@ -31,11 +32,14 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         text += &format!("{} {warning}\n", style.paint("warning:", Colour::Yellow));
     }
     for loss in &status.losses {
-        let label = match loss.slots == 0 && status.replication.replicas > 0 {
+        let is_failover = loss.slots == 0 && status.replication.replicas > 0;
+        let is_async = is_failover && status.replication.mode == ReplicationMode::Async;
+        let caveat = if is_async { ", but in async mode its last writes may be" } else { "" };
+        let label = match is_failover {
             true => style.paint("failover:", Colour::Yellow),
             false => style.paint("lost:", Colour::Red),
         };
-        text += &format!("{label} {}\n", describe_loss(loss));
+        text += &format!("{label} {}{caveat}\n", describe_loss(loss));
     }
     if status.moves.planned + status.moves.under_way > 0 {
         text += &format!("\n{}\n", resize(&status.moves, style));

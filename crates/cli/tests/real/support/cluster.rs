@@ -200,7 +200,8 @@ impl Cluster {
     /// Starts the NameNode again with its data. The old process has ended before, and its locks are released.
     pub(crate) fn restart_namenode(&mut self) {
         self.namenode.kill();
-        self.namenode = start_namenode(&self.directory, self.block.base, "0", self.secret, &self.variables);
+        self.namenode =
+            start_namenode(&self.directory, self.block.base, "0", self.secret, &self.variables);
         wait_open(&mut self.namenode, self.block.base);
     }
 

@@ -92,8 +92,10 @@ pub(super) const REPLICATION: &[MetricRow] = &[
     })
     .exported("redis_connected_slaves", "Nodes that follow slots of this node as replicas"),
     MetricRow::text("annulet_replication_mode", |it| it.node.view().replication().mode.to_string()),
-    MetricRow::gauge("annulet_replicas_configured", |it| it.node.view().replication().replicas as u64)
-        .exported("annulet_replicas_configured", "Replicas that each slot should have"),
+    MetricRow::gauge("annulet_replicas_configured", |it| {
+        it.node.view().replication().replicas as u64
+    })
+    .exported("annulet_replicas_configured", "Replicas that each slot should have"),
     MetricRow::gauge("annulet_replica_slots", |it| {
         let (view, me) = (it.node.view(), it.node.me());
         Slot::all().filter(|&slot| view.replicas(slot).contains(&me)).count() as u64
@@ -108,10 +110,11 @@ pub(super) const REPLICATION: &[MetricRow] = &[
         "annulet_under_replicated_slots",
         "Slots of this node that have too few in-sync replicas",
     ),
-    MetricRow::gauge("annulet_replication_lag_bytes", |it| it.node.replication.lag_bytes()).exported(
-        "annulet_replication_lag_bytes",
-        "Bytes of changes that the slowest replica has not acknowledged",
-    ),
+    MetricRow::gauge("annulet_replication_lag_bytes", |it| it.node.replication.lag_bytes())
+        .exported(
+            "annulet_replication_lag_bytes",
+            "Bytes of changes that the slowest replica has not acknowledged",
+        ),
     MetricRow::fixed("master_failover_state", "no-failover"),
     MetricRow::text("master_replid", |it| it.node.run_id.clone()),
     MetricRow::fixed("master_replid2", "0000000000000000000000000000000000000000"),

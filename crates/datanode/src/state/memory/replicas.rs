@@ -19,7 +19,7 @@ use crate::state::replication::memory_pressure::MemoryPressure;
 const MARGIN_SHARE: u64 = 32;
 
 /// Returns whether the keys take an eighth more than the limit. Above that the node holds no further changes for other owners.
-fn is_overdrawn(node: &Node) -> bool {
+fn exceeds_hard_limit(node: &Node) -> bool {
     exceeds_limit_by(node, OVERDRAFT_SHARE)
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn make_room_for_replica(node: &Node) -> bool {
             }
         }
     }
-    !is_overdrawn(node)
+    !exceeds_hard_limit(node)
 }
 
 /// Returns what `owner` has to know about this node's memory, by [`DbKind`]. `None` stands for this node itself.

@@ -28,7 +28,7 @@ const HEADER_WORDS: usize = 5;
 /// Identifies a forwarded request, however often it is sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RequestId {
-    /// The low bits of the incarnation of the client's node.
+    /// The low half of the incarnation of the client's node, which lasts as long as its process.
     pub(crate) origin: u64,
     /// The client's id there.
     pub(crate) client: u64,
@@ -80,6 +80,8 @@ pub(crate) struct DedupTable {
 struct DedupRecords {
     origins: BTreeMap<u64, OriginRecords>,
     bytes: usize,
+    /// The latest topology version at which an origin was forgotten. Its node may come back with retries from before.
+    forgotten_at: u64,
 }
 
 /// The records for the clients of one node.
@@ -146,7 +148,7 @@ impl DedupTable {
         let [origin, client, index, answered_below, sent_ms] =
             std::array::from_fn(|at| u64::from_le_bytes(words[at]));
         let mut records = self.records.lock();
-        let DedupRecords { origins, bytes } = &mut *records;
+        let DedupRecords { origins, bytes, .. } = &mut *records;
         let connection = origins.entry(origin).or_default().connections.entry(client).or_default();
         *bytes -= connection.bytes;
         if answered_below > connection.answered_below || connection.bytes == 0 {
@@ -176,10 +178,12 @@ impl DedupTable {
         id: RequestId,
         first_attempt: SendTime,
     ) -> PriorOutcome {
-        if first_attempt.topology < self.complete_since(slot).load(Relaxed) {
+        let records = self.records.lock();
+        if first_attempt.topology
+            < self.complete_since(slot).load(Relaxed).max(records.forgotten_at)
+        {
             return PriorOutcome::Unknown;
         }
-        let records = self.records.lock();
         let Some(origin) = records.origins.get(&id.origin) else { return PriorOutcome::NotRun };
         let replies = origin.connections.get(&id.client).map_or(&[][..], |it| &it.replies);
         // The latest record counts: an earlier one may be from an attempt that a failover has undone.
@@ -195,11 +199,16 @@ impl DedupTable {
         }
     }
 
-    /// Drops the records of idle connections, and forgets nodes that have no records and for which `is_member` is false.
-    pub(crate) fn expire(&self, now_ms: u64, is_member: impl Fn(u64) -> bool) {
+    /// Drops the records of idle connections, and forgets nodes that have no records and for which `is_member` is false in
+    /// topology `version`.
+    pub(crate) fn expire(&self, now_ms: u64, version: u64, is_member: impl Fn(u64) -> bool) {
         let mut records = self.records.lock();
         records.drop_received_before(now_ms.saturating_sub(KEPT_MS));
+        let before = records.origins.len();
         records.origins.retain(|origin, it| !it.connections.is_empty() || is_member(*origin));
+        if records.origins.len() < before {
+            records.forgotten_at = version;
+        }
     }
 }
 
@@ -257,12 +266,15 @@ mod tests {
         insert(&table, id(1, 0), &vec![b'x'; REPLY_BYTES_MAX + 1], 0);
         assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
 
-        table.expire(KEPT_MS + 1, |_| true);
+        table.expire(KEPT_MS + 1, SENT.topology, |_| true);
         assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
         assert_eq!(
             table.look_up(SLOT, id(1, 1), SendTime { boot_ms: 1001, ..SENT }),
             PriorOutcome::NotRun
         );
+
+        table.expire(KEPT_MS + 1, SENT.topology + 1, |_| false);
+        assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
     }
 
     #[test]

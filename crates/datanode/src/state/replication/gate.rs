@@ -82,7 +82,7 @@ impl NotAcknowledged {
                 reason: "The command may or may not have run: a replica of its slot has not acknowledged it".to_owned(),
             },
             false => Error::TryAgain {
-                reason: "A replica of the slot does not confirm that this node is its owner".to_owned(),
+                reason: "The lease of the slot's owner has expired: a replica is unreachable".to_owned(),
             },
         }
     }
@@ -95,10 +95,10 @@ impl Replication {
         ReplyBarrier::new(self.position.load(SeqCst), streams)
     }
 
-    /// Fails all replies that are held now. Must be called under the lock of a slot that this node has lost, before its streams can
-    /// close or be acknowledged again.
-    pub(crate) fn note_deposed(&self) {
-        self.deposed_at.fetch_max(self.position.fetch_add(1, SeqCst) + 1, SeqCst);
+    /// Fails all replies that are held now. Must be called under the lock of a slot that this node has lost, or that has lost a
+    /// replica that it needs, before its streams can close or be acknowledged again.
+    pub(crate) fn fail_held_replies(&self) {
+        self.failed_before.fetch_max(self.position.fetch_add(1, SeqCst) + 1, SeqCst);
     }
 
     pub(super) fn has_passed(&self, barrier: ReplyBarrier) -> bool {
@@ -106,9 +106,9 @@ impl Replication {
         streams.iter().all(|it| it.bit & barrier.streams == 0 || it.has_acknowledged(barrier.last))
     }
 
-    /// Returns whether this node has lost a slot to a failover since the first record of a barrier.
-    pub(crate) fn was_deposed_since(&self, barrier: ReplyBarrier) -> bool {
-        barrier.first < self.deposed_at.load(SeqCst).max(1)
+    /// Returns whether the held replies [were failed](Self::fail_held_replies) since the first record of a barrier.
+    pub(crate) fn has_failed(&self, barrier: ReplyBarrier) -> bool {
+        barrier.first < self.failed_before.load(SeqCst).max(1)
     }
 
     /// Returns the number of a slot's replicas that have what a barrier waits for.
@@ -125,7 +125,7 @@ impl Replication {
         }
         let has_passed = self.has_passed(barrier);
         // Read second: a barrier that has passed because this node learned of its replacement sees that here.
-        if self.was_deposed_since(barrier) {
+        if self.has_failed(barrier) {
             return Poll::Ready(Err(NotAcknowledged));
         }
         if has_passed {

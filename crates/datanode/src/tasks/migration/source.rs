@@ -36,7 +36,7 @@ const BACKPRESSURE_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a busy slot is checked.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long migrations wait after a promotion.
-const RETRIES_AFTER_PROMOTION: Duration = Duration::from_millis(50);
+const MIGRATION_DELAY_AFTER_PROMOTION: Duration = Duration::from_millis(50);
 /// How long sending CANCEL may take. The target also learns from the configuration that the batch was aborted.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -64,7 +64,7 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
     if node.replication.is_promoting.load(Relaxed) {
         // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
         let _ = node.changes().wait_for(|_| !node.replication.is_promoting.load(Relaxed)).await;
-        tokio::time::sleep(RETRIES_AFTER_PROMOTION).await;
+        tokio::time::sleep(MIGRATION_DELAY_AFTER_PROMOTION).await;
     }
     if !node.migration.attempts.lock().insert(attempt) {
         // The NameNode has repeated the request.

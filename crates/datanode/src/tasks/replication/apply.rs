@@ -9,13 +9,12 @@ use annulet_store::{ClockShift, Db};
 
 use crate::state::busy_slots::OffloadedCall;
 use crate::state::node::{Node, SlotLock};
+use crate::state::replication::NO_SEQUENCE;
 use crate::state::replication::record::{Attach, Changes, Record, RecordBody};
 use crate::util::lazy_free;
 
 /// Effects of more bytes are applied on a background thread, with the slot checked out.
 const SHORT_EFFECTS_BYTES_MAX: usize = 512 * 1024;
-/// A sequence number that no record continues and no owner attaches to.
-const NO_SEQUENCE: u64 = u64::MAX / 2;
 
 /// Why this node cannot apply a record. It must not acknowledge the record while it is an in-sync replica of the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +94,7 @@ impl Applier {
         let dedup = || node.replication.dedup.insert(slot, changes.annotation, self.now_ms);
         let is_valid = applied.is_ok() && (changes.annotation.is_empty() || dedup().is_some());
         if !is_valid {
-            tracing::error!(%slot, "a replicated change does not fit this copy, which is dropped");
+            tracing::error!(%slot, "the replica has diverged from its owner, and is dropped");
             let dropped = guard.detach();
             guard.entries().discard_all(dropped);
         }
@@ -105,7 +104,7 @@ impl Applier {
             drop(guard);
             lazy_free::free_large(garbage);
         }
-        is_valid.then_some(()).ok_or("a change does not fit its copy")
+        is_valid.then_some(()).ok_or("it has diverged from the owner")
     }
 }
 

@@ -26,7 +26,7 @@ use crate::util::{notify, time_slice};
 /// A connection on which the owner sends nothing, not even to renew its lease, is closed after this time.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How often the request to leave the in-sync replicas is repeated, in milliseconds.
-const RESIGN_INTERVAL_MS: u64 = 200;
+const REMOVAL_REQUEST_INTERVAL_MS: u64 = 200;
 /// Largest buffer that is kept when all records are applied, in bytes.
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes of records that are applied before other connections of the worker get their turn.
@@ -89,7 +89,14 @@ impl Receiver<'_> {
                 }
             }
             // An earlier connection of the same owner may still be read: the offsets keep the two apart.
-            let (mut inbound, mut latest) = (inbound.lock().await, None);
+            let mut inbound = match inbound.try_lock() {
+                Ok(inbound) => inbound,
+                // The owner keeps reconnecting while that one is stalled.
+                Err(_) => tokio::time::timeout(SILENCE_MAX, inbound.lock())
+                    .await
+                    .map_err(|_| "an earlier connection is stalled")?,
+            };
+            let mut latest = None;
             missing = loop {
                 let input = &mut self.socket.input;
                 let length = match parser.parse(input).map_err(|error| error.to_string())? {
@@ -160,10 +167,10 @@ impl Receiver<'_> {
                     let rest = BytesMut::from(&unapplied[length..]);
                     let record = std::mem::replace(unapplied, rest).freeze();
                     while let Err(refused) = self.apply_large(applier, record.clone()).await {
-                        self.resign(refused).await;
+                        self.request_removal(refused).await;
                     }
                 }
-                BatchEnd::Refused(refused) => self.resign(refused).await,
+                BatchEnd::Refused(refused) => self.request_removal(refused).await,
             }
         }
         Ok(())
@@ -189,9 +196,9 @@ impl Receiver<'_> {
 
     /// Asks the NameNode to remove this node from the in-sync replicas of a slot, and waits for a decision about it. Once it is
     /// removed, the record is skipped.
-    async fn resign(&self, RefusedRecord { slot, reason }: RefusedRecord) {
+    async fn request_removal(&self, RefusedRecord { slot, reason }: RefusedRecord) {
         let (mut changes, deadline) =
-            (self.node.changes(), clock::boot_millis() + RESIGN_INTERVAL_MS);
+            (self.node.changes(), clock::boot_millis() + REMOVAL_REQUEST_INTERVAL_MS);
         let epoch = || self.node.keyspace().lock(slot).companion().epoch();
         let before = epoch();
         if self.node.has_namenode() {

@@ -33,11 +33,11 @@ const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Sends a stream until it is closed or the node stops.
 pub(super) async fn run(node: Arc<Node>, stream: Arc<ReplicationStream>) {
-    let (silence, mut stop) = (Silence::default(), node.stop.subscribe());
+    let (idle, mut stop) = (IdleTimer::default(), node.stop.subscribe());
     let mut sender = Sender {
         node: &node,
         stream: &stream,
-        silence: &silence,
+        idle: &idle,
         unacknowledged: VecDeque::new(),
         start: 0,
         sent: 0,
@@ -46,14 +46,14 @@ pub(super) async fn run(node: Arc<Node>, stream: Arc<ReplicationStream>) {
     tokio::select! {
         biased;
         () = sender.run() => {}
-        () = watch_replica(&node, &stream, &silence) => {}
+        () = watch_replica(&node, &stream, &idle) => {}
         _ = stop.wait_for(|stop| *stop) => {}
     }
 }
 
 /// For how long the replica has not answered.
 #[derive(Default)]
-struct Silence {
+struct IdleTimer {
     /// Counted in ticks, so that a pause of this process is not held against the replica.
     ms: Cell<u64>,
     /// Notified at each tick.
@@ -62,13 +62,13 @@ struct Silence {
 
 /// Asks the NameNode to remove a silent replica, and fails the replies that wait for it if that takes too long. Until the removal is
 /// published the replica may be promoted, so no reply is sent without it (R6).
-async fn watch_replica(node: &Node, stream: &ReplicationStream, silence: &Silence) {
+async fn watch_replica(node: &Node, stream: &ReplicationStream, idle: &IdleTimer) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !stream.is_closed() {
         ticks.tick().await;
-        silence.tick.notify_one();
-        let silent_ms = silence.ms.replace(silence.ms.get() + LEASE_RENEWAL_MS);
+        idle.tick.notify_one();
+        let silent_ms = idle.ms.replace(idle.ms.get() + LEASE_RENEWAL_MS);
         if silent_ms >= node.config.replica_timeout_ms && node.has_namenode() {
             let (replica, slots) = (stream.replica.clone(), stream.slots.lock().clone());
             let reason = format!("it has not answered {} for {silent_ms} ms", node.me().id);
@@ -86,7 +86,7 @@ async fn watch_replica(node: &Node, stream: &ReplicationStream, silence: &Silenc
 struct Sender<'a> {
     node: &'a Node,
     stream: &'a ReplicationStream,
-    silence: &'a Silence,
+    idle: &'a IdleTimer,
     /// The batches that were taken from the stream and are not acknowledged in full.
     unacknowledged: VecDeque<RecordBatch>,
     /// The offset of the first of them.
@@ -125,7 +125,7 @@ impl Sender<'_> {
     async fn send(&mut self, mut socket: Socket) -> Result<(), String> {
         let (mut parser, mut needs_frame) = (RequestParser::new(LIMITS), true);
         // A connection can break without notice, and a new one may work before the replica is given up.
-        let mut give_up_ms = self.silence.ms.get() + self.node.config.replica_timeout_ms / 2;
+        let mut give_up_ms = self.idle.ms.get() + self.node.config.replica_timeout_ms / 2;
         self.sent = self.start;
         while !self.stream.is_closed() {
             let has_more = self.write_frame(&mut socket, std::mem::take(&mut needs_frame));
@@ -141,8 +141,8 @@ impl Sender<'_> {
                         give_up_ms = self.node.config.replica_timeout_ms / 2;
                     }
                 }
-                () = self.silence.tick.notified() => {
-                    if self.silence.ms.get() > give_up_ms {
+                () = self.idle.tick.notified() => {
+                    if self.idle.ms.get() > give_up_ms {
                         return Err("the replica does not answer".to_owned());
                     }
                     // Renews the lease. A replica that was promoted also learns that this node knows.
@@ -228,7 +228,7 @@ impl Sender<'_> {
             }
         }
         self.stream.is_online.store(true, Relaxed);
-        self.silence.ms.set(0);
+        self.idle.ms.set(0);
         if self.stream.set_unresponsive(false) || was_full && !self.stream.is_full() {
             self.node.changed();
         }

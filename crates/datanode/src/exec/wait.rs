@@ -14,7 +14,7 @@ pub(crate) async fn count_acknowledgements(node: &Node, slots: &SlotSet, budget_
     slots.iter().for_each(|slot| barrier.merge(replication.slot_barrier(slot)));
     let outcome =
         tokio::time::timeout(Duration::from_millis(budget_ms), replication.pass(barrier)).await;
-    if matches!(outcome, Ok(Err(_))) && replication.was_deposed_since(barrier) {
+    if matches!(outcome, Ok(Err(_))) && replication.has_failed(barrier) {
         return 0;
     }
     slots.iter().map(|slot| replication.count_acknowledged(slot, barrier)).min().unwrap_or(0) as u64
