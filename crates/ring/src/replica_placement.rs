@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Member, NodeId, Ring, SLOT_COUNT, Slot, SlotMap};
+use crate::{Member, NodeId, Ring, SLOT_COUNT, Slot, SlotMap, SlotSet};
 
 /// The most neighbouring slots that are placed together, so that they are synchronized and published as ranges.
 const RUN_SLOTS_MAX: usize = SLOT_COUNT.div_ceil(512);
@@ -62,6 +62,8 @@ pub struct ReplicaCandidate {
 /// Neighbouring slots with the same owner and the same present copies. Nodes are indices of candidates.
 struct SlotRun {
     slots: Vec<Slot>,
+    /// The number of unsharded databases in them.
+    databases: usize,
     holders: Vec<usize>,
     /// The owner, then the replicas that are placed so far.
     placed: Vec<usize>,
@@ -74,6 +76,8 @@ struct Shares<'a> {
     limits: Vec<usize>,
     /// By candidate: its replicas.
     totals: Vec<usize>,
+    /// By candidate: the unsharded databases that it owns or replicates. Each may take far more memory than another slot.
+    databases: Vec<usize>,
     /// By owner: the replicas of its slots on each of its partners.
     partners: Vec<BTreeMap<usize, usize>>,
 }
@@ -104,13 +108,18 @@ pub fn place_replicas<'a, H: Iterator<Item = &'a NodeId>>(
                 run.slots.push(slot)
             }
             Some(_) | None => {
-                runs.push(SlotRun { slots: vec![slot], holders, placed: vec![owner] })
+                runs.push(SlotRun { slots: vec![slot], databases: 0, holders, placed: vec![owner] })
             }
         }
     }
 
     let replicas = replicas.min(candidates.len().saturating_sub(1));
     let mut shares = Shares::new(candidates, replicas);
+    let databases: SlotSet = (0..).map_while(Slot::of_database).collect();
+    for run in &mut runs {
+        run.databases = run.slots.iter().filter(|&&slot| databases.contains(slot)).count();
+        shares.databases[run.placed[0]] += run.databases;
+    }
     for copies in 1..=replicas {
         // Present copies come first, so that new ones do not use up their nodes' shares.
         for run in &mut runs {
@@ -153,6 +162,7 @@ impl<'a> Shares<'a> {
             candidates,
             limits: candidates.iter().map(limit).collect(),
             totals: vec![0; candidates.len()],
+            databases: vec![0; candidates.len()],
             partners: vec![BTreeMap::new(); candidates.len()],
         }
     }
@@ -183,11 +193,13 @@ impl<'a> Shares<'a> {
         let is_extra_partner = partners.len() >= PARTNERS && !partners.contains_key(&node);
         let shared = if is_full { 0 } else { partners.get(&node).copied().unwrap_or(0) };
         let loads = [shared, self.totals[node]].map(|slots| self.weighted(node, slots));
-        (is_full, is_extra_partner && !is_full, loads)
+        let databases = self.weighted(node, run.databases * self.databases[node]);
+        (is_full, databases, is_extra_partner && !is_full, loads)
     }
 
     fn place(&mut self, node: usize, run: &mut SlotRun) {
         self.totals[node] += run.slots.len();
+        self.databases[node] += run.databases;
         *self.partners[run.placed[0]].entry(node).or_default() += run.slots.len();
         run.placed.push(node);
     }
@@ -195,6 +207,7 @@ impl<'a> Shares<'a> {
     /// Takes a replica out of a run.
     fn displace(&mut self, node: usize, run: &mut SlotRun) {
         self.totals[node] -= run.slots.len();
+        self.databases[node] -= run.databases;
         let partners = &mut self.partners[run.placed[0]];
         partners.entry(node).and_modify(|slots| *slots -= run.slots.len());
         partners.retain(|_, slots| *slots > 0);

@@ -46,7 +46,7 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
                     outcome
                 }
                 signal = signals.next() => {
-                    Err(CliError::Failed(format!("{signal} again: stopped immediately; the remaining keys are lost")))
+                    Err(CliError::Failed(format!("{signal} again: stopped immediately; remaining keys without a replica are lost")))
                 }
             }
         }
@@ -90,7 +90,7 @@ async fn leave(node: &DataNode, timeout: Duration) -> CliResult {
         }
         Err(error @ (DrainError::Refused(_) | DrainError::NameNodeUnreachable { .. })) => {
             Err(CliError::Failed(format!(
-                "stopped without a drain; this node's keys are lost: {error}"
+                "stopped without a drain; this node's keys without a replica are lost: {error}"
             )))
         }
     }

@@ -143,7 +143,7 @@ fn report_departure(
             Err(CliError::Failed(match left.slots {
                 0 => format!("{id} died before it could leave; it held no slots any more"),
                 _ => format!(
-                    "{id} died while it drained; the keys of the slots it still had are lost"
+                    "{id} died while it drained; the keys of the slots it still had are lost, unless they have replicas"
                 ),
             }))
         }

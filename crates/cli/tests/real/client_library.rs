@@ -8,7 +8,7 @@ use annulet_client::{Client as Library, Stats};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::support::cluster::{Cluster, address, text};
+use crate::support::cluster::{Cluster, ONE_REPLICA, address, text};
 use crate::support::{Client, wait};
 
 /// Tasks that share one client, each with keys of its own.
@@ -188,4 +188,21 @@ fn the_client_library_goes_through_a_join_and_a_drain_without_an_error_and_is_no
     assert_eq!(forwarded(&cluster.ports()), 0, "a cluster port forwards nothing");
     println!("{} rounds of {TASKS} tasks", load.finish());
     cluster.assert_fair();
+}
+
+#[test]
+fn the_client_library_finds_its_keys_at_the_replicas_of_a_killed_node() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA]);
+    Runtime::new().expect("a runtime").block_on(async {
+        let client = Library::connect([cluster.namenode_address()]).await.expect("the cluster");
+        let keys = || (0..KEYS_PER_TASK).map(|number| format!("count:{number}"));
+        for key in keys() {
+            assert_eq!(client.incr(key).await.expect("no error"), 1);
+        }
+        cluster.take_node(cluster.ports()[0]).kill();
+        for key in keys() {
+            assert_eq!(client.get(&key).await.expect("a retry").as_deref(), Some(&b"1"[..]));
+            assert_eq!(client.incr(key).await.expect("no error"), 2);
+        }
+    });
 }

@@ -288,7 +288,9 @@ fn a_drain_whose_node_dies_in_the_middle_fails_and_says_what_is_lost() {
     let told = format!("{name} died while it drained; the keys of the slots it still had are lost");
     assert!(drain.log().contains(&told), "{}", drain.log());
     wait::until("the watch tells the crash", DRAIN_TIMEOUT, || {
-        watch.output().contains(&format!("{name} has crashed; its keys are lost\n"))
+        watch
+            .output()
+            .contains(&format!("{name} has crashed; its keys without a replica are lost\n"))
     });
     assert!(!watch.output().contains("has drained and left"), "{}", watch.output());
     cluster.settle();

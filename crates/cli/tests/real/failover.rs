@@ -211,7 +211,7 @@ fn an_owner_that_was_paused_and_replaced_serves_no_stale_read_and_acknowledges_n
     assert_eq!(reader.call(&["SET", key, "old"]), Value::ok());
     assert_eq!(locker.call(&["GET", lock]), Value::Null);
 
-    cluster.node(victim).signal(Signal::STOP);
+    cluster.node(victim).pause();
     let mut other = Client::connect(ports[1]);
     wait_for_departure(&cluster, victim);
     assert_eq!(other.call(&["SET", key, "new"]), Value::ok());
@@ -236,7 +236,7 @@ fn slots_whose_copies_are_all_silent_wait_until_one_returns_or_they_are_forgotte
         cluster.ask("STATUS")["replication"]["unavailable_slots"].as_u64().expect("a number")
     };
 
-    ports[2..].iter().for_each(|&port| cluster.node(port).signal(Signal::STOP));
+    ports[2..].iter().for_each(|&port| cluster.node(port).pause());
     wait::until("slots wait", TIMEOUT, || unavailable_slots(&cluster) > 0);
     let gets: Vec<_> = (0..100).map(|it| vec!["GET".to_owned(), format!("k:{it}")]).collect();
     let replies = Client::connect(ports[0]).pipeline(&gets);
@@ -270,7 +270,7 @@ fn without_the_namenode_replicated_slots_are_served() {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA]);
     let ports = cluster.ports();
     let load = Load::start(&ports, ClusterChange::Resize);
-    cluster.namenode().signal(Signal::STOP);
+    cluster.namenode().pause();
     for &port in &ports {
         wait::until("the node has given the link up", TIMEOUT, || {
             info_text(port, "annulet_namenode_link") == "down"

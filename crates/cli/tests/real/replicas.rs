@@ -3,16 +3,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rustix::process::Signal;
-
 use crate::support::background::BackgroundTask;
 use crate::support::cluster::{
-    Cluster, LONG_FORWARD_TIMEOUT, ONE_REPLICA, address, assert_holds, fill, info, info_text,
-    key_of_each, text,
+    CLUSTER, Cluster, LONG_FORWARD_TIMEOUT, ONE_REPLICA, address, assert_holds, fill, info,
+    info_text, key_of_each, text,
 };
 use crate::support::load::ClusterChange;
 use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
 use crate::support::{Client, Load, Value, wait};
+use crate::unsharded::UNSHARDED;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -115,7 +114,7 @@ fn wait_and_min_replicas_to_write_count_the_replicas_that_have_the_writes() {
     wait::until("one replica has it", TIMEOUT, || client.call(&["WAIT", "2", "20"]).integer() == 1);
 
     config_set(&cluster, "min-replicas-to-write", "1");
-    cluster.node(ports[1]).signal(Signal::STOP);
+    cluster.node(ports[1]).pause();
     let key = &keys[&ports[0]];
     // It is refused if the replica has been removed already.
     if client.call(&["SET", key, "3"]) == Value::ok() {
@@ -158,4 +157,24 @@ fn a_full_cache_with_replicas_evicts_and_its_replicas_have_the_same_keys() {
     cluster.take_node(ports[2]).kill();
     cluster.settle();
     cluster.assert_keys(keys as usize);
+}
+
+#[test]
+fn a_replica_above_its_limit_stops_writes_and_keeps_its_copy() {
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let mut ports = cluster.ports();
+    let mut client = Client::connect(ports[0] + UNSHARDED);
+    assert_eq!(client.call(&["SET", "job", "v"]), Value::ok());
+    wait::until("it is counted", TIMEOUT, || total(&cluster, "annulet_unsharded_keys") == 1);
+    ports.sort_by_key(|&port| info(port, "annulet_unsharded_keys"));
+    let [replica, owner] = ports[..] else { panic!("two nodes") };
+    let limited = Client::connect(replica + CLUSTER).call(&["CONFIG", "SET", "maxmemory", "2mb"]);
+    assert_eq!(limited, Value::ok());
+
+    assert_eq!(client.call(&["SET", "large", &"x".repeat(4 << 20)]), Value::ok());
+    assert!(client.call(&["SET", "other", "v"]).text().starts_with("OOM"));
+    assert_eq!(client.call(&["DEL", "large"]), Value::Integer(1));
+    assert_eq!(total(&cluster, "sync_full"), 0, "a replica was dropped");
+    cluster.take_node(owner).kill();
+    assert_eq!(Client::connect(replica + UNSHARDED).call(&["GET", "job"]), Value::bulk("v"));
 }

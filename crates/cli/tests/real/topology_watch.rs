@@ -43,7 +43,7 @@ fn a_join_a_drain_and_a_crash_are_told_in_words_with_the_slots_that_moved() {
 
     cluster.take_node(ports[1]).kill();
     let name = address(ports[1]);
-    wait_for(&watch, &format!("{name} has crashed; its keys are lost\n"));
+    wait_for(&watch, &format!("{name} has crashed; its keys without a replica are lost\n"));
     wait_for(&watch, &format!("8192 slots {name} -> {} (", address(ports[0])));
     wait::until("watching costs the nodes no connection", CHANGE_TIMEOUT, || {
         let nodes = cluster.ask("NODES");

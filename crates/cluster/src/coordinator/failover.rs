@@ -141,7 +141,7 @@ impl Coordinator {
             let starting =
                 || "the NameNode has just started and waits for its members; try again".to_owned();
             Err(self.stale_store_reason().unwrap_or_else(starting))
-        } else if !self.is_lost(id) {
+        } else if !self.is_lost(id) && self.members[id].failure_checked_ms.is_none() {
             Err(format!("{id} has not failed; \"annulet drain {id}\" removes it without a loss"))
         } else {
             Ok(self.declare_dead(id, "forgotten by an administrator"))

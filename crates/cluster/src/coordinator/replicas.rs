@@ -118,8 +118,8 @@ impl Coordinator {
     pub(super) fn remove_surplus_replicas(&self, slot: Slot, record: &mut SlotRecord) {
         let member = |node: &NodeRef| self.members.get(&node.id);
         let targets = self.target_replicas(slot);
+        let next_owner = self.ring.owner(slot).filter(|_| self.replica_targets.is_some());
         while record.replicas.len() > targets.len() {
-            let next_owner = self.ring.owner(slot).filter(|_| !targets.is_empty());
             let is_target = |id| targets.contains(id) || next_owner == Some(id);
             let surplus = record.replicas.iter().enumerate().filter(|(_, it)| !is_target(&it.id));
             match surplus.min_by_key(|(_, it)| member(it).is_some_and(Member::has_share)) {

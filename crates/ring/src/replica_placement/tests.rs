@@ -46,6 +46,22 @@ impl Layout {
 }
 
 #[test]
+fn the_copies_of_unsharded_databases_are_spread_evenly() {
+    for count in 2..=8 {
+        let candidates = equals(count);
+        let layout = Layout::new(&candidates, 1);
+        for id in candidates.iter().map(|it| &it.member.id) {
+            let databases = (0..).map_while(Slot::of_database);
+            let copies = databases.filter(|&slot| layout.holders(slot).any(|it| it == id)).count();
+            assert!(
+                copies <= 32_usize.div_ceil(count) + 1,
+                "{id} has {copies} among {count} nodes"
+            );
+        }
+    }
+}
+
+#[test]
 fn shares_are_even_and_an_owner_has_few_partners() {
     for count in [2, 3, 5, 20] {
         let candidates = equals(count);

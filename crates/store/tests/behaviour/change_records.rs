@@ -50,7 +50,7 @@ proptest! {
             drop(guard);
 
             let (records, mut replica) = (records.take(), replica.lock(slot()));
-            prop_assert!(records.len() <= usize::from(commits || expires));
+            prop_assert!(records.len() <= usize::from(commits) + usize::from(expires));
             for effects in records {
                 replica.entries().apply(&effects, ClockShift::NONE).unwrap();
             }

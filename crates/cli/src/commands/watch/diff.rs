@@ -142,7 +142,7 @@ fn left(member: &Member, departure: DepartureReason, from_version: u64) -> Colou
     match departure {
         DepartureReason::Left => (Some(Colour::Yellow), format!("{id} has drained and left")),
         DepartureReason::Died => {
-            (Some(Colour::Red), format!("{id} has crashed; its keys are lost"))
+            (Some(Colour::Red), format!("{id} has crashed; its keys without a replica are lost"))
         }
         DepartureReason::Unknown => {
             let text = format!("{id} is gone; it was {} at version {from_version}", state(member));

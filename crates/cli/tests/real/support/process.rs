@@ -63,6 +63,16 @@ impl Process {
         kill_process(Pid::from_child(&self.child), signal).expect("a signal to a child");
     }
 
+    /// Sends SIGSTOP, and waits until every thread has stopped.
+    pub(crate) fn pause(&self) {
+        self.signal(Signal::STOP);
+        wait::until("the process is stopped", Duration::from_secs(10), || {
+            let threads =
+                std::fs::read_dir(format!("/proc/{}/task", self.pid())).expect("a process");
+            threads.flatten().all(|it| read(&it.path().join("status")).contains("State:\tT"))
+        });
+    }
+
     /// Kills the process, as the kernel does when memory is short.
     pub(crate) fn kill(&mut self) {
         self.child.kill().expect("a signal to a child");

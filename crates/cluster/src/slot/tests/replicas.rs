@@ -82,8 +82,10 @@ fn a_promoted_replica_serves_only_after_its_activation() {
         assert_eq!(fail_over(&mut slot, 7, Role::Owner, 4), [Wake]);
         assert_eq!(slot.state(), &SlotState::Promoting { term: Some(Epoch(3)) });
         assert_eq!((slot.access(false), slot.access(true)), (Access::Wait, Access::Wait));
-        assert_eq!(slot.check_record(Epoch(3), 7, 7), Skip);
+        assert_eq!(slot.check_record(Epoch(3), 7, 7), Apply);
+        assert_eq!(slot.check_record(Epoch(3), 8, 7), Skip);
         assert_eq!(step(&mut slot, SlotEvent::Activate), [Wake]);
+        assert_eq!(slot.check_record(Epoch(3), 7, 7), Skip);
         assert!(slot.may_write());
     }
     assert_eq!(step(&mut replica(), SlotEvent::Activate), [SlotEffect::Refuse]);

@@ -19,7 +19,8 @@ pub(super) fn add(
     match (spec.name, changed) {
         // A flush has no events. Readers of a group report new consumers themselves.
         ("flushall" | "flushdb" | "xack" | "xautoclaim" | "xclaim" | "xreadgroup", _) => {}
-        ("rename" | "renamenx", [from, to]) => {
+        ("rename" | "renamenx", [first, second]) => {
+            let (from, to) = if first.is_removed { (first, second) } else { (second, first) };
             events.add(EventClass::New, to.db, "new", to.key);
             events.add(EventClass::Generic, from.db, "rename_from", from.key);
             events.add(EventClass::Generic, to.db, "rename_to", to.key);

@@ -7,6 +7,7 @@ use annulet_net::{clock, random};
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::{DbKind, Evictor};
 
+use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
 use super::{
     OVERDRAFT_SHARE, TIME_SLICE_MS, counted_bytes, dispose_of_evicted, evict_from, evict_to_fit,
@@ -18,11 +19,6 @@ use crate::state::replication::memory_pressure::MemoryPressure;
 /// A node that holds replicas shares its excess from 1/32 below its limit on, and is full 1/32 above it.
 const MARGIN_SHARE: u64 = 32;
 
-/// Returns whether the keys take an eighth more than the limit. Above that the node holds no further changes for other owners.
-fn exceeds_hard_limit(node: &Node) -> bool {
-    exceeds_limit_by(node, OVERDRAFT_SHARE)
-}
-
 /// Returns whether the node has no room for a new replica.
 pub(crate) fn is_too_full_for_replica(node: &Node) -> bool {
     exceeds_limit_by(node, MARGIN_SHARE)
@@ -33,17 +29,20 @@ fn exceeds_limit_by(node: &Node, share: u64) -> bool {
     max > 0 && node.keyspace().used_bytes() > max.saturating_add(max / share)
 }
 
-/// Evicts keys of this node's own slots for the changes of other owners, if those do not evict fast enough. Returns false if the node
-/// is far above its limit all the same.
+/// Evicts keys of this node's own slots for the changes of other owners, if those do not evict fast enough. Returns false if the
+/// process is about to run out of memory.
+///
+/// Being above the limit is no reason to drop a replica: owners stop writing when they hear of it, so only what is on its way is added.
 pub(crate) fn make_room_for_replica(node: &Node) -> bool {
-    if exceeds_limit_by(node, 2 * OVERDRAFT_SHARE) {
-        for db in DbKind::ALL.into_iter().filter_map(|kind| kind.databases().next()) {
-            if !is_below_limit(node, db, None) {
-                evict_to_fit(node, db, None);
-            }
+    if !exceeds_limit_by(node, 2 * OVERDRAFT_SHARE) {
+        return true;
+    }
+    for db in DbKind::ALL.into_iter().filter_map(|kind| kind.databases().next()) {
+        if !is_below_limit(node, db, None) {
+            evict_to_fit(node, db, None);
         }
     }
-    !exceeds_hard_limit(node)
+    !ImportCapacity::is_system_exhausted(node)
 }
 
 /// Returns what `owner` has to know about this node's memory, by [`DbKind`]. `None` stands for this node itself.

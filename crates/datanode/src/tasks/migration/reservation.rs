@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_cluster::message::AbortCause;
+use annulet_cluster::message::{AbortCause, MigrationKind};
 
 use super::frames::ImportRefusal;
 use crate::state::memory::capacity::ImportCapacity;
@@ -14,9 +14,13 @@ use crate::state::node::Node;
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
 const GROWTH_SHARE: u64 = 256;
 
+/// A full sync leaves 1/16 of the limit free: the workers of a queue have to write in order to empty it.
+const FULL_SYNC_HEADROOM_SHARE: u64 = 16;
+
 /// The memory that one batch has reserved. Dropping it releases what is left.
 pub(super) struct MemoryReservation<'a> {
     node: &'a Node,
+    kind: MigrationKind,
     /// Bytes by which the node may exceed its limit for this batch.
     overcommit_bytes: u64,
     /// Bytes that were granted in all.
@@ -32,10 +36,12 @@ impl<'a> MemoryReservation<'a> {
     /// When they do not fit beside the unevictable keys and the other reservations.
     pub(super) fn new(
         node: &'a Node,
+        kind: MigrationKind,
         bytes: u64,
         overcommit_bytes: u64,
     ) -> Result<Self, ImportRefusal> {
-        let mut reservation = Self { node, overcommit_bytes, granted_bytes: 0, memory_bytes: 0 };
+        let mut reservation =
+            Self { node, kind, overcommit_bytes, granted_bytes: 0, memory_bytes: 0 };
         if bytes > 0 {
             reservation.reserve(bytes, 0)?;
         }
@@ -82,7 +88,11 @@ impl<'a> MemoryReservation<'a> {
     /// Reserves `needed` bytes, and as many of `spare` further ones as fit.
     fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), ImportRefusal> {
         let capacity = ImportCapacity::of(self.node);
-        let (limit, used) = (capacity.limit_bytes(self.overcommit_bytes), capacity.used_bytes());
+        let (mut limit, used) =
+            (capacity.limit_bytes(self.overcommit_bytes), capacity.used_bytes());
+        if self.kind == MigrationKind::FullSync {
+            limit -= limit / FULL_SYNC_HEADROOM_SHARE;
+        }
         let mut granted = 0;
         // The source may have sent any number, so the arithmetic is checked.
         let outcome = self.node.migration.reserved_bytes.fetch_update(SeqCst, SeqCst, |reserved| {

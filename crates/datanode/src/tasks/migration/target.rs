@@ -189,7 +189,8 @@ impl Importer<'_> {
             learn.kind != MigrationKind::Switchover && capacity.may_keep(offer.slot)
         });
         let bytes = kept.map(|offer| offer.bytes).fold(0, u64::saturating_add);
-        let reservation = MemoryReservation::new(self.node, bytes, learn.overcommit_bytes)?;
+        let reservation =
+            MemoryReservation::new(self.node, learn.kind, bytes, learn.overcommit_bytes)?;
         let batch = self.batch.insert(BatchImport {
             attempt,
             kind: learn.kind,

@@ -95,13 +95,13 @@ fn a_drain_ends_with_a_farewell_and_a_crash_without() {
     assert_eq!(
         told_of(&pair(4), alone(5), DepartureReason::Died),
         [
-            "version 5: b has crashed; its keys are lost",
+            "version 5: b has crashed; its keys without a replica are lost",
             "version 5: 8192 slots b -> a (8192-16383)",
         ]
     );
     assert_eq!(
         told_of(&begun, alone(9), DepartureReason::Died)[0],
-        "version 9: b has crashed; its keys are lost",
+        "version 9: b has crashed; its keys without a replica are lost",
         "a drain that was under way does not make it a farewell"
     );
     // Only the NameNode knows how a member has left.
