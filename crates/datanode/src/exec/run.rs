@@ -153,6 +153,7 @@ fn large_argument(args: Args<'_>) -> Option<usize> {
 #[inline]
 pub(crate) fn prefetch(node: &Node, keys: impl Iterator<Item = (Slot, KeyHash)> + Clone) {
     let keyspace = node.keyspace();
+    node.replication.prefetch(keys.clone().map(|(slot, _)| slot));
     // A single request would only wait for its bucket here instead of later.
     if keys.clone().inspect(|&(slot, hash)| keyspace.prefetch_bucket(slot, hash)).count() > 1 {
         keys.for_each(|(slot, hash)| keyspace.prefetch_entry(slot, hash));

@@ -73,7 +73,7 @@ pub(crate) struct Replication {
     /// The number of streams so far. Held while a stream gains or loses a slot.
     streams_opened: Mutex<u64>,
     /// By slot; allocated with the first replica. Each is locked after its slot.
-    slots: OnceLock<Box<[Mutex<SlotReplication>]>>,
+    slots: OnceLock<Box<[SlotCell]>>,
     waiters: Mutex<GateWaiters>,
     held_messages: HeldMessages,
     /// The leases that this node has granted to owners.
@@ -92,6 +92,11 @@ pub(crate) struct Replication {
     /// Number of streams from this node that were resumed after a broken connection.
     pub(crate) resumed_streams: AtomicU64,
 }
+
+/// Keeps the state of a slot in one cache line.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct SlotCell(Mutex<SlotReplication>);
 
 /// The replicas of one slot that this node owns.
 #[derive(Debug, Default)]
@@ -133,8 +138,17 @@ pub(crate) enum ReplicaStall {
 
 impl Replication {
     fn slot(&self, slot: Slot) -> MutexGuard<'_, SlotReplication> {
-        self.slots.get_or_init(|| Slot::all().map(|_| Mutex::default()).collect())[slot.index()]
+        self.slots.get_or_init(|| Slot::all().map(|_| SlotCell::default()).collect())[slot.index()]
+            .0
             .lock()
+    }
+
+    /// Prefetches what commands on these slots read of their replication.
+    #[inline]
+    pub(crate) fn prefetch(&self, slots: impl Iterator<Item = Slot>) {
+        if let Some(states) = self.slots.get() {
+            slots.for_each(|slot| annulet_store::prefetch_value(&states[slot.index()]));
+        }
     }
 
     /// Returns the streams that have slots.
@@ -185,7 +199,7 @@ impl Replication {
     #[inline(never)]
     fn count_streams(&self, slot: Slot, is_meant: impl Fn(&ReplicationStream) -> bool) -> usize {
         self.slots.get().map_or(0, |slots| {
-            slots[slot.index()].lock().streams.iter().filter(|it| is_meant(it)).count()
+            slots[slot.index()].0.lock().streams.iter().filter(|it| is_meant(it)).count()
         })
     }
 
@@ -325,7 +339,7 @@ impl Replication {
 
     /// Returns a barrier that passes when all replicas of a slot have its latest record, in either mode.
     pub(crate) fn slot_barrier(&self, slot: Slot) -> ReplyBarrier {
-        self.slots.get().map(|slots| slots[slot.index()].lock().barrier()).unwrap_or_default()
+        self.slots.get().map(|slots| slots[slot.index()].0.lock().barrier()).unwrap_or_default()
     }
 
     fn append_changes(&self, state: &mut SlotReplication, record: ChangeRecord<'_>) {
@@ -362,7 +376,7 @@ impl Replication {
 
     /// Returns the topology version at which a slot of this node last got a new replica; 0 if it has none.
     pub(crate) fn attached_at(&self, slot: Slot) -> u64 {
-        let state = self.slots.get().map(|slots| slots[slot.index()].lock());
+        let state = self.slots.get().map(|slots| slots[slot.index()].0.lock());
         state.filter(|it| !it.streams.is_empty()).map_or(0, |it| it.topology)
     }
 

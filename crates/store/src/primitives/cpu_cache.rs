@@ -2,6 +2,12 @@
 
 pub(crate) const CACHE_LINE_BYTES: usize = 64;
 
+/// Prefetches the first cache line of a value, so that its cache miss overlaps with other work.
+#[inline]
+pub fn prefetch_value<T>(value: &T) {
+    prefetch(std::ptr::from_ref(value));
+}
+
 /// Prefetches a page before a search in it, whose cache misses would otherwise follow one another.
 #[inline]
 pub(crate) fn prefetch_all<T>(page: &[T]) {

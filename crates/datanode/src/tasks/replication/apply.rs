@@ -5,7 +5,8 @@ use std::sync::Arc;
 use annulet_cluster::slot::{Access, Assignment, RecordAction, Role, SlotEvent};
 use annulet_net::clock;
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, Db};
+use annulet_store::{ClockShift, Db, Effect, KeyHash};
+use smallvec::SmallVec;
 
 use crate::state::busy_slots::OffloadedCall;
 use crate::state::node::{Node, SlotLock};
@@ -15,6 +16,8 @@ use crate::util::lazy_free;
 
 /// Effects of more bytes are applied on a background thread, with the slot checked out.
 const SHORT_EFFECTS_BYTES_MAX: usize = 512 * 1024;
+/// The number of records whose cache misses overlap.
+const PREFETCHED_RECORDS: usize = 32;
 
 /// Why this node cannot apply a record. It must not acknowledge the record while it is an in-sync replica of the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +38,25 @@ pub(super) struct Applier {
 /// Returns whether applying a record would keep a worker for too long.
 pub(super) fn is_large(record: &Record<'_>) -> bool {
     matches!(record.body, RecordBody::Changes(changes) if changes.effects.len() > SHORT_EFFECTS_BYTES_MAX)
+}
+
+/// Prefetches the first key of each of the next few records of `input`. Returns their length in bytes.
+pub(super) fn prefetch(node: &Node, input: &[u8]) -> usize {
+    let (keyspace, mut rest) = (node.keyspace(), input);
+    let mut keys = SmallVec::<[(Slot, KeyHash); PREFETCHED_RECORDS]>::new();
+    for _ in 0..PREFETCHED_RECORDS {
+        let Ok(Record { slot, body, .. }) = Record::decode(&mut rest) else { break };
+        keyspace.prefetch_slot(slot);
+        if let RecordBody::Changes(changes) = body
+            && let Some(Ok(effect)) = Effect::decode(changes.effects).next()
+            && let Some((db, key)) = effect.identity()
+        {
+            keys.push((slot, keyspace.hash(slot, db, key)));
+        }
+    }
+    keys.iter().for_each(|&(slot, hash)| keyspace.prefetch_bucket(slot, hash));
+    keys.iter().for_each(|&(slot, hash)| keyspace.prefetch_entry(slot, hash));
+    input.len() - rest.len()
 }
 
 impl Applier {

@@ -12,7 +12,7 @@ use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::{ClockShift, UnixMillis};
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::apply::{Applier, RefusedRecord, is_large};
+use super::apply::{Applier, RefusedRecord, is_large, prefetch};
 use super::frames::{AckFrame, RecordsFrame, TailFrame};
 use crate::peer::wire::LIMITS;
 use crate::state::memory::replicas::{make_room_for_replica, pressure_on};
@@ -220,9 +220,12 @@ fn apply_short_records(
     applier: Applier,
     input: &[u8],
 ) -> Result<(usize, BatchEnd), String> {
-    let mut rest = input;
+    let (mut rest, mut prefetched_bytes) = (input, 0);
     loop {
         let applied_bytes = input.len() - rest.len();
+        if applied_bytes >= prefetched_bytes {
+            prefetched_bytes = applied_bytes + prefetch(node, rest);
+        }
         let end = match Record::decode(&mut rest) {
             Err(DecodeError::Malformed) => return Err("malformed record".to_owned()),
             Err(DecodeError::Incomplete) => BatchEnd::Done,
