@@ -6,6 +6,7 @@
 //! Invariant: the hash of a key and every encoding are equal on all nodes of a cluster.
 
 pub(crate) mod access_stats;
+mod cold_box;
 pub(crate) mod cpu_cache;
 pub(crate) mod db;
 pub(crate) mod eviction_scorer;
@@ -14,5 +15,6 @@ pub(crate) mod key_hash;
 mod time;
 pub(crate) mod varint;
 
+pub use cold_box::ColdBox;
 pub use db::{DATABASES, Db, DbKind};
 pub use time::{ClockShift, UnixMillis};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use annulet_resp::{Args, Attachments, Error, Reply};
 use annulet_store::value::{AnyCollection, Collection};
 use annulet_store::{
-    CollectionEditor, Db, Entries, EntryRef, UnixMillis, Value, WatchToken, WrongType,
+    ColdBox, CollectionEditor, Db, Entries, EntryRef, UnixMillis, Value, WatchToken, WrongType,
 };
 use smallvec::SmallVec;
 
@@ -40,9 +40,9 @@ pub struct Context<'a> {
     /// The node's memory limit in bytes; 0: none.
     maxmemory: u64,
     /// State that only scripts and transactions need.
-    nested: Option<Box<NestedState<'a>>>,
+    nested: ColdBox<NestedState<'a>>,
     /// Collects events, while keyspace notifications are on.
-    events: Option<Box<EventCollector>>,
+    events: ColdBox<EventCollector>,
 }
 
 /// The value of a key, to be stored under another one.
@@ -69,8 +69,8 @@ impl<'a> Context<'a> {
             misses: 0,
             is_cost_limited: false,
             maxmemory: 0,
-            nested: None,
-            events: None,
+            nested: ColdBox::default(),
+            events: ColdBox::default(),
         }
     }
 
@@ -85,8 +85,8 @@ impl<'a> Context<'a> {
             misses: 0,
             is_cost_limited: false,
             maxmemory: 0,
-            nested: None,
-            events: None,
+            nested: ColdBox::default(),
+            events: ColdBox::default(),
         }
     }
 

@@ -50,7 +50,7 @@ fn record_details(
     };
     let call = CallCount::new(spec, (!report.is_rejected).then_some(report.timing), reply);
     let mut is_counted = false;
-    if let Some(nested) = &report.nested {
+    if let Some(nested) = &*report.nested {
         for nested in &nested.counts {
             stats.calls.add(nested);
             // A script that has run has reported its errors one by one.

@@ -300,7 +300,7 @@ fn try_serve(
         return if has_more { QueueStep::Next } else { QueueStep::Stop };
     }
     // Served by the caller's loop: `finish` would recurse, with this request locked.
-    let deferred = invocation.deferred.unwrap_or_default();
+    let deferred = invocation.deferred.take().unwrap_or_default();
     keys.extend(node.blocked.awaited(deferred.changes));
     lazy_free::free_large(deferred.garbage);
     waiter.wake.notify_one();

@@ -2,7 +2,7 @@
 
 use annulet_commands::{Context, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
-use annulet_store::{DetachedEntries, KeyChange, OwnedEntries};
+use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries};
 
 use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
@@ -23,7 +23,7 @@ pub(super) struct Invocation<'n> {
     /// Whether the command has sealed a change record itself.
     pub(super) has_sealed: bool,
     pub(super) report: CallReport,
-    pub(super) deferred: Option<Box<DeferredWork>>,
+    pub(super) deferred: ColdBox<DeferredWork>,
 }
 
 /// Work that has to wait until no slot is locked.
@@ -48,7 +48,7 @@ impl<'n> Invocation<'n> {
             offloaded: None,
             has_sealed: false,
             report: CallReport::default(),
-            deferred: None,
+            deferred: ColdBox::default(),
         }
     }
 

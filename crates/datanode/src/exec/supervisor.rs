@@ -89,7 +89,7 @@ pub(super) fn run(
             deferred.has_published = true;
         }
     }
-    invocation.report.nested = Some(Box::new(calls));
+    *invocation.report.nested = Some(Box::new(calls));
     outcome
 }
 

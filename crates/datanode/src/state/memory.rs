@@ -219,12 +219,17 @@ fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
 }
 
 /// Returns whether a command that needs memory in `db` may run without evicting.
-#[inline]
+#[inline(always)]
 pub(crate) fn is_below_limit(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
     let max = node.memory.max();
     max == 0
         || counted_bytes(node) <= max - max / RESERVE_SHARE - max / REQUEST_SHARE
-        || MemoryUsage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
+        || fits_near_limit(node, db, request, max)
+}
+
+#[inline(never)]
+fn fits_near_limit(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> bool {
+    MemoryUsage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
 }
 
 /// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a

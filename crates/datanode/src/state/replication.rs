@@ -206,11 +206,15 @@ impl Replication {
     /// Returns whether a replica of one of these slots is full, and this node has no key to evict for it.
     #[inline]
     pub(crate) fn is_replica_out_of_memory(&self, slots: &[Slot], kind: DbKind) -> bool {
+        self.is_enabled() && self.has_full_replica(slots, kind)
+    }
+
+    #[inline(never)]
+    fn has_full_replica(&self, slots: &[Slot], kind: DbKind) -> bool {
         let is_out = |stream: &ReplicationStream| {
             stream.memory.is_full(kind) && !stream.memory.can_evict(kind)
         };
-        self.is_enabled()
-            && self.streams.load().iter().any(|stream| is_out(stream))
+        self.streams.load().iter().any(|stream| is_out(stream))
             && slots.iter().any(|&slot| self.count_streams(slot, is_out) > 0)
     }
 

@@ -59,6 +59,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
             forget_old_state(&node);
         }
+        let is_used = node.replication.is_enabled() || !node.replication.inbound.lock().is_empty();
         let mut wake_ms = expiry_ms;
         if node.replication.is_promoting.load(SeqCst)
             && let Err(until_ms) = node.activate_promoted_slots()
@@ -68,7 +69,9 @@ pub(crate) async fn run(node: Arc<Node>) {
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
-            _ = notify::for_change(&mut changes, wake_ms) => {}
+            _ = changes.changed() => {}
+            // A pending timer costs the worker time whenever it parks.
+            () = tokio::time::sleep(notify::until(wake_ms)), if is_used || wake_ms < expiry_ms => {}
         }
     }
 }

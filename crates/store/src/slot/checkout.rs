@@ -121,7 +121,7 @@ impl<'k, S> SlotGuard<'k, S> {
             Some(checkout) => {
                 owned.metadata.set_replicated(slot.metadata.is_replicated());
                 owned.swap_with(&mut slot);
-                slot.output.record = owned.output.record.take();
+                *slot.output.record = owned.output.record.take();
                 slot.table_address.set(&slot.tables);
                 // `Keyspace::expire_promptly` may have asked for a scan meanwhile.
                 let hint = owned.next_expiry.load(Relaxed);

@@ -9,7 +9,7 @@ use crate::entry::{Entry, EntryHeader, EntryRef};
 use crate::log::Effect;
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::key_hash::KeyHasher;
-use crate::primitives::{Db, UnixMillis};
+use crate::primitives::{ColdBox, Db, UnixMillis};
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::metadata::{ExportStage, SlotMetadata};
 use crate::slot::replicate::OpenRecord;
@@ -40,9 +40,9 @@ pub struct Entries<'b> {
 #[derive(Default)]
 pub(crate) struct WriteOutput {
     /// Large entries that were removed, to be freed after the unlock.
-    pub(crate) garbage: Option<Box<Garbage>>,
+    pub(crate) garbage: ColdBox<Garbage>,
     /// The changes of a replicated slot, to be sealed before the unlock.
-    pub(crate) record: Option<Box<OpenRecord>>,
+    pub(crate) record: ColdBox<OpenRecord>,
 }
 
 impl Entries<'_> {

@@ -196,7 +196,7 @@ impl Entries<'_> {
         if let Some(export) = undo.export {
             self.reset_export(export);
         }
-        if let Some(record) = &mut self.output.record {
+        if let Some(record) = &mut *self.output.record {
             record.0.truncate(undo.record_bytes);
         }
         self.take_changes();

@@ -17,14 +17,14 @@ impl Context<'_> {
                 entries.collect_changes(true);
             }
         }
-        self.events = Some(events);
+        *self.events = Some(events);
     }
 
     /// Adds the events of a command that has run, if events are collected.
     #[inline]
     pub(crate) fn add_events(&mut self, spec: &Spec, args: Args<'_>) {
         if let Some(events) = self.events.take() {
-            self.events = Some(self.events_of(events, spec, args));
+            *self.events = Some(self.events_of(events, spec, args));
         }
     }
 
@@ -56,7 +56,7 @@ impl Context<'_> {
     /// Says that the edits of the running command have changed nothing, so that they are no events.
     #[inline]
     pub(crate) fn discard_change_events(&mut self) {
-        if let Some(events) = &mut self.events {
+        if let Some(events) = &mut *self.events {
             for entries in &mut self.locked {
                 events.add_expired(entries.take_changes());
             }
@@ -71,7 +71,7 @@ impl Context<'_> {
 
     /// Reports an event that does not follow from the change of a key. It comes after those that do.
     pub(crate) fn report_event(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
-        if let Some(events) = &mut self.events {
+        if let Some(events) = &mut *self.events {
             events.report(class, self.db, name, key);
         }
     }

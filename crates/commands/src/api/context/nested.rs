@@ -147,8 +147,8 @@ impl<'a> Context<'a> {
         let earlier_events = self.events.as_ref().map_or(0, |events| events.list.len());
         let mut nested = Context {
             locked: self.locked.iter_mut().map(Entries::reborrow).collect(),
-            events: self.events.take(),
-            nested: Some(Box::new(state)),
+            events: self.events.take().into(),
+            nested: Some(Box::new(state)).into(),
             ..*self
         };
         nested.locked.iter_mut().for_each(Entries::begin_undo);
@@ -206,7 +206,7 @@ impl<'a> Context<'a> {
     pub(crate) fn note_events(&mut self, spec: &Spec, args: Args<'_>) {
         let before = self.events.as_ref().map_or(0, |events| events.list.len());
         self.add_events(spec, args);
-        if let (Some(events), Some(nested)) = (&self.events, &mut self.nested) {
+        if let (Some(events), Some(nested)) = (&*self.events, &mut *self.nested) {
             let bytes: usize =
                 events.list[before..].iter().map(|it| RECORD_BYTES + it.key.len()).sum();
             nested.progress.grown_bytes += bytes as i64;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{Spec, TABLE, number};
 use annulet_resp::{Args, Error, Reply, Version};
+use annulet_store::ColdBox;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::slow_log::{SlowCall, SlowLog};
@@ -33,7 +34,7 @@ pub(crate) struct CallReport {
     /// Whether the command was refused before it began.
     pub(crate) is_rejected: bool,
     /// The commands that a script or a transaction has called.
-    pub(crate) nested: Option<Box<NestedCalls>>,
+    pub(crate) nested: ColdBox<NestedCalls>,
     /// Number of the last message that it has published for other nodes; 0 if none. Not sent to other nodes.
     pub(crate) published: u64,
     /// The acknowledgements that the reply has to wait for. Not sent to other nodes.
@@ -181,13 +182,13 @@ impl CallReport {
     }
 
     /// Adds the report of another part of the same request.
-    pub(crate) fn merge(&mut self, part: Self) {
+    pub(crate) fn merge(&mut self, mut part: Self) {
         let weights = [self.timing.weight, part.timing.weight];
         let weight = weights.into_iter().filter(|weight| *weight > 0).min().unwrap_or(0);
         let nanos = self.timing.mean_nanos().saturating_add(part.timing.mean_nanos());
         self.timing = Timing { nanos: nanos.saturating_mul(weight), weight };
         self.is_rejected |= part.is_rejected;
-        if let Some(part) = part.nested {
+        if let Some(part) = part.nested.take() {
             let nested = self.nested.get_or_insert_default();
             nested.counts.extend(part.counts);
             nested.slow.extend(part.slow);
@@ -272,7 +273,8 @@ mod tests {
             calls.add(&SlowLog::default(), spec, args.as_args(), timing, reply.as_bytes());
         }
         assert_eq!((calls.counts.len(), calls.slow.len()), (2, 2));
-        let report = CallReport { timing, nested: Some(Box::new(calls)), ..CallReport::default() };
+        let report =
+            CallReport { timing, nested: Some(Box::new(calls)).into(), ..CallReport::default() };
         let mut out = BytesMut::from("+OK\r\n");
         report.append_to(&mut out);
         let (reply, encoded) = CallReport::split(&out).unwrap();
