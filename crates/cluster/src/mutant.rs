@@ -40,8 +40,20 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 7] =
-        [Self::M1, Self::M2, Self::M5, Self::M10, Self::M11, Self::M12, Self::M13];
+    pub const ALL: [Self; 12] = [
+        Self::M1,
+        Self::M2,
+        Self::M3,
+        Self::M4,
+        Self::M5,
+        Self::M7,
+        Self::M10,
+        Self::M11,
+        Self::M12,
+        Self::M13,
+        Self::M14,
+        Self::M15,
+    ];
 }
 
 #[cfg(any(test, annulet_sim))]

@@ -10,6 +10,7 @@ mod linearizability;
 mod objects;
 mod ownership;
 mod quiescence;
+mod replicas;
 mod stable_keys;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ pub(crate) use expire::check as check_times_to_live;
 pub(crate) use linearizability::check as check_registers;
 pub(crate) use objects::check as check_objects;
 pub(crate) use quiescence::{is_settled, leftovers};
+pub(crate) use replicas::{check_no_client_errors, replica_differences};
 pub(crate) use stable_keys::check as check_what_stays;
 
 /// Violations of one invariant that a report shows; one fault often causes a hundred.
@@ -69,7 +71,7 @@ const WORD_BYTES_MAX: usize = 32;
 /// The state of all checkers.
 #[derive(Debug, Default)]
 pub(crate) struct Checkers {
-    /// The writes of each unique word.
+    /// The writes of each unique word, by rising epoch.
     pub(crate) written: BTreeMap<String, Vec<ExecutedWrite>>,
     /// The epoch of each INCR that ran, by counter.
     pub(crate) counted: BTreeMap<String, Vec<Epoch>>,
@@ -133,7 +135,8 @@ impl Checkers {
             let ExecutedCommand { at, process, slot, epoch, .. } = *ran;
             let written = ExecutedWrite { at, process, slot, epoch };
             let word = String::from_utf8_lossy(word).into_owned();
-            self.written.entry(word).or_default().push(written);
+            let writes = self.written.entry(word).or_default();
+            writes.insert(writes.partition_point(|it| it.epoch <= epoch), written);
         }
     }
 

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use annulet_cluster::mutant::{self, Mutant};
-use annulet_sim::{FaultKind, Report, Summary, run, trace};
+use annulet_cluster::replication::ReplicationMode;
+use annulet_sim::{FaultKind, Report, RunOptions, Summary, run, trace};
 use clap::Parser;
 use tracing_subscriber::filter::Targets;
 
@@ -36,6 +37,12 @@ struct Args {
     /// Kinds of faults, separated by commas; none with --faults "".
     #[arg(long, value_delimiter = ',', default_values = FaultKind::ALL.map(FaultKind::name), value_parser = fault)]
     faults: Vec<Option<FaultKind>>,
+    /// Number of replicas of each slot; by default the seed chooses 0, 1 or 2, and may change that during the run.
+    #[arg(long)]
+    replicas: Option<usize>,
+    /// sync or async; by default the seed chooses.
+    #[arg(long)]
+    replication: Option<ReplicationMode>,
     /// Print a line for each seed, not only for those with violations.
     #[arg(long)]
     verbose: bool,
@@ -57,17 +64,18 @@ pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
     let chosen: Vec<Mutant> = args.mutants.concat();
     let faults: Vec<FaultKind> = args.faults.iter().flatten().copied().collect();
+    let options = RunOptions { faults, replicas: args.replicas, replication: args.replication };
     let outcome = match args.seed {
         Some(seed) => {
             mutant::choose(chosen.first().copied());
-            one(seed, &faults, (!args.report).then_some(&args.trace))
+            one(seed, &options, (!args.report).then_some(&args.trace))
         }
         None => {
             let processors = || std::thread::available_parallelism().map_or(1, usize::from);
             let seeds = SeedRunner {
                 range: args.first..args.first + args.seeds,
                 time: args.seconds.map(Duration::from_secs),
-                faults,
+                options,
                 jobs: args.jobs.unwrap_or_else(processors).max(1),
                 mutant: None,
             };
@@ -88,12 +96,12 @@ pub(crate) fn main() -> ExitCode {
 }
 
 /// Runs one seed in this process and prints its trace and its report, or without a trace the report for a program.
-fn one(seed: u64, faults: &[FaultKind], trace: Option<&Targets>) -> io::Result<bool> {
+fn one(seed: u64, options: &RunOptions, trace: Option<&Targets>) -> io::Result<bool> {
     let started = Instant::now();
     if let Some(filter) = trace {
         trace::start(filter);
     }
-    let report = run(seed, faults);
+    let report = run(seed, options);
     match trace {
         Some(_) => {
             let mut summary = Summary::default();
@@ -147,8 +155,13 @@ fn all(seeds: &SeedRunner, verbose: bool) -> io::Result<bool> {
     print_summary(&summary, started.elapsed());
     let has_fired =
         |kind: &&FaultKind| summary.faults.keys().any(|name| name.starts_with(kind.name()));
-    let missing: Vec<&str> =
-        seeds.faults.iter().filter(|kind| !has_fired(kind)).map(|kind| kind.name()).collect();
+    let missing: Vec<&str> = seeds
+        .options
+        .faults
+        .iter()
+        .filter(|kind| !has_fired(kind))
+        .map(|kind| kind.name())
+        .collect();
     let is_enough = summary.ran < SEEDS_FOR_ALL_FAULTS || missing.is_empty();
     if !is_enough {
         println!("I26: these faults never occurred: {}", missing.join(", "));

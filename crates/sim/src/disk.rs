@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::{Decision, DurableState, SlotRecord};
 use annulet_cluster::message::AttemptId;
+use annulet_cluster::replication::ReplicationPolicy;
 use annulet_namenode::{MetaStore, StoreError};
 use annulet_net::sim;
 use annulet_ring::{Epoch, NodeRef, Slot};
 
 /// A handle to the disk of a run.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Disk(Arc<Mutex<DiskContent>>);
 
 /// The content of the disk, and its history.
@@ -20,6 +21,8 @@ pub(crate) struct Disk(Arc<Mutex<DiskContent>>);
 pub(crate) struct DiskContent {
     /// The present content.
     pub(crate) stored: Option<DurableState>,
+    /// The NameNode's options for replicas, which stored settings override.
+    options: ReplicationPolicy,
     /// How often the content was replaced by an earlier state.
     restores: u32,
     /// Whether writes fail.
@@ -30,6 +33,8 @@ pub(crate) struct DiskContent {
     pub(crate) departed: BTreeSet<NodeRef>,
     /// Decisions that gave a slot to a node that had not imported it.
     pub(crate) resets: Vec<SlotReset>,
+    /// The slot and the time of each promotion of a replica.
+    pub(crate) failovers: Vec<(Slot, Duration)>,
     /// Commits that no checker has read yet.
     pub(crate) commits: Vec<Commit>,
     /// Number of slots that changed their owner by a commit.
@@ -42,6 +47,9 @@ pub(crate) struct DiskContent {
 #[derive(Debug, Clone)]
 pub(crate) struct SlotDecision {
     pub(crate) owner: Option<NodeRef>,
+    replicas: Vec<NodeRef>,
+    /// The epoch of the latest failover in this life; 0 if there was none.
+    pub(crate) failover: Epoch,
     /// The attempt whose commit made this node the owner.
     pub(crate) attempt: Option<AttemptId>,
     /// The epoch at which the slot was last empty, which identifies its *life*. Writes of one life are not expected in
@@ -66,11 +74,18 @@ pub(crate) struct Commit {
 pub(crate) struct SlotReset {
     pub(crate) slot: Slot,
     pub(crate) at: Duration,
-    /// The previous owner.
-    pub(crate) from: NodeRef,
+    /// The nodes that had a copy: the previous owner and its in-sync replicas.
+    pub(crate) holders: Vec<NodeRef>,
+    /// The setting `replicas` at that time.
+    pub(crate) replicas: usize,
 }
 
 impl Disk {
+    /// Creates an empty disk for a NameNode with these options.
+    pub(crate) fn new(options: ReplicationPolicy) -> Self {
+        Self(Arc::new(Mutex::new(DiskContent { options, ..DiskContent::default() })))
+    }
+
     /// Locks the content. Nothing else runs meanwhile.
     pub(crate) fn content(&self) -> MutexGuard<'_, DiskContent> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -78,16 +93,31 @@ impl Disk {
 }
 
 impl DiskContent {
+    /// Returns the stored setting `replicas`.
+    pub(crate) fn replicas(&self) -> usize {
+        let setting = self.stored.as_ref().and_then(|stored| stored.settings.get("replicas"));
+        setting.and_then(|value| value.parse().ok()).unwrap_or(self.options.replicas)
+    }
+
+    /// Whether the node that owned a slot at an epoch lost it by a failover, and did not hand it over.
+    pub(crate) fn ends_by_failover(&self, slot: Slot, epoch: Epoch) -> bool {
+        let mut later = self.decided.get(&slot).into_iter().flat_map(|all| all.range(epoch..));
+        let Some((_, first)) = later.next() else { return false };
+        let next = later.find(|(_, it)| it.owner.is_some() && it.owner != first.owner);
+        next.is_some_and(|(_, it)| it.failover > epoch)
+    }
+
     /// Returns the life of a slot to which an epoch belongs.
     pub(crate) fn life(&self, slot: Slot, epoch: Epoch) -> Option<Epoch> {
         self.decided.get(&slot)?.get(&epoch).map(|decided| decided.life)
     }
 
-    /// Whether a process that serves a slot at an epoch does not know yet that it is not a member any more, and who
-    /// owns the slot. It may continue to serve until then.
+    /// Whether a process that serves a slot at an epoch does not know yet that a replica has replaced it, or that it is
+    /// not a member any more. It may continue to run commands until then.
     pub(crate) fn is_left_behind(&self, node: &NodeRef, slot: Slot, epoch: Epoch) -> bool {
         let latest = self.decided.get(&slot).and_then(|history| history.last_key_value());
-        self.departed.contains(node) && latest.is_some_and(|(&latest, _)| epoch < latest)
+        let is_outdated = latest.is_some_and(|(&latest, _)| epoch < latest);
+        is_outdated && self.departed.contains(node) || self.ends_by_failover(slot, epoch)
     }
 
     /// Returns the present record of a slot.
@@ -95,12 +125,13 @@ impl DiskContent {
         Some(&self.stored.as_ref()?.slots[slot])
     }
 
-    /// Returns how often a slot has changed its owner by a commit since an epoch.
+    /// Returns how often a slot has changed its owner by a commit or a failover since an epoch.
     pub(crate) fn migrations_since(&self, slot: Slot, epoch: Epoch) -> usize {
         let Some(history) = self.decided.get(&slot) else { return 0 };
         let attempts: BTreeSet<AttemptId> =
             history.range(epoch..).filter_map(|(_, decided)| decided.attempt).collect();
-        attempts.len()
+        let failovers = history.range(epoch..).map(|(_, decided)| decided.failover);
+        attempts.len() + failovers.filter(|it| *it > epoch).collect::<BTreeSet<_>>().len()
     }
 
     /// Replaces the content by an earlier state.
@@ -119,7 +150,7 @@ impl DiskContent {
 
     /// Records a decision about one slot, before it replaces `before` in the store.
     fn note(&mut self, slot: Slot, before: &SlotRecord, after: &SlotRecord) {
-        let restores = self.restores;
+        let (restores, replicas) = (self.restores, self.replicas());
         let history = self.decided.entry(slot).or_default();
         // Decisions that were lost with the store, and that no node had received, do not count.
         history.retain(|&epoch, decided| {
@@ -133,20 +164,30 @@ impl DiskContent {
                 after.epoch
             ));
         }
-        // A store that was rolled back does not know the last owner.
-        let last = history.last_key_value().and_then(|(_, decided)| decided.owner.clone());
-        let (owner, attempt, life) = (after.owner.clone(), after.attempt, after.began);
-        history.insert(
-            after.epoch,
-            SlotDecision { owner: owner.clone(), attempt, life, restores, is_heard: false },
-        );
-        match (attempt, last) {
-            (Some(attempt), _) if after.attempt != before.attempt => {
+        // A store that was rolled back does not know the last holders.
+        let last = history.values().next_back();
+        let holders: Vec<NodeRef> =
+            last.iter().flat_map(|it| it.owner.iter().chain(&it.replicas)).cloned().collect();
+        let decision = SlotDecision {
+            owner: after.owner.clone(),
+            replicas: after.replicas.clone(),
+            failover: after.failover,
+            attempt: after.attempt,
+            life: after.began,
+            restores,
+            is_heard: false,
+        };
+        if after.failover > last.map_or(Epoch::default(), |it| it.failover) {
+            self.failovers.push((slot, sim::elapsed()));
+        }
+        history.insert(after.epoch, decision);
+        match after.attempt {
+            Some(attempt) if after.attempt != before.attempt => {
                 self.migrations += 1;
-                self.commits.push(Commit { slot, attempt, owner });
+                self.commits.push(Commit { slot, attempt, owner: after.owner.clone() });
             }
-            (_, Some(from)) if after.began == after.epoch => {
-                self.resets.push(SlotReset { slot, at: sim::elapsed(), from });
+            _ if after.began == after.epoch && !holders.is_empty() => {
+                self.resets.push(SlotReset { slot, at: sim::elapsed(), holders, replicas });
             }
             _ => {}
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulet_cluster::coordinator::DurableState;
+use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_net::sim::{self, Random};
 use turmoil::Sim;
 
@@ -53,6 +54,14 @@ pub(crate) struct Fault {
     pub(crate) lasts: Option<Duration>,
     /// The fault that follows this one, with a time counted from it.
     pub(crate) then: Option<Box<Fault>>,
+}
+
+impl Fault {
+    /// Creates a fault of random duration that affects any node at the time `at`.
+    pub(crate) fn new(at: Duration, kind: FaultKind) -> Self {
+        let (stage, victim) = (MigrationStage::Any, FaultTarget::Any);
+        Self { at, stage, kind, victim, to_namenode: false, lasts: None, then: None }
+    }
 }
 
 /// The action that ends a fault.
@@ -255,6 +264,8 @@ impl FaultInjector {
         if !runs {
             return false;
         }
+        let node = world.processes.borrow()[&host].inspector.as_ref().and_then(NodeInspector::me);
+        world.crashed.borrow_mut().extend(node.map(|node| (node, sim.elapsed())));
         sim.crash(name);
         sim::resume(host);
         world.hit.borrow_mut().insert(name.to_owned());

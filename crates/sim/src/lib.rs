@@ -6,7 +6,7 @@
 //! | part | what it does |
 //! |---|---|
 //! | `run` | one seed from the first registration to the last check |
-//! | `plan` | derives a run from its seed: latencies, joins, drains, faults |
+//! | `plan` | derives a run from its seed: latencies, replicas, joins, drains, faults |
 //! | `world` | the hosts with their software, and the state that they share with the run |
 //! | `disk` | the NameNode's store, and the history of its decisions |
 //! | `faults` | causes faults and ends them |
@@ -33,5 +33,6 @@ mod workload;
 mod world;
 
 pub use faults::FaultKind;
+pub use plan::RunOptions;
 pub use report::{Report, Summary};
 pub use run::run;

@@ -1,13 +1,16 @@
-//! Derives the plan of a run from its seed: network latency, joins and drains, and faults.
+//! Derives the plan of a run from its seed: network latency, replicas, joins and drains, and faults.
 
 use std::time::Duration;
 
+use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy};
 use annulet_net::sim::Random;
 
 use crate::faults::{Fault, FaultKind, FaultTarget, MigrationStage};
 
 /// The stream of random numbers for the plan.
 const PLAN_STREAM: u64 = 0x9a_4711;
+/// The stream of random numbers for the part of the plan that concerns replicas.
+const REPLICATION_STREAM: u64 = 0x4e_911c;
 
 /// The largest number of DataNodes of a run.
 pub(crate) const NODES_MAX: usize = 5;
@@ -17,6 +20,16 @@ const FAULTS_MAX: u64 = 5;
 const RACE_PERCENT: u64 = 40;
 /// Percentage of seeds whose boot clocks drift from the beginning, since drift matters only with other faults.
 const DRIFT_PERCENT: u64 = 40;
+/// Percentage of seeds with asynchronous replication.
+const ASYNC_PERCENT: u64 = 20;
+/// Percentage of seeds that change the number of replicas while clients work.
+const REPLICAS_CHANGE_PERCENT: u64 = 20;
+/// Percentage of seeds with synchronous replicas whose only event is one crash.
+const SINGLE_CRASH_PERCENT: u64 = 15;
+/// Percentage of the other seeds with replicas that have one of the [`FAILOVER_RACES`] too.
+const FAILOVER_RACE_PERCENT: u64 = 40;
+/// Percentage of seeds with replicas in which an administrator gives up every node that fails.
+const FORGET_PERCENT: u64 = 15;
 /// Time between the two faults of a race, so that messages in progress arrive before the second one.
 const RACE_GAP: Duration = Duration::from_millis(20);
 
@@ -51,6 +64,28 @@ const RACES: [FaultPair; 5] = [
     ],
 ];
 
+/// The first fault of each pair causes a failover, and the second one hits a promoted replica.
+const FAILOVER_RACES: [(FaultKind, FaultKind); 4] = [
+    (FaultKind::Crash, FaultKind::Crash),
+    (FaultKind::Crash, FaultKind::NameNodeCrash),
+    // The former owner goes on serving its clients, and reaches its replicas.
+    (FaultKind::Hold, FaultKind::Hold),
+    (FaultKind::Pause, FaultKind::Crash),
+];
+/// Duration of a fault after which the NameNode has given a silent node up.
+const FAILOVER_FAULT: Duration = Duration::from_millis(3_000);
+
+/// What the command line fixes for all seeds.
+#[derive(Debug, Clone)]
+pub struct RunOptions {
+    /// The kinds of faults that may occur.
+    pub faults: Vec<FaultKind>,
+    /// The number of replicas for the whole run; `None`: the seed chooses it, and may change it.
+    pub replicas: Option<usize>,
+    /// The replication mode; `None`: the seed chooses it.
+    pub replication: Option<ReplicationMode>,
+}
+
 /// The plan of a run. Times count from the moment at which the clients begin.
 #[derive(Debug, Clone)]
 pub(crate) struct RunPlan {
@@ -58,8 +93,12 @@ pub(crate) struct RunPlan {
     pub(crate) initial_nodes: usize,
     /// The largest latency of the network.
     pub(crate) latency_max: Duration,
-    /// Joins and drains.
-    pub(crate) changes: Vec<(Duration, MembershipChange)>,
+    /// The NameNode's options for replicas.
+    pub(crate) replication: ReplicationPolicy,
+    /// Whether the only event is one crash of a settled cluster with synchronous replicas.
+    pub(crate) is_single_crash: bool,
+    /// Joins, and the requests of an administrator.
+    pub(crate) changes: Vec<(Duration, ClusterChange)>,
     /// Faults.
     pub(crate) faults: Vec<Fault>,
     /// Approximate number of bytes in each slot, so that copies take some time; 0: few.
@@ -70,16 +109,82 @@ pub(crate) struct RunPlan {
 
 /// A change of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MembershipChange {
+pub(crate) enum ClusterChange {
     /// The DataNode with this number starts for the first time.
     Join(usize),
     /// The DataNode with this number is drained.
     Drain(usize),
+    /// `CONFIG SET replicas` with this number.
+    SetReplicas(usize),
+    /// From now on an administrator sends `FORGET` for every node that fails.
+    ForgetFailedNodes,
 }
 
 impl RunPlan {
-    /// Creates the plan of a seed, with these kinds of faults only.
-    pub(crate) fn new(seed: u64, kinds: &[FaultKind]) -> Self {
+    /// Creates the plan of a seed.
+    pub(crate) fn new(seed: u64, options: &RunOptions) -> Self {
+        let mut plan = Self::without_replicas(seed, &options.faults);
+        let mut random = Random::new(seed, REPLICATION_STREAM);
+        let replicas = options.replicas.unwrap_or([0, 0, 1, 1, 2][random.below(5) as usize]);
+        let mode = options.replication.unwrap_or(match random.percent(ASYNC_PERCENT) {
+            true => ReplicationMode::Async,
+            false => ReplicationMode::Sync,
+        });
+        plan.replication = ReplicationPolicy { replicas, mode };
+        let may_crash = options.faults.contains(&FaultKind::Crash);
+        if random.percent(SINGLE_CRASH_PERCENT) && plan.replication.is_sync() && may_crash {
+            return plan.with_single_crash(&mut random);
+        }
+        let at = Duration::from_millis(random.below(plan.work.as_millis() as u64));
+        let other = (replicas + 1 + random.below(2) as usize) % 3;
+        if random.percent(REPLICAS_CHANGE_PERCENT) && options.replicas.is_none() {
+            plan.changes.push((at, ClusterChange::SetReplicas(other)));
+        }
+        if random.percent(FAILOVER_RACE_PERCENT) && replicas > 0 {
+            plan.add_failover_race(&mut random, &options.faults);
+        }
+        if random.percent(FORGET_PERCENT) && replicas > 0 {
+            plan.changes.push((Duration::ZERO, ClusterChange::ForgetFailedNodes));
+        }
+        plan
+    }
+
+    /// Replaces all changes and faults by one crash.
+    fn with_single_crash(self, random: &mut Random) -> Self {
+        let at = Duration::from_millis(200 + random.below(1_000));
+        Self {
+            initial_nodes: 2 + random.below(3) as usize,
+            is_single_crash: true,
+            changes: Vec::new(),
+            faults: vec![Fault::new(at, FaultKind::Crash)],
+            work: at + FAILOVER_FAULT,
+            ..self
+        }
+    }
+
+    /// Adds one of the [`FAILOVER_RACES`], if its kinds of faults are allowed.
+    fn add_failover_race(&mut self, random: &mut Random, kinds: &[FaultKind]) {
+        let (first, second) = FAILOVER_RACES[random.below(FAILOVER_RACES.len() as u64) as usize];
+        if !kinds.contains(&first) || !kinds.contains(&second) {
+            return;
+        }
+        let at = Duration::from_millis(random.below(self.work.as_millis() as u64 / 2));
+        let then = Fault {
+            stage: MigrationStage::Promoting,
+            victim: FaultTarget::Target,
+            ..Fault::new(RACE_GAP, second)
+        };
+        self.work = self.work.max(at + FAILOVER_FAULT);
+        self.faults.push(Fault {
+            to_namenode: true,
+            lasts: Some(FAILOVER_FAULT),
+            then: Some(Box::new(then)),
+            ..Fault::new(at, first)
+        });
+    }
+
+    /// Creates the part of the plan that does not depend on replicas, with these kinds of faults only.
+    fn without_replicas(seed: u64, kinds: &[FaultKind]) -> Self {
         let mut random = Random::new(seed, PLAN_STREAM);
         let initial_nodes = 2 + random.below(2) as usize;
         let latency_max = Duration::from_millis([1, 2, 5, 15][random.below(4) as usize]);
@@ -93,17 +198,27 @@ impl RunPlan {
                 at += Duration::from_millis(random.below(2500));
             }
             if nodes < NODES_MAX && (leavers.len() < 2 || random.percent(60)) {
-                changes.push((at, MembershipChange::Join(nodes)));
+                changes.push((at, ClusterChange::Join(nodes)));
                 nodes += 1;
             } else {
                 let leaver = leavers.swap_remove(random.below(leavers.len() as u64) as usize);
-                changes.push((at, MembershipChange::Drain(leaver)));
+                changes.push((at, ClusterChange::Drain(leaver)));
             }
         }
         let work = at + Duration::from_millis(2500);
         let faults = Self::faults(&mut random, kinds, at, work);
         let filler_bytes = [0, 20_000, 100_000][random.below(3) as usize];
-        Self { initial_nodes, latency_max, changes, faults, filler_bytes, work }
+        let (replication, is_single_crash) = (ReplicationPolicy::default(), false);
+        Self {
+            initial_nodes,
+            latency_max,
+            replication,
+            is_single_crash,
+            changes,
+            faults,
+            filler_bytes,
+            work,
+        }
     }
 
     fn faults(
@@ -147,15 +262,7 @@ impl RunPlan {
             }
         }
         if random.percent(DRIFT_PERCENT) && kinds.contains(&FaultKind::Drift) {
-            faults.push(Fault {
-                at: Duration::ZERO,
-                stage: MigrationStage::Any,
-                kind: FaultKind::Drift,
-                victim: FaultTarget::Any,
-                to_namenode: false,
-                lasts: None,
-                then: None,
-            });
+            faults.push(Fault::new(Duration::ZERO, FaultKind::Drift));
         }
         faults
     }

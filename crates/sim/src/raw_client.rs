@@ -27,6 +27,7 @@ pub(crate) enum RawReply {
 
 /// One connection.
 pub(crate) struct RawClient {
+    address: String,
     stream: TcpStream,
     input: BytesMut,
 }
@@ -34,7 +35,12 @@ pub(crate) struct RawClient {
 impl RawClient {
     pub(crate) async fn connect(address: &str) -> Result<Self, String> {
         let stream = tcp::connect(address, CONNECT_TIMEOUT).await.map_err(|e| e.to_string())?;
-        Ok(Self { stream, input: BytesMut::new() })
+        Ok(Self { address: address.to_owned(), stream, input: BytesMut::new() })
+    }
+
+    /// Returns the name of the server's host.
+    pub(crate) fn host(&self) -> &str {
+        self.address.split(':').next().unwrap_or_default()
     }
 
     /// Sends requests in one write.

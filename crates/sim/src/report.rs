@@ -19,6 +19,10 @@ pub struct Report {
     pub acknowledged: usize,
     /// Number of slots that changed their owner by a commit.
     pub migrations: u64,
+    /// The number of replicas and their mode, as text.
+    pub replication: String,
+    /// Number of promotions of a slot's replica.
+    pub failovers: usize,
     /// Number of slots that became empty.
     pub resets: usize,
     /// Number of faults by kind.
@@ -29,11 +33,21 @@ pub struct Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, requests, acknowledged, migrations, resets, elapsed, .. } = self;
+        let Self {
+            seed,
+            replication,
+            requests,
+            acknowledged,
+            migrations,
+            failovers,
+            resets,
+            elapsed,
+            ..
+        } = self;
         let seconds = elapsed.as_secs_f64();
         write!(
             f,
-            "seed {seed}: {requests} requests, {acknowledged} acknowledged, {migrations} slots migrated, {resets} resets, {seconds:.1} s of virtual time"
+            "seed {seed}: {replication}, {requests} requests, {acknowledged} acknowledged, {migrations} slots migrated, {failovers} failed over, {resets} resets, {seconds:.1} s of virtual time"
         )
     }
 }
@@ -49,6 +63,7 @@ pub struct Summary {
     pub faults: BTreeMap<String, u64>,
     requests: usize,
     migrations: u64,
+    failovers: usize,
 }
 
 impl Summary {
@@ -61,14 +76,15 @@ impl Summary {
         }
         self.requests += report.requests;
         self.migrations += report.migrations;
+        self.failovers += report.failovers;
     }
 
     /// Returns one line about all runs, which took `took`.
     pub fn line(&self, took: Duration) -> String {
-        let Self { ran, failed, requests, migrations, .. } = self;
+        let Self { ran, failed, requests, migrations, failovers, .. } = self;
         let a_minute = *ran as f64 / took.as_secs_f64() * 60.0;
         format!(
-            "{ran} seeds, {failed} with violations; {a_minute:.0} seeds a minute; {requests} requests, {migrations} slots migrated"
+            "{ran} seeds, {failed} with violations; {a_minute:.0} seeds a minute; {requests} requests, {migrations} slots migrated, {failovers} failed over"
         )
     }
 }

@@ -7,13 +7,14 @@ use std::rc::Rc;
 use std::sync::Once;
 use std::time::Duration;
 
+use annulet_cluster::replication::ReplicationPolicy;
 use annulet_net::sim;
 use turmoil::{Builder, Sim};
 
 use crate::check::{self, Checkers, ExcusedLosses};
-use crate::faults::{FaultInjector, FaultKind};
+use crate::faults::FaultInjector;
 use crate::object::Completion;
-use crate::plan::{MembershipChange, RunPlan};
+use crate::plan::{ClusterChange, RunOptions, RunPlan};
 use crate::raw_client::RawClient;
 use crate::report::Report;
 use crate::workload::{self, APPEND_KEYS, COUNTERS, append_key, counter_key};
@@ -33,6 +34,10 @@ const CLIENTS_END_MAX: Duration = Duration::from_secs(15);
 /// The longest time in which nodes free the state of interrupted work: a target waits 15 s for a source whose
 /// connection broke without notice.
 const REST_MAX: Duration = Duration::from_secs(20);
+/// How often replicas are compared with their owners before a difference counts, and the pause in between. Keys still
+/// expire when the clients have ended.
+const COMPARISONS_MAX: u32 = 10;
+const COMPARISON_PAUSE: Duration = Duration::from_millis(130);
 /// Pause before a process that has ended by itself is started again.
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
 /// Number of the first client's host.
@@ -58,12 +63,12 @@ fn watch_panics() {
     HAS_PANICKED.set(false);
 }
 
-/// Runs one seed to its end or to the first violation, with these kinds of faults.
-pub fn run(seed: u64, kinds: &[FaultKind]) -> Report {
+/// Runs one seed to its end or to the first violation.
+pub fn run(seed: u64, options: &RunOptions) -> Report {
     sim::begin(seed);
     watch_panics();
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| {
-        let mut run = Simulation::new(seed, kinds);
+        let mut run = Simulation::new(seed, options);
         run.whole();
         run.report()
     }));
@@ -88,8 +93,8 @@ struct Simulation<'a> {
 }
 
 impl Simulation<'_> {
-    fn new(seed: u64, kinds: &[FaultKind]) -> Self {
-        let plan = RunPlan::new(seed, kinds);
+    fn new(seed: u64, options: &RunOptions) -> Self {
+        let plan = RunPlan::new(seed, options);
         tracing::info!(seed, ?plan, "the run");
         let sim = Builder::new()
             .rng_seed(seed)
@@ -99,7 +104,7 @@ impl Simulation<'_> {
             .tcp_capacity(TCP_SEGMENTS_MAX)
             .enable_random_order()
             .build();
-        let world = SimCluster::new(seed, plan.initial_nodes);
+        let world = SimCluster::new(seed, plan.initial_nodes, plan.replication);
         let faults = FaultInjector::new(seed, plan.faults.clone(), plan.latency_max);
         Self {
             sim,
@@ -122,6 +127,9 @@ impl Simulation<'_> {
         if !self.until(FORMATION_MAX, "I25: the cluster has formed", Self::is_formed) {
             return;
         }
+        if self.plan.is_single_crash {
+            self.settle();
+        }
         self.client(workload::by_library);
         self.client(workload::by_library);
         self.client(workload::by_pipeline);
@@ -136,15 +144,17 @@ impl Simulation<'_> {
         self.client(workload::scan_stable_keys);
         self.client(workload::use_objects);
         self.work();
-        self.until(SETTLE_MAX, "I25: the cluster is settled", |run| check::is_settled(&run.world));
+        self.settle();
         self.world.settled.set(Some(self.sim.elapsed()));
         self.world.stop.set(true);
         self.until(CLIENTS_END_MAX, "I25: every client call has returned", |run| {
             run.clients_done()
         });
         let values = self.read();
-        if self.checks.violations.is_empty() {
+        // A drain or a change of settings may have been accepted at the last moment.
+        if self.checks.violations.is_empty() && self.settle() {
             self.sweep();
+            self.compare_replicas();
         }
         if !self.checks.violations.is_empty() {
             return;
@@ -158,6 +168,28 @@ impl Simulation<'_> {
         check::check_what_stays(checks, world, excused);
         check::check_times_to_live(checks, world, excused, self.faults.delay_max());
         check::check_resets(checks, world);
+        if self.plan.is_single_crash {
+            check::check_no_client_errors(checks, world);
+        }
+    }
+
+    /// Runs until the cluster is settled (I25). False after a violation.
+    fn settle(&mut self) -> bool {
+        self.until(SETTLE_MAX, "I25: the cluster is settled", |run| check::is_settled(&run.world))
+    }
+
+    /// Checks that all replicas have the content of their owners (I14).
+    fn compare_replicas(&mut self) {
+        for _ in 1..COMPARISONS_MAX {
+            if check::replica_differences(&self.world).is_empty() {
+                return;
+            }
+            let next = self.sim.elapsed() + COMPARISON_PAUSE;
+            while self.sim.elapsed() < next && self.step() {}
+        }
+        for difference in check::replica_differences(&self.world) {
+            self.checks.violated(format!("I14: {difference}"));
+        }
     }
 
     /// Checks that no state of interrupted work is left (I9).
@@ -270,12 +302,16 @@ impl Simulation<'_> {
         tracing::info!("all faults have ended");
     }
 
-    fn change(&mut self, change: MembershipChange) {
+    fn change(&mut self, change: ClusterChange) {
         tracing::info!(?change, "a change of the cluster");
         match change {
-            MembershipChange::Join(index) => self.start_node(index),
-            MembershipChange::Drain(index) => {
+            ClusterChange::Join(index) => self.start_node(index),
+            ClusterChange::Drain(index) => {
                 self.client(move |world, host| workload::drain(world, host, index));
+            }
+            ClusterChange::ForgetFailedNodes => self.client(workload::forget_failed_nodes),
+            ClusterChange::SetReplicas(replicas) => {
+                self.client(move |world, host| workload::set_replicas(world, host, replicas));
             }
         }
     }
@@ -315,6 +351,18 @@ impl Simulation<'_> {
         values.take()
     }
 
+    /// Describes the replicas of the plan.
+    fn replication_summary(&self) -> String {
+        let ReplicationPolicy { replicas, mode } = self.plan.replication;
+        let change = self.plan.changes.iter().find_map(|(_, change)| match change {
+            ClusterChange::SetReplicas(other) => Some(format!(" then {other}")),
+            ClusterChange::Join(_) | ClusterChange::Drain(_) | ClusterChange::ForgetFailedNodes => {
+                None
+            }
+        });
+        format!("{replicas}{} {mode} replicas", change.unwrap_or_default())
+    }
+
     fn report(&mut self) -> Report {
         let history = self.world.history.borrow();
         let mut content = self.world.disk.content();
@@ -332,6 +380,8 @@ impl Simulation<'_> {
             requests: history.ops.len() + objects.len(),
             acknowledged: history.ops.iter().filter(done).count() + replied.count(),
             migrations: content.migrations,
+            replication: self.replication_summary(),
+            failovers: content.failovers.len(),
             resets: content.resets.len(),
             faults: self
                 .faults

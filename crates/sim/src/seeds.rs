@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use annulet_cluster::mutant::Mutant;
-use annulet_sim::{FaultKind, Report};
+use annulet_sim::{Report, RunOptions};
 
 /// The beginning of the report of a seed that has not run to its end.
 pub(crate) const NOT_RUN: &str = "not run";
@@ -23,8 +23,8 @@ pub(crate) struct SeedRunner {
     pub(crate) range: Range<u64>,
     /// No further seed is started after this time.
     pub(crate) time: Option<Duration>,
-    /// Kinds of faults.
-    pub(crate) faults: Vec<FaultKind>,
+    /// What is fixed for all seeds.
+    pub(crate) options: RunOptions,
     /// Number of concurrent runs.
     pub(crate) jobs: usize,
     /// The wrong variant of the protocol to run, if any.
@@ -74,9 +74,15 @@ impl SeedRunner {
     }
 
     fn one(&self, program: &Path, seed: u64) -> io::Result<Report> {
-        let faults: Vec<&str> = self.faults.iter().map(|kind| kind.name()).collect();
+        let faults: Vec<&str> = self.options.faults.iter().map(|kind| kind.name()).collect();
         let mut command = Command::new(program);
         command.args(["--report", "--seed", &seed.to_string(), "--faults", &faults.join(",")]);
+        if let Some(replicas) = self.options.replicas {
+            command.args(["--replicas", &replicas.to_string()]);
+        }
+        if let Some(mode) = self.options.replication {
+            command.args(["--replication", &mode.to_string()]);
+        }
         if let Some(mutant) = self.mutant {
             command.args(["--mutants", &format!("{mutant:?}")]);
         }

@@ -1,8 +1,8 @@
 //! Clients whose writes can all be found again, so that every loss is noticed.
 
+mod admin;
 mod append;
 mod counter;
-mod drain;
 mod expire;
 mod fill;
 mod objects;
@@ -17,9 +17,9 @@ use annulet_net::sim::Random;
 use crate::history::{Outcome, Reply};
 use crate::world::SimCluster;
 
+pub(crate) use admin::{drain, forget_failed_nodes, set_replicas};
 pub(crate) use append::{by_library, by_pipeline};
 pub(crate) use counter::{COUNTERS, REGISTER_PREFIX, by_raw_client, counter_key};
-pub(crate) use drain::drain;
 pub(crate) use expire::{EXPIRING_PREFIX, expire, millis_of};
 pub(crate) use fill::fill;
 pub(crate) use objects::{read_objects, use_objects};

@@ -6,15 +6,18 @@ use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
+use annulet_cluster::replication::ReplicationPolicy;
 use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::NameNode;
 use annulet_net::sim::{self, Random};
+use annulet_ring::NodeRef;
 use tokio::task::LocalSet;
 
 use crate::disk::Disk;
 use crate::history::History;
 use crate::object::ObjectHistory;
+use crate::raw_client::{RawClient, RawReply};
 
 /// The length of a simulation step.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
@@ -42,6 +45,14 @@ pub(crate) struct SimCluster {
     pub(crate) objects: RefCell<ObjectHistory>,
     /// Names of the hosts that a fault has affected, so that their nodes may be dead or seem so.
     pub(crate) hit: RefCell<BTreeSet<String>>,
+    /// The DataNodes whose processes a fault has killed, with the time.
+    pub(crate) crashed: RefCell<BTreeMap<NodeRef, Duration>>,
+    /// The hosts of the nodes for which the NameNode has or may have accepted `FORGET`.
+    pub(crate) forgotten: RefCell<BTreeSet<String>>,
+    /// The errors and broken connections that commands on one slot have met.
+    pub(crate) client_errors: RefCell<Vec<ClientError>>,
+    /// The NameNode's options for replicas.
+    pub(crate) replication: ReplicationPolicy,
     pub(crate) processes: RefCell<BTreeMap<u32, Process>>,
     /// Number of nodes of the new cluster.
     pub(crate) initial_nodes: usize,
@@ -67,6 +78,15 @@ pub(crate) struct KeyListing {
     pub(crate) keys: Vec<String>,
 }
 
+/// An error reply to a command on one slot, or the reason why it had no reply.
+#[derive(Debug)]
+pub(crate) struct ClientError {
+    pub(crate) at: Duration,
+    /// The host to which the client was connected.
+    pub(crate) host: String,
+    pub(crate) text: String,
+}
+
 /// The software of a host.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Process {
@@ -81,13 +101,17 @@ pub(crate) struct Process {
 }
 
 impl SimCluster {
-    pub(crate) fn new(seed: u64, initial_nodes: usize) -> Rc<Self> {
+    pub(crate) fn new(seed: u64, initial_nodes: usize, replication: ReplicationPolicy) -> Rc<Self> {
         Rc::new(Self {
             seed,
-            disk: Disk::default(),
+            disk: Disk::new(replication),
             history: RefCell::default(),
             objects: RefCell::default(),
             hit: RefCell::default(),
+            crashed: RefCell::default(),
+            forgotten: RefCell::default(),
+            client_errors: RefCell::default(),
+            replication,
             processes: RefCell::default(),
             initial_nodes,
             stop: Cell::new(false),
@@ -119,6 +143,14 @@ impl SimCluster {
         self.client_violations.borrow_mut().push(what);
     }
 
+    /// Records the answer to a command on one slot, if it is an error.
+    pub(crate) fn note_answer(&self, client: &RawClient, answer: &Result<RawReply, String>) {
+        if let Ok(RawReply::Error(text)) | Err(text) = answer {
+            let (host, text) = (client.host().to_owned(), text.clone());
+            self.client_errors.borrow_mut().push(ClientError { at: sim::elapsed(), host, text });
+        }
+    }
+
     fn change(&self, host: u32, change: impl FnOnce(&mut Process)) {
         if let Some(process) = self.processes.borrow_mut().get_mut(&host) {
             change(process);
@@ -143,6 +175,11 @@ pub(crate) fn node_name(index: usize) -> String {
     char::from(b'a' + index as u8).to_string()
 }
 
+/// Returns the name of a node's host.
+pub(crate) fn host_name(node: &NodeRef) -> String {
+    node.id.to_string().split(':').next().unwrap_or_default().to_owned()
+}
+
 /// Returns the number of the host of DataNode `index`.
 pub(crate) fn node_host(index: usize) -> u32 {
     NODE_HOST_FIRST + index as u32
@@ -154,6 +191,8 @@ pub(crate) async fn namenode(world: Rc<SimCluster>) -> turmoil::Result {
     let config = annulet_namenode::Config {
         listen: "0.0.0.0:7000".to_owned(),
         bootstrap_nodes: world.initial_nodes,
+        replicas: world.replication.replicas,
+        replication: world.replication.mode.to_string(),
         ..annulet_namenode::Config::default()
     };
     let ended = match NameNode::start(config, Box::new(world.disk.clone())).await {

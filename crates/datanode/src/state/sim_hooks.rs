@@ -1,6 +1,7 @@
 //! What the simulator reads of a node: the state of its slots, and every command that runs on them. Only in its build.
 
 use std::cell::RefCell;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use annulet_cluster::slot::Slot as SlotRole;
 use annulet_net::sim;
 use annulet_resp::Args;
 use annulet_ring::{Epoch, NodeRef, Slot};
-use annulet_store::SlotGuard;
+use annulet_store::value::{Stream, StreamId};
+use annulet_store::{Db, SlotGuard, UnixMillis, Value};
 
 use super::node::Node;
 use super::stats;
@@ -111,6 +113,31 @@ pub(crate) fn ready(promise: &ImportReceipt, slots: &[Slot]) {
     SAID.with_borrow_mut(|all| all.push(said));
 }
 
+/// A summary of one copy of a slot. It is equal for the owner and a replica that has caught up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SlotContent {
+    /// The number of the latest effect.
+    pub sequence: u64,
+    /// The number of entries, including expired ones.
+    pub entries: usize,
+    /// Digest of the keys and values, and of which keys expire. Expiry times depend on the node's clock and are left out.
+    pub digest: u64,
+}
+
+/// Hashes a value. A stream is hashed by its entries and counters, since the bytes of its pages depend on its history.
+fn hash_value(value: Value<'_>, hasher: &mut DefaultHasher) {
+    if let Some(stream) = value.view::<Stream>() {
+        (stream.last_id(), stream.entries_added(), stream.max_deleted_id()).hash(hasher);
+        for entry in stream.range(StreamId::MIN, StreamId::MAX) {
+            (entry.id, entry.fields.collect::<Vec<_>>()).hash(hasher);
+        }
+        return;
+    }
+    let mut members = Vec::new();
+    value.collection().inspect(|collection| collection.encode(&mut members));
+    (value.as_string(), members).hash(hasher);
+}
+
 /// Reads the state of a node without keeping it alive.
 #[derive(Debug, Clone)]
 pub struct NodeInspector(pub(crate) Weak<Node>);
@@ -149,8 +176,33 @@ impl NodeInspector {
             ("promised bytes", stats::get(&node.migration.reserved_bytes)),
             ("bytes of logs", node.keyspace().log_bytes() as u64),
             ("waiting commands", stats::get(&node.stats.waiting)),
+            ("held replies", node.replication.held_replies() as u64),
+            ("bytes of replication backlog", node.replication.lag_bytes()),
         ];
         leftovers.into_iter().filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// Returns a summary of this node's copy of a slot; `None` when its process has ended.
+    pub fn content(&self, slot: Slot) -> Option<SlotContent> {
+        let node = self.0.upgrade()?;
+        let mut guard = node.keyspace().lock(slot);
+        let (entries, mut digest) = (guard.entries(), 0_u64);
+        for db in Db::all().filter(|&db| entries.len(db) > 0) {
+            entries.for_each(UnixMillis(0), db, |key, entry| {
+                let mut hasher = DefaultHasher::new();
+                (db.code(), key, entry.expires_at().is_some()).hash(&mut hasher);
+                hash_value(entry.value(), &mut hasher);
+                digest = digest.wrapping_add(hasher.finish());
+            });
+        }
+        Some(SlotContent { sequence: entries.sequence(), entries: entries.total_len(), digest })
+    }
+
+    /// Returns the nodes to which this node sends the changes of a slot.
+    pub fn attached_replicas(&self, slot: Slot) -> Vec<NodeRef> {
+        let streams = self.0.upgrade().map(|node| node.replication.streams()).unwrap_or_default();
+        let attached = streams.iter().filter(|stream| stream.slots.lock().contains(slot));
+        attached.map(|stream| stream.replica.clone()).collect()
     }
 
     /// Calls `show` for each slot with the number of its entries, served or not. Does nothing before the node has

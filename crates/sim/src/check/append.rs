@@ -100,7 +100,10 @@ impl<'a> Key<'a> {
     fn check(&mut self, checks: &mut Checkers, op: &Op) {
         let word = op.value.as_str();
         let ran: Vec<ExecutedWrite> = checks.written.get(word).cloned().unwrap_or_default();
-        if ran.len() > 1 {
+        // A failover may undo a write, which then runs again at the new owner. The value shows if both have counted.
+        let may_be_undone =
+            |ran: &ExecutedWrite| self.world.disk.content().ends_by_failover(ran.slot, ran.epoch);
+        if ran.windows(2).any(|pair| pair[0].epoch == pair[1].epoch || !may_be_undone(&pair[0])) {
             checks.violated(format!(
                 "I22: {word:?} of {} ran {} times: {}",
                 self.name,
@@ -110,6 +113,9 @@ impl<'a> Key<'a> {
         }
         let in_this_life =
             ran.iter().any(|ran| !self.excused.covers_write(self.world, ran.slot, ran.epoch));
+        let is_acknowledged = matches!(op.ended, Some((_, Outcome::Done(_))));
+        let is_protected = is_acknowledged && !self.excused.is_rolled_back(self.slot);
+        let must_survive = in_this_life && (is_protected || !ran.iter().all(may_be_undone));
         let found = self.ends.get(word).copied();
         match (&op.ended, found) {
             (_, Some(_)) if !in_this_life => checks.violated(format!(
@@ -124,8 +130,8 @@ impl<'a> Key<'a> {
                     self.name
                 ));
             }
-            // Acknowledged or not: a word that ran in this life and is not in the value was lost.
-            (_, None) if in_this_life => checks.violated(format!(
+            // Without a failover, a word that ran in this life has to be in the value, acknowledged or not.
+            (_, None) if must_survive => checks.violated(format!(
                 "I5: {word:?} of {} ({:?}) is lost; it ran {}",
                 self.name,
                 op.ended,

@@ -1,4 +1,5 @@
-//! I5 for counters: each number is returned once, in order, and the last is the number of INCRs that ran.
+//! I5 for counters: each number is returned once, in order, and the last is the number of INCRs that ran
+//! and were not undone.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ pub(crate) fn check(
     }
     for (key, ops) in by_key {
         let slot = Slot::of_key(key.as_bytes());
-        check_sum(checks, world, excused, key, slot, values);
+        check_sum(checks, world, excused, key, &ops, values);
         // After a slot became empty, the same numbers are returned again.
         if !excused.covers(slot) {
             check_order(checks, key, &ops);
@@ -35,18 +36,25 @@ fn check_sum(
     world: &SimCluster,
     excused: &ExcusedLosses,
     key: &str,
-    slot: Slot,
+    ops: &[&Op],
     values: &BTreeMap<String, String>,
 ) {
-    let ran = checks.counted.get(key).map_or(0, |epochs| {
-        epochs.iter().filter(|&&epoch| !excused.covers_write(world, slot, epoch)).count()
-    });
+    let slot = Slot::of_key(key.as_bytes());
+    let mut ran = checks.counted.get(key).cloned().unwrap_or_default();
+    ran.retain(|&epoch| !excused.covers_write(world, slot, epoch));
+    let certain =
+        ran.iter().filter(|&&it| !world.disk.content().ends_by_failover(slot, it)).count();
+    let acknowledged = ops.iter().filter(|op| matches!(op.ended, Some((_, Outcome::Done(_)))));
+    let refused = ops.iter().filter(|op| matches!(op.ended, Some((_, Outcome::Refused(_)))));
+    let least = if excused.covers(slot) { certain } else { certain.max(acknowledged.count()) };
+    // An INCR that was retried after a failover has run twice, and may count once.
+    let most = ran.len().min(ops.len() - refused.count());
     let Some(found) = values.get(key) else {
         return checks.violated(format!("I25: {key} could not be read in the end"));
     };
-    if found.parse().unwrap_or(0) != ran {
+    if !(least..=most).contains(&found.parse().unwrap_or(0)) {
         checks.violated(format!(
-            "I5: {key} is {found:?} after {ran} INCRs in this life of slot {slot}"
+            "I5: {key} is {found:?} after {least} to {most} INCRs in this life of slot {slot}"
         ));
     }
 }

@@ -1,47 +1,69 @@
-//! I5: a slot becomes empty only when a fault has affected its owner. Joins and drains lose nothing.
+//! I5: a slot becomes empty only when its last copy is lost. Joins and drains lose nothing, and neither does a failover in
+//! sync mode.
 //!
 //! This is the one place that decides which data loss is excused; all other checkers ask [`ExcusedLosses`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use annulet_ring::{Epoch, Slot};
+use annulet_cluster::replication::ReplicationMode;
+use annulet_ring::{Epoch, NodeRef, Slot};
 
 use super::Checkers;
 use crate::disk::SlotReset;
-use crate::world::SimCluster;
+use crate::world::{SimCluster, host_name};
 
-/// Whether a slot was allowed to become empty: it was, if a fault has affected its owner.
+/// Whether a slot was allowed to become empty. Without replicas it was, if a fault has affected its owner. With replicas,
+/// every node with a copy must have crashed, or been given up by `FORGET`.
 fn is_excused(world: &SimCluster, reset: &SlotReset) -> bool {
-    let id = reset.from.id.to_string();
-    world.hit.borrow().contains(id.split(':').next().unwrap_or_default())
+    let has_crashed =
+        |node: &NodeRef| world.crashed.borrow().get(node).is_some_and(|at| *at <= reset.at);
+    let is_forgotten = |node: &NodeRef| world.forgotten.borrow().contains(&host_name(node));
+    match reset.holders.as_slice() {
+        [owner] if reset.replicas == 0 => world.hit.borrow().contains(&host_name(owner)),
+        holders => holders.iter().all(|node| has_crashed(node) || is_forgotten(node)),
+    }
 }
 
-/// The slots that became empty with an excuse. Checkers expect every other slot to keep all its data.
+/// The slots that lost acknowledged writes with an excuse. Checkers expect every other slot to keep all of them.
 #[derive(Debug)]
-pub(crate) struct ExcusedLosses(BTreeMap<Slot, Duration>);
+pub(crate) struct ExcusedLosses {
+    /// The time of each slot's first loss.
+    first: BTreeMap<Slot, Duration>,
+    /// The slots that may have returned to an earlier state, by a failover in async mode.
+    rolled_back: BTreeSet<Slot>,
+}
 
 impl ExcusedLosses {
     /// Collects the excused losses of the run so far.
     pub(crate) fn new(world: &SimCluster) -> Self {
+        let content = world.disk.content();
+        let is_async = world.replication.mode == ReplicationMode::Async;
+        let rollbacks = content.failovers.iter().copied().filter(|_| is_async);
+        let resets = content.resets.iter().filter(|it| is_excused(world, it));
         let mut first = BTreeMap::new();
-        for reset in world.disk.content().resets.iter().filter(|it| is_excused(world, it)) {
-            first.entry(reset.slot).or_insert(reset.at);
+        for (slot, at) in resets.map(|it| (it.slot, it.at)).chain(rollbacks.clone()) {
+            first.entry(slot).and_modify(|first| *first = at.min(*first)).or_insert(at);
         }
-        Self(first)
+        Self { first, rolled_back: rollbacks.map(|(slot, _)| slot).collect() }
     }
 
     /// Returns the time of the first excused loss of a slot.
     pub(crate) fn since(&self, slot: Slot) -> Option<Duration> {
-        self.0.get(&slot).copied()
+        self.first.get(&slot).copied()
     }
 
     /// Whether a slot had an excused loss.
     pub(crate) fn covers(&self, slot: Slot) -> bool {
-        self.0.contains_key(&slot)
+        self.first.contains_key(&slot)
     }
 
-    /// Whether a write that ran at an epoch of a slot was removed by an excused loss.
+    /// Whether a failover may have undone acknowledged writes of a slot, so that removed data is there again.
+    pub(crate) fn is_rolled_back(&self, slot: Slot) -> bool {
+        self.rolled_back.contains(&slot)
+    }
+
+    /// Whether a write that ran at an epoch of a slot was removed when the slot became empty.
     pub(crate) fn covers_write(&self, world: &SimCluster, slot: Slot, epoch: Epoch) -> bool {
         let content = world.disk.content();
         self.covers(slot) && content.life(slot, epoch) != content.present(slot).map(|it| it.began)
@@ -51,9 +73,12 @@ impl ExcusedLosses {
 /// Reports the slots that became empty without an excuse.
 pub(crate) fn check(checks: &mut Checkers, world: &SimCluster) {
     for reset in world.disk.content().resets.iter().filter(|it| !is_excused(world, it)) {
+        let holders: Vec<String> = reset.holders.iter().map(NodeRef::to_string).collect();
         checks.violated(format!(
             "I5: at {:?} slot {} of {} is reset to empty, and no fault excuses that",
-            reset.at, reset.slot, reset.from
+            reset.at,
+            reset.slot,
+            holders.join(" and ")
         ));
     }
 }

@@ -43,8 +43,10 @@ struct Key<'a> {
     /// When the deletion of the key was requested, and when it was acknowledged.
     deletion: Option<Duration>,
     deleted: Option<Duration>,
-    /// Whether the key's slot became empty.
+    /// Whether the key's slot had an excused loss.
     is_reset: bool,
+    /// Whether a failover may have undone an acknowledged deletion.
+    is_rolled_back: bool,
     /// Until this time a node that was cut off may still serve the slot without knowing of the deletion.
     settled: Duration,
     /// When a wall clock first jumped: later times are not compared.
@@ -65,7 +67,7 @@ impl<'a> Key<'a> {
         if !matches!(set.ended, Some((_, Outcome::Done(_)))) {
             return None;
         }
-        let set = checks.written.get(&set.value)?.first()?.clone();
+        let set = checks.written.get(&set.value)?.last()?.clone();
         let slot = Slot::of_key(name.as_bytes());
         let content = world.disk.content();
         let migrations = content.migrations_since(slot, set.epoch) as u32;
@@ -82,6 +84,7 @@ impl<'a> Key<'a> {
             deletion: deletion.map(|op| op.invoked),
             deleted,
             is_reset: excused.covers(slot),
+            is_rolled_back: excused.is_rolled_back(slot),
             settled: world.settled.get().unwrap_or(Duration::MAX),
             jumped: world.jumped.get().unwrap_or(Duration::MAX),
         })
@@ -97,7 +100,7 @@ impl<'a> Key<'a> {
             _ => return None,
         };
         let Self { name, set, .. } = self;
-        let may_be_stale = self.is_reset && *ended <= self.settled;
+        let may_be_stale = self.is_rolled_back || self.is_reset && *ended <= self.settled;
         if is_there && !may_be_stale && self.deleted.is_some_and(|at| at < op.invoked) {
             return Some(format!("I10: {name} is there at {ended:?} and was deleted before"));
         }

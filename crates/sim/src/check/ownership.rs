@@ -20,8 +20,9 @@ type Server = ((u32, u32), Incarnation);
 pub(crate) struct OwnershipChecker {
     /// The server of each slot and epoch.
     served: BTreeMap<(Slot, Epoch), Server>,
-    /// The highest number of an effect in each life of a slot, as seen by commands.
-    sequences: BTreeMap<(Slot, Epoch), u64>,
+    /// The highest number of an effect in each life of a slot and since each failover, as seen by commands. A failover
+    /// drops the effects that have not reached the replica.
+    sequences: BTreeMap<(Slot, Epoch, Epoch), u64>,
     /// The state of each process at the last check.
     seen: BTreeMap<(u32, u32), u64>,
     /// The highest epoch of each slot in each process.
@@ -87,7 +88,8 @@ impl OwnershipChecker {
             ));
         }
         if let Some(decided) = decided {
-            let highest = self.sequences.entry((ran.slot, decided.life)).or_default();
+            let highest =
+                self.sequences.entry((ran.slot, decided.life, decided.failover)).or_default();
             let (before, after) = ran.sequence;
             if before < *highest {
                 violations.add(format!(

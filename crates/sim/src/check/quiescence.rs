@@ -9,7 +9,8 @@ use annulet_ring::{NodeRef, Slot};
 
 use crate::world::{NAMENODE_HOST, SimCluster};
 
-/// Whether every slot is at its owner by the ring, that node serves it, and no other has any of its entries.
+/// Whether every slot is at its owner by the ring, that node serves it, it has as many replicas as it should
+/// and can have, and no other node has any of its entries.
 pub(crate) fn is_settled(world: &SimCluster) -> bool {
     let processes = world.processes.borrow();
     if !processes.get(&NAMENODE_HOST).is_some_and(|process| process.ready) {
@@ -27,9 +28,13 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
     if members != running || !stored.members.values().all(resting) {
         return false;
     }
+    let active = stored.members.values().filter(|it| it.info.state == MemberState::Active);
+    let replicas = content.replicas().min(active.count().saturating_sub(1));
     let in_place = Slot::all().all(|slot| {
         let owner = stored.slots[slot].owner.as_ref();
-        owner.is_some() && stored.ring.owner(slot) == owner.map(|owner| &owner.id)
+        owner.is_some()
+            && stored.slots[slot].replicas.len() == replicas
+            && stored.ring.owner(slot) == owner.map(|owner| &owner.id)
     });
     in_place
         && processes.values().filter_map(|process| process.inspector.as_ref()).all(|inspector| {
@@ -39,6 +44,10 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
                 let record = &stored.slots[slot];
                 fits &= match record.owner.as_ref() == Some(&me) {
                     true => *role.state() == SlotState::Owner && role.epoch() == record.epoch,
+                    false if record.replicas.contains(&me) => {
+                        matches!(role.state(), SlotState::Replica { is_attached: true, .. })
+                            && role.epoch() == record.epoch
+                    }
                     false => *role.state() == SlotState::None && entries == 0,
                 };
             });

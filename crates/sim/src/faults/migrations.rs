@@ -20,6 +20,8 @@ pub(crate) enum MigrationStage {
     Sealed,
     /// Some slot is in doubt.
     InDoubt,
+    /// Some replica is promoted, and waits for the end of a lease. It counts as a target.
+    Promoting,
 }
 
 impl fmt::Display for MigrationStage {
@@ -30,6 +32,7 @@ impl fmt::Display for MigrationStage {
             Self::Frozen => "frozen",
             Self::Sealed => "sealed",
             Self::InDoubt => "in doubt",
+            Self::Promoting => "promoting",
         })
     }
 }
@@ -60,7 +63,12 @@ impl ActiveMigrations {
                         takes = true;
                         if *sealed { MigrationStage::Sealed } else { MigrationStage::Any }
                     }
-                    SlotState::Owner | SlotState::None => return,
+                    SlotState::Promoting { .. } => {
+                        migrations.stages.insert(MigrationStage::Promoting);
+                        takes = true;
+                        return;
+                    }
+                    SlotState::Owner | SlotState::None | SlotState::Replica { .. } => return,
                 };
                 gives |= !matches!(role.state(), SlotState::Importing { .. });
                 migrations.stages.insert(stage);

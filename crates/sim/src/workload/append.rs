@@ -105,6 +105,7 @@ async fn pipeline(
             Some(reason) => Err(reason.clone()),
             None => wire.receive().await.inspect_err(|reason| failure = Some(reason.clone())),
         };
+        world.note_answer(wire, &answer);
         match (due, answer) {
             (ExpectedReply::Op(op), answer) => {
                 let outcome = answer.map_or_else(Outcome::Unknown, RawReply::outcome);

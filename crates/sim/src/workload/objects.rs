@@ -125,7 +125,9 @@ impl Connections {
                     world.report_violation(format!("I18: {request:?} is answered {reply}"));
                 }
             }
-            let reply = connection.receive().await?;
+            let answer = connection.receive().await;
+            world.note_answer(connection, &answer);
+            let reply = answer?;
             world.objects.borrow_mut().end(id, reply.clone(), sim::elapsed());
             replies.push(reply);
         }

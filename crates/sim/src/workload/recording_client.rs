@@ -34,6 +34,7 @@ impl<'a> RecordingClient<'a> {
         let op = self.world.history.borrow_mut().invoke(command, key, word);
         let request: Vec<&str> = [command, key].iter().chain(values).copied().collect();
         let answer = self.wire.call(&request).await;
+        self.world.note_answer(&self.wire, &answer);
         let works = answer.is_ok();
         let outcome = answer.map_or_else(Outcome::Unknown, RawReply::outcome);
         self.world.history.borrow_mut().end(op, outcome.clone());

@@ -170,6 +170,12 @@ impl Replication {
         }
     }
 
+    /// Returns the number of tasks that wait at the gate.
+    #[cfg(annulet_sim)]
+    pub(crate) fn held_replies(&self) -> usize {
+        self.waiters.lock().waiting.len()
+    }
+
     /// Wakes the tasks whose barriers have passed or failed.
     pub(super) fn wake_waiters(&self) {
         let mut waiters = self.waiters.lock();

@@ -1,0 +1,51 @@
+//! I14: replicas have the content of their owner. R18: one crash causes no error for the clients of other nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulet_ring::Slot;
+
+use super::Checkers;
+use crate::world::{ClientError, SimCluster, host_name};
+
+/// Returns how the replicas of a settled cluster differ from their owners, and the streams that should not exist or are missing.
+pub(crate) fn replica_differences(world: &SimCluster) -> Vec<String> {
+    let (processes, content) = (world.processes.borrow(), world.disk.content());
+    let inspectors = processes.values().filter_map(|process| process.inspector.as_ref());
+    let nodes: BTreeMap<_, _> = inspectors.filter_map(|it| Some((it.me()?, it))).collect();
+    let mut differences = Vec::new();
+    for (slot, record) in Slot::all().filter_map(|slot| Some((slot, content.present(slot)?))) {
+        for (node, inspector) in &nodes {
+            let attached = BTreeSet::from_iter(inspector.attached_replicas(slot));
+            let expected = record.replicas.iter().filter(|_| record.owner.as_ref() == Some(node));
+            if attached != expected.cloned().collect() {
+                differences.push(format!("{node} sends slot {slot} to {attached:?}"));
+            }
+        }
+        if record.replicas.is_empty() {
+            continue;
+        }
+        let copies = record.holders().map(|node| nodes.get(node)?.content(slot));
+        let copies: Vec<_> = copies.collect();
+        for (replica, copy) in record.replicas.iter().zip(&copies[1..]) {
+            if copy.is_none() || *copy != copies[0] {
+                differences.push(format!(
+                    "slot {slot} is {copy:?} on replica {replica} and {:?} on its owner",
+                    copies[0]
+                ));
+            }
+        }
+    }
+    differences
+}
+
+/// Reports the errors that clients of nodes which never crashed have got for commands on one slot.
+pub(crate) fn check_no_client_errors(checks: &mut Checkers, world: &SimCluster) {
+    let crashed: BTreeSet<String> = world.crashed.borrow().keys().map(host_name).collect();
+    for ClientError { at, host, text } in world.client_errors.borrow().iter() {
+        if !crashed.contains(host) {
+            checks.violated(format!(
+                "R18: at {at:?} a client of {host} gets {text:?}, and the only fault is a crash of {crashed:?}"
+            ));
+        }
+    }
+}
