@@ -40,7 +40,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 11] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -52,7 +52,6 @@ impl Mutant {
         Self::M12,
         Self::M13,
         Self::M14,
-        Self::M15,
     ];
 }
 

@@ -29,7 +29,7 @@ pub(crate) use expire::check as check_times_to_live;
 pub(crate) use linearizability::check as check_registers;
 pub(crate) use objects::check as check_objects;
 pub(crate) use quiescence::{is_settled, leftovers};
-pub(crate) use replicas::{check_no_client_errors, replica_differences};
+pub(crate) use replicas::{check_no_client_errors, replica_differences, watch_leases};
 pub(crate) use stable_keys::check as check_what_stays;
 
 /// Violations of one invariant that a report shows; one fault often causes a hundred.

@@ -14,6 +14,7 @@ use annulet_net::sim::{self, Random};
 use annulet_ring::NodeRef;
 use tokio::task::LocalSet;
 
+use crate::check;
 use crate::disk::Disk;
 use crate::history::History;
 use crate::object::ObjectHistory;
@@ -223,7 +224,10 @@ pub(crate) async fn datanode(world: Rc<SimCluster>, index: usize) -> turmoil::Re
     pending().await
 }
 
-async fn serve(world: &SimCluster, index: usize) -> Result<String, annulet_datanode::StartError> {
+async fn serve(
+    world: &Rc<SimCluster>,
+    index: usize,
+) -> Result<String, annulet_datanode::StartError> {
     let config = Config {
         listen: "0.0.0.0:7001".to_owned(),
         announce: Some(node_name(index)),
@@ -233,6 +237,7 @@ async fn serve(world: &SimCluster, index: usize) -> Result<String, annulet_datan
     };
     let node = DataNode::start(config, Workers::start(WORKERS)?)?;
     world.change(node_host(index), |process| process.inspector = Some(node.inspector()));
+    tokio::task::spawn_local(check::watch_leases(Rc::clone(world), node.inspector()));
     node.opened().await?;
     world.change(node_host(index), |process| process.ready = true);
     Ok(format!("{LEFT}{}", node.finished().await))

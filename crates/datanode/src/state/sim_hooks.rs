@@ -198,6 +198,18 @@ impl NodeInspector {
         Some(SlotContent { sequence: entries.sequence(), entries: entries.total_len(), digest })
     }
 
+    /// Returns the epoch at which this node serves a slot; `None` if it does not serve it.
+    pub fn served_epoch(&self, slot: Slot) -> Option<Epoch> {
+        let node = self.0.upgrade().filter(|node| node.cluster_id().is_some())?;
+        let guard = node.keyspace().lock(slot);
+        guard.companion().serves().then(|| guard.companion().epoch())
+    }
+
+    /// Returns whether this node has the leases of all replicas of a slot. Must be called on its host, whose clock counts.
+    pub fn has_leases(&self, slot: Slot) -> bool {
+        self.0.upgrade().is_some_and(|node| node.replication.has_leases(slot))
+    }
+
     /// Returns the nodes to which this node sends the changes of a slot.
     pub fn attached_replicas(&self, slot: Slot) -> Vec<NodeRef> {
         let streams = self.0.upgrade().map(|node| node.replication.streams()).unwrap_or_default();

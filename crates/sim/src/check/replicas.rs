@@ -1,11 +1,44 @@
-//! I14: replicas have the content of their owner. R18: one crash causes no error for the clients of other nodes.
+//! I14: replicas have the content of their owner. R16: leases end before a promoted replica serves.
+//! R18: one crash causes no error for the clients of other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
 
+use annulet_datanode::sim_hooks::NodeInspector;
+use annulet_net::sim;
 use annulet_ring::Slot;
 
 use super::Checkers;
 use crate::world::{ClientError, SimCluster, host_name};
+
+/// How often the leases of a node are checked.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Reports a node that could answer reads by its leases while a promoted replica serves the slot. Runs on the node's host.
+pub(crate) async fn watch_leases(world: Rc<SimCluster>, node: NodeInspector) {
+    loop {
+        tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
+        let (processes, content) = (world.processes.borrow(), world.disk.content());
+        for &(slot, _) in &content.failovers {
+            let (Some(epoch), Some(record)) = (node.served_epoch(slot), content.present(slot))
+            else {
+                continue;
+            };
+            let mut others = processes.values().filter_map(|process| process.inspector.as_ref());
+            if (record.began..record.failover).contains(&epoch)
+                && node.has_leases(slot)
+                && others.any(|other| other.served_epoch(slot) >= Some(record.failover))
+            {
+                world.report_violation(format!(
+                    "R16: at {:?} host {} has the leases for slot {slot} at epoch {epoch}, and a promoted replica serves it",
+                    sim::elapsed(),
+                    sim::host()
+                ));
+            }
+        }
+    }
+}
 
 /// Returns how the replicas of a settled cluster differ from their owners, and the streams that should not exist or are missing.
 pub(crate) fn replica_differences(world: &SimCluster) -> Vec<String> {

@@ -170,6 +170,13 @@ impl Replication {
         }
     }
 
+    /// Returns whether a slot has replicas and the leases of all of them, so that reads need no round trip.
+    #[cfg(annulet_sim)]
+    pub(crate) fn has_leases(&self, slot: annulet_ring::Slot) -> bool {
+        let (state, now_ms) = (self.slot(slot), annulet_net::clock::boot_millis());
+        !state.streams.is_empty() && state.streams.iter().all(|stream| stream.has_lease(now_ms))
+    }
+
     /// Returns the number of tasks that wait at the gate.
     #[cfg(annulet_sim)]
     pub(crate) fn held_replies(&self) -> usize {
