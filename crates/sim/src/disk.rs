@@ -180,13 +180,15 @@ impl DiskContent {
         if after.failover > last.map_or(Epoch::default(), |it| it.failover) {
             self.failovers.push((slot, sim::elapsed()));
         }
+        // The record of a reset may be replaced before it is stored, so `began` can be below the epoch.
+        let is_reset = after.began == after.epoch || last.is_some_and(|it| after.began > it.life);
         history.insert(after.epoch, decision);
         match after.attempt {
             Some(attempt) if after.attempt != before.attempt => {
                 self.migrations += 1;
                 self.commits.push(Commit { slot, attempt, owner: after.owner.clone() });
             }
-            _ if after.began == after.epoch && !holders.is_empty() => {
+            _ if is_reset && !holders.is_empty() => {
                 self.resets.push(SlotReset { slot, at: sim::elapsed(), holders, replicas });
             }
             _ => {}
