@@ -144,6 +144,8 @@ impl Coordinator {
                 let member = self.members.get_mut(&node.id).filter(|member| *member.node() == node);
                 if let Some(health_check) = member.and_then(|member| member.health_check.as_mut()) {
                     health_check.fail(outcome);
+                    // After a timeout the next probe is due, and the next tick would delay a failover.
+                    self.suspect(now_ms);
                 }
             }
             ProbePurpose::IdTakeover => self.takeover_probed(&node, lives, outcome),

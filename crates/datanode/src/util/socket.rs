@@ -374,6 +374,7 @@ fn rest_of(buffer: &mut BytesMut) -> BytesMut {
     rest
 }
 
+#[inline(always)]
 fn give_back(buffer: &mut BytesMut, lent: &mut BytesMut) {
     if lent.capacity() == 0 && buffer.capacity() <= LENT_BUFFER_BYTES_MAX {
         *lent = std::mem::take(buffer);
