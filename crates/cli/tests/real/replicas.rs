@@ -3,10 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use crate::support::background::BackgroundTask;
 use crate::support::cluster::{
-    CLUSTER, Cluster, LONG_FORWARD_TIMEOUT, ONE_REPLICA, address, assert_holds, fill, info,
-    info_text, key_of_each, text,
+    CLUSTER, Cluster, FORWARD_TIMEOUT, LONG_FORWARD_TIMEOUT, ONE_REPLICA, address, assert_holds,
+    fill, info, info_text, key_of_each, text,
 };
 use crate::support::load::ClusterChange;
 use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
@@ -177,4 +179,22 @@ fn a_replica_above_its_limit_stops_writes_and_keeps_its_copy() {
     assert_eq!(total(&cluster, "sync_full"), 0, "a replica was dropped");
     cluster.take_node(owner).kill();
     assert_eq!(Client::connect(replica + UNSHARDED).call(&["GET", "job"]), Value::bulk("v"));
+}
+
+#[test]
+fn the_event_of_a_write_arrives_when_an_unresponsive_replica_returns() {
+    let timeout = ("ANNULET_DATANODE__REPLICA_TIMEOUT_MS", "1000");
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, timeout, (FORWARD_TIMEOUT, "2000")]);
+    config_set(&cluster, "notify-keyspace-events", "E$");
+    let ports = cluster.ports();
+    let key = &key_of_each(&cluster)[&ports[0]];
+    let mut subscriber = Client::connect(ports[0]);
+    subscriber.call(&["SUBSCRIBE", "__keyevent@0__:set"]);
+
+    cluster.namenode().pause();
+    cluster.node(ports[1]).pause();
+    let reply = Client::connect(ports[0]).call(&["SET", key, "v"]).text();
+    assert!(reply.starts_with("INDETERMINATE"), "{reply}");
+    cluster.node(ports[1]).signal(Signal::CONT);
+    assert_eq!(subscriber.read().expect("the event").items()[2], Value::bulk(key));
 }

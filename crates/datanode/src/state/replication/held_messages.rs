@@ -67,6 +67,10 @@ impl Node {
             let mut outcomes = outcomes.into_iter().rev();
             groups.retain_mut(|group| {
                 let Some(Poll::Ready(outcome)) = outcomes.next() else { return true };
+                // Unlike a reply, a message can wait for an unresponsive replica. Its write stays if that returns or is removed.
+                if outcome.is_err() && !self.replication.has_failed(group.barrier) {
+                    return true;
+                }
                 if outcome.is_ok() {
                     group.messages.drain(..).for_each(|message| self.publish_held(message));
                 }
