@@ -1,4 +1,4 @@
-//! What follows when a member fails: its replicas are promoted, and it is declared dead unless it has the last copy of a replicated slot.
+//! Failover: promotes the replicas of a failed member. The member is declared dead unless it has the last copy of a replicated slot.
 //!
 //! Silence does not prove that a copy is gone, and neither does a refused connection, which a firewall can cause. An owner and its
 //! replica that are cut off together go on acknowledging writes. So such slots wait until a copy returns, every holder has restarted
