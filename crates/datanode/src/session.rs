@@ -517,6 +517,6 @@ mod tests {
     #[test]
     fn ten_thousand_idle_connections_take_little() {
         let each = future_bytes(serve) + size_of::<ConnectionState>() + size_of::<Client>();
-        assert!(each <= 2560, "{each} bytes, without what tokio and the kernel keep");
+        assert!(each <= 2536, "{each} bytes, without what tokio and the kernel keep");
     }
 }
