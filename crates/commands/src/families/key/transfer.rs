@@ -103,7 +103,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     let key = args.at(1);
     if cx.memory_bytes(key).is_some_and(|bytes| bytes > VALUE_BYTES_MAX) {
         return Err(Error::Other(format!(
-            "ERR the other database is on another node: use DUMP and RESTORE for a value of more than {VALUE_BYTES_MAX} bytes"
+            "ERR the other database is on another node or has replicas: use DUMP and RESTORE for a value of more than {VALUE_BYTES_MAX} bytes"
         )));
     }
     let value = cx.cloned(key);
