@@ -51,7 +51,7 @@ pub(crate) struct PubSubBroker {
     progress: watch::Sender<()>,
     /// Messages that were dropped, counted once for each node that had subscribers for them.
     pub(crate) lost_messages: AtomicU64,
-    /// Subscribers of this node that were closed because they may have missed a message of another node.
+    /// Subscribers of this node that were closed because they may have missed a message.
     pub(crate) closed_subscribers: AtomicU64,
 }
 
@@ -173,6 +173,40 @@ impl PubSubBroker {
         PublishReceipt { local, remote, number: if remote > 0 { number } else { 0 } }
     }
 
+    /// Tells the nodes that have subscribers for these messages that some will follow, until [`Self::end_announcements`]. If this node
+    /// fails meanwhile, they close their subscribers. Returns whether there are such nodes.
+    pub(crate) fn announce(&self, messages: &[Publication]) -> bool {
+        let (mut state, mut is_announced) = (self.state.lock(), false);
+        for peer in state.peers.values_mut() {
+            if messages.iter().any(|message| peer.has_subscribers(message)) {
+                is_announced = true;
+                if !std::mem::replace(&mut peer.has_held_messages, true) {
+                    peer.wake.notify_one();
+                }
+            }
+        }
+        is_announced
+    }
+
+    /// Notes that all announced messages were published or discarded.
+    pub(crate) fn end_announcements(&self) {
+        // A sender that has announced some looks for news every `IDLE_MS`.
+        self.state.lock().peers.values_mut().for_each(|peer| peer.has_held_messages = false);
+    }
+
+    /// Drops a message that may or may not be due, and closes the subscribers of the nodes that have some for it.
+    pub(crate) fn discard(&self, message: &Publication) {
+        let (mut state, now_ms) = (self.state.lock(), clock::boot_millis());
+        let is_wanted_here =
+            state.subscribers.matching(message.audience.kind(), &message.channel).next().is_some();
+        if is_wanted_here {
+            self.close_subscribers(&state);
+        }
+        let peers = state.peers.values_mut();
+        let wanting: u64 = peers.map(|peer| u64::from(peer.drop_unqueued(message, now_ms))).sum();
+        stats::add(&self.lost_messages, wanting + u64::from(is_wanted_here));
+    }
+
     /// Drops the full queue of a peer that has stopped answering.
     pub(crate) fn shed(&self, peer: &mut PubSubPeer) {
         if peer.is_full() && peer.is_unreachable() {
@@ -266,7 +300,7 @@ impl PubSubBroker {
         let closed = state.subscribers.close_all();
         if closed > 0 {
             stats::add(&self.closed_subscribers, closed);
-            tracing::warn!(closed, "closed the subscribers: messages of another node may be lost");
+            tracing::warn!(closed, "closed the subscribers: messages may be lost");
         }
     }
 

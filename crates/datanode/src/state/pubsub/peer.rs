@@ -68,6 +68,8 @@ pub(crate) struct PubSubPeer {
     acknowledged: u64,
     /// Whether the last acknowledged batch has said that more messages follow.
     expects_more: bool,
+    /// Whether messages for its subscribers wait at the reply gate. Batches then say that more messages follow.
+    pub(crate) has_held_messages: bool,
     /// See the fields of [`MessageBatch`]: the next one reports these.
     has_lost: bool,
     skipped_at: Option<u64>,
@@ -122,13 +124,34 @@ impl PubSubPeer {
                 (self.last_wanted, self.last_wanted_ms) = (number, now_ms);
             }
             Some(version) if self.speculative_bytes + envelope.bytes() > SPECULATIVE_BYTES_MAX => {
-                self.skipped_at = Some(self.skipped_at.map_or(version, |it| it.min(version)));
+                self.note_skipped(version);
                 return 0;
             }
             Some(_) => self.speculative_bytes += envelope.bytes(),
         }
         self.messages.push_back(QueuedMessage { number, envelope });
         receivers
+    }
+
+    /// Returns whether the peer is known to have subscribers for a message.
+    pub(crate) fn has_subscribers(&self, message: &Publication) -> bool {
+        self.counts.receivers(message.audience.kind(), &message.channel) > 0
+    }
+
+    /// Notes that a message is dropped instead of queued, which the next batch reports. Returns whether it had known subscribers.
+    pub(crate) fn drop_unqueued(&mut self, message: &Publication, now_ms: u64) -> bool {
+        let is_wanted = self.has_subscribers(message);
+        self.has_lost |= is_wanted;
+        if !is_wanted && now_ms >= self.lease_until_ms {
+            self.note_skipped(self.counts_version.unwrap_or_default());
+        }
+        self.wake.notify_one();
+        is_wanted
+    }
+
+    /// Notes that a message is not sent, which had no subscribers in this version of the peer's counts.
+    fn note_skipped(&mut self, version: u64) {
+        self.skipped_at = Some(self.skipped_at.map_or(version, |it| it.min(version)));
     }
 
     /// Queues a change, which has given this node's subscriptions `version`.
@@ -226,7 +249,7 @@ impl PubSubPeer {
         let mut batch = MessageBatch {
             session: self.session,
             sequence,
-            is_publishing: self.wanted_bytes > 0 || is_recent,
+            is_publishing: self.wanted_bytes > 0 || self.has_held_messages || is_recent,
             has_lost: std::mem::take(&mut self.has_lost),
             skipped_at: self.skipped_at.take(),
             ..MessageBatch::default()

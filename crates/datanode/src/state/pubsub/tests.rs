@@ -29,6 +29,14 @@ fn unsynced_nodes() -> [TestNode; 2] {
     })
 }
 
+fn message(bytes: usize) -> Publication {
+    Publication {
+        audience: DeliveryScope::Channel,
+        channel: b"news".to_vec(),
+        text: vec![b'x'; bytes],
+    }
+}
+
 impl TestNode {
     fn subscribe(&self) -> Arc<Mailbox> {
         let session = Session::new(1, String::new(), String::new(), 0);
@@ -44,10 +52,7 @@ impl TestNode {
     }
 
     fn publish(&self, bytes: usize) -> u64 {
-        let (channel, text) = (b"news".to_vec(), vec![b'x'; bytes]);
-        self.channels
-            .publish(Publication { audience: DeliveryScope::Channel, channel, text })
-            .remote
+        self.channels.publish(message(bytes)).remote
     }
 
     fn peer<T>(&self, change: impl FnOnce(&mut PubSubPeer, u64) -> T) -> T {
@@ -181,4 +186,38 @@ fn a_snapshot_replaces_changes_that_pile_up_and_a_replica_that_was_lost() {
     a.flush(&b);
     b.flush(&a);
     assert_eq!(a.publish(1), 1);
+}
+
+#[test]
+fn subscribers_are_closed_when_a_node_dies_with_held_messages_and_not_after_it_has_sent_them() {
+    for is_sent in [false, true] {
+        let [a, b] = unsynced_nodes();
+        let mailbox = b.subscribe();
+        b.flush(&a);
+        assert!(a.channels.announce(&[message(1)]));
+        a.flush(&b);
+        if is_sent {
+            a.publish(1);
+            a.channels.end_announcements();
+            a.flush(&b);
+        }
+        b.channels.set_members(&b.me, &[]);
+        assert_eq!(mailbox.is_open(), is_sent);
+    }
+}
+
+#[test]
+fn a_discarded_message_closes_its_subscribers_also_one_that_its_node_has_not_heard_of() {
+    for is_known in [true, false] {
+        let [a, b] = unsynced_nodes();
+        b.flush(&a);
+        let mailboxes = [a.subscribe(), b.subscribe()];
+        if is_known {
+            b.flush(&a);
+        }
+        assert!(b.confirm(MUCH_LATER_MS));
+        a.channels.discard(&message(1));
+        a.flush(&b);
+        assert!(!mailboxes.iter().any(|mailbox| mailbox.is_open()));
+    }
 }

@@ -1,4 +1,6 @@
 //! Keyspace events and messages of scripts that wait at the reply gate, like the reply of their command.
+//!
+//! A write may survive although its reply fails, or its node does. So no held message is dropped without closing its subscribers.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -29,6 +31,8 @@ struct MessageGroup {
     barrier: ReplyBarrier,
     messages: Vec<Publication>,
     bytes: usize,
+    /// Whether other nodes were told to expect them.
+    is_announced: bool,
 }
 
 impl HeldMessages {
@@ -38,7 +42,7 @@ impl HeldMessages {
 }
 
 impl Node {
-    /// Publishes messages when a barrier has passed, and drops them if it fails. The messages of a slot stay in order if it is locked.
+    /// Publishes messages when a barrier has passed, and discards them if it fails. The messages of a slot stay in order if it is locked.
     pub(crate) fn publish_after(&self, barrier: ReplyBarrier, messages: Vec<Publication>) {
         let held = &self.replication.held_messages;
         if messages.is_empty() || barrier.is_empty() && held.bytes.load(SeqCst) == 0 {
@@ -47,7 +51,9 @@ impl Node {
         let bytes =
             messages.iter().map(|it| size_of_val(it) + it.channel.len() + it.text.len()).sum();
         let mut groups = held.groups.lock();
-        groups.push(MessageGroup { barrier, messages, bytes });
+        // Under the lock of `groups`, like the end of the announcements.
+        let is_announced = self.channels.announce(&messages);
+        groups.push(MessageGroup { barrier, messages, bytes, is_announced });
         held.bytes.fetch_add(bytes, SeqCst);
         drop(groups);
         // An acknowledgement from now on finds the messages.
@@ -64,19 +70,24 @@ impl Node {
             // From the last to the first: a barrier that passes meanwhile must not let a later message overtake an earlier one.
             let outcomes: Vec<_> =
                 groups.iter().rev().map(|it| self.replication.check(it.barrier)).collect();
-            let mut outcomes = outcomes.into_iter().rev();
+            let (mut outcomes, mut ends_announcement) = (outcomes.into_iter().rev(), false);
             groups.retain_mut(|group| {
                 let Some(Poll::Ready(outcome)) = outcomes.next() else { return true };
                 // Unlike a reply, a message can wait for an unresponsive replica. Its write stays if that returns or is removed.
                 if outcome.is_err() && !self.replication.has_failed(group.barrier) {
                     return true;
                 }
-                if outcome.is_ok() {
-                    group.messages.drain(..).for_each(|message| self.publish_held(message));
+                match outcome {
+                    Ok(()) => group.messages.drain(..).for_each(|it| self.publish_held(it)),
+                    Err(_) => group.messages.iter().for_each(|it| self.channels.discard(it)),
                 }
+                ends_announcement |= group.is_announced;
                 held.bytes.fetch_sub(group.bytes, SeqCst);
                 false
             });
+            if ends_announcement && !groups.iter().any(|group| group.is_announced) {
+                self.channels.end_announcements();
+            }
             if was_full && !held.is_full() {
                 self.changed();
             }
