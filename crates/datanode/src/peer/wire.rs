@@ -44,6 +44,8 @@ pub(crate) enum LinkPurpose {
     Migration,
     /// A replication stream.
     Replication,
+    /// An owner renews its lease at a replica.
+    Lease,
 }
 
 impl LinkPurpose {
@@ -52,6 +54,7 @@ impl LinkPurpose {
             Self::Link => b"link",
             Self::Migration => b"handoff",
             Self::Replication => b"replication",
+            Self::Lease => b"lease",
         }
     }
 }
@@ -87,6 +90,7 @@ impl PeerGreeting {
             b"link" => LinkPurpose::Link,
             b"handoff" => LinkPurpose::Migration,
             b"replication" => LinkPurpose::Replication,
+            b"lease" => LinkPurpose::Lease,
             _ => return None,
         };
         let cluster_id = text(args.at(2))?.to_owned();

@@ -88,11 +88,17 @@ async fn serve(node: Arc<Node>, stream: TcpStream, caller: IpAddr, permit: Permi
     }
 }
 
-/// Gives a connection of another node to a worker or to a thread for migrations.
+/// Gives a connection of another node to a worker or to a thread for migrations. Leases are granted on this thread.
 async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: PeerGreeting) -> Result<(), String> {
     let inbound = InboundGuard::new(node);
     match greeting.purpose {
         LinkPurpose::Migration => migration::target::start(node, socket).await,
+        LinkPurpose::Lease => {
+            // A node that leaves does not wait for this connection.
+            drop(inbound);
+            replication::leases::grant(node, socket, &greeting.node).await;
+            Ok(())
+        }
         LinkPurpose::Link | LinkPurpose::Replication => {
             let socket = socket.detach().map_err(|error| error.to_string())?;
             let serve = move |_| async move {

@@ -259,6 +259,7 @@ async fn open(
         opened.send_replace(Some(Err(reason)));
         return;
     }
+    tokio::spawn(replication::leases::renew_all(Arc::clone(&node)));
     let replicating = Arc::clone(&node);
     node.workers.spawn(move |_| replication::run(replicating)).await;
     let publishing = Arc::clone(&node);

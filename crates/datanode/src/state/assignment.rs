@@ -175,7 +175,7 @@ impl Node {
             let mut guard = self.keyspace().lock(slot);
             if let SlotState::Promoting { term } = *guard.companion().state() {
                 if guard.is_checked_out() {
-                    // A large record of the former owner is being applied.
+                    // A slow record of the former owner is being applied.
                     is_complete = false;
                     continue;
                 }

@@ -44,6 +44,7 @@ pub(crate) use self::gate::{GateRegistration, NotAcknowledged, ReplyBarrier};
 use self::held_messages::HeldMessages;
 pub(crate) use self::held_messages::PUBLISHED_LATER;
 use self::record::Record;
+use self::stream::UnsentRecords;
 pub(crate) use self::stream::{RecordBatch, ReplicationStream};
 pub(crate) use self::tail::{RecordTail, TailRecipient};
 use super::node::SlotLock;
@@ -154,6 +155,14 @@ impl Replication {
     /// Returns the streams that have slots.
     pub(crate) fn streams(&self) -> Arc<Vec<Arc<ReplicationStream>>> {
         self.streams.load_full()
+    }
+
+    /// Returns the streams whose ids are above `latest_id`, and raises that to the highest of them.
+    pub(crate) fn streams_after(&self, latest_id: &mut u64) -> Vec<Arc<ReplicationStream>> {
+        let new: Vec<_> =
+            self.streams.load().iter().filter(|it| it.id > *latest_id).cloned().collect();
+        *latest_id = new.iter().map(|it| it.id).max().unwrap_or(*latest_id);
+        new
     }
 
     /// Returns whether replies of this node may have to wait for replicas.
@@ -269,8 +278,9 @@ impl Replication {
             state.sequence = guard.sequence();
             let base = SlotVersion { term, sequence: state.sequence };
             let (term, began, topology) = (state.term, view.began(slot), state.topology);
+            let attach = record::Attach { base, began, topology };
             self.append_to_streams(&mut state, |out| {
-                Record::encode_attach(slot, term, &record::Attach { base, began, topology }, out);
+                Record::encode_attach(slot, term, &attach, &mut out.bytes);
             });
         }
         guard.set_replicated(true);
@@ -315,7 +325,7 @@ impl Replication {
         }
     }
 
-    fn append_to_streams(&self, state: &mut SlotReplication, encode: impl Fn(&mut Vec<u8>)) {
+    fn append_to_streams(&self, state: &mut SlotReplication, encode: impl Fn(&mut UnsentRecords)) {
         state.position = self.position.fetch_add(1, SeqCst) + 1;
         state.streams.iter().for_each(|stream| stream.append(state.position, &encode));
     }
@@ -333,8 +343,9 @@ impl Replication {
         if !has_written {
             let now_ms = clock::boot_millis();
             if !state.streams.iter().all(|stream| stream.has_lease(now_ms)) {
+                let sequence = state.sequence;
                 let empty =
-                    ChangeRecord { slot, sequence: state.sequence, effects: &[], annotation: &[] };
+                    ChangeRecord { slot, sequence, effects: &[], offloaded: None, annotation: &[] };
                 self.append_changes(&mut state, empty);
             }
         }
@@ -348,7 +359,14 @@ impl Replication {
 
     fn append_changes(&self, state: &mut SlotReplication, record: ChangeRecord<'_>) {
         let (term, base) = (state.term, std::mem::replace(&mut state.sequence, record.sequence));
-        self.append_to_streams(state, |out| Record::encode_changes(&record, term, base, out));
+        self.append_to_streams(state, |out| {
+            Record::encode_changes_header(&record, term, base, &mut out.bytes);
+            match record.offloaded {
+                Some(effects) => out.extend_shared(effects),
+                None => out.bytes.extend_from_slice(record.effects),
+            }
+            record.annotation.iter().for_each(|part| out.bytes.extend_from_slice(part));
+        });
     }
 
     /// Returns why a command on a replicated slot cannot run now. The end of a stall is a change of the node.

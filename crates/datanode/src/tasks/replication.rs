@@ -5,14 +5,16 @@
 //!
 //! | frame | from | meaning |
 //! |---|---|---|
-//! | `RECORDS header bytes` | owner | the stream's bytes from an offset on, which may end within a record; none to renew the lease |
+//! | `RECORDS header bytes` | owner | the stream's bytes from an offset on, which may end within a record; none while there are no changes |
 //! | `ACK header` | replica | all whole records up to an offset are applied, and the lease is granted |
 //! | `TAIL now records` | replica | to another replica after a failover: the last records of the former owner |
+//! | `LEASE header` | both | on a second connection: asks for a [lease](leases), and grants it |
 //!
 //! The owner keeps what is not acknowledged, and repeats it on a new connection. The replica drops the bytes that it has already.
 
 mod apply;
 mod frames;
+pub(crate) mod leases;
 pub(crate) mod receiver;
 mod sender;
 
@@ -21,6 +23,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use annulet_net::clock;
+use annulet_ring::NodeRef;
 use annulet_store::UnixMillis;
 
 use self::frames::TailFrame;
@@ -29,9 +32,12 @@ use crate::peer::wire::LinkPurpose;
 use crate::state::node::Node;
 use crate::state::replication::TailRecipient;
 use crate::util::notify;
+use crate::util::socket::Socket;
 
 /// How often old deduplication records are dropped, in milliseconds.
 const EXPIRY_INTERVAL_MS: u64 = 10_000;
+/// How long connecting may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long sending a tail to another replica may take.
 const TAIL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a promotion checks whether the other owners have heard of it, in milliseconds.
@@ -40,14 +46,12 @@ const PROMOTION_POLL_MS: u64 = 5;
 /// Starts the sender of each new stream and completes promotions, until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
-    let mut expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
+    let (mut expiry_ms, mut started) = (clock::boot_millis() + EXPIRY_INTERVAL_MS, 0);
     loop {
         changes.mark_unchanged();
-        for stream in node.replication.streams().iter() {
-            if !stream.has_sender.swap(true, SeqCst) {
-                let (sending, stream) = (Arc::clone(&node), Arc::clone(stream));
-                node.workers.spawn(move |_| sender::run(sending, stream)).await;
-            }
+        for stream in node.replication.streams_after(&mut started) {
+            let sending = Arc::clone(&node);
+            node.workers.spawn(move |_| sender::run(sending, stream)).await;
         }
         for recipient in std::mem::take(&mut *node.replication.tails_to_share.lock()) {
             tokio::task::spawn_local(tokio::time::timeout(
@@ -76,15 +80,20 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
+/// Connects to a replica; `None` if it is no member or does not accept the connection in time.
+async fn connect(node: &Node, replica: &NodeRef, purpose: LinkPurpose) -> Option<Socket> {
+    let view = node.view();
+    let member = view.members().iter().find(|member| member.node == *replica)?;
+    tokio::time::timeout(CONNECT_TIMEOUT, open(node, member, purpose)).await.ok()?.ok()
+}
+
 /// Sends the last records of a failed owner to another replica of its slots.
 async fn share_tail(
     node: Arc<Node>,
     TailRecipient { owner, replica }: TailRecipient,
 ) -> Option<()> {
     let inbound = node.replication.inbound.lock().get(&owner).cloned()?;
-    let view = node.view();
-    let member = view.members().iter().find(|member| member.node == replica)?;
-    let mut socket = open(&node, member, LinkPurpose::Replication).await.ok()?;
+    let mut socket = connect(&node, &replica, LinkPurpose::Replication).await?;
     {
         let tail = &inbound.lock().await.tail;
         let now = UnixMillis(clock::unix_millis().saturating_add_signed(tail.clock_ahead_ms));

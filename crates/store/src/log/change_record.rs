@@ -1,6 +1,7 @@
 //! Change records: everything that one command, script or transaction has changed in one slot.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use annulet_ring::Slot;
 
@@ -13,6 +14,9 @@ pub struct ChangeRecord<'a> {
     pub sequence: u64,
     /// The encoded [effects](crate::Effect).
     pub effects: &'a [u8],
+    /// The buffer of `effects` if a slow command has made them while the slot was [checked out](crate::SlotGuard::check_out). They
+    /// may be too long to copy, and too slow to apply, under a lock.
+    pub offloaded: Option<&'a Arc<Vec<u8>>>,
     /// The bytes that were given to [`SlotGuard::seal`](crate::SlotGuard::seal), in parts. The store does not read them.
     pub annotation: &'a [&'a [u8]],
 }

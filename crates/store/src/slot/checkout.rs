@@ -122,6 +122,9 @@ impl<'k, S> SlotGuard<'k, S> {
                 owned.metadata.set_replicated(slot.metadata.is_replicated());
                 owned.swap_with(&mut slot);
                 *slot.output.record = owned.output.record.take();
+                if let Some(record) = slot.output.record.as_mut() {
+                    record.is_offloaded = true;
+                }
                 slot.table_address.set(&slot.tables);
                 // `Keyspace::expire_promptly` may have asked for a scan meanwhile.
                 let hint = owned.next_expiry.load(Relaxed);

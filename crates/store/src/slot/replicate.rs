@@ -2,6 +2,7 @@
 //! unlocked.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use crate::log::{ChangeRecord, Effect};
 use crate::primitives::Db;
@@ -12,7 +13,11 @@ const SPARE_BYTES_MAX: usize = 128 * 1024;
 
 /// The encoded effects of a record that is not sealed yet.
 #[derive(Default)]
-pub(crate) struct OpenRecord(pub(crate) Vec<u8>);
+pub(crate) struct OpenRecord {
+    pub(super) effects: Vec<u8>,
+    /// Whether they were made while the slot was checked out.
+    pub(super) is_offloaded: bool,
+}
 
 thread_local! {
     /// An empty record, so that a write allocates nothing.
@@ -23,7 +28,9 @@ impl Entries<'_> {
     /// Returns the effects that are not sealed yet, for appending; `None` if the slot is not replicated.
     pub(super) fn open_record(&mut self) -> Option<&mut Vec<u8>> {
         let open = || SPARE.take().unwrap_or_default();
-        self.metadata.is_replicated().then(|| &mut self.output.record.get_or_insert_with(open).0)
+        self.metadata
+            .is_replicated()
+            .then(|| &mut self.output.record.get_or_insert_with(open).effects)
     }
 
     /// Adds an effect to the open record, if the slot is replicated.
@@ -51,7 +58,7 @@ impl Entries<'_> {
 
     /// Returns the length of the effects that are not sealed yet, in bytes.
     pub(super) fn open_record_bytes(&self) -> usize {
-        self.output.record.as_ref().map_or(0, |record| record.0.len())
+        self.output.record.as_ref().map_or(0, |record| record.effects.len())
     }
 }
 
@@ -77,17 +84,24 @@ impl<S> SlotGuard<'_, S> {
     #[inline(never)]
     pub fn seal(&mut self, annotation: &[&[u8]]) {
         let entries = self.parts().0;
-        let open = entries.output.record.take();
-        let effects = open.as_ref().map_or(&[][..], |record| &record.0);
+        let mut open = entries.output.record.take();
+        let offloaded = open.take_if(|it| it.is_offloaded).map(|it| Arc::new(it.effects));
+        let offloaded = offloaded.as_ref();
+        let effects = match (offloaded, &open) {
+            (Some(effects), _) => effects.as_slice(),
+            (None, Some(record)) => record.effects.as_slice(),
+            (None, None) => &[],
+        };
         if let Some(sink) = entries.shared.sink.as_ref()
             && entries.metadata.is_replicated()
             && !(effects.is_empty() && annotation.is_empty())
         {
             let (slot, sequence) = (entries.slot, entries.sequence());
-            sink.append(ChangeRecord { slot, sequence, effects, annotation });
+            sink.append(ChangeRecord { slot, sequence, effects, offloaded, annotation });
         }
-        if let Some(mut spare) = open.filter(|record| record.0.capacity() <= SPARE_BYTES_MAX) {
-            spare.0.clear();
+        if let Some(mut spare) = open.filter(|record| record.effects.capacity() <= SPARE_BYTES_MAX)
+        {
+            spare.effects.clear();
             SPARE.set(Some(spare));
         }
     }

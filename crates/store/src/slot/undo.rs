@@ -197,7 +197,7 @@ impl Entries<'_> {
             self.reset_export(export);
         }
         if let Some(record) = &mut *self.output.record {
-            record.0.truncate(undo.record_bytes);
+            record.effects.truncate(undo.record_bytes);
         }
         self.take_changes();
         self.metadata.sequence = undo.sequence;

@@ -60,6 +60,29 @@ proptest! {
 }
 
 #[test]
+fn only_the_record_of_a_checkout_is_marked_as_offloaded() {
+    #[derive(Debug, Default)]
+    struct Marks(Mutex<Vec<bool>>);
+    impl ChangeSink for Marks {
+        fn append(&self, record: ChangeRecord<'_>) {
+            self.0.lock().unwrap().push(record.offloaded.is_some());
+        }
+    }
+    let marks = Arc::new(Marks::default());
+    let owner = keyspace().with_change_sink(marks.clone());
+    let mut guard = owner.lock(slot());
+    guard.set_replicated(true);
+    guard.entries().put(DAWN, db(0), &key(0), b"before", None);
+    let mut owned = guard.check_out();
+    owned.entries().put(DAWN, db(0), &key(0), b"slow", None);
+    assert!(guard.check_in(owned).is_ok());
+    guard.seal(&[]);
+    guard.entries().put(DAWN, db(0), &key(0), b"after", None);
+    drop(guard);
+    assert_eq!(*marks.0.lock().unwrap(), [false, true, false]);
+}
+
+#[test]
 fn a_copy_of_a_large_value_is_replicated_by_its_name() {
     let records = Arc::new(Records::default());
     let (owner, replica) = (keyspace().with_change_sink(records.clone()), keyspace());

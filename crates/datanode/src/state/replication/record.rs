@@ -3,6 +3,7 @@
 //! ```text
 //! attach  = 1 slot term base-term+1 base-sequence began topology
 //! changes = 2 slot term base-sequence writes effects-length annotation-length effects annotation
+//! slow    = 3 followed by the same as changes
 //! ```
 //!
 //! All numbers are LEB128. The annotation is empty or a [deduplication record](super::dedup).
@@ -13,6 +14,7 @@ use annulet_store::ChangeRecord;
 
 const ATTACH: u64 = 1;
 const CHANGES: u64 = 2;
+const SLOW_CHANGES: u64 = 3;
 
 /// One record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,12 +51,17 @@ pub(crate) struct Changes<'a> {
     pub(crate) sequence: u64,
     pub(crate) effects: &'a [u8],
     pub(crate) annotation: &'a [u8],
+    /// Whether the owner has offloaded the command. A few bytes may remove millions of members.
+    pub(crate) is_slow: bool,
 }
 
 /// Why no record could be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DecodeError {
-    Incomplete,
+    /// At least so many bytes have not arrived.
+    Incomplete {
+        missing_bytes: u64,
+    },
     Malformed,
 }
 
@@ -68,18 +75,19 @@ impl<'a> Record<'a> {
         );
     }
 
-    pub(super) fn encode_changes(
+    /// Encodes what precedes the effects and the annotation.
+    pub(super) fn encode_changes_header(
         record: &ChangeRecord<'_>,
         term: Epoch,
         base: u64,
         out: &mut Vec<u8>,
     ) {
-        let ChangeRecord { slot, sequence, effects, annotation } = *record;
+        let ChangeRecord { slot, sequence, effects, offloaded, annotation } = *record;
         let annotation_bytes = annotation.iter().map(|part| part.len() as u64).sum();
         let writes = sequence.wrapping_sub(base);
         put_numbers(
             [
-                CHANGES,
+                if offloaded.is_some() { SLOW_CHANGES } else { CHANGES },
                 slot.get().into(),
                 term.0,
                 base,
@@ -89,8 +97,6 @@ impl<'a> Record<'a> {
             ],
             out,
         );
-        out.extend_from_slice(effects);
-        annotation.iter().for_each(|part| out.extend_from_slice(part));
     }
 
     /// Takes the first record from `input`, which is undefined after an error.
@@ -100,20 +106,24 @@ impl<'a> Record<'a> {
             *number = take_number(input)?;
         }
         let mut take = |length: u64| {
+            let missing_bytes = length.saturating_sub(input.len() as u64);
             let length = usize::try_from(length).map_err(|_| DecodeError::Malformed)?;
-            input.split_off(..length).ok_or(DecodeError::Incomplete)
+            input.split_off(..length).ok_or(DecodeError::Incomplete { missing_bytes })
         };
         let body = match numbers {
             [ATTACH, _, _, term, sequence, began, topology] => {
                 let base = SlotVersion { term: term.checked_sub(1).map(Epoch), sequence };
                 RecordBody::Attach(Attach { base, began: Epoch(began), topology })
             }
-            [CHANGES, _, _, base, writes, effects, annotation] => RecordBody::Changes(Changes {
-                base,
-                sequence: base.wrapping_add(writes),
-                effects: take(effects)?,
-                annotation: take(annotation)?,
-            }),
+            [kind @ (CHANGES | SLOW_CHANGES), _, _, base, writes, effects, annotation] => {
+                RecordBody::Changes(Changes {
+                    base,
+                    sequence: base.wrapping_add(writes),
+                    effects: take(effects)?,
+                    annotation: take(annotation)?,
+                    is_slow: kind == SLOW_CHANGES,
+                })
+            }
             _ => return Err(DecodeError::Malformed),
         };
         let slot =
@@ -138,7 +148,7 @@ fn put_numbers(numbers: [u64; 7], out: &mut Vec<u8>) {
 fn take_number(input: &mut &[u8]) -> Result<u64, DecodeError> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
-        let byte = *input.split_off_first().ok_or(DecodeError::Incomplete)?;
+        let byte = *input.split_off_first().ok_or(DecodeError::Incomplete { missing_bytes: 1 })?;
         number |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
             return Ok(number);
@@ -158,10 +168,13 @@ mod tests {
         let attach = Attach { base, began: Epoch(3), topology: 300 };
         Record::encode_attach(slot, term, &attach, &mut bytes);
         let first_bytes = bytes.len();
-        let record =
-            ChangeRecord { slot, sequence: 130, effects: &[7; 200], annotation: &[b"a", b"b"] };
-        Record::encode_changes(&record, term, 128, &mut bytes);
-        let changes = Changes { base: 128, sequence: 130, effects: &[7; 200], annotation: b"ab" };
+        let effects = &std::sync::Arc::new(vec![7; 200]);
+        let (offloaded, annotation) = (Some(effects), &[&b"a"[..], b"b"]);
+        let record = ChangeRecord { slot, sequence: 130, effects, offloaded, annotation };
+        Record::encode_changes_header(&record, term, 128, &mut bytes);
+        bytes.extend(effects.iter().chain(b"ab"));
+        let changes =
+            Changes { base: 128, sequence: 130, effects, annotation: b"ab", is_slow: true };
         let all = [RecordBody::Attach(attach), RecordBody::Changes(changes)].map(|body| Record {
             slot,
             term,
@@ -178,7 +191,8 @@ mod tests {
                 }
             };
             let whole = usize::from(cut >= first_bytes) + usize::from(cut == bytes.len());
-            assert_eq!((&decoded[..], end), (&all[..whole], DecodeError::Incomplete), "{cut}");
+            assert_eq!(&decoded[..], &all[..whole], "{cut}");
+            assert!(matches!(end, DecodeError::Incomplete { .. }), "{cut}");
         }
         assert_eq!(Record::decode(&mut &[9; 7][..]), Err(DecodeError::Malformed));
     }

@@ -1,5 +1,7 @@
 //! The records on their way from this node to one replica node, for all slots that the two share.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -22,7 +24,7 @@ pub(crate) struct ReplicationStream {
     pub(super) bit: u64,
     pub(crate) slots: Mutex<SlotSet>,
     /// The records that the sender has not taken yet.
-    unsent: Mutex<RecordBatch>,
+    unsent: Mutex<UnsentRecords>,
     /// The lowest position of a record that is not acknowledged; `u64::MAX` if there is none. Written under the lock of `unsent`.
     oldest_position: AtomicU64,
     /// Bytes that are not acknowledged.
@@ -32,20 +34,71 @@ pub(crate) struct ReplicationStream {
     pub(crate) memory: ReplicaMemory,
     is_unresponsive: AtomicBool,
     is_closed: AtomicBool,
-    /// Whether a sender was started.
-    pub(crate) has_sender: AtomicBool,
     /// Whether the sender has a connection on which the replica has answered.
     pub(crate) is_online: AtomicBool,
     /// Wakes the sender: there are records, or the stream is closed.
     pub(crate) wake: Notify,
 }
 
-/// Whole records.
+/// Whole records that the sender has not taken yet: `segments`, and then `bytes`.
+#[derive(Debug)]
+pub(super) struct UnsentRecords {
+    segments: Vec<Segment>,
+    /// The sum of their lengths.
+    segment_bytes: usize,
+    pub(super) bytes: Vec<u8>,
+    /// The lowest position of a record; `u64::MAX` if there is none.
+    oldest_position: u64,
+}
+
+/// Consecutive bytes of a stream.
+#[derive(Debug)]
+enum Segment {
+    Owned(Vec<u8>),
+    /// The effects of one record, which the streams to all its replicas share.
+    Shared(Arc<Vec<u8>>),
+}
+
+/// Consecutive bytes of a stream that are acknowledged together.
 #[derive(Debug)]
 pub(crate) struct RecordBatch {
-    pub(crate) bytes: Vec<u8>,
-    /// The lowest position among them; `u64::MAX` if there are none.
+    segment: Segment,
+    /// No record with a lower position has bytes in the batch.
     pub(crate) oldest_position: u64,
+}
+
+impl UnsentRecords {
+    fn new(bytes: Vec<u8>) -> Self {
+        Self { segments: Vec::new(), segment_bytes: 0, bytes, oldest_position: u64::MAX }
+    }
+
+    fn len(&self) -> usize {
+        self.segment_bytes + self.bytes.len()
+    }
+
+    /// Appends bytes without copying them.
+    pub(super) fn extend_shared(&mut self, shared: &Arc<Vec<u8>>) {
+        self.segment_bytes += self.bytes.len() + shared.len();
+        let before = Segment::Owned(std::mem::take(&mut self.bytes));
+        self.segments.extend([before, Segment::Shared(Arc::clone(shared))]);
+    }
+}
+
+impl RecordBatch {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match &self.segment {
+            Segment::Owned(bytes) => bytes,
+            Segment::Shared(bytes) => bytes,
+        }
+    }
+
+    /// Returns the batch's buffer, unless it is shared.
+    pub(crate) fn into_buffer(self) -> Option<Vec<u8>> {
+        match self.segment {
+            Segment::Owned(bytes) => Some(bytes),
+            Segment::Shared(_) => None,
+        }
+    }
 }
 
 impl ReplicationStream {
@@ -55,25 +108,24 @@ impl ReplicationStream {
             id,
             bit,
             slots: Mutex::default(),
-            unsent: Mutex::new(RecordBatch { bytes: Vec::new(), oldest_position: u64::MAX }),
+            unsent: Mutex::new(UnsentRecords::new(Vec::new())),
             oldest_position: AtomicU64::new(u64::MAX),
             backlog_bytes: AtomicU64::new(0),
             lease_until_ms: AtomicU64::new(0),
             memory: ReplicaMemory::default(),
             is_unresponsive: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
-            has_sender: AtomicBool::new(false),
             is_online: AtomicBool::new(false),
             wake: Notify::new(),
         }
     }
 
     /// Appends the record that `encode` writes.
-    pub(super) fn append(&self, position: u64, encode: impl Fn(&mut Vec<u8>)) {
+    pub(super) fn append(&self, position: u64, encode: impl Fn(&mut UnsentRecords)) {
         let mut unsent = self.unsent.lock();
-        let start = unsent.bytes.len();
-        encode(&mut unsent.bytes);
-        self.backlog_bytes.fetch_add((unsent.bytes.len() - start) as u64, Relaxed);
+        let start = unsent.len();
+        encode(&mut unsent);
+        self.backlog_bytes.fetch_add((unsent.len() - start) as u64, Relaxed);
         // Another thread may have taken a higher position and appended first.
         if position < unsent.oldest_position {
             unsent.oldest_position = position;
@@ -85,14 +137,21 @@ impl ReplicationStream {
         }
     }
 
-    /// Takes the records that were appended since the last call, if there are any. `spare` is emptied and takes the next ones.
-    pub(crate) fn take_unsent(&self, spare: &mut Vec<u8>) -> Option<RecordBatch> {
+    /// Moves the records that were appended since the last call to `batches`. If there are any, `spare` is emptied and takes the next
+    /// ones.
+    pub(crate) fn take_unsent(&self, batches: &mut VecDeque<RecordBatch>, spare: &mut Vec<u8>) {
         let mut unsent = self.unsent.lock();
-        (!unsent.bytes.is_empty()).then(|| {
-            spare.clear();
-            let next = RecordBatch { bytes: std::mem::take(spare), oldest_position: u64::MAX };
-            std::mem::replace(&mut *unsent, next)
-        })
+        if unsent.len() == 0 {
+            return;
+        }
+        spare.clear();
+        let UnsentRecords { segments, bytes, oldest_position, .. } =
+            std::mem::replace(&mut *unsent, UnsentRecords::new(std::mem::take(spare)));
+        drop(unsent);
+        let last = (!bytes.is_empty()).then_some(Segment::Owned(bytes));
+        for segment in segments.into_iter().chain(last) {
+            batches.push_back(RecordBatch { segment, oldest_position });
+        }
     }
 
     /// Notes that `bytes` more are acknowledged. `oldest_position` is the lowest in the batches that were taken and are not.

@@ -36,8 +36,12 @@ pub(super) struct Applier {
 }
 
 /// Returns whether applying a record would keep a worker for too long.
-pub(super) fn is_large(record: &Record<'_>) -> bool {
-    matches!(record.body, RecordBody::Changes(changes) if changes.effects.len() > SHORT_EFFECTS_BYTES_MAX)
+pub(super) fn is_slow(record: &Record<'_>) -> bool {
+    matches!(record.body, RecordBody::Changes(changes) if are_slow(&changes))
+}
+
+fn are_slow(changes: &Changes<'_>) -> bool {
+    changes.is_slow || changes.effects.len() > SHORT_EFFECTS_BYTES_MAX
 }
 
 /// Prefetches the first key of each of the next few records of `input`. Returns their length in bytes.
@@ -64,7 +68,7 @@ impl Applier {
         Self { shift, is_full, now_ms: clock::boot_millis() }
     }
 
-    /// Applies a record whole, or skips it if it is outdated. One that [is large](is_large) must not be applied on a worker.
+    /// Applies a record whole, or skips it if it is outdated. One that [is slow](is_slow) must not be applied on a worker.
     pub(super) fn apply(&self, node: &Node, record: Record<'_>) -> Result<(), RefusedRecord> {
         let Record { slot, term, body } = record;
         let outcome = match body {
@@ -91,7 +95,7 @@ impl Applier {
             }
             RecordAction::Apply => {}
         }
-        let applied = if changes.effects.len() <= SHORT_EFFECTS_BYTES_MAX {
+        let applied = if !are_slow(&changes) {
             guard.entries().apply(changes.effects, self.shift)
         } else {
             // Configurations do not wait for the slot meanwhile, and nothing sees a part of the record: a promotion waits for the check-in.
@@ -157,7 +161,7 @@ fn begin_term(
     }
 }
 
-/// Returns the sequence number of a slot, or [`NO_SEQUENCE`] while a large record of another stream is being applied to it.
+/// Returns the sequence number of a slot, or [`NO_SEQUENCE`] while a slow record of another stream is being applied to it.
 fn settled_sequence(guard: &mut SlotLock<'_>) -> u64 {
     if guard.is_checked_out() { NO_SEQUENCE } else { guard.sequence() }
 }

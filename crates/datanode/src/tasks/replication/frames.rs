@@ -43,6 +43,27 @@ pub(super) struct TailFrame<'a> {
     pub(super) records: &'a [u8],
 }
 
+/// `LEASE header`: the owner's request, which the replica repeats if it grants the lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LeaseFrame {
+    /// The topology version that the owner has applied.
+    pub(super) topology: u64,
+    /// The owner's boot time in milliseconds: the lease counts from then.
+    pub(super) sent_ms: u64,
+}
+
+impl LeaseFrame {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        let header = [self.topology, self.sent_ms];
+        write_request(out, [b"LEASE", header.map(u64::to_le_bytes).as_flattened()]);
+    }
+
+    pub(super) fn decode(args: Args<'_>) -> Option<Self> {
+        (args.len() == 2 && args.name() == b"LEASE").then_some(())?;
+        words(args.at(1)).map(|[topology, sent_ms]| Self { topology, sent_ms })
+    }
+}
+
 impl<'a> TailFrame<'a> {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         write_request(out, [b"TAIL", &self.now.0.to_le_bytes()[..], self.records]);

@@ -12,7 +12,7 @@ use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::{ClockShift, UnixMillis};
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::apply::{Applier, RefusedRecord, is_large, prefetch};
+use super::apply::{Applier, RefusedRecord, is_slow, prefetch};
 use super::frames::{AckFrame, RecordsFrame, TailFrame};
 use crate::peer::wire::LIMITS;
 use crate::state::memory::replicas::{make_room_for_replica, pressure_on};
@@ -23,12 +23,16 @@ use crate::util::clock_offset::ClockOffset;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::{notify, time_slice};
 
-/// A connection on which the owner sends nothing, not even to renew its lease, is closed after this time.
+/// A connection on which the owner sends nothing, not even empty frames, is closed after this time.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How often the request to leave the in-sync replicas is repeated, in milliseconds.
 const REMOVAL_REQUEST_INTERVAL_MS: u64 = 200;
 /// Largest buffer that is kept when all records are applied, in bytes.
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
+/// The most bytes that are reserved for a record before they have arrived.
+const RESERVED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Bytes that are reserved for the records that arrive together with the end of a large one.
+const READ_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of records that are applied before other connections of the worker get their turn.
 const TURN_BYTES_MAX: usize = 256 * 1024;
 
@@ -58,12 +62,12 @@ struct Receiver<'a> {
 
 /// Why no further record was applied.
 enum BatchEnd {
-    /// No whole record is left.
-    Done,
+    /// No whole record is left. At least so many bytes of the next one are missing.
+    Incomplete(u64),
     /// Other tasks should run first.
     Turn,
-    /// The next record, of this many bytes, is too large for a worker.
-    Large(usize),
+    /// The next record, of this many bytes, is too slow for a worker.
+    Slow(usize),
     Refused(RefusedRecord),
 }
 
@@ -161,12 +165,19 @@ impl Receiver<'_> {
                 false => unapplied.advance(applied_bytes),
             }
             match end {
-                BatchEnd::Done => break,
+                BatchEnd::Incomplete(missing_bytes) => {
+                    // Growing in steps would copy a large record several times, on a worker.
+                    if missing_bytes > KEPT_BYTES_MAX as u64 {
+                        let bytes = missing_bytes.min(RESERVED_BYTES_MAX) as usize;
+                        unapplied.reserve(bytes + READ_AHEAD_BYTES);
+                    }
+                    break;
+                }
                 BatchEnd::Turn => tokio::task::yield_now().await,
-                BatchEnd::Large(length) => {
+                BatchEnd::Slow(length) => {
                     let rest = BytesMut::from(&unapplied[length..]);
                     let record = std::mem::replace(unapplied, rest).freeze();
-                    while let Err(refused) = self.apply_large(applier, record.clone()).await {
+                    while let Err(refused) = self.apply_slow(applier, record.clone()).await {
                         self.request_removal(refused).await;
                     }
                 }
@@ -177,7 +188,7 @@ impl Receiver<'_> {
     }
 
     /// Applies the record at the start of `bytes` on a background thread, and shows the owner meanwhile that this node is at work.
-    async fn apply_large(&mut self, applier: Applier, bytes: Bytes) -> Result<(), RefusedRecord> {
+    async fn apply_slow(&mut self, applier: Applier, bytes: Bytes) -> Result<(), RefusedRecord> {
         let node = Arc::clone(self.node);
         let mut applying = task::blocking(move || {
             Record::decode(&mut &bytes[..]).map_or(Ok(()), |record| applier.apply(&node, record))
@@ -188,7 +199,7 @@ impl Receiver<'_> {
                 Ok(Ok(outcome)) => return outcome,
                 // The process is ending.
                 Ok(Err(_)) => std::future::pending().await,
-                // It acknowledges nothing and grants no lease. A broken connection is noticed afterwards.
+                // It acknowledges nothing. Leases are renewed on their own connection. A broken connection is noticed afterwards.
                 Err(_) => drop(self.acknowledge(0, 0)),
             }
         }
@@ -228,10 +239,10 @@ fn apply_short_records(
         }
         let end = match Record::decode(&mut rest) {
             Err(DecodeError::Malformed) => return Err("malformed record".to_owned()),
-            Err(DecodeError::Incomplete) => BatchEnd::Done,
+            Err(DecodeError::Incomplete { missing_bytes }) => BatchEnd::Incomplete(missing_bytes),
             Ok(_) if applied_bytes >= TURN_BYTES_MAX => BatchEnd::Turn,
-            Ok(record) if is_large(&record) => {
-                BatchEnd::Large(input.len() - rest.len() - applied_bytes)
+            Ok(record) if is_slow(&record) => {
+                BatchEnd::Slow(input.len() - rest.len() - applied_bytes)
             }
             Ok(record) => match applier.apply(node, record) {
                 Ok(()) => continue,
@@ -247,7 +258,7 @@ fn apply_tail(node: &Node, TailFrame { now, mut records }: TailFrame<'_>) {
     let shift = ClockShift { sender_now: now, receiver_now: UnixMillis(clock::unix_millis()) };
     let applier = Applier::new(shift, false);
     while let Ok(record) = Record::decode(&mut records) {
-        if matches!(record.body, RecordBody::Changes(_)) && !is_large(&record) {
+        if matches!(record.body, RecordBody::Changes(_)) && !is_slow(&record) {
             // Most of them are refused: this node has applied them already.
             let _ = applier.apply(node, record);
         }

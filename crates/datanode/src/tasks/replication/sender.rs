@@ -15,8 +15,8 @@ use bytes::Buf;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
+use super::connect;
 use super::frames::{AckFrame, RecordsFrame};
-use crate::peer::open;
 use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::state::node::Node;
 use crate::state::replication::{RecordBatch, ReplicationStream};
@@ -25,8 +25,6 @@ use crate::util::socket::{IoOutcome, Socket};
 
 /// The most bytes of records in one frame, and in the socket's buffer. The acknowledgements of a long record show progress.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
-/// How long connecting may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before the next attempt to connect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
@@ -101,13 +99,8 @@ impl Sender<'_> {
     async fn run(&mut self) {
         let mut has_connected = false;
         while !self.stream.is_closed() {
-            let view = self.node.view();
-            if let Some(member) = view.members().iter().find(|it| it.node == self.stream.replica)
-                && let Ok(Ok(socket)) = tokio::time::timeout(
-                    CONNECT_TIMEOUT,
-                    open(self.node, member, LinkPurpose::Replication),
-                )
-                .await
+            if let Some(socket) =
+                connect(self.node, &self.stream.replica, LinkPurpose::Replication).await
             {
                 if std::mem::replace(&mut has_connected, true) {
                     stats::add(&self.node.replication.resumed_streams, 1);
@@ -145,7 +138,7 @@ impl Sender<'_> {
                     if self.idle.ms.get() > give_up_ms {
                         return Err("the replica does not answer".to_owned());
                     }
-                    // Renews the lease. A replica that was promoted also learns that this node knows.
+                    // Its acknowledgement shows that the replica still applies records, and how much memory it has.
                     needs_frame = true;
                 }
                 () = self.stream.wake.notified() => {}
@@ -163,15 +156,16 @@ impl Sender<'_> {
         let mut skipped = (self.sent - self.start) as usize;
         let mut index = 0;
         while let Some(batch) =
-            self.unacknowledged.get(index).filter(|it| skipped >= it.bytes.len())
+            self.unacknowledged.get(index).filter(|it| skipped >= it.bytes().len())
         {
-            (skipped, index) = (skipped - batch.bytes.len(), index + 1);
+            (skipped, index) = (skipped - batch.bytes().len(), index + 1);
         }
-        let is_resending = index < self.unacknowledged.len();
-        if !is_resending {
-            self.unacknowledged.extend(self.stream.take_unsent(&mut self.spare));
+        let has_taken_records = index < self.unacknowledged.len();
+        if !has_taken_records {
+            self.stream.take_unsent(&mut self.unacknowledged, &mut self.spare);
         }
-        let rest = self.unacknowledged.get(index).map_or(&[][..], |batch| &batch.bytes[skipped..]);
+        let rest =
+            self.unacknowledged.get(index).map_or(&[][..], |batch| &batch.bytes()[skipped..]);
         let bytes = &rest[..rest.len().min(FRAME_BYTES_MAX)];
         if needs_frame || !bytes.is_empty() {
             let (now, sent_ms) = (UnixMillis(clock::unix_millis()), clock::boot_millis());
@@ -187,7 +181,7 @@ impl Sender<'_> {
             .encode(&mut socket.output);
             self.sent += bytes.len() as u64;
         }
-        is_resending || bytes.len() < rest.len()
+        has_taken_records || bytes.len() < rest.len() || index + 1 < self.unacknowledged.len()
     }
 
     /// Takes the acknowledgements that have arrived, and releases the replies that waited for them. Returns whether there were any.
@@ -211,11 +205,12 @@ impl Sender<'_> {
         // After a reconnect the replica may have more than this connection has repeated.
         let offset = ack.offset.min(self.sent);
         while let Some(batch) =
-            self.unacknowledged.pop_front_if(|it| self.start + it.bytes.len() as u64 <= offset)
+            self.unacknowledged.pop_front_if(|it| self.start + it.bytes().len() as u64 <= offset)
         {
-            self.start += batch.bytes.len() as u64;
-            if batch.bytes.capacity() <= FRAME_BYTES_MAX {
-                self.spare = batch.bytes;
+            self.start += batch.bytes().len() as u64;
+            if let Some(buffer) = batch.into_buffer().filter(|it| it.capacity() <= FRAME_BYTES_MAX)
+            {
+                self.spare = buffer;
             }
         }
         let oldest = self.unacknowledged.iter().map(|batch| batch.oldest_position).min();

@@ -1,0 +1,91 @@
+//! Renews leases on the control threads of owner and replica, over a connection of their own.
+//!
+//! The acknowledgements of a stream are leases too, but they wait for its records, and those for their slots. Without this connection one
+//! slow record would stop the reads of all slots that the two nodes share. A lease says nothing about records, so it may overtake them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_cluster::replication::{LEASE_MS, LEASE_RENEWAL_MS};
+use annulet_net::clock;
+use annulet_resp::{Progress, RequestParser};
+use annulet_ring::NodeRef;
+use bytes::Buf;
+
+use super::connect;
+use super::frames::LeaseFrame;
+use crate::peer::wire::{LIMITS, LinkPurpose};
+use crate::state::node::Node;
+use crate::state::replication::ReplicationStream;
+use crate::util::socket::{IoOutcome, Socket};
+
+/// A connection is closed when its next frame takes longer.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
+
+/// Renews the leases of all streams until the node stops. Must be called inside the control runtime.
+pub(crate) async fn renew_all(node: Arc<Node>) {
+    let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
+    // Dropping the set ends its tasks.
+    let (mut tasks, mut started) = (tokio::task::JoinSet::new(), 0);
+    loop {
+        for stream in node.replication.streams_after(&mut started) {
+            tasks.spawn(renew(Arc::clone(&node), stream));
+        }
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => return,
+            _ = changes.changed() => {}
+            Some(_) = tasks.join_next() => {}
+        }
+    }
+}
+
+/// Renews the lease of one stream until that is closed.
+async fn renew(node: Arc<Node>, stream: Arc<ReplicationStream>) {
+    let mut connection = None;
+    while !stream.is_closed() {
+        if connection.is_none() {
+            connection = connect(&node, &stream.replica, LinkPurpose::Lease).await;
+        }
+        if let Some(socket) = &mut connection {
+            LeaseFrame { topology: node.view().version(), sent_ms: clock::boot_millis() }
+                .encode(&mut socket.output);
+            match next_frame(socket).await {
+                Some(granted) => stream.extend_lease(granted.sent_ms.saturating_add(LEASE_MS)),
+                None => connection = None,
+            }
+        }
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+    }
+}
+
+/// Grants leases to `owner`, until it is fenced or its connection ends.
+pub(crate) async fn grant(node: &Node, mut socket: Socket, owner: &NodeRef) {
+    let me = node.me();
+    while let Some(request) = next_frame(&mut socket).await
+        && node.me() == me
+        && !*node.stop.borrow()
+        && node.replication.grants.lock().grant(clock::boot_millis(), owner, request.topology)
+    {
+        request.encode(&mut socket.output);
+    }
+}
+
+/// Sends the socket's output and returns the next frame; `None` if the connection has to be closed.
+async fn next_frame(socket: &mut Socket) -> Option<LeaseFrame> {
+    let mut parser = RequestParser::new(LIMITS);
+    let read = async {
+        socket.write_ready().ok()?;
+        loop {
+            if let Progress::Request { length, .. } = parser.parse(&socket.input).ok()? {
+                let frame = LeaseFrame::decode(parser.args(&socket.input));
+                socket.input.advance(length);
+                // An owner sends its next request only after it has read the answer.
+                return frame.filter(|_| socket.unsent_bytes() == 0);
+            }
+            socket.turn(true, 0).await.ok().filter(|outcome| *outcome != IoOutcome::Closed)?;
+        }
+    };
+    tokio::time::timeout(FRAME_TIMEOUT, read).await.ok()?
+}
