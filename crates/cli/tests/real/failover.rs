@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use crate::support::background::BackgroundTask;
 use crate::support::cluster::{
     Cluster, FORWARD_TIMEOUT, LONG_FORWARD_TIMEOUT, ONE_REPLICA, TWO_REPLICAS, address,
-    assert_holds, fill, info, info_text, key_of_each, text,
+    assert_holds, fill, info, info_text, key_of_each, text, texts,
 };
 use crate::support::load::ClusterChange;
 use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
@@ -283,4 +283,69 @@ fn without_the_namenode_replicated_slots_are_served() {
     load.finish().assert_no_faults();
     cluster.take_node(ports[0]).kill();
     assert_holds(ports[1], "k", 1000);
+}
+
+#[test]
+fn a_read_of_new_stream_entries_gets_the_one_whose_reply_died_with_its_owner() {
+    let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let (survivor, owner) = (cluster.ports()[0], ProxiedNode::start(&mut cluster));
+    cluster.settle();
+    let (key, mut reader) = (&key_of_each(&cluster)[&owner.port], Client::connect(survivor));
+    reader.call(&["XADD", key, "1-1", "f", "old"]);
+    reader.send(&request(&["XREAD", "BLOCK", "0", "STREAMS", key, "$"])).expect("a connection");
+    wait::until("it waits at the owner", TIMEOUT, || info(owner.port, "total_blocking_keys") == 1);
+
+    let pid = owner.pid;
+    let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
+    owner.peer.set_trap(("2-1", Direction::Out, 0), FrameAction::Cut, kill);
+    let mut writer = Client::connect(owner.port);
+    writer.send(&request(&["XADD", key, "2-1", "f", "new"])).expect("a connection");
+    owner.peer.wait_until_fired();
+    let reply = format!("{:?}", reader.read().expect("the entry"));
+    assert!(reply.contains(&format!("{:?}", Value::bulk("2-1"))), "{reply}");
+}
+
+#[test]
+fn the_records_of_slow_commands_reach_every_replica_in_order() {
+    let mut cluster = Cluster::start_with(3, &[TWO_REPLICAS, LONG_FORWARD_TIMEOUT]);
+    let ports = cluster.ports();
+    let (key, mut client) = (&key_of_each(&cluster)[&ports[0]], Client::connect(ports[2]));
+    let (string, large) = (&format!("{{{key}}}s"), "x".repeat(20 << 20));
+    let fill = "for i = 1, 30000 do redis.call('ZADD', KEYS[1], i, i) end";
+    client.pipeline(&[
+        vec!["EVAL", fill, "1", key],
+        vec!["ZREMRANGEBYRANK", key, "1", "-2"],
+        vec!["SET", string, &large],
+        vec!["ZADD", key, "2", "last"],
+        vec!["APPEND", string, "end"],
+    ]);
+    for &port in &ports[..2] {
+        cluster.take_node(port).kill();
+        assert_eq!(texts(client.call(&["ZRANGE", key, "0", "-1"])), ["1", "last", "30000"]);
+        assert!(client.call(&["GET", string]) == Value::bulk(&format!("{large}end")));
+        cluster.settle();
+    }
+}
+
+#[test]
+fn a_write_does_not_run_again_after_the_node_of_its_client_has_rejoined() {
+    let mut cluster = Cluster::start_with(3, &[TWO_REPLICAS, LONG_FORWARD_TIMEOUT]);
+    let (ports, owner) = (cluster.ports(), ProxiedNode::start(&mut cluster));
+    cluster.settle();
+    let (key, mut client) = (&key_of_each(&cluster)[&owner.port], Client::connect(ports[0]));
+    assert_eq!(client.call(&["INCR", key]), Value::Integer(1));
+
+    let (origin_pid, owner_pid) = (cluster.node(ports[0]).pid(), owner.pid);
+    owner.peer.set_trap(("RES", Direction::Out, 0), FrameAction::Swallow, move |_| {
+        process::signal(origin_pid, Signal::STOP);
+        process::signal(owner_pid, Signal::KILL);
+    });
+    client.send(&request(&["INCR", key])).expect("a connection");
+    owner.peer.wait_until_fired();
+    wait_for_departure(&cluster, owner.port);
+    wait_for_departure(&cluster, ports[0]);
+    cluster.node(ports[0]).signal(Signal::CONT);
+    let reply = client.read().expect("a reply");
+    assert!(reply == Value::Integer(2) || reply.is_error(), "{reply:?}");
+    assert_eq!(Client::connect(ports[1]).call(&["GET", key]), Value::bulk("2"));
 }

@@ -12,6 +12,7 @@ use crate::support::cluster::{
 };
 use crate::support::load::ClusterChange;
 use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
+use crate::support::resp::request;
 use crate::support::{Client, Load, Value, wait};
 use crate::unsharded::UNSHARDED;
 
@@ -195,6 +196,79 @@ fn the_event_of_a_write_arrives_when_an_unresponsive_replica_returns() {
     cluster.node(ports[1]).pause();
     let reply = Client::connect(ports[0]).call(&["SET", key, "v"]).text();
     assert!(reply.starts_with("INDETERMINATE"), "{reply}");
+    let slot = &Client::connect(ports[0] + CLUSTER).call(&["CLUSTER", "KEYSLOT", key]).integer();
+    let count = ["CLUSTER", "COUNTKEYSINSLOT", &slot.to_string()];
+    let reply = Client::connect(ports[0] + CLUSTER).call(&count);
+    assert!(reply.is_error(), "a failover could undo {reply:?}");
     cluster.node(ports[1]).signal(Signal::CONT);
     assert_eq!(subscriber.read().expect("the event").items()[2], Value::bulk(key));
+}
+
+/// Starts an owner and its replica. The stream between them has stalled, and nothing gives it up.
+fn start_with_stalled_stream() -> (Cluster, ProxiedNode) {
+    let timeout = ("ANNULET_DATANODE__REPLICA_TIMEOUT_MS", "600000");
+    let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT, timeout]);
+    let replica = ProxiedNode::start(&mut cluster);
+    cluster.settle();
+    config_set(&cluster, "notify-keyspace-events", "E$");
+    cluster.settle();
+    replica.peer.set_trap(("ACK", Direction::Out, 0), FrameAction::Swallow, |_| {});
+    replica.peer.wait_until_fired();
+    (cluster, replica)
+}
+
+/// Sends a SET whose reply is held, and returns when it has run.
+fn start_held_write(port: u16, key: &str) -> Client {
+    let mut writer = Client::connect(port);
+    writer.send(&request(&["SET", key, "v"])).expect("a connection");
+    wait::until("it has run", TIMEOUT, || info(port, "annulet_replication_lag_bytes") > 0);
+    writer
+}
+
+#[test]
+fn leases_are_renewed_while_the_stream_is_stalled() {
+    let (cluster, replica) = start_with_stalled_stream();
+    let owner = cluster.ports()[0];
+    // The lease of the last acknowledgement has ended after so many renewals.
+    replica.peer.set_trap(("LEASE", Direction::Out, 6), FrameAction::Forward, |_| {});
+    replica.peer.wait_until_fired();
+    // A read waits for the stream if this machine is so busy that the renewed lease has lapsed too.
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    wait::until("a read needs no acknowledgement", TIMEOUT, || {
+        let mut reader = Client::connect(owner + CLUSTER);
+        reader.socket().set_read_timeout(Some(Duration::from_secs(2))).expect("a connection");
+        reader.send(&request(&["GET", &keys.next().expect("a key")])).expect("a connection");
+        reader.read().is_ok_and(|reply| reply == Value::Null)
+    });
+}
+
+#[test]
+fn subscribers_are_closed_when_a_write_survives_its_owner_and_its_event_does_not() {
+    let (mut cluster, replica) = start_with_stalled_stream();
+    let owner = cluster.ports()[0];
+    let key = &key_of_each(&cluster)[&owner];
+    let mut subscriber = Client::connect(replica.port);
+    subscriber.call(&["SUBSCRIBE", "__keyevent@0__:set"]);
+    let _writer = start_held_write(owner, key);
+    // It is confirmed after the other node has all earlier batches.
+    Client::connect(owner).call(&["SUBSCRIBE", "other"]);
+    cluster.take_node(owner).kill();
+    wait::until("it is closed", TIMEOUT, || info(replica.port, "pubsub_channels") == 0);
+    assert!(subscriber.read().is_err());
+}
+
+#[test]
+fn subscribers_are_closed_when_the_reply_to_a_write_fails_and_the_write_stays() {
+    let (mut cluster, replica) = start_with_stalled_stream();
+    let owner = cluster.ports()[0];
+    let key = &key_of_each(&cluster)[&owner];
+    config_set(&cluster, "min-replicas-to-write", "1");
+    let mut subscriber = Client::connect(owner);
+    subscriber.call(&["SUBSCRIBE", "__keyevent@0__:set"]);
+    let mut writer = start_held_write(owner, key);
+    cluster.take_node(replica.port).kill();
+    assert!(writer.read().expect("a reply").text().starts_with("INDETERMINATE"));
+    assert_eq!(Client::connect(owner).call(&["GET", key]), Value::bulk("v"));
+    wait::until("it is closed", TIMEOUT, || info(owner, "pubsub_channels") == 0);
+    assert!(subscriber.read().is_err());
 }

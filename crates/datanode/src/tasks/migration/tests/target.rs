@@ -1,6 +1,9 @@
 //! Tests of a target whose source is played by the test.
 
+use annulet_cluster::message::MigrationKind;
+
 use super::*;
+use crate::tasks::migration::reservation::MemoryReservation;
 
 fn offer(key: &str, epoch: u64) -> SlotOffer {
     SlotOffer { slot: Slot::of_key(key.as_bytes()), epoch: Epoch(epoch), keys: 1, bytes: 100 }
@@ -257,4 +260,14 @@ async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict
         second.answer_is(&["LEARNING"]).await;
         second.send(&["CANCEL"]).await;
     }
+}
+
+#[tokio::test]
+async fn a_full_sync_leaves_memory_for_writes_that_a_move_may_take() {
+    let (maxmemory, maxmemory_policy) = ("32mb".to_owned(), "noeviction".to_owned());
+    let node = Member::serving(1, Config { maxmemory, maxmemory_policy, ..Config::default() }).node;
+    let fits =
+        |kind, mebibytes: u64| MemoryReservation::new(&node, kind, mebibytes << 20, 0).is_ok();
+    assert!(fits(MigrationKind::Move, 31) && fits(MigrationKind::FullSync, 29));
+    assert!(!fits(MigrationKind::FullSync, 31));
 }
