@@ -22,6 +22,8 @@
 //! - the entries of an importing slot are never visible, and survive only the commit of its own attempt (R13);
 //! - a replica applies the records of one term only, in the order of their sequence numbers (R17).
 
+use std::cmp::Ordering;
+
 use annulet_ring::{Epoch, NodeRef};
 
 use crate::message::{AttemptId, SlotsConfig};
@@ -124,6 +126,8 @@ pub enum RecordAction {
     Skip,
     /// The record does not continue this copy. It must not be acknowledged while this node is an in-sync replica of the slot.
     Diverged,
+    /// The copy has the record already, from another replica.
+    Duplicate,
 }
 
 /// The state and the epoch of one slot on this node.
@@ -421,7 +425,11 @@ impl Slot {
     pub fn check_record(&self, term: Epoch, base: u64, sequence: u64) -> RecordAction {
         match self.state {
             SlotState::Replica { term: followed, is_attached: true } if term == followed => {
-                if base == sequence { RecordAction::Apply } else { RecordAction::Diverged }
+                match base.cmp(&sequence) {
+                    Ordering::Less => RecordAction::Duplicate,
+                    Ordering::Equal => RecordAction::Apply,
+                    Ordering::Greater => RecordAction::Diverged,
+                }
             }
             // A late record of the former owner is never acknowledged, and nothing has been served without it yet.
             SlotState::Promoting { term: Some(followed) }

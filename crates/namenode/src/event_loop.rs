@@ -40,7 +40,7 @@ pub(crate) enum LoopInput {
     Open { link: LinkId, registration: Registration, outgoing: mpsc::Sender<Bytes> },
     /// An event for the coordinator.
     Event(Event),
-    /// Give up a failed node.
+    /// Remove a failed node permanently.
     Forget { id: NodeId, answer: oneshot::Sender<Result<usize, String>> },
     /// Drain a node.
     Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), String>> },

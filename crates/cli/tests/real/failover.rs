@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::replicas::assert_no_replica_was_dropped;
 use crate::support::background::BackgroundTask;
 use crate::support::cluster::{
     Cluster, FORWARD_TIMEOUT, LONG_FORWARD_TIMEOUT, ONE_REPLICA, TWO_REPLICAS, address,
@@ -228,7 +229,7 @@ fn an_owner_that_was_paused_and_replaced_serves_no_stale_read_and_acknowledges_n
 
 #[test]
 fn slots_whose_copies_are_all_silent_wait_until_one_returns_or_they_are_forgotten() {
-    let mut cluster = Cluster::start_with(4, &[ONE_REPLICA, (FORWARD_TIMEOUT, "300")]);
+    let mut cluster = Cluster::start_with(4, &[ONE_REPLICA, (FORWARD_TIMEOUT, "2000")]);
     let ports = cluster.ports();
     let namenode = cluster.namenode_port();
     fill(ports[0], "k", 3000);
@@ -261,7 +262,7 @@ fn slots_whose_copies_are_all_silent_wait_until_one_returns_or_they_are_forgotte
     cluster.settle();
     assert!(info(namenode, "lost_slots") > 0);
     assert!(text(&cluster.annulet(&["status"])).contains("lost:"));
-    assert!(cluster.namenode().log().contains("go, empty, to their ring successors"));
+    assert!(cluster.namenode().log().contains("are reassigned empty"));
     cluster.assert_fair();
 }
 
@@ -312,17 +313,19 @@ fn the_records_of_slow_commands_reach_every_replica_in_order() {
     let (key, mut client) = (&key_of_each(&cluster)[&ports[0]], Client::connect(ports[2]));
     let (string, large) = (&format!("{{{key}}}s"), "x".repeat(20 << 20));
     let fill = "for i = 1, 30000 do redis.call('ZADD', KEYS[1], i, i) end";
-    client.pipeline(&[
+    let replies = client.pipeline(&[
         vec!["EVAL", fill, "1", key],
         vec!["ZREMRANGEBYRANK", key, "1", "-2"],
         vec!["SET", string, &large],
         vec!["ZADD", key, "2", "last"],
         vec!["APPEND", string, "end"],
     ]);
+    assert!(!replies.iter().any(Value::is_error), "{replies:?}");
+    assert_no_replica_was_dropped(&mut cluster);
     for &port in &ports[..2] {
         cluster.take_node(port).kill();
         assert_eq!(texts(client.call(&["ZRANGE", key, "0", "-1"])), ["1", "last", "30000"]);
-        assert!(client.call(&["GET", string]) == Value::bulk(&format!("{large}end")));
+        assert!(client.call(&["GET", string]) == Value::bulk(format!("{large}end")));
         cluster.settle();
     }
 }
@@ -348,4 +351,28 @@ fn a_write_does_not_run_again_after_the_node_of_its_client_has_rejoined() {
     let reply = client.read().expect("a reply");
     assert!(reply == Value::Integer(2) || reply.is_error(), "{reply:?}");
     assert_eq!(Client::connect(ports[1]).call(&["GET", key]), Value::bulk("2"));
+}
+
+#[test]
+fn a_slow_write_that_the_replicas_are_applying_when_its_owner_dies_runs_once() {
+    const MEMBERS: i64 = 200_000;
+    let mut cluster = Cluster::start_with(2, &[TWO_REPLICAS, LONG_FORWARD_TIMEOUT]);
+    let replica = ProxiedNode::start(&mut cluster);
+    cluster.settle();
+    let ports = cluster.ports();
+    let (key, mut client) = (&key_of_each(&cluster)[&ports[0]], Client::connect(ports[1]));
+    // The last member looks like a frame: the owner dies when the end of its record passes the proxy.
+    let script = "for i = 1, ARGV[1] do redis.call('ZINCRBY', KEYS[1], 1, i) end \
+        return redis.call('ZINCRBY', KEYS[1], 1, '$4\\r\\nTRAP\\r\\n')";
+    let pid = cluster.node(ports[0]).pid();
+    let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
+    replica.peer.set_trap(("TRAP", Direction::In, 0), FrameAction::Forward, kill);
+    assert_eq!(client.call(&["EVAL", script, "1", key, &MEMBERS.to_string()]), Value::bulk("1"));
+    replica.peer.wait_until_fired();
+
+    drop(cluster.take_node(ports[0]));
+    cluster.settle();
+    cluster.take_node(ports[1]).kill();
+    let count = Client::connect(replica.port).call(&["ZCOUNT", key, "1", "1"]);
+    assert_eq!(count, Value::Integer(MEMBERS + 1));
 }

@@ -13,7 +13,7 @@ use crate::support::cluster::{
 use crate::support::load::ClusterChange;
 use crate::support::proxy::{Direction, FrameAction, ProxiedNode};
 use crate::support::resp::request;
-use crate::support::{Client, Load, Value, wait};
+use crate::support::{Client, Load, Value, process, wait};
 use crate::unsharded::UNSHARDED;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,6 +21,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn config_set(cluster: &Cluster, name: &str, value: &str) {
     let reply = Client::connect(cluster.ports()[0]).call(&["CONFIG", "SET", name, value]);
     assert_eq!(reply, Value::ok());
+}
+
+pub(crate) fn assert_no_replica_was_dropped(cluster: &mut Cluster) {
+    let log = cluster.namenode().log();
+    assert!(!log.contains("out of sync"), "{log}");
 }
 
 /// Returns the sum of a number in the INFO of all nodes.
@@ -92,10 +97,11 @@ fn a_broken_stream_is_resumed_without_a_full_sync() {
     for fault in [FrameAction::Cut, FrameAction::ForwardAndCut] {
         let resumed = info(owner, "sync_partial_ok");
         replica.peer.set_trap(("RECORDS", Direction::In, 3), fault, |_| {});
-        while info(owner, "sync_partial_ok") == resumed {
+        wait::until("the stream is resumed", TIMEOUT, || {
             count += 1;
             assert_eq!(client.call(&["APPEND", key, "x"]), Value::Integer(count));
-        }
+            info(owner, "sync_partial_ok") > resumed
+        });
     }
     assert_eq!(total(&cluster, "sync_full"), full_syncs);
     cluster.take_node(owner).kill();
@@ -151,7 +157,7 @@ fn a_full_cache_with_replicas_evicts_and_its_replicas_have_the_same_keys() {
             (LIMIT * 3 / 4..=LIMIT).contains(&info(port, "used_memory_dataset"))
         });
     }
-    assert_eq!(total(&cluster, "sync_full"), 0, "a replica was dropped");
+    assert_no_replica_was_dropped(&mut cluster);
 
     config_set(&cluster, "maxmemory", "64mb");
     cluster.settle();
@@ -177,7 +183,7 @@ fn a_replica_above_its_limit_stops_writes_and_keeps_its_copy() {
     assert_eq!(client.call(&["SET", "large", &"x".repeat(4 << 20)]), Value::ok());
     assert!(client.call(&["SET", "other", "v"]).text().starts_with("OOM"));
     assert_eq!(client.call(&["DEL", "large"]), Value::Integer(1));
-    assert_eq!(total(&cluster, "sync_full"), 0, "a replica was dropped");
+    assert_no_replica_was_dropped(&mut cluster);
     cluster.take_node(owner).kill();
     assert_eq!(Client::connect(replica + UNSHARDED).call(&["GET", "job"]), Value::bulk("v"));
 }
@@ -244,17 +250,23 @@ fn leases_are_renewed_while_the_stream_is_stalled() {
 
 #[test]
 fn subscribers_are_closed_when_a_write_survives_its_owner_and_its_event_does_not() {
-    let (mut cluster, replica) = start_with_stalled_stream();
-    let owner = cluster.ports()[0];
-    let key = &key_of_each(&cluster)[&owner];
+    let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let (owner, replica) = (cluster.ports()[0], ProxiedNode::start(&mut cluster));
+    config_set(&cluster, "notify-keyspace-events", "E$");
+    cluster.settle();
+    let (key, pid) = (&key_of_each(&cluster)[&owner], cluster.node(owner).pid());
     let mut subscriber = Client::connect(replica.port);
     subscriber.call(&["SUBSCRIBE", "__keyevent@0__:set"]);
-    let _writer = start_held_write(owner, key);
-    // It is confirmed after the other node has all earlier batches.
-    Client::connect(owner).call(&["SUBSCRIBE", "other"]);
-    cluster.take_node(owner).kill();
+
+    // The owner dies while its record passes the proxy. The value looks like a frame.
+    let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
+    replica.peer.set_trap(("TRAP", Direction::In, 0), FrameAction::Forward, kill);
+    let (mut writer, value) = (Client::connect(owner), "$4\r\nTRAP\r\n");
+    writer.send(&request(&["SET", key, value])).expect("a connection");
+    replica.peer.wait_until_fired();
     wait::until("it is closed", TIMEOUT, || info(replica.port, "pubsub_channels") == 0);
     assert!(subscriber.read().is_err());
+    assert_eq!(Client::connect(replica.port).call(&["GET", key]), Value::bulk(value));
 }
 
 #[test]

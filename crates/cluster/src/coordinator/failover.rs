@@ -149,7 +149,7 @@ impl Coordinator {
         self.then(Effect::AdminReply { request, answer: AdminReply::Forget(answer) });
     }
 
-    /// Declares a member dead. The slots of which it had the last copy go, empty, to their ring successors at once, its migrations are
+    /// Declares a member dead. The slots of which it had the last copy are reassigned empty at once, its migrations are
     /// void, and a rebalance is planned. Returns the number of those slots.
     fn declare_dead(&mut self, id: &NodeId, reason: &str) -> usize {
         let Some(member) = self.members.remove(id) else { return 0 };
@@ -164,7 +164,7 @@ impl Coordinator {
         let text = match lost.len() {
             0 => format!("{node}: dead: {reason}; no slot is lost"),
             slots => format!(
-                "{node}: dead: {reason}; its {slots} slots go, empty, to their ring successors"
+                "{node}: dead: {reason}; its {slots} slots are reassigned empty; their keys are lost"
             ),
         };
         self.record_death(text, &member, &lost);

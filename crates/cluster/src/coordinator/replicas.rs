@@ -31,6 +31,8 @@ pub struct ReplicationStatus {
     pub unavailable_slots: usize,
     /// The most bytes of changes that a replica has not acknowledged, by the last heartbeats.
     pub lag_bytes: u64,
+    /// Whether the mode is sync, and some replicas may still lack writes that were acknowledged before it was.
+    pub is_catching_up: bool,
 }
 
 impl Coordinator {
@@ -179,8 +181,11 @@ impl Coordinator {
     /// Returns the numbers of copies, and their lag.
     pub fn replication_status(&self) -> ReplicationStatus {
         let ReplicationPolicy { replicas, mode } = self.replication();
-        let in_sync =
-            Slot::all().map(|slot| self.slots.get(slot).holders().count().saturating_sub(1));
+        let is_up = |node: &&NodeRef| {
+            self.members.get(&node.id).is_none_or(|it| it.failure_checked_ms.is_none())
+        };
+        let in_sync = Slot::all()
+            .map(|slot| self.slots.get(slot).holders().filter(is_up).count().saturating_sub(1));
         let (in_sync_min, under_replicated_slots) = in_sync
             .fold((usize::MAX, 0), |(min, under), count| {
                 (min.min(count), under + usize::from(count < replicas))
@@ -199,6 +204,8 @@ impl Coordinator {
             under_replicated_slots,
             unavailable_slots: self.slots.slots_where(is_unavailable).len(),
             lag_bytes: lags.max().unwrap_or(0),
+            is_catching_up: self.replication().is_sync()
+                && self.members.values().any(|it| !it.load.replicates_synchronously),
         }
     }
 

@@ -72,7 +72,7 @@ pub(super) fn admit<'n, T>(
     {
         invocation.is_out_of_memory = evict(node, call, slots)?;
     }
-    if node.channels.is_full() && may_publish(node, call) {
+    if node.is_publishing_paused() && may_publish(node, call) {
         return lock_all(node, call, slots).and(Err(UNAVAILABLE));
     }
     let (mut one, mut many);

@@ -50,7 +50,7 @@ pub(crate) async fn gather_local(
     let pattern = check(call.args)?;
     let (mut time_slice, mut barrier) = (TimeSlice::new(), ReplyBarrier::default());
     let pass_gate = async |barrier| {
-        node.replication.pass(barrier).await.map_err(|it| it.error(call.spec.is_write()))
+        node.replication.wait_for_acks(barrier).await.map_err(|it| it.error(call.spec.is_write()))
     };
     for slot in slots.iter() {
         let (mark, mut next) = (part.gather.mark(), Some(0));

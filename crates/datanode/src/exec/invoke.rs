@@ -7,9 +7,9 @@ use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries};
 use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
 use crate::state::busy_slots::{OffloadedCall, StopReason};
-use crate::state::node::Node;
+use crate::state::node::{Node, SlotLock};
 use crate::state::pubsub::Publication;
-use crate::state::replication::PUBLISHED_LATER;
+use crate::state::replication::{PUBLISHED_LATER, PendingMessages};
 use crate::state::stats::CallReport;
 use crate::util::lazy_free;
 
@@ -37,6 +37,7 @@ pub(super) struct DeferredWork {
     pub(super) messages: Vec<Publication>,
     /// Whether the command itself has published some of them, so that its reply waits for their delivery.
     pub(super) has_published: bool,
+    pub(super) pending: Option<PendingMessages>,
 }
 
 impl<'n> Invocation<'n> {
@@ -63,20 +64,30 @@ impl<'n> Invocation<'n> {
     #[inline(never)]
     fn do_deferred_work(&mut self) {
         // Those of a read from a snapshot are left.
-        self.publish_messages();
+        self.publish_messages(&[]);
         if let Some(deferred) = self.deferred.take() {
             blocking::serve(self.node, deferred.changes);
             lazy_free::free_large(deferred.garbage);
         }
     }
 
-    /// Publishes the command's messages and keyspace events when its reply may be sent.
+    /// Marks the command's messages as pending. To be called before its changes are sealed.
+    pub(super) fn mark_messages_pending(&mut self) {
+        if let Some(deferred) = self.deferred.as_mut().filter(|it| it.pending.is_none()) {
+            deferred.pending = self.node.mark_pending(&deferred.messages);
+        }
+    }
+
+    /// Publishes the command's messages and keyspace events when its reply may be sent. `guards` are its slots, if they are locked.
     #[cold]
-    pub(super) fn publish_messages(&mut self) {
+    pub(super) fn publish_messages(&mut self, guards: &[SlotLock<'_>]) {
         let Some(deferred) = self.deferred.as_mut().filter(|it| !it.messages.is_empty()) else {
             return;
         };
-        self.node.publish_after(self.report.barrier, std::mem::take(&mut deferred.messages));
+        let (slots, messages) =
+            (guards.iter().map(SlotLock::slot), std::mem::take(&mut deferred.messages));
+        self.report.barrier =
+            self.node.publish_after(self.report.barrier, slots, messages, deferred.pending.take());
         if deferred.has_published {
             let is_held = !self.report.barrier.is_empty();
             self.report.published =

@@ -55,6 +55,7 @@ impl<'n> LockedSlots<'_, 'n> {
             && !waits_on
             && (dedup.precedes_write || guard.has_unsealed_changes())
         {
+            self.invocation.mark_messages_pending();
             dedup.encode_record(reply, |record| guard.seal(record));
             self.invocation.has_sealed = true;
         }
@@ -135,12 +136,13 @@ impl<'n> LockedSlots<'_, 'n> {
                 defer_work_of(guard, self.invocation);
             }
             if guard.is_replicated() {
+                self.invocation.mark_messages_pending();
                 let Invocation { node, report, has_sealed, .. } = &mut *self.invocation;
                 report.barrier.merge(node.replication.reply_barrier(guard, *has_sealed));
             }
         }
         if self.invocation.deferred.is_some() {
-            self.invocation.publish_messages();
+            self.invocation.publish_messages(self.guards);
         }
     }
 

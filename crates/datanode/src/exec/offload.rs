@@ -79,7 +79,7 @@ pub(crate) async fn run(
     task::blocking(move || {
         let (node, mut out) = (&*shared_node, BytesMut::new());
         let (reply, call) = (&mut Reply::new(&mut out, call.head.version), call.call());
-        let offloaded = Arc::new(OffloadedCall::new(call.db));
+        let offloaded = Arc::new(OffloadedCall::new(Some(call.db)));
         let mut invocation = Invocation { offloaded: Some(&offloaded), ..Invocation::new(node) };
         let admitted = admit(&mut invocation, &call, &slots, |locked| {
             // Checked under the locks, so that a later command of the sender cannot have run before.
@@ -131,8 +131,18 @@ fn run_checked_out(
     let mut guards = Vec::new();
     for entries in slots {
         let mut guard = node.keyspace().lock(entries.slot());
+        let sequence_before = guard.sequence();
         match guard.check_in(entries) {
-            Ok(()) => guards.push(guard),
+            Ok(()) => {
+                // A replica that `min-replicas-to-write` needs may have been removed while the command ran.
+                if node.replication.lacks_replicas(guard.slot())
+                    && guard.sequence() != sequence_before
+                    && node.view().replication().is_sync()
+                {
+                    invocation.report.barrier = ReplyBarrier::LOST;
+                }
+                guards.push(guard);
+            }
             Err(lost) => {
                 invocation.deferred.get_or_insert_default().garbage.push(lost);
                 if node.view().replication().is_sync() {

@@ -54,6 +54,6 @@ pub(crate) async fn scan_local(
         }
         slice.step().await;
     }
-    node.replication.pass(barrier).await.map_err(|failure| failure.error(false))?;
+    node.replication.wait_for_acks(barrier).await.map_err(|failure| failure.error(false))?;
     Ok(obstacle)
 }

@@ -13,7 +13,8 @@ pub(crate) async fn count_acknowledgements(node: &Node, slots: &SlotSet, budget_
     let (replication, mut barrier) = (&node.replication, ReplyBarrier::default());
     slots.iter().for_each(|slot| barrier.merge(replication.slot_barrier(slot)));
     let outcome =
-        tokio::time::timeout(Duration::from_millis(budget_ms), replication.pass(barrier)).await;
+        tokio::time::timeout(Duration::from_millis(budget_ms), replication.wait_for_acks(barrier))
+            .await;
     if matches!(outcome, Ok(Err(_))) && replication.has_failed(barrier) {
         return 0;
     }

@@ -43,7 +43,7 @@ impl Node {
                 SlotEffect::StartLog if guard.is_checked_out() => {}
                 SlotEffect::StartLog => guard.entries().start_export(),
                 SlotEffect::StopLog => guard.stop_export(),
-                SlotEffect::Deposed => self.replication.fail_held_replies(),
+                SlotEffect::Deposed => self.replication.fail_held_replies(guard.slot(), |_| true),
                 SlotEffect::DropData => dropped = Some(self.detach(guard)),
                 SlotEffect::ImportLost => {
                     stats::add(&self.stats.migration_slots_lost, 1);
@@ -64,10 +64,10 @@ impl Node {
         version: u64,
         effects: &mut Vec<SlotEffect>,
     ) -> Option<DetachedEntries> {
-        let is_here = |role: &SlotRole| role.access(false) != Access::NotOwner;
+        let is_owner = |role: &SlotRole| role.access(false) != Access::NotOwner;
         let had_copy =
             !matches!(guard.companion().state(), SlotState::None | SlotState::Importing { .. });
-        let (slot, was_here) = (guard.slot(), is_here(guard.companion()));
+        let (slot, was_owner) = (guard.slot(), is_owner(guard.companion()));
         let dropped = self.step_slot(guard, decision, effects);
         if effects.is_empty() {
             return None;
@@ -78,13 +78,13 @@ impl Node {
             self.replication.is_promoting.store(true, SeqCst);
         }
         let is_replica = matches!(guard.companion().state(), SlotState::Replica { .. });
-        if !had_copy || dropped.is_some() || was_here && is_replica {
+        if !had_copy || dropped.is_some() || was_owner && is_replica {
             self.replication.dedup.note_new_copy(slot, version, is_replica);
         }
         if !guard.companion().may_write() {
             self.replication.detach(guard);
         }
-        if was_here && !is_here(guard.companion()) {
+        if was_owner && !is_owner(guard.companion()) {
             self.migration.recently_migrated.note(slot, clock::boot_millis());
         }
         dropped
@@ -131,7 +131,7 @@ impl Node {
         settings::apply(self, &before.settings().clone().learn(view.settings()));
         self.view.store(Arc::new(view));
         self.changed();
-        self.open_gate();
+        self.release_held_replies();
         Ok(dropped)
     }
 
@@ -146,13 +146,14 @@ impl Node {
     ) {
         let (has_failed_over, is_reset) =
             (decision.failover > before.epoch(slot), decision.began > before.epoch(slot));
-        if is_reset || has_failed_over && !before.replication().is_sync() {
+        if is_reset || has_failed_over && self.replication.may_lose_writes_in_failover() {
             self.replication.note_loss(view.version());
         }
         let holders = decision.owner.iter().chain(&decision.replicas);
         if let Some(owner) =
             before.owner(slot).filter(|_| has_failed_over && holders.clone().any(|it| it == me))
         {
+            self.note_failover_of(owner, view.version());
             let others = holders
                 .filter(|it| *it != me)
                 .map(|it| TailRecipient { owner: owner.clone(), replica: it.clone() });
@@ -213,7 +214,7 @@ impl Node {
         for slot in Slot::all() {
             let mut guard = self.keyspace().lock(slot);
             if guard.is_replicated() {
-                self.replication.fail_held_replies();
+                self.replication.fail_held_replies(slot, |_| true);
             }
             let epoch = guard.companion().epoch();
             *guard.companion_mut() = SlotRole::new(epoch, SlotState::None);
@@ -221,7 +222,7 @@ impl Node {
         }
         self.replication.inbound.lock().clear();
         self.changed();
-        self.open_gate();
+        self.release_held_replies();
         dropped
     }
 

@@ -64,7 +64,8 @@ struct Checkout {
 /// The state of an offloaded command that other threads see.
 #[derive(Debug, Default)]
 pub(crate) struct OffloadedCall {
-    db: Db,
+    /// `None` for a record that a replica applies, which may change any database.
+    db: Option<Db>,
     began_nanos: u64,
     /// Whether it is a script or a transaction.
     can_roll_back: AtomicBool,
@@ -93,7 +94,7 @@ pub(crate) fn busy_error() -> Error {
 }
 
 impl OffloadedCall {
-    pub(crate) fn new(db: Db) -> Self {
+    pub(crate) fn new(db: Option<Db>) -> Self {
         Self { db, began_nanos: clock::monotonic_nanos(), ..Self::default() }
     }
 
@@ -240,7 +241,7 @@ impl BusySlots {
     /// Returns whether the slot is busy, and neither has nor can get keys of the keyspace to which `db` belongs.
     pub(crate) fn is_irrelevant_to(&self, slot: Slot, db: Db) -> bool {
         let is_irrelevant = |it: &mut Checkout| {
-            it.call.db.kind() != db.kind()
+            it.call.db.is_some_and(|used| used.kind() != db.kind())
                 && db.siblings().all(|db| it.slots[&slot].database(db).keys == 0)
         };
         self.find(slot, is_irrelevant) == Some(true)

@@ -27,6 +27,11 @@ impl KeyEvents {
         self.is_on.load(Relaxed)
     }
 
+    /// Returns whether evictions are published.
+    pub(crate) fn has_evictions(&self) -> bool {
+        self.is_on() && self.classes().contains(EventClass::Evicted)
+    }
+
     /// Returns the classes of events that are published.
     pub(crate) fn classes(&self) -> EventClasses {
         EventClasses::of_bits(self.classes.load(Relaxed))
@@ -85,19 +90,34 @@ impl Node {
         let mut events = self.key_events.collect();
         events.add_expired(entries.take_changes());
         if !events.list.is_empty() {
-            let barrier =
-                guard.is_replicated().then(|| self.replication.reply_barrier(guard, false));
-            self.publish_after(barrier.unwrap_or_default(), self.key_events.messages(events.list));
+            let messages = self.key_events.messages(events.list);
+            let (mut barrier, mut pending) = Default::default();
+            if guard.is_replicated() {
+                pending = self.mark_pending(&messages);
+                barrier = self.replication.reply_barrier(guard, false);
+            }
+            self.publish_after(barrier, std::iter::once(guard.slot()), messages, pending);
         }
     }
 
     /// Publishes the events of keys that were evicted.
     pub(crate) fn publish_evicted<'k>(&self, keys: impl Iterator<Item = (Db, &'k [u8])>) {
-        if self.key_events.is_on() {
-            let mut events = self.key_events.collect();
-            keys.for_each(|(db, key)| events.add(EventClass::Evicted, db, "evicted", key));
-            let barrier = self.replication.is_gating().then(|| self.replication.barrier_for_all());
-            self.publish_after(barrier.unwrap_or_default(), self.key_events.messages(events.list));
+        if !self.key_events.has_evictions() {
+            return;
+        }
+        let (mut events, is_gating) = (self.key_events.collect(), self.replication.is_gating());
+        for (db, key) in keys {
+            events.add(EventClass::Evicted, db, "evicted", key);
+            let (slot, messages) =
+                (db.slot_of(key), self.key_events.messages(std::mem::take(&mut events.list)));
+            let barrier = is_gating.then(|| self.replication.slot_barrier(slot));
+            let pending = barrier.and_then(|_| self.mark_pending(&messages));
+            self.publish_after(
+                barrier.unwrap_or_default(),
+                std::iter::once(slot),
+                messages,
+                pending,
+            );
         }
     }
 }

@@ -31,6 +31,7 @@ use self::resident::ResidentMemory;
 use self::usage::{MemoryUsage, RESERVE_SHARE};
 use super::clients::Clients;
 use super::node::{Node, SlotLock};
+use super::replication::PendingMessages;
 use super::stats;
 use crate::config::Config;
 pub(crate) use crate::config::eviction_policy::EvictionPolicy;
@@ -300,6 +301,7 @@ fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     // Waits for short commands only, which never take the evictor's lock while they hold a slot.
     let lock = |slot| node.lock(slot).filter(|guard| guard.companion().may_write());
     let mut evictor = eviction.evictor.lock();
+    let _pending = mark_evictions_pending(node);
     let round = select_and_evict(node, &mut evictor, kind, bytes, lock);
     // To find nothing takes long: all slots are examined.
     let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
@@ -324,6 +326,11 @@ fn select_and_evict<'n>(
     };
     let goal = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
     evictor.round(node.keyspace(), rule, UnixMillis(clock::unix_millis()), lock, goal)
+}
+
+/// Marks the events of evictions as pending until they are published: their records are sealed before they are known.
+fn mark_evictions_pending(node: &Node) -> Option<PendingMessages> {
+    node.key_events.has_evictions().then(|| node.replication.mark_pending())
 }
 
 /// Counts and frees evicted entries, and publishes their events.

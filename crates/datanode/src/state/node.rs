@@ -268,6 +268,12 @@ impl Node {
         Some(self.keyspace().lock(slot)).filter(|guard| !guard.is_checked_out())
     }
 
+    /// Returns whether commands that may publish have to wait for subscribers or for replicas.
+    #[inline]
+    pub(crate) fn is_publishing_paused(&self) -> bool {
+        self.channels.is_full() || self.replication.holds_too_many_messages()
+    }
+
     /// Returns whether another node probably owns the slot. Takes no lock; a wrong answer costs only time.
     #[inline]
     pub(crate) fn is_remote(&self, slot: Slot) -> bool {
@@ -288,9 +294,10 @@ impl Node {
 
     /// Waits until what has just been read of a slot may be shown to a client. Locks the slot.
     pub(crate) async fn confirm_read(&self, slot: Slot) -> Result<(), NotAcknowledged> {
-        let guard = self.lock(slot).filter(SlotLock::is_replicated);
+        // Also while the slot is busy.
+        let guard = Some(self.keyspace().lock(slot)).filter(SlotLock::is_replicated);
         let barrier = guard.map(|mut guard| self.replication.reply_barrier(&mut guard, false));
-        self.replication.pass(barrier.unwrap_or_default()).await
+        self.replication.wait_for_acks(barrier.unwrap_or_default()).await
     }
 
     /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
@@ -307,6 +314,7 @@ impl Node {
             Some(Access::Run) => {
                 self.paused_slots.delays(slot, true)
                     || self.channels.has_backpressure()
+                    || self.replication.holds_too_many_messages()
                     || self.replication.stall_reason(slot, true) == Some(ReplicaStall::Backpressure)
             }
             Some(Access::NotOwner) => false,

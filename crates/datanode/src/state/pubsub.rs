@@ -173,28 +173,25 @@ impl PubSubBroker {
         PublishReceipt { local, remote, number: if remote > 0 { number } else { 0 } }
     }
 
-    /// Tells the nodes that have subscribers for these messages that some will follow, until [`Self::end_announcements`]. If this node
-    /// fails meanwhile, they close their subscribers. Returns whether there are such nodes.
-    pub(crate) fn announce(&self, messages: &[Publication]) -> bool {
-        let (mut state, mut is_announced) = (self.state.lock(), false);
-        for peer in state.peers.values_mut() {
-            if messages.iter().any(|message| peer.has_subscribers(message)) {
-                is_announced = true;
-                if !std::mem::replace(&mut peer.has_held_messages, true) {
-                    peer.wake.notify_one();
-                }
-            }
-        }
-        is_announced
+    /// Returns whether other nodes are known to have subscribers for one of these messages.
+    pub(crate) fn has_remote_subscribers(&self, messages: &[Publication]) -> bool {
+        let state = self.state.lock();
+        state.peers.values().any(|peer| messages.iter().any(|it| peer.has_subscribers(it)))
     }
 
-    /// Notes that all announced messages were published or discarded.
-    pub(crate) fn end_announcements(&self) {
-        // A sender that has announced some looks for news every `IDLE_MS`.
-        self.state.lock().peers.values_mut().for_each(|peer| peer.has_held_messages = false);
+    /// Returns whether the messages up to this number have reached their subscribers on all nodes.
+    pub(crate) fn has_delivered(&self, number: u64) -> bool {
+        self.state.lock().peers.values().all(|peer| peer.has_received(number))
     }
 
-    /// Drops a message that may or may not be due, and closes the subscribers of the nodes that have some for it.
+    /// Closes the subscribers of all nodes, because unknown messages may be lost.
+    pub(crate) fn report_loss(&self) {
+        let mut state = self.state.lock();
+        self.close_subscribers(&state);
+        state.peers.values_mut().for_each(PubSubPeer::note_loss);
+    }
+
+    /// Drops a message whose write has an unknown outcome, and closes the subscribers of the nodes that have some for it.
     pub(crate) fn discard(&self, message: &Publication) {
         let (mut state, now_ms) = (self.state.lock(), clock::boot_millis());
         let is_wanted_here =
@@ -203,7 +200,7 @@ impl PubSubBroker {
             self.close_subscribers(&state);
         }
         let peers = state.peers.values_mut();
-        let wanting: u64 = peers.map(|peer| u64::from(peer.drop_unqueued(message, now_ms))).sum();
+        let wanting: u64 = peers.map(|peer| u64::from(peer.note_dropped(message, now_ms))).sum();
         stats::add(&self.lost_messages, wanting + u64::from(is_wanted_here));
     }
 

@@ -22,6 +22,8 @@ pub(crate) mod memory_pressure;
 pub(crate) mod record;
 mod stream;
 mod tail;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -42,7 +44,7 @@ use self::dedup::DedupTable;
 use self::gate::GateWaiters;
 pub(crate) use self::gate::{GateRegistration, NotAcknowledged, ReplyBarrier};
 use self::held_messages::HeldMessages;
-pub(crate) use self::held_messages::PUBLISHED_LATER;
+pub(crate) use self::held_messages::{PUBLISHED_LATER, PendingMessages};
 use self::record::Record;
 use self::stream::UnsentRecords;
 pub(crate) use self::stream::{RecordBatch, ReplicationStream};
@@ -65,8 +67,12 @@ pub(crate) struct Replication {
     loss_version: AtomicU64,
     /// The position of the latest record.
     position: AtomicU64,
-    /// Replies that depend on records before this position are never sent.
+    /// Replies that depend on records before this position may have been failed.
     failed_before: AtomicU64,
+    /// The same position for each bit of a stream. `failed_before` is the highest of them.
+    failed_streams: Mutex<BTreeMap<u64, u64>>,
+    /// Whether the mode has ever been async, so that a failover may lose writes that were acknowledged then.
+    has_been_async: AtomicBool,
     /// The records from before the latest switch to sync mode.
     sync_switch: Mutex<ReplyBarrier>,
     /// The streams that have slots.
@@ -124,6 +130,8 @@ pub(crate) struct InboundStream {
     pub(crate) unapplied: BytesMut,
     /// The latest records that were applied, while slots have several replicas.
     pub(crate) tail: RecordTail,
+    /// Whether the owner's latest frame has said that messages are pending.
+    pub(crate) has_pending_messages: bool,
     /// The topology version of the owner's latest frame.
     pub(crate) topology: u64,
 }
@@ -187,7 +195,12 @@ impl Replication {
         self.replicas.load(Relaxed) > 1
     }
 
-    /// Notes that a slot has started empty in this topology version, or has had a failover in async mode.
+    /// Returns whether a failover may lose acknowledged writes. A replica may still lack those from before a switch to sync mode.
+    pub(crate) fn may_lose_writes_in_failover(&self) -> bool {
+        self.has_been_async.load(SeqCst)
+    }
+
+    /// Notes that a slot may have lost acknowledged writes in this topology version.
     pub(crate) fn note_loss(&self, version: u64) {
         self.loss_version.fetch_max(version, SeqCst);
     }
@@ -206,9 +219,9 @@ impl Replication {
 
     /// Returns the number of a slot's streams that meet a condition.
     #[inline(never)]
-    fn count_streams(&self, slot: Slot, is_meant: impl Fn(&ReplicationStream) -> bool) -> usize {
+    fn count_streams(&self, slot: Slot, predicate: impl Fn(&ReplicationStream) -> bool) -> usize {
         self.slots.get().map_or(0, |slots| {
-            slots[slot.index()].0.lock().streams.iter().filter(|it| is_meant(it)).count()
+            slots[slot.index()].0.lock().streams.iter().filter(|it| predicate(it)).count()
         })
     }
 
@@ -231,6 +244,7 @@ impl Replication {
     pub(crate) fn set_policy(&self, policy: ReplicationPolicy) {
         self.replicas.store(policy.replicas, Relaxed);
         let is_sync = policy.mode == ReplicationMode::Sync;
+        self.has_been_async.fetch_or(!is_sync, SeqCst);
         let mut switch = self.sync_switch.lock();
         // A command that has read the old flag had appended its record before.
         if !self.is_sync.swap(is_sync, SeqCst) && is_sync {
@@ -241,7 +255,7 @@ impl Replication {
     /// Returns whether the mode is sync, and the replicas have all writes that were acknowledged before it was.
     pub(crate) fn is_synchronous(&self) -> bool {
         let switch = self.sync_switch.lock();
-        self.is_sync.load(SeqCst) && self.has_passed(*switch)
+        self.is_sync.load(SeqCst) && self.is_acknowledged(*switch)
     }
 
     /// Makes the in-sync replicas of `view` those of a locked slot that this node owns. `base_term` is the term of the slot's content if
@@ -253,7 +267,7 @@ impl Replication {
             && self.count_streams(slot, |_| true) > replicas.len()
             && !self.slot_barrier(slot).is_empty()
         {
-            self.fail_held_replies();
+            self.fail_held_replies(slot, |stream| !replicas.contains(&stream.replica));
         }
         if replicas.is_empty() {
             return self.detach(guard);
@@ -371,15 +385,12 @@ impl Replication {
 
     /// Returns why a command on a replicated slot cannot run now. The end of a stall is a change of the node.
     pub(crate) fn stall_reason(&self, slot: Slot, is_write: bool) -> Option<ReplicaStall> {
-        let has_many_messages = is_write && self.held_messages.is_full();
         // The usual case needs no look at the slot.
-        if !has_many_messages
-            && !self.streams.load().iter().any(|it| it.is_full() || it.is_unresponsive())
-        {
+        if !self.streams.load().iter().any(|it| it.is_full() || it.is_unresponsive()) {
             return None;
         }
         let stall_reason = |stream: &Arc<ReplicationStream>| {
-            let is_full = has_many_messages || is_write && stream.is_full();
+            let is_full = is_write && stream.is_full();
             match stream.is_unresponsive() {
                 true if is_full || self.is_sync.load(Relaxed) => Some(ReplicaStall::Unresponsive),
                 _ => is_full.then_some(ReplicaStall::Backpressure),
@@ -400,6 +411,18 @@ impl Replication {
     pub(crate) fn attached_at(&self, slot: Slot) -> u64 {
         let state = self.slots.get().map(|slots| slots[slot.index()].0.lock());
         state.filter(|it| !it.streams.is_empty()).map_or(0, |it| it.topology)
+    }
+
+    /// Drops what is kept for owners that have left the cluster.
+    pub(crate) fn prune_former_owners(&self, view: &View) {
+        let mut inbound = self.inbound.lock();
+        // An owner with a newer topology may have joined since this node's.
+        inbound.retain(|owner, stream| {
+            view.knows(owner)
+                || Arc::strong_count(stream) > 1
+                || !stream.try_lock().is_ok_and(|it| it.topology < view.version())
+        });
+        self.held_messages.owners.lock().retain(|owner, _| inbound.contains_key(owner));
     }
 
     /// Returns the most bytes that a replica has not acknowledged.

@@ -135,7 +135,7 @@ impl ExpiryCursor {
 
 /// Removes the expired entries of a few buckets of one slot. False: this node may not change the slot now.
 fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
-    if node.key_events.is_on() && node.channels.is_full() {
+    if node.key_events.is_on() && node.is_publishing_paused() {
         return false;
     }
     measured(&node.stats, || {

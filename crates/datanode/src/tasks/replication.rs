@@ -56,12 +56,12 @@ pub(crate) async fn run(node: Arc<Node>) {
         for recipient in std::mem::take(&mut *node.replication.tails_to_share.lock()) {
             tokio::task::spawn_local(tokio::time::timeout(
                 TAIL_TIMEOUT,
-                share_tail(Arc::clone(&node), recipient),
+                send_tail(Arc::clone(&node), recipient),
             ));
         }
         if clock::boot_millis() >= expiry_ms {
             expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
-            forget_old_state(&node);
+            prune_expired_state(&node);
         }
         let is_used = node.replication.is_enabled() || !node.replication.inbound.lock().is_empty();
         let mut wake_ms = expiry_ms;
@@ -88,10 +88,7 @@ async fn connect(node: &Node, replica: &NodeRef, purpose: LinkPurpose) -> Option
 }
 
 /// Sends the last records of a failed owner to another replica of its slots.
-async fn share_tail(
-    node: Arc<Node>,
-    TailRecipient { owner, replica }: TailRecipient,
-) -> Option<()> {
+async fn send_tail(node: Arc<Node>, TailRecipient { owner, replica }: TailRecipient) -> Option<()> {
     let inbound = node.replication.inbound.lock().get(&owner).cloned()?;
     let mut socket = connect(&node, &replica, LinkPurpose::Replication).await?;
     {
@@ -104,14 +101,9 @@ async fn share_tail(
 }
 
 /// Drops old deduplication records, and what is kept for nodes that have left the cluster.
-fn forget_old_state(node: &Node) {
+fn prune_expired_state(node: &Node) {
     let view = node.view();
     let is_member = |origin| view.members().iter().any(|it| it.node.inc.0 as u64 == origin);
     node.replication.dedup.expire(clock::boot_millis(), view.version(), is_member);
-    // An owner with a newer topology may have joined since this node's.
-    node.replication.inbound.lock().retain(|owner, stream| {
-        view.knows(owner)
-            || Arc::strong_count(stream) > 1
-            || !stream.try_lock().is_ok_and(|it| it.topology < view.version())
-    });
+    node.replication.prune_former_owners(&view);
 }

@@ -34,7 +34,7 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     for loss in &status.losses {
         let is_failover = loss.slots == 0 && status.replication.replicas > 0;
         let is_async = is_failover && status.replication.mode == ReplicationMode::Async;
-        let caveat = if is_async { ", but in async mode its last writes may be" } else { "" };
+        let caveat = if is_async { "; its latest async writes may be lost" } else { "" };
         let label = match is_failover {
             true => style.paint("failover:", Colour::Yellow),
             false => style.paint("lost:", Colour::Red),
@@ -77,9 +77,14 @@ fn describe_replication(status: &ReplicationStatus) -> String {
     let mut text =
         format!("{} of each slot, {}: ", count(status.replicas as u64, "replica"), status.mode);
     text += &match status.under_replicated_slots {
+        0 if status.is_catching_up => "catching up".to_owned(),
         0 => "all in sync".to_owned(),
         slots => {
-            format!("{} with fewer, down to {}", count(slots as u64, "slot"), status.in_sync_min)
+            format!(
+                "{} under-replicated (minimum {} in sync)",
+                count(slots as u64, "slot"),
+                status.in_sync_min
+            )
         }
     };
     if status.unavailable_slots > 0 {

@@ -1,7 +1,7 @@
 //! Tests of a slot as a replica, and of its promotion.
 
 use super::*;
-use RecordAction::{Apply, Diverged, Skip};
+use RecordAction::{Apply, Diverged, Duplicate, Skip};
 use SlotEffect::{Deposed, DropData, Fence, StopLog, Wake};
 
 /// Returns a replica that follows term 3.
@@ -43,6 +43,7 @@ fn a_replica_applies_the_records_of_its_term_without_a_gap() {
     assert_eq!(assign(&mut slot, 5, Role::Replica), [Wake], "a higher epoch does not end the term");
     assert_eq!(slot.check_record(Epoch(3), 7, 7), Apply);
     assert_eq!(slot.check_record(Epoch(3), 8, 7), Diverged);
+    assert_eq!(slot.check_record(Epoch(3), 6, 7), Duplicate);
     assert_eq!(slot.check_record(Epoch(2), 7, 7), Skip);
 }
 

@@ -11,7 +11,7 @@ use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
 use super::{
     OVERDRAFT_SHARE, TIME_SLICE_MS, counted_bytes, dispose_of_evicted, evict_from, evict_to_fit,
-    is_below_limit, select_and_evict,
+    is_below_limit, mark_evictions_pending, select_and_evict,
 };
 use crate::state::node::Node;
 use crate::state::replication::memory_pressure::MemoryPressure;
@@ -112,6 +112,7 @@ impl SharedEviction {
                 };
                 let mut can_evict = node.memory.policy(kind).rule().is_some();
                 while can_evict && bytes > 0 && clock::boot_millis() < until_ms {
+                    let _pending = mark_evictions_pending(node);
                     let round = select_and_evict(node, evictor, kind, bytes, lock);
                     (bytes, can_evict) = (bytes.saturating_sub(round.bytes), !round.is_exhausted);
                     dispose_of_evicted(node, round);

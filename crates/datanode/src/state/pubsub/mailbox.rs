@@ -62,7 +62,7 @@ impl Mailbox {
     }
 
     /// Returns whether the client gets messages. One that is closing gets none, so that it never sees a gap.
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         !self.is_closed.load(Relaxed) && !self.client.is_closing()
     }
 

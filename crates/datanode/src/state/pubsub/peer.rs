@@ -68,8 +68,6 @@ pub(crate) struct PubSubPeer {
     acknowledged: u64,
     /// Whether the last acknowledged batch has said that more messages follow.
     expects_more: bool,
-    /// Whether messages for its subscribers wait at the reply gate. Batches then say that more messages follow.
-    pub(crate) has_held_messages: bool,
     /// See the fields of [`MessageBatch`]: the next one reports these.
     has_lost: bool,
     skipped_at: Option<u64>,
@@ -139,7 +137,7 @@ impl PubSubPeer {
     }
 
     /// Notes that a message is dropped instead of queued, which the next batch reports. Returns whether it had known subscribers.
-    pub(crate) fn drop_unqueued(&mut self, message: &Publication, now_ms: u64) -> bool {
+    pub(crate) fn note_dropped(&mut self, message: &Publication, now_ms: u64) -> bool {
         let is_wanted = self.has_subscribers(message);
         self.has_lost |= is_wanted;
         if !is_wanted && now_ms >= self.lease_until_ms {
@@ -147,6 +145,12 @@ impl PubSubPeer {
         }
         self.wake.notify_one();
         is_wanted
+    }
+
+    /// Makes the next batch report that messages for the peer may be lost.
+    pub(crate) fn note_loss(&mut self) {
+        self.has_lost = true;
+        self.wake.notify_one();
     }
 
     /// Notes that a message is not sent, which had no subscribers in this version of the peer's counts.
@@ -249,7 +253,7 @@ impl PubSubPeer {
         let mut batch = MessageBatch {
             session: self.session,
             sequence,
-            is_publishing: self.wanted_bytes > 0 || self.has_held_messages || is_recent,
+            is_publishing: self.wanted_bytes > 0 || is_recent,
             has_lost: std::mem::take(&mut self.has_lost),
             skipped_at: self.skipped_at.take(),
             ..MessageBatch::default()

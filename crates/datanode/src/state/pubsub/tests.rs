@@ -189,24 +189,6 @@ fn a_snapshot_replaces_changes_that_pile_up_and_a_replica_that_was_lost() {
 }
 
 #[test]
-fn subscribers_are_closed_when_a_node_dies_with_held_messages_and_not_after_it_has_sent_them() {
-    for is_sent in [false, true] {
-        let [a, b] = unsynced_nodes();
-        let mailbox = b.subscribe();
-        b.flush(&a);
-        assert!(a.channels.announce(&[message(1)]));
-        a.flush(&b);
-        if is_sent {
-            a.publish(1);
-            a.channels.end_announcements();
-            a.flush(&b);
-        }
-        b.channels.set_members(&b.me, &[]);
-        assert_eq!(mailbox.is_open(), is_sent);
-    }
-}
-
-#[test]
 fn a_discarded_message_closes_its_subscribers_also_one_that_its_node_has_not_heard_of() {
     for is_known in [true, false] {
         let [a, b] = unsynced_nodes();

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
-use super::Replication;
+use super::{Replication, ReplicationStream};
 
 /// The acknowledgements that a reply waits for. The default is none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(crate) struct GateRegistration {
 }
 
 impl ReplyBarrier {
-    /// The barrier of a command whose slot was lost while it ran. It fails, since no record has position 0.
+    /// The barrier of a command whose slot, or a replica that it needs, was lost while it ran. It fails, since no record has position 0.
     pub(crate) const LOST: Self = Self { streams: u64::MAX, first: 0, last: 0 };
 
     pub(super) fn new(position: u64, streams: u64) -> Self {
@@ -82,7 +82,7 @@ impl NotAcknowledged {
                 reason: "The command may or may not have run: a replica of its slot has not acknowledged it".to_owned(),
             },
             false => Error::TryAgain {
-                reason: "The lease of the slot's owner has expired: a replica is unreachable".to_owned(),
+                reason: "The read could not be confirmed by the replicas of its slot".to_owned(),
             },
         }
     }
@@ -90,25 +90,45 @@ impl NotAcknowledged {
 
 impl Replication {
     /// Returns a barrier for all records so far.
-    pub(crate) fn barrier_for_all(&self) -> ReplyBarrier {
+    pub(super) fn barrier_for_all(&self) -> ReplyBarrier {
         let streams = self.streams.load().iter().fold(0, |bits, stream| bits | stream.bit);
         ReplyBarrier::new(self.position.load(SeqCst), streams)
     }
 
-    /// Fails all replies that are held now. Must be called under the lock of a slot that this node has lost, or that has lost a
-    /// replica that it needs, before its streams can close or be acknowledged again.
-    pub(crate) fn fail_held_replies(&self) {
-        self.failed_before.fetch_max(self.position.fetch_add(1, SeqCst) + 1, SeqCst);
+    /// Fails the replies that wait now for those streams of a slot that meet a condition. Must be called under the lock of a slot that
+    /// this node has lost, or that has lost a replica that it needs, before its streams can close or be acknowledged again.
+    pub(crate) fn fail_held_replies(
+        &self,
+        slot: Slot,
+        predicate: impl Fn(&ReplicationStream) -> bool,
+    ) {
+        let Some(slots) = self.slots.get() else { return };
+        let state = slots[slot.index()].0.lock();
+        let mut failed = self.failed_streams.lock();
+        let position = self.position.fetch_add(1, SeqCst) + 1;
+        failed.extend(state.streams.iter().filter(|it| predicate(it)).map(|it| (it.bit, position)));
+        self.failed_before.fetch_max(position, SeqCst);
     }
 
-    pub(super) fn has_passed(&self, barrier: ReplyBarrier) -> bool {
+    /// Returns a barrier without the streams that have acknowledged it.
+    pub(super) fn unacknowledged_part(&self, barrier: ReplyBarrier) -> ReplyBarrier {
+        let streams = self.streams.load();
+        let waiting = streams.iter().filter(|it| !it.has_acknowledged(barrier.last));
+        ReplyBarrier::new(barrier.last, waiting.fold(0, |bits, it| bits | it.bit) & barrier.streams)
+    }
+
+    pub(super) fn is_acknowledged(&self, barrier: ReplyBarrier) -> bool {
         let streams = self.streams.load();
         streams.iter().all(|it| it.bit & barrier.streams == 0 || it.has_acknowledged(barrier.last))
     }
 
-    /// Returns whether the held replies [were failed](Self::fail_held_replies) since the first record of a barrier.
+    /// Returns whether the replies of a barrier's streams [were failed](Self::fail_held_replies) since its first record.
     pub(crate) fn has_failed(&self, barrier: ReplyBarrier) -> bool {
-        barrier.first < self.failed_before.load(SeqCst).max(1)
+        let is_failed =
+            |(bit, before): (&u64, &u64)| bit & barrier.streams != 0 && barrier.first < *before;
+        barrier.first == 0
+            || barrier.first < self.failed_before.load(SeqCst)
+                && self.failed_streams.lock().iter().any(is_failed)
     }
 
     /// Returns the number of a slot's replicas that have what a barrier waits for.
@@ -123,12 +143,12 @@ impl Replication {
         if barrier.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        let has_passed = self.has_passed(barrier);
+        let is_acknowledged = self.is_acknowledged(barrier);
         // Read second: a barrier that has passed because this node learned of its replacement sees that here.
         if self.has_failed(barrier) {
             return Poll::Ready(Err(NotAcknowledged));
         }
-        if has_passed {
+        if is_acknowledged {
             return Poll::Ready(Ok(()));
         }
         match self
@@ -162,7 +182,7 @@ impl Replication {
     }
 
     /// Waits until a reply may be sent. Cancel safe.
-    pub(crate) async fn pass(&self, barrier: ReplyBarrier) -> Result<(), NotAcknowledged> {
+    pub(crate) async fn wait_for_acks(&self, barrier: ReplyBarrier) -> Result<(), NotAcknowledged> {
         let mut registration = GateRegistration::default();
         match self.check(barrier) {
             Poll::Ready(outcome) => outcome,

@@ -1,109 +1,215 @@
 //! Keyspace events and messages of scripts that wait at the reply gate, like the reply of their command.
 //!
-//! A write may survive although its reply fails, or its node does. So no held message is dropped without closing its subscribers.
+//! A write may survive although its messages do not, and then their subscribers are closed:
+//! - If its reply fails, the owner discards the messages.
+//! - If the owner fails, its replicas report the loss. Each frame of a stream says whether messages are *pending*: they have subscribers
+//!   on other nodes and have not reached them. They become so before their write is sealed, so no record overtakes the flag.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::Poll;
 
+use annulet_ring::{NodeRef, Slot};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
-use super::{NotAcknowledged, ReplyBarrier};
+use super::{NotAcknowledged, Replication, ReplyBarrier};
 use crate::state::node::Node;
 use crate::state::pubsub::Publication;
 
-/// Bytes of held messages above which writes to replicated slots wait.
+/// Bytes of held messages above which commands that may publish wait.
 const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Bytes of held messages above which those that wait for an unresponsive replica are discarded, so that other slots go on.
+const UNRESPONSIVE_BYTES_MAX: usize = 1024 * 1024;
+
+/// Stands for the number of a command's last message while that is held.
+pub(crate) const PUBLISHED_LATER: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct HeldMessages {
-    /// In the order of their commands.
-    groups: Mutex<Vec<MessageGroup>>,
-    /// Their memory. Written under the lock of `groups`.
+    queue: Mutex<MessageQueue>,
+    /// The memory of the queue. Written under its lock.
     bytes: AtomicUsize,
-    /// The highest number that one of them got when it was published.
+    /// The highest number that a message of a command got when it was published, and one up to which all are delivered.
     published: AtomicU64,
+    delivered: AtomicU64,
+    /// The number of [`PendingMessages`].
+    pending: Arc<AtomicUsize>,
+    /// What this node knows as a replica, by owner.
+    pub(super) owners: Mutex<BTreeMap<NodeRef, OwnerMessages>>,
+}
+
+#[derive(Debug, Default)]
+struct MessageQueue {
+    /// In the order of their commands.
+    groups: Vec<MessageGroup>,
+    /// By slot: the barrier of its last group.
+    last_barriers: BTreeMap<Slot, ReplyBarrier>,
 }
 
 /// The messages of one command.
 #[derive(Debug)]
 struct MessageGroup {
     barrier: ReplyBarrier,
+    slots: SmallVec<[Slot; 4]>,
     messages: Vec<Publication>,
     bytes: usize,
-    /// Whether other nodes were told to expect them.
-    is_announced: bool,
+    _pending: Option<PendingMessages>,
 }
 
-impl HeldMessages {
-    pub(super) fn is_full(&self) -> bool {
-        self.bytes.load(SeqCst) >= HELD_BYTES_MAX
+/// Marks messages as pending until it is dropped, by when they must be published or discarded.
+#[derive(Debug)]
+pub(crate) struct PendingMessages(Arc<AtomicUsize>);
+
+/// Decides whether an owner has lost messages.
+#[derive(Debug, Default)]
+pub(super) struct OwnerMessages {
+    /// The topology version of the owner's latest frame, if that says that messages are pending.
+    pending_at: Option<u64>,
+    /// The topology version of the latest failover of its slots.
+    failed_at: u64,
+}
+
+impl Drop for PendingMessages {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, SeqCst);
+    }
+}
+
+impl Replication {
+    /// Returns whether commands that may publish have to wait. The node's `changes` say when that is over.
+    #[inline]
+    pub(crate) fn holds_too_many_messages(&self) -> bool {
+        self.held_messages.bytes.load(SeqCst) >= HELD_BYTES_MAX
+    }
+
+    /// Marks messages as pending that are not known yet.
+    pub(crate) fn mark_pending(&self) -> PendingMessages {
+        self.held_messages.pending.fetch_add(1, SeqCst);
+        PendingMessages(Arc::clone(&self.held_messages.pending))
     }
 }
 
 impl Node {
-    /// Publishes messages when a barrier has passed, and discards them if it fails. The messages of a slot stay in order if it is locked.
-    pub(crate) fn publish_after(&self, barrier: ReplyBarrier, messages: Vec<Publication>) {
+    /// Marks the messages of a replicated write as pending if other nodes have subscribers for them. To be called before it is sealed.
+    pub(crate) fn mark_pending(&self, messages: &[Publication]) -> Option<PendingMessages> {
+        (!messages.is_empty() && self.channels.has_remote_subscribers(messages))
+            .then(|| self.replication.mark_pending())
+    }
+
+    /// Returns whether messages of the records that are sealed by now may be pending.
+    pub(crate) fn has_pending_messages(&self) -> bool {
+        let held = &self.replication.held_messages;
+        // Read first: a mark is dropped after its messages have got their numbers.
+        if held.pending.load(SeqCst) > 0 {
+            return true;
+        }
+        let published = held.published.load(SeqCst);
+        if published > held.delivered.load(SeqCst) {
+            if !self.channels.has_delivered(published) {
+                return true;
+            }
+            held.delivered.fetch_max(published, SeqCst);
+        }
+        false
+    }
+
+    /// Notes the topology version of an owner's frame if that says that messages are pending, and else `None`.
+    pub(crate) fn note_pending_messages(&self, owner: &NodeRef, pending_at: Option<u64>) {
+        self.check_for_lost_messages(owner, |it| it.pending_at = pending_at);
+    }
+
+    /// Notes that slots of an owner have had a failover in this topology version.
+    pub(crate) fn note_failover_of(&self, owner: &NodeRef, version: u64) {
+        self.check_for_lost_messages(owner, |it| it.failed_at = version);
+    }
+
+    /// The last frame of an owner may arrive before its failover or after it.
+    fn check_for_lost_messages(&self, owner: &NodeRef, update: impl FnOnce(&mut OwnerMessages)) {
+        let mut owners = self.replication.held_messages.owners.lock();
+        let state = owners.entry(owner.clone()).or_default();
+        update(state);
+        if state.pending_at.take_if(|version| *version < state.failed_at).is_some() {
+            self.channels.report_loss();
+        }
+    }
+
+    /// Publishes the messages of a command on `slots` when a barrier has passed, and discards them if it fails. The messages of a slot
+    /// stay in order if it is locked. Returns the barrier that they wait for, which includes those of earlier messages.
+    pub(crate) fn publish_after(
+        &self,
+        mut barrier: ReplyBarrier,
+        slots: impl Iterator<Item = Slot>,
+        messages: Vec<Publication>,
+        pending: Option<PendingMessages>,
+    ) -> ReplyBarrier {
         let held = &self.replication.held_messages;
         if messages.is_empty() || barrier.is_empty() && held.bytes.load(SeqCst) == 0 {
-            return messages.into_iter().for_each(|message| self.publish_held(message));
+            messages.into_iter().for_each(|message| self.publish_now(message));
+            return barrier;
         }
-        let bytes =
-            messages.iter().map(|it| size_of_val(it) + it.channel.len() + it.text.len()).sum();
-        let mut groups = held.groups.lock();
-        // Under the lock of `groups`, like the end of the announcements.
-        let is_announced = self.channels.announce(&messages);
-        groups.push(MessageGroup { barrier, messages, bytes, is_announced });
+        let slots: SmallVec<_> = slots.collect();
+        let bytes = messages.iter().map(|it| size_of_val(it) + it.channel.len() + it.text.len());
+        let bytes = size_of::<MessageGroup>() + bytes.sum::<usize>();
+        let mut queue = held.queue.lock();
+        // An earlier command may wait for other replicas: it had further slots, or ran in another mode.
+        for earlier in slots.iter().filter_map(|slot| queue.last_barriers.get(slot)) {
+            barrier.merge(self.replication.unacknowledged_part(*earlier));
+        }
+        queue.last_barriers.extend(slots.iter().map(|&slot| (slot, barrier)));
+        queue.groups.push(MessageGroup { barrier, slots, messages, bytes, _pending: pending });
         held.bytes.fetch_add(bytes, SeqCst);
-        drop(groups);
+        drop(queue);
         // An acknowledgement from now on finds the messages.
         if self.replication.check(barrier).is_ready() {
             self.release_messages();
         }
+        barrier
     }
 
     /// Publishes the held messages whose barriers have passed. Returns a number that is not below that of any such message.
     pub(crate) fn release_messages(&self) -> u64 {
-        let held = &self.replication.held_messages;
+        let (replication, held) = (&self.replication, &self.replication.held_messages);
         if held.bytes.load(SeqCst) > 0 {
-            let (mut groups, was_full) = (held.groups.lock(), held.is_full());
+            let MessageQueue { groups, last_barriers } = &mut *held.queue.lock();
+            let was_full = replication.holds_too_many_messages();
+            let can_wait = held.bytes.load(SeqCst) <= UNRESPONSIVE_BYTES_MAX;
             // From the last to the first: a barrier that passes meanwhile must not let a later message overtake an earlier one.
             let outcomes: Vec<_> =
-                groups.iter().rev().map(|it| self.replication.check(it.barrier)).collect();
-            let (mut outcomes, mut ends_announcement) = (outcomes.into_iter().rev(), false);
+                groups.iter().rev().map(|it| replication.check(it.barrier)).collect();
+            let mut outcomes = outcomes.into_iter().rev();
             groups.retain_mut(|group| {
                 let Some(Poll::Ready(outcome)) = outcomes.next() else { return true };
-                // Unlike a reply, a message can wait for an unresponsive replica. Its write stays if that returns or is removed.
-                if outcome.is_err() && !self.replication.has_failed(group.barrier) {
-                    return true;
-                }
                 match outcome {
-                    Ok(()) => group.messages.drain(..).for_each(|it| self.publish_held(it)),
+                    Ok(()) => group.messages.drain(..).for_each(|it| self.publish_now(it)),
+                    // Unlike a reply, a message can wait for an unresponsive replica. Its write stays if that returns or is removed.
+                    Err(_) if can_wait && !replication.has_failed(group.barrier) => return true,
                     Err(_) => group.messages.iter().for_each(|it| self.channels.discard(it)),
                 }
-                ends_announcement |= group.is_announced;
+                for slot in &group.slots {
+                    if last_barriers.get(slot) == Some(&group.barrier) {
+                        last_barriers.remove(slot);
+                    }
+                }
                 held.bytes.fetch_sub(group.bytes, SeqCst);
                 false
             });
-            if ends_announcement && !groups.iter().any(|group| group.is_announced) {
-                self.channels.end_announcements();
-            }
-            if was_full && !held.is_full() {
+            if was_full && !replication.holds_too_many_messages() {
                 self.changed();
             }
         }
         held.published.load(SeqCst)
     }
 
-    fn publish_held(&self, message: Publication) {
-        self.replication
-            .held_messages
-            .published
-            .fetch_max(self.channels.publish(message).number, SeqCst);
+    fn publish_now(&self, message: Publication) {
+        let number = self.channels.publish(message).number;
+        self.replication.held_messages.published.fetch_max(number, SeqCst);
     }
 
-    /// Lets the messages and replies go on whose barriers have passed or failed. To be called after each change that can cause that.
-    pub(crate) fn open_gate(&self) {
+    /// Releases the messages and replies whose barriers have passed or failed. To be called after each change that can cause that.
+    pub(crate) fn release_held_replies(&self) {
         self.release_messages();
         self.replication.wake_waiters();
     }
@@ -115,7 +221,7 @@ impl Node {
         barrier: ReplyBarrier,
         published: u64,
     ) -> Result<(), NotAcknowledged> {
-        self.replication.pass(barrier).await?;
+        self.replication.wait_for_acks(barrier).await?;
         if published > 0 {
             self.channels.arrived(self.resolve_published(published)).await;
         }
@@ -127,6 +233,3 @@ impl Node {
         if published == PUBLISHED_LATER { self.release_messages() } else { published }
     }
 }
-
-/// Stands for the number of a command's last message while that is held.
-pub(crate) const PUBLISHED_LATER: u64 = u64::MAX;

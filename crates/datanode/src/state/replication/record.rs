@@ -58,7 +58,7 @@ pub(crate) struct Changes<'a> {
 /// Why no record could be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DecodeError {
-    /// At least so many bytes have not arrived.
+    /// `missing_bytes` is a lower bound.
     Incomplete {
         missing_bytes: u64,
     },

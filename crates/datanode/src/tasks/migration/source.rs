@@ -306,7 +306,7 @@ impl MigrationStream<'_> {
             return Err("there is no connection".to_owned());
         };
         if let Some(frozen) = &self.frozen {
-            let passed = self.node.replication.pass(frozen.barrier).await;
+            let passed = self.node.replication.wait_for_acks(frozen.barrier).await;
             passed.map_err(|_| "a replica has not acknowledged the last changes")?;
             socket.output.extend_from_slice(&frozen.fins);
             self.frozen = None;

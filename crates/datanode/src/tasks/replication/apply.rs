@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annulet_cluster::slot::{Access, Assignment, RecordAction, Role, SlotEvent};
 use annulet_net::clock;
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, Db, Effect, KeyHash};
+use annulet_store::{ClockShift, Effect, KeyHash};
 use smallvec::SmallVec;
 
 use crate::state::busy_slots::OffloadedCall;
@@ -16,6 +16,8 @@ use crate::util::lazy_free;
 
 /// Effects of more bytes are applied on a background thread, with the slot checked out.
 const SHORT_EFFECTS_BYTES_MAX: usize = 512 * 1024;
+/// Stands for the sequence number of a slot that is checked out. No owner has it.
+const CHECKED_OUT: u64 = u64::MAX;
 /// The number of records whose cache misses overlap.
 const PREFETCHED_RECORDS: usize = 32;
 
@@ -86,10 +88,19 @@ impl Applier {
         changes: Changes<'_>,
     ) -> Result<(), &'static str> {
         let mut guard = node.keyspace().lock(slot);
-        let sequence = settled_sequence(&mut guard);
+        let sequence = sequence_unless_checked_out(&mut guard);
         match guard.companion().check_record(term, changes.base, sequence) {
             RecordAction::Skip => return Ok(()),
-            RecordAction::Diverged => return Err("it has missed a record"),
+            RecordAction::Duplicate if ![NO_SEQUENCE, CHECKED_OUT].contains(&sequence) => {
+                // The tail of another replica has overtaken it, and may have begun after a record that changes nothing.
+                if changes.effects.is_empty() {
+                    node.replication.dedup.insert(slot, changes.annotation, self.now_ms);
+                }
+                return Ok(());
+            }
+            RecordAction::Duplicate | RecordAction::Diverged => {
+                return Err("its copy has a sequence gap");
+            }
             RecordAction::Apply if self.is_full && !changes.effects.is_empty() => {
                 return Err("it has no memory left");
             }
@@ -98,8 +109,8 @@ impl Applier {
         let applied = if !are_slow(&changes) {
             guard.entries().apply(changes.effects, self.shift)
         } else {
-            // Configurations do not wait for the slot meanwhile, and nothing sees a part of the record: a promotion waits for the check-in.
-            let call = Arc::new(OffloadedCall::new(Db::default()));
+            // Topology updates are not blocked meanwhile, and nothing sees a part of the record: a promotion waits for the check-in.
+            let call = Arc::new(OffloadedCall::new(None));
             let mut entries =
                 node.busy.check_out(&call, std::slice::from_mut(&mut guard)).remove(0);
             drop(guard);
@@ -145,23 +156,23 @@ fn begin_term(
     let decision =
         Assignment { epoch: term, role: Role::Replica, attempt: None, began, failover: Epoch(0) };
     let (mut guard, mut effects) = (node.keyspace().lock(slot), Vec::new());
-    let was_here = guard.companion().access(false) != Access::NotOwner;
+    let was_owner = guard.companion().access(false) != Access::NotOwner;
     let dropped = node.assign_slot(&mut guard, SlotEvent::Config(decision), topology, &mut effects);
-    let sequence = settled_sequence(&mut guard);
+    let sequence = sequence_unless_checked_out(&mut guard);
     let action = guard.companion_mut().attach(term, base, sequence);
     drop(guard);
     lazy_free::free_large(dropped.into_iter().collect());
-    if was_here && !effects.is_empty() {
+    if was_owner && !effects.is_empty() {
         node.changed();
-        node.open_gate();
+        node.release_held_replies();
     }
     match action {
-        RecordAction::Apply | RecordAction::Skip => Ok(()),
-        RecordAction::Diverged => Err("its copy has another version than the owner's"),
+        RecordAction::Apply | RecordAction::Skip | RecordAction::Duplicate => Ok(()),
+        RecordAction::Diverged => Err("version mismatch with the owner"),
     }
 }
 
-/// Returns the sequence number of a slot, or [`NO_SEQUENCE`] while a slow record of another stream is being applied to it.
-fn settled_sequence(guard: &mut SlotLock<'_>) -> u64 {
-    if guard.is_checked_out() { NO_SEQUENCE } else { guard.sequence() }
+/// Returns the sequence number of a slot, or [`CHECKED_OUT`] while a slow record of another stream is being applied to it.
+fn sequence_unless_checked_out(guard: &mut SlotLock<'_>) -> u64 {
+    if guard.is_checked_out() { CHECKED_OUT } else { guard.sequence() }
 }

@@ -20,6 +20,8 @@ pub(super) struct RecordsFrame<'a> {
     pub(super) now: UnixMillis,
     /// The owner's boot time in milliseconds, which the acknowledgement repeats.
     pub(super) sent_ms: u64,
+    /// Whether subscribers would miss messages if the owner failed now.
+    pub(super) has_pending_messages: bool,
     pub(super) bytes: &'a [u8],
 }
 
@@ -77,14 +79,24 @@ impl<'a> TailFrame<'a> {
 
 impl<'a> RecordsFrame<'a> {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let header = [self.stream, self.offset, self.topology, self.now.0, self.sent_ms];
+        let pending = self.has_pending_messages.into();
+        let header = [self.stream, self.offset, self.topology, self.now.0, self.sent_ms, pending];
         write_request(out, [b"RECORDS", header.map(u64::to_le_bytes).as_flattened(), self.bytes]);
     }
 
     pub(super) fn decode(args: Args<'a>) -> Option<Self> {
         (args.len() == 3 && args.name() == b"RECORDS").then_some(())?;
-        let [stream, offset, topology, now, sent_ms] = words(args.at(1))?;
-        Some(Self { stream, offset, topology, now: UnixMillis(now), sent_ms, bytes: args.at(2) })
+        let [stream, offset, topology, now, sent_ms, pending] = words(args.at(1))?;
+        let (now, has_pending_messages) = (UnixMillis(now), pending != 0);
+        Some(Self {
+            stream,
+            offset,
+            topology,
+            now,
+            sent_ms,
+            has_pending_messages,
+            bytes: args.at(2),
+        })
     }
 }
 

@@ -34,7 +34,7 @@ const RESERVED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Bytes that are reserved for the records that arrive together with the end of a large one.
 const READ_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of records that are applied before other connections of the worker get their turn.
-const TURN_BYTES_MAX: usize = 256 * 1024;
+const YIELD_AFTER_BYTES: usize = 256 * 1024;
 
 /// Serves the stream of `owner` until its connection ends.
 pub(crate) async fn serve(node: &Arc<Node>, socket: Socket, owner: NodeRef) {
@@ -62,10 +62,10 @@ struct Receiver<'a> {
 
 /// Why no further record was applied.
 enum BatchEnd {
-    /// No whole record is left. At least so many bytes of the next one are missing.
+    /// No whole record is left. Holds the minimum number of missing bytes.
     Incomplete(u64),
     /// Other tasks should run first.
-    Turn,
+    Yield,
     /// The next record, of this many bytes, is too slow for a worker.
     Slow(usize),
     Refused(RefusedRecord),
@@ -120,6 +120,11 @@ impl Receiver<'_> {
                 input.advance(length);
             };
             let Some(frame) = latest else { continue };
+            // Before the records, which a failover may let survive.
+            let is_pending = frame.has_pending_messages;
+            if std::mem::replace(&mut inbound.has_pending_messages, is_pending) || is_pending {
+                self.node.note_pending_messages(&self.owner, is_pending.then_some(frame.topology));
+            }
             let shift = self.clock.heard(frame.now, UnixMillis(clock::unix_millis()));
             self.apply_all(&mut inbound, shift).await?;
             // After the records: one that was skipped because this node is promoted finds the fence raised.
@@ -149,7 +154,7 @@ impl Receiver<'_> {
     ) -> Result<(), String> {
         while !inbound.unapplied.is_empty() {
             if self.node.me() != self.me {
-                return Err("this node has started over".to_owned());
+                return Err("this node has rejoined with a new incarnation".to_owned());
             }
             let applier = Applier::new(shift, !make_room_for_replica(self.node));
             let (applied_bytes, end) = apply_short_records(self.node, applier, &inbound.unapplied)?;
@@ -173,36 +178,61 @@ impl Receiver<'_> {
                     }
                     break;
                 }
-                BatchEnd::Turn => tokio::task::yield_now().await,
+                BatchEnd::Yield => tokio::task::yield_now().await,
                 BatchEnd::Slow(length) => {
                     let rest = BytesMut::from(&unapplied[length..]);
                     let record = std::mem::replace(unapplied, rest).freeze();
-                    while let Err(refused) = self.apply_slow(applier, record.clone()).await {
-                        self.request_removal(refused).await;
+                    while let Err(refused) = self.apply_slow(shift, record.clone()).await {
+                        self.handle_refusal(refused).await;
                     }
                 }
-                BatchEnd::Refused(refused) => self.request_removal(refused).await,
+                BatchEnd::Refused(refused) => self.handle_refusal(refused).await,
             }
         }
         Ok(())
     }
 
-    /// Applies the record at the start of `bytes` on a background thread, and shows the owner meanwhile that this node is at work.
-    async fn apply_slow(&mut self, applier: Applier, bytes: Bytes) -> Result<(), RefusedRecord> {
-        let node = Arc::clone(self.node);
-        let mut applying = task::blocking(move || {
+    /// Applies the record at the start of `bytes` on a background thread.
+    async fn apply_slow(&mut self, shift: ClockShift, bytes: Bytes) -> Result<(), RefusedRecord> {
+        let (node, applier) =
+            (Arc::clone(self.node), Applier::new(shift, !make_room_for_replica(self.node)));
+        let applying = task::blocking(move || {
             Record::decode(&mut &bytes[..]).map_or(Ok(()), |record| applier.apply(&node, record))
         });
+        match self.with_keepalives(applying).await {
+            Ok(outcome) => outcome,
+            // The process is ending.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Awaits `work`, and sends keepalives meanwhile: acknowledgements of nothing, which grant no lease.
+    async fn with_keepalives<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let (mut work, interval) = (pin!(work), Duration::from_millis(LEASE_RENEWAL_MS));
         loop {
-            match tokio::time::timeout(Duration::from_millis(LEASE_RENEWAL_MS), &mut applying).await
-            {
-                Ok(Ok(outcome)) => return outcome,
-                // The process is ending.
-                Ok(Err(_)) => std::future::pending().await,
-                // It acknowledges nothing. Leases are renewed on their own connection. A broken connection is noticed afterwards.
+            match tokio::time::timeout(interval, &mut work).await {
+                Ok(result) => return result,
+                // A broken connection is noticed afterwards.
                 Err(_) => drop(self.acknowledge(0, 0)),
             }
         }
+    }
+
+    /// Waits until a record that was refused is worth another attempt.
+    async fn handle_refusal(&mut self, refused: RefusedRecord) {
+        match self.busy_stream_of_failed_owner() {
+            // The record may be from its successor, and continue those that are still being applied.
+            Some(stream) => drop(self.with_keepalives(stream.lock()).await),
+            None => self.request_removal(refused).await,
+        }
+    }
+
+    /// Returns a stream that is applying records of an owner that has left the cluster. Such a stream waits for no other one.
+    fn busy_stream_of_failed_owner(&self) -> Option<Arc<tokio::sync::Mutex<InboundStream>>> {
+        let (view, inbound) = (self.node.view(), self.node.replication.inbound.lock());
+        let mut others = inbound.iter().filter(|_| view.knows(&self.owner));
+        let found = others.find(|(owner, stream)| !view.knows(owner) && stream.try_lock().is_err());
+        found.map(|(_, stream)| Arc::clone(stream))
     }
 
     /// Asks the NameNode to remove this node from the in-sync replicas of a slot, and waits for a decision about it. Once it is
@@ -240,7 +270,7 @@ fn apply_short_records(
         let end = match Record::decode(&mut rest) {
             Err(DecodeError::Malformed) => return Err("malformed record".to_owned()),
             Err(DecodeError::Incomplete { missing_bytes }) => BatchEnd::Incomplete(missing_bytes),
-            Ok(_) if applied_bytes >= TURN_BYTES_MAX => BatchEnd::Turn,
+            Ok(_) if applied_bytes >= YIELD_AFTER_BYTES => BatchEnd::Yield,
             Ok(record) if is_slow(&record) => {
                 BatchEnd::Slow(input.len() - rest.len() - applied_bytes)
             }
@@ -259,7 +289,7 @@ fn apply_tail(node: &Node, TailFrame { now, mut records }: TailFrame<'_>) {
     let applier = Applier::new(shift, false);
     while let Ok(record) = Record::decode(&mut records) {
         if matches!(record.body, RecordBody::Changes(_)) && !is_slow(&record) {
-            // Most of them are refused: this node has applied them already.
+            // Duplicates are ignored, and so are records after a gap.
             let _ = applier.apply(node, record);
         }
     }

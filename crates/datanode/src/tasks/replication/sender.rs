@@ -31,27 +31,28 @@ const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Sends a stream until it is closed or the node stops.
 pub(super) async fn run(node: Arc<Node>, stream: Arc<ReplicationStream>) {
-    let (idle, mut stop) = (IdleTimer::default(), node.stop.subscribe());
+    let (unanswered, mut stop) = (AckTimer::default(), node.stop.subscribe());
     let mut sender = Sender {
         node: &node,
         stream: &stream,
-        idle: &idle,
+        unanswered: &unanswered,
         unacknowledged: VecDeque::new(),
         start: 0,
         sent: 0,
         spare: Vec::new(),
+        has_been_online: false,
     };
     tokio::select! {
         biased;
         () = sender.run() => {}
-        () = watch_replica(&node, &stream, &idle) => {}
+        () = watch_replica(&node, &stream, &unanswered) => {}
         _ = stop.wait_for(|stop| *stop) => {}
     }
 }
 
 /// For how long the replica has not answered.
 #[derive(Default)]
-struct IdleTimer {
+struct AckTimer {
     /// Counted in ticks, so that a pause of this process is not held against the replica.
     ms: Cell<u64>,
     /// Notified at each tick.
@@ -60,13 +61,13 @@ struct IdleTimer {
 
 /// Asks the NameNode to remove a silent replica, and fails the replies that wait for it if that takes too long. Until the removal is
 /// published the replica may be promoted, so no reply is sent without it (R6).
-async fn watch_replica(node: &Node, stream: &ReplicationStream, idle: &IdleTimer) {
+async fn watch_replica(node: &Node, stream: &ReplicationStream, unanswered: &AckTimer) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !stream.is_closed() {
         ticks.tick().await;
-        idle.tick.notify_one();
-        let silent_ms = idle.ms.replace(idle.ms.get() + LEASE_RENEWAL_MS);
+        unanswered.tick.notify_one();
+        let silent_ms = unanswered.ms.replace(unanswered.ms.get() + LEASE_RENEWAL_MS);
         if silent_ms >= node.config.replica_timeout_ms && node.has_namenode() {
             let (replica, slots) = (stream.replica.clone(), stream.slots.lock().clone());
             let reason = format!("it has not answered {} for {silent_ms} ms", node.me().id);
@@ -75,8 +76,8 @@ async fn watch_replica(node: &Node, stream: &ReplicationStream, idle: &IdleTimer
         }
         let limit_ms = node.config.forward_timeout_ms.max(2 * node.config.replica_timeout_ms);
         if silent_ms >= limit_ms && stream.set_unresponsive(true) {
-            tracing::warn!(replica = %stream.replica, "a replica does not answer, and the NameNode has not removed it: commands on its slots fail until one of them is back");
-            node.open_gate();
+            tracing::warn!(replica = %stream.replica, "a replica does not answer, and the NameNode has not removed it: commands on its slots fail until the replica or the NameNode is reachable");
+            node.release_held_replies();
         }
     }
 }
@@ -84,7 +85,7 @@ async fn watch_replica(node: &Node, stream: &ReplicationStream, idle: &IdleTimer
 struct Sender<'a> {
     node: &'a Node,
     stream: &'a ReplicationStream,
-    idle: &'a IdleTimer,
+    unanswered: &'a AckTimer,
     /// The batches that were taken from the stream and are not acknowledged in full.
     unacknowledged: VecDeque<RecordBatch>,
     /// The offset of the first of them.
@@ -93,18 +94,15 @@ struct Sender<'a> {
     sent: u64,
     /// The buffer of an acknowledged batch.
     spare: Vec<u8>,
+    has_been_online: bool,
 }
 
 impl Sender<'_> {
     async fn run(&mut self) {
-        let mut has_connected = false;
         while !self.stream.is_closed() {
             if let Some(socket) =
                 connect(self.node, &self.stream.replica, LinkPurpose::Replication).await
             {
-                if std::mem::replace(&mut has_connected, true) {
-                    stats::add(&self.node.replication.resumed_streams, 1);
-                }
                 if let Err(reason) = self.send(socket).await {
                     tracing::info!(replica = %self.stream.replica, %reason, "the replication stream broke; resuming it");
                 }
@@ -118,7 +116,8 @@ impl Sender<'_> {
     async fn send(&mut self, mut socket: Socket) -> Result<(), String> {
         let (mut parser, mut needs_frame) = (RequestParser::new(LIMITS), true);
         // A connection can break without notice, and a new one may work before the replica is given up.
-        let mut give_up_ms = self.idle.ms.get() + self.node.config.replica_timeout_ms / 2;
+        let mut reconnect_after_ms =
+            self.unanswered.ms.get() + self.node.config.replica_timeout_ms / 2;
         self.sent = self.start;
         while !self.stream.is_closed() {
             let has_more = self.write_frame(&mut socket, std::mem::take(&mut needs_frame));
@@ -131,11 +130,11 @@ impl Sender<'_> {
                         return Err("the replica closed the connection".to_owned());
                     }
                     if self.take_acknowledgements(&mut socket, &mut parser)? {
-                        give_up_ms = self.node.config.replica_timeout_ms / 2;
+                        reconnect_after_ms = self.node.config.replica_timeout_ms / 2;
                     }
                 }
-                () = self.idle.tick.notified() => {
-                    if self.idle.ms.get() > give_up_ms {
+                () = self.unanswered.tick.notified() => {
+                    if self.unanswered.ms.get() > reconnect_after_ms {
                         return Err("the replica does not answer".to_owned());
                     }
                     // Its acknowledgement shows that the replica still applies records, and how much memory it has.
@@ -176,6 +175,8 @@ impl Sender<'_> {
                 topology,
                 now,
                 sent_ms,
+                // Read after the records were taken.
+                has_pending_messages: self.node.has_pending_messages(),
                 bytes,
             }
             .encode(&mut socket.output);
@@ -190,14 +191,14 @@ impl Sender<'_> {
         socket: &mut Socket,
         parser: &mut RequestParser,
     ) -> Result<bool, String> {
-        let mut latest = None;
+        let mut latest: Option<AckFrame> = None;
         while let Progress::Request { length, .. } =
             parser.parse(&socket.input).map_err(|error| error.to_string())?
         {
-            latest = Some(
-                AckFrame::decode(parser.args(&socket.input))
-                    .ok_or("the replica sent an unexpected frame")?,
-            );
+            let ack = AckFrame::decode(parser.args(&socket.input))
+                .ok_or("the replica sent an unexpected frame")?;
+            // A keepalive has the offset 0, and must not hide an acknowledgement.
+            latest = latest.filter(|it| it.offset > ack.offset).or(Some(ack));
             socket.input.advance(length);
         }
         let Some(ack) = latest else { return Ok(false) };
@@ -222,13 +223,17 @@ impl Sender<'_> {
                 self.node.memory.note_shortage();
             }
         }
-        self.stream.is_online.store(true, Relaxed);
-        self.idle.ms.set(0);
+        if !self.stream.is_online.swap(true, Relaxed)
+            && std::mem::replace(&mut self.has_been_online, true)
+        {
+            stats::add(&self.node.replication.resumed_streams, 1);
+        }
+        self.unanswered.ms.set(0);
         if self.stream.set_unresponsive(false) || was_full && !self.stream.is_full() {
             self.node.changed();
         }
         if self.start > before {
-            self.node.open_gate();
+            self.node.release_held_replies();
         }
         Ok(true)
     }

@@ -1,0 +1,141 @@
+//! The reply gate of an owner whose two slots have different replicas. The test acknowledges their streams.
+
+use std::collections::VecDeque;
+use std::task::Poll;
+
+use annulet_commands::{ChannelKind, Mode, Session};
+use annulet_resp::{Reply, Version};
+use annulet_ring::{Incarnation, NodeId};
+
+use super::*;
+use crate::config::Config;
+use crate::state::clients::Clients;
+use crate::state::node::Node;
+use crate::state::pubsub::{DeliveryScope, Mailbox, Publication};
+use crate::state::workers::Workers;
+
+const SLOTS: [Slot; 2] = [Slot::FIRST, Slot::LAST];
+
+struct Owner {
+    node: Node,
+    /// By slot.
+    streams: [Arc<ReplicationStream>; 2],
+    subscriber: Arc<Mailbox>,
+}
+
+fn node_ref(index: usize) -> NodeRef {
+    NodeRef { id: NodeId::new(&format!("node-{index}")).expect("an id"), inc: Incarnation(1) }
+}
+
+impl Owner {
+    fn new() -> Self {
+        let config = Config::default();
+        let (resolved, workers) = (config.resolve().expect("settings"), Workers::start(1));
+        let control = tokio::sync::mpsc::channel(1).0;
+        let node = Node::new((config, None), resolved, workers.expect("a thread"), control);
+        let streams = [0, 1].map(|index| {
+            let stream = node.replication.join_stream(&node_ref(index), SLOTS[index]);
+            node.replication.slot(SLOTS[index]).streams.push(Arc::clone(&stream));
+            stream
+        });
+        let session = Session::new(1, String::new(), String::new(), 0);
+        let client = Clients::new(1, 1, 1 << 20).admit(&session).expect("a free connection");
+        let subscriber = Arc::new(Mailbox::new(client, Mode::Standalone));
+        node.channels.subscribe(ChannelKind::Named, b"news", &subscriber);
+        Self { node, streams, subscriber }
+    }
+
+    /// Writes to the slots with these indices, publishes `text`, and returns the barrier of the reply.
+    fn write(&self, indices: &[usize], text: &str) -> ReplyBarrier {
+        let (slots, mut barrier) = (indices.iter().map(|&it| SLOTS[it]), ReplyBarrier::default());
+        for slot in slots.clone() {
+            let record =
+                ChangeRecord { slot, sequence: 1, effects: b"x", offloaded: None, annotation: &[] };
+            self.node.replication.append(record);
+            barrier.merge(self.node.replication.slot_barrier(slot));
+        }
+        let (audience, channel) = (DeliveryScope::Channel, b"news".to_vec());
+        let message = Publication { audience, channel, text: text.into() };
+        self.node.publish_after(barrier, slots, vec![message], None)
+    }
+
+    fn acknowledge(&self, index: usize) {
+        self.streams[index].take_unsent(&mut VecDeque::new(), &mut Vec::new());
+        self.streams[index].acknowledge(self.streams[index].backlog_bytes(), u64::MAX);
+        self.node.release_held_replies();
+    }
+
+    /// Returns the texts of the messages since the last call.
+    fn received(&self) -> Vec<String> {
+        let mut out = BytesMut::new();
+        self.subscriber.take_all(&mut Reply::new(&mut out, Version::Resp3));
+        String::from_utf8_lossy(&out).lines().skip(6).step_by(7).map(str::to_owned).collect()
+    }
+}
+
+#[test]
+fn a_message_does_not_overtake_an_earlier_one_of_its_slot_that_waits_for_another_replica() {
+    let owner = Owner::new();
+    owner.write(&[0], "first");
+    owner.write(&[0, 1], "second");
+    let third = owner.write(&[0], "third");
+    owner.acknowledge(0);
+    assert_eq!(owner.received(), ["first"]);
+    assert!(owner.node.replication.check(third).is_pending(), "the reply follows its message");
+    owner.acknowledge(1);
+    assert_eq!(owner.received(), ["second", "third"]);
+}
+
+#[test]
+fn the_loss_of_a_slot_fails_no_reply_that_waits_only_for_other_replicas() {
+    let owner = Owner::new();
+    let barriers = [owner.write(&[0], "lost"), owner.write(&[1], "kept")];
+    owner.node.replication.fail_held_replies(SLOTS[0], |_| true);
+    [0, 1].into_iter().for_each(|index| owner.acknowledge(index));
+    let outcomes = barriers.map(|barrier| owner.node.replication.check(barrier));
+    assert_eq!(outcomes, [Poll::Ready(Err(NotAcknowledged)), Poll::Ready(Ok(()))]);
+    assert!(!owner.subscriber.is_open());
+}
+
+#[test]
+fn messages_for_an_unresponsive_replica_are_discarded_before_they_pause_other_slots() {
+    let owner = Owner::new();
+    let text = "x".repeat(400 * 1024);
+    (0..100).for_each(|_| _ = owner.write(&[0], &text));
+    assert!(owner.node.is_publishing_paused() && owner.subscriber.is_open());
+    owner.streams[0].set_unresponsive(true);
+    owner.node.release_held_replies();
+    assert!(!owner.node.is_publishing_paused() && !owner.subscriber.is_open());
+}
+
+#[test]
+fn a_replica_reports_pending_messages_as_lost_whether_it_hears_of_them_or_the_failover_first() {
+    // `None` is the failover in version 8, and the others are frames.
+    let (pending, delivered, later) = (Some(Some(7)), Some(None), Some(Some(8)));
+    for (steps, is_lost) in [
+        (vec![pending, None], true),
+        (vec![None, pending], true),
+        (vec![pending, delivered, None], false),
+        (vec![None, later], false),
+    ] {
+        let (replica, failed) = (Owner::new(), node_ref(9));
+        for step in &steps {
+            match *step {
+                Some(pending_at) => replica.node.note_pending_messages(&failed, pending_at),
+                None => replica.node.note_failover_of(&failed, 8),
+            }
+        }
+        assert_eq!(replica.subscriber.is_open(), !is_lost, "{steps:?}");
+    }
+}
+
+#[test]
+fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
+    let replication = Replication::default();
+    let may_lose_in = |mode| {
+        replication.set_policy(ReplicationPolicy { replicas: 1, mode });
+        replication.may_lose_writes_in_failover()
+    };
+    let modes = [ReplicationMode::Sync, ReplicationMode::Async, ReplicationMode::Sync];
+    assert_eq!(modes.map(may_lose_in), [false, true, true]);
+}
