@@ -233,6 +233,11 @@ impl BusySlots {
         self.checkouts.lock().iter().any(|it| it.slots.is_empty() && it.call.replies_busy())
     }
 
+    /// Returns whether this node, as a replica, applies a slow record.
+    pub(crate) fn is_applying_record(&self) -> bool {
+        self.checkouts.lock().iter().any(|it| it.call.db.is_none())
+    }
+
     /// Returns the counts of a busy slot from before its command.
     pub(crate) fn stats(&self, slot: Slot) -> Option<SlotStats> {
         self.find(slot, |it| it.slots[&slot])

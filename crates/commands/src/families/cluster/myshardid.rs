@@ -1,6 +1,6 @@
 //! CLUSTER MYSHARDID
 //!
-//! The id of the shard that this node belongs to. A node has no replicas yet, so its shard has its own id.
+//! The id of the shard that this node belongs to. Each node is a shard by itself, with its own id.
 
 use super::{CLUSTER_FLAGS, myid};
 use crate::api::prelude::*;

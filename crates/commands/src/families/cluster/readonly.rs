@@ -1,6 +1,6 @@
 //! READONLY
 //!
-//! A cluster client may read from a replica over this connection. There are none yet, so nothing changes.
+//! A cluster client may read from a replica over this connection. Only owners serve keys, so nothing changes.
 //!
 //! > READONLY
 //! OK
@@ -9,7 +9,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "readonly",
-    summary: "Allows reading from replicas.",
+    summary: "Accepted; only owners serve keys.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(1),

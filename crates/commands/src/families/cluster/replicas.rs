@@ -1,13 +1,13 @@
 //! CLUSTER REPLICAS node-id
 //!
-//! The replicas of a node. There are none yet.
+//! Always empty: slots have replicas, not nodes, and those serve no client.
 
 use super::{CLUSTER_FLAGS, check_member, require_cluster};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|replicas",
-    summary: "The replicas of a node.",
+    summary: "Always empty: slots have replicas, not nodes.",
     since: "5.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(3),

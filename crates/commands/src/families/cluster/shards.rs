@@ -24,7 +24,7 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
     Ok(())
 }
 
-/// Writes a shard of one node: annulet has no replicas yet.
+/// Writes a shard of one node: replicas serve no client, and are not listed.
 fn write(member: &ClusterMember, reply: &mut Reply<'_>) {
     reply.map(2);
     reply.bulk(b"slots");

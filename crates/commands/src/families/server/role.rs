@@ -1,6 +1,6 @@
 //! ROLE
 //!
-//! The part that the server has in replication: always `master`, since there are no replicas.
+//! The part that the server has in replication: always `master`, since every node owns slots.
 //!
 //! > ROLE
 //! 1) "master"

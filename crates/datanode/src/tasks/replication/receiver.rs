@@ -96,7 +96,7 @@ impl Receiver<'_> {
             let mut inbound = match inbound.try_lock() {
                 Ok(inbound) => inbound,
                 // The owner keeps reconnecting while that one is stalled.
-                Err(_) => tokio::time::timeout(SILENCE_MAX, inbound.lock())
+                Err(_) => tokio::time::timeout(SILENCE_MAX, self.with_keepalives(inbound.lock()))
                     .await
                     .map_err(|_| "an earlier connection is stalled")?,
             };
@@ -206,14 +206,16 @@ impl Receiver<'_> {
         }
     }
 
-    /// Awaits `work`, and sends keepalives meanwhile: acknowledgements of nothing, which grant no lease.
+    /// Awaits `work`. While this node applies a slow record, sends keepalives: acknowledgements of nothing, which grant no lease. Any
+    /// other stall has to look like silence, so that the owner's replies do not wait for ever.
     async fn with_keepalives<T>(&mut self, work: impl Future<Output = T>) -> T {
         let (mut work, interval) = (pin!(work), Duration::from_millis(LEASE_RENEWAL_MS));
         loop {
             match tokio::time::timeout(interval, &mut work).await {
                 Ok(result) => return result,
                 // A broken connection is noticed afterwards.
-                Err(_) => drop(self.acknowledge(0, 0)),
+                Err(_) if self.node.busy.is_applying_record() => drop(self.acknowledge(0, 0)),
+                Err(_) => {}
             }
         }
     }
