@@ -181,28 +181,29 @@ impl Coordinator {
     /// Returns the numbers of copies, and their lag.
     pub fn replication_status(&self) -> ReplicationStatus {
         let ReplicationPolicy { replicas, mode } = self.replication();
-        let is_up = |node: &&NodeRef| {
-            self.members.get(&node.id).is_none_or(|it| it.failure_checked_ms.is_none())
-        };
-        let in_sync = Slot::all()
-            .map(|slot| self.slots.get(slot).holders().filter(is_up).count().saturating_sub(1));
-        let (in_sync_min, under_replicated_slots) = in_sync
-            .fold((usize::MAX, 0), |(min, under), count| {
-                (min.min(count), under + usize::from(count < replicas))
-            });
-        let is_unavailable = |record: &SlotRecord| match &record.owner {
-            Some(owner) => {
-                self.members.get(&owner.id).is_some_and(|it| it.failure_checked_ms.is_some())
+        let failed = self.members.values().filter(|it| it.failure_checked_ms.is_some());
+        let failed: Vec<&NodeRef> = failed.map(Member::node).collect();
+        let (mut in_sync_min, mut under_replicated_slots, mut unavailable_slots) = (0, 0, 0);
+        // This runs for each topology version, so a cluster without replicas must not pay for it.
+        if replicas > 0 || self.slots.has_replicas() || !failed.is_empty() {
+            in_sync_min = usize::MAX;
+            for record in Slot::all().map(|slot| self.slots.get(slot)) {
+                let copies = record.holders().filter(|it| !failed.contains(it)).count();
+                in_sync_min = in_sync_min.min(copies.saturating_sub(1));
+                under_replicated_slots += usize::from(copies.saturating_sub(1) < replicas);
+                unavailable_slots += usize::from(match &record.owner {
+                    Some(owner) => failed.contains(&owner),
+                    None => !record.replicas.is_empty(),
+                });
             }
-            None => !record.replicas.is_empty(),
-        };
+        }
         let lags = self.members.values().map(|member| member.load.replication_lag_bytes);
         ReplicationStatus {
             replicas,
             mode,
             in_sync_min,
             under_replicated_slots,
-            unavailable_slots: self.slots.slots_where(is_unavailable).len(),
+            unavailable_slots,
             lag_bytes: lags.max().unwrap_or(0),
             is_catching_up: self.replication().is_sync()
                 && self.members.values().any(|it| !it.load.replicates_synchronously),
@@ -236,10 +237,12 @@ impl Coordinator {
             ));
         }
         let shares_one_host = |record: &SlotRecord| {
+            if record.replicas.is_empty() {
+                return false;
+            }
             let members = record.holders().filter_map(|node| self.members.get(&node.id));
             let mut domains = members.map(|member| &member.info.domain);
-            let first = domains.next().filter(|_| !record.replicas.is_empty());
-            first.is_some_and(|first| {
+            domains.next().is_some_and(|first| {
                 domains.all(|it| it.isolation_from(first) == Isolation::Process)
             })
         };
