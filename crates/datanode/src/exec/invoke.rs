@@ -37,6 +37,7 @@ pub(super) struct DeferredWork {
     pub(super) messages: Vec<Publication>,
     /// Whether the command itself has published some of them, so that its reply waits for their delivery.
     pub(super) has_published: bool,
+    /// Set if the messages have subscribers on other nodes, and their write is replicated.
     pub(super) pending: Option<PendingMessages>,
 }
 

@@ -69,7 +69,7 @@ pub(crate) struct Replication {
     position: AtomicU64,
     /// Replies that depend on records before this position may have been failed.
     failed_before: AtomicU64,
-    /// The same position for each bit of a stream. `failed_before` is the highest of them.
+    /// By the bit of a stream: the position before which its replies are failed. `failed_before` is the highest of them.
     failed_streams: Mutex<BTreeMap<u64, u64>>,
     /// Whether the mode has ever been async, so that a failover may lose writes that were acknowledged then.
     has_been_async: AtomicBool,
