@@ -6,7 +6,7 @@
 //! An acknowledgement is also a *lease*: the promise that the replica does not serve in the owner's place for a while. With the leases
 //! of all in-sync replicas an owner answers reads without asking them (R16).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -124,6 +124,8 @@ pub struct LeaseGrants {
     /// The topology version of this node's latest promotion.
     fence: u64,
     latest: BTreeMap<NodeRef, Grant>,
+    /// The incarnations that have left the cluster. A NameNode with a stale store may give them any version.
+    departed: BTreeSet<NodeRef>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -137,7 +139,7 @@ impl LeaseGrants {
     /// Grants a lease to an owner that has applied topology `version`. Returns false if the owner is fenced: its frame must not be
     /// acknowledged. To be called after the frame's records were applied.
     pub fn grant(&mut self, now_ms: u64, owner: &NodeRef, version: u64) -> bool {
-        if version < self.fence && !mutant::is(Mutant::M14) {
+        if (version < self.fence || self.departed.contains(owner)) && !mutant::is(Mutant::M14) {
             return false;
         }
         let grant = Grant { version, until_ms: now_ms + LEASE_GRACE_PERIOD_MS };
@@ -155,6 +157,16 @@ impl LeaseGrants {
     /// slot can be skipped.
     pub fn fence(&mut self, version: u64) {
         self.fence = self.fence.max(version);
+    }
+
+    /// Fences the members of the topology `before` that `members` lacks, until they are members again. To be called before its slots change.
+    pub fn fence_departed<'a>(
+        &mut self,
+        before: impl Iterator<Item = &'a NodeRef>,
+        members: &[&NodeRef],
+    ) {
+        self.departed.extend(before.cloned());
+        self.departed.retain(|node| !members.contains(&node));
     }
 
     /// Returns when the last lease of a fenced owner ends, and promoted slots may be served; 0 if there is none.
@@ -182,6 +194,17 @@ mod tests {
         assert!(grants.grant(1310, &b, 8));
         assert!(!grants.grant(1320, &a, 7), "a may have been replaced");
         assert_eq!(grants.fenced_until_ms(), 1000 + LEASE_GRACE_PERIOD_MS);
+    }
+
+    /// Seed 2371 of the simulator.
+    #[test]
+    fn an_owner_that_was_declared_dead_gets_no_lease_with_the_versions_of_a_stale_name_node() {
+        let [a, b] =
+            ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).unwrap(), inc: Incarnation(1) });
+        let mut grants = LeaseGrants::default();
+        grants.fence_departed([&a, &b].into_iter(), &[&b]);
+        grants.fence(3);
+        assert!(!grants.grant(1000, &a, 4) && grants.grant(1000, &b, 4));
     }
 
     #[test]

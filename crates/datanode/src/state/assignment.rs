@@ -105,6 +105,8 @@ impl Node {
         let me = self.me();
         let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
         self.channels.set_members(&me, &members);
+        let former = before.members().iter().map(|member| &member.node);
+        self.replication.grants.lock().fence_departed(former, &members);
         self.replication.set_policy(view.replication());
         let mut effects = Vec::new();
         let mut dropped = Vec::new();
