@@ -6,7 +6,7 @@
 //! An acknowledgement is also a *lease*: the promise that the replica does not serve in the owner's place for a while. With the leases
 //! of all in-sync replicas an owner answers reads without asking them (R16).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 
@@ -24,6 +24,8 @@ pub const LEASE_MS: u64 = 400;
 pub const LEASE_GRACE_PERIOD_MS: u64 = 500;
 /// How often an owner renews its leases while it has no changes to send, in milliseconds.
 pub const LEASE_RENEWAL_MS: u64 = 100;
+/// The number of former members that a replica remembers, in order to fence them.
+const DEPARTED_MAX: usize = 256;
 
 /// When a write is acknowledged to its client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -124,8 +126,8 @@ pub struct LeaseGrants {
     /// The topology version of this node's latest promotion.
     fence: u64,
     latest: BTreeMap<NodeRef, Grant>,
-    /// The incarnations that have left the cluster. A NameNode with a stale store may give them any version.
-    departed: BTreeSet<NodeRef>,
+    /// The incarnations that have left the cluster, oldest first. A NameNode with a stale store may give them any version.
+    departed: VecDeque<NodeRef>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -159,14 +161,15 @@ impl LeaseGrants {
         self.fence = self.fence.max(version);
     }
 
-    /// Fences the members of the topology `before` that `members` lacks, until they are members again. To be called before its slots change.
+    /// Fences the nodes of `before` that `members` lacks, until they are members again. To be called before the slots are reassigned.
     pub fn fence_departed<'a>(
         &mut self,
         before: impl Iterator<Item = &'a NodeRef>,
         members: &[&NodeRef],
     ) {
-        self.departed.extend(before.cloned());
         self.departed.retain(|node| !members.contains(&node));
+        self.departed.extend(before.filter(|node| !members.contains(node)).cloned());
+        self.departed.drain(..self.departed.len().saturating_sub(DEPARTED_MAX));
     }
 
     /// Returns when the last lease of a fenced owner ends, and promoted slots may be served; 0 if there is none.
@@ -205,6 +208,15 @@ mod tests {
         grants.fence_departed([&a, &b].into_iter(), &[&b]);
         grants.fence(3);
         assert!(!grants.grant(1000, &a, 4) && grants.grant(1000, &b, 4));
+    }
+
+    #[test]
+    fn only_the_latest_former_members_are_remembered() {
+        let node = |inc| NodeRef { id: NodeId::new("a").unwrap(), inc: Incarnation(inc) };
+        let mut grants = LeaseGrants::default();
+        (0..1000).for_each(|inc| grants.fence_departed([&node(inc)].into_iter(), &[]));
+        assert_eq!(grants.departed.len(), DEPARTED_MAX);
+        assert!(!grants.grant(0, &node(999), 1));
     }
 
     #[test]
