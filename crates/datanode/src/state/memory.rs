@@ -330,7 +330,7 @@ fn select_and_evict<'n>(
 
 /// Marks the events of evictions as pending until they are published: their records are sealed before they are known.
 fn mark_evictions_pending(node: &Node) -> Option<PendingMessages> {
-    node.key_events.has_evictions().then(|| node.replication.mark_pending())
+    node.key_events.has_evictions().then(|| node.replication.pending_mark())
 }
 
 /// Counts and frees evicted entries, and publishes their events.

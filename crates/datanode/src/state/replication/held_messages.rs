@@ -32,8 +32,9 @@ pub(super) struct HeldMessages {
     queue: Mutex<MessageQueue>,
     /// The memory of the queue. Written under its lock.
     bytes: AtomicUsize,
-    /// The highest number that a message of a command got when it was published, and one up to which all are delivered.
+    /// The highest number that a message of a command got when it was published.
     published: AtomicU64,
+    /// A number up to which the messages are known to have reached their subscribers.
     delivered: AtomicU64,
     /// The number of [`PendingMessages`].
     pending: Arc<AtomicUsize>,
@@ -85,8 +86,8 @@ impl Replication {
         self.held_messages.bytes.load(SeqCst) >= HELD_BYTES_MAX
     }
 
-    /// Marks messages as pending that are not known yet.
-    pub(crate) fn mark_pending(&self) -> PendingMessages {
+    /// Returns a mark under which messages count as pending, whether or not they have subscribers.
+    pub(crate) fn pending_mark(&self) -> PendingMessages {
         self.held_messages.pending.fetch_add(1, SeqCst);
         PendingMessages(Arc::clone(&self.held_messages.pending))
     }
@@ -96,7 +97,7 @@ impl Node {
     /// Marks the messages of a replicated write as pending if other nodes have subscribers for them. To be called before it is sealed.
     pub(crate) fn mark_pending(&self, messages: &[Publication]) -> Option<PendingMessages> {
         (!messages.is_empty() && self.channels.has_remote_subscribers(messages))
-            .then(|| self.replication.mark_pending())
+            .then(|| self.replication.pending_mark())
     }
 
     /// Returns whether messages of the records that are sealed by now may be pending.
@@ -126,7 +127,7 @@ impl Node {
         self.check_for_lost_messages(owner, |it| it.failed_at = version);
     }
 
-    /// The last frame of an owner may arrive before its failover or after it.
+    /// Updates what is known of an owner, and reports a loss if it failed with pending messages. Its last frame may arrive before its failover or after it.
     fn check_for_lost_messages(&self, owner: &NodeRef, update: impl FnOnce(&mut OwnerMessages)) {
         let mut owners = self.replication.held_messages.owners.lock();
         let state = owners.entry(owner.clone()).or_default();
