@@ -199,6 +199,16 @@ impl MigrationPlan {
         self.backoffs.get(pair).is_some_and(lasts) || self.full.get(&pair.1).is_some_and(lasts)
     }
 
+    /// Returns when the next migration between two nodes may start, if two or more in a row were aborted.
+    pub(super) fn retry_ms_if_failing(&self, source: &NodeId, target: &NodeId) -> Option<u64> {
+        if self.backoffs.is_empty() && self.full.is_empty() {
+            return None;
+        }
+        let backoffs = self.backoffs.get(&(source.clone(), target.clone())).into_iter();
+        let backoffs = backoffs.chain(self.full.get(target));
+        backoffs.filter(|it| it.length_ms > MIGRATION_BACKOFF_FIRST_MS).map(|it| it.until_ms).max()
+    }
+
     /// Whether a target has just refused slots twice in a row for lack of memory, although the plan had room for all.
     pub(super) fn is_refusing(&self, now_ms: u64, target: &NodeId) -> bool {
         let lasts = |backoff: &RetryBackoff| now_ms < backoff.until_ms + FULL_BACKOFF_MS;

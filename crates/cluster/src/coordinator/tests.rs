@@ -109,6 +109,8 @@ struct TestCluster {
     moved: Vec<usize>,
     /// The lowest number of copies that a decision has left a slot with.
     copies_min: usize,
+    /// Nodes to which all migrations are aborted, with the cause.
+    failing_targets: BTreeMap<NodeRef, AbortCause>,
 }
 
 impl TestCluster {
@@ -139,6 +141,7 @@ impl TestCluster {
             withheld: VecDeque::new(),
             moved: vec![0; SLOT_COUNT],
             copies_min: usize::MAX,
+            failing_targets: BTreeMap::new(),
         }
     }
 
@@ -371,7 +374,11 @@ impl TestCluster {
                     "asked to move a slot of another node"
                 );
             }
-            if process.obedient {
+            if let Some(&cause) = self.failing_targets.get(target) {
+                let reason = format!("{cause:?}");
+                let message = ToNameNode::Abort { attempt: *attempt, reason, cause };
+                events.push_back(Event::Message { link, message });
+            } else if process.obedient {
                 let slots = process.at_epoch(slots);
                 let message =
                     ToNameNode::Commit { attempt: *attempt, target: target.clone(), slots };

@@ -171,6 +171,55 @@ fn a_replica_is_removed_on_request_and_rebuilt_after_a_backoff() {
     }
 }
 
+/// Time in which all migrations that can succeed do so, after two aborts.
+const FALLBACK_MS: u64 = 5 * MIGRATION_BACKOFF_FIRST_MS;
+
+#[test]
+fn another_node_takes_the_replicas_of_a_full_or_unreachable_one_until_that_recovers() {
+    for cause in [AbortCause::TargetFull, AbortCause::Other] {
+        let mut world = TestCluster::replicated(&THREE, 1);
+        world.failing_targets.insert(world.node("b"), cause);
+        world.remove_replica("a", "b", &world.shared("a", "b"));
+        world.run(FALLBACK_MS);
+        assert_eq!(world.shared("a", "c"), world.owned("a"));
+        assert_eq!(world.status().replication.under_replicated_slots, 0);
+        let reasons = world.coordinator.unsettled_reasons().join("\n");
+        assert!(reasons.contains("from a to b was aborted"), "{reasons}");
+
+        world.copies_min = usize::MAX;
+        world.failing_targets.clear();
+        world.settle();
+        world.assert_replicated(&THREE, 1);
+        assert!(!world.shared("a", "b").is_empty());
+        assert_eq!(world.copies_min, 2);
+    }
+}
+
+#[test]
+fn a_replica_goes_to_the_first_node_that_recovers_when_all_have_failed() {
+    for recovered in ["b", "c"] {
+        let mut world = TestCluster::replicated(&THREE, 1);
+        let targets = ["b", "c"].map(|name| (world.node(name), AbortCause::Other));
+        world.failing_targets.extend(targets);
+        world.remove_replica("a", "b", &world.shared("a", "b"));
+        world.run(3 * FALLBACK_MS);
+        assert_ne!(world.status().replication.under_replicated_slots, 0);
+        world.failing_targets.remove(&world.node(recovered));
+        world.run(MIGRATION_BACKOFF_MAX_MS);
+        assert_eq!(world.status().replication.under_replicated_slots, 0);
+    }
+}
+
+#[test]
+fn the_copies_of_a_dead_node_are_rebuilt_although_one_survivor_is_unreachable() {
+    let mut world = TestCluster::replicated(&["a", "b", "c", "d"], 1);
+    world.failing_targets.insert(world.node("b"), AbortCause::Other);
+    world.kill("d");
+    world.run(2 * FALLBACK_MS);
+    assert_eq!(world.state("d"), None);
+    assert_eq!(world.status().replication.under_replicated_slots, 0);
+}
+
 #[test]
 fn a_replica_cannot_leave_while_its_owner_does_not_answer() {
     let mut world = TestCluster::replicated(&THREE, 1);
