@@ -141,7 +141,7 @@ impl LeaseGrants {
     /// Grants a lease to an owner that has applied topology `version`. Returns false if the owner is fenced: its frame must not be
     /// acknowledged. To be called after the frame's records were applied.
     pub fn grant(&mut self, now_ms: u64, owner: &NodeRef, version: u64) -> bool {
-        if (version < self.fence || self.departed.contains(owner)) && !mutant::is(Mutant::M14) {
+        if self.is_fenced(owner, version) && !mutant::is(Mutant::M14) {
             return false;
         }
         let grant = Grant { version, until_ms: now_ms + LEASE_GRACE_PERIOD_MS };
@@ -174,8 +174,12 @@ impl LeaseGrants {
 
     /// Returns when the last lease of a fenced owner ends, and promoted slots may be served; 0 if there is none.
     pub fn fenced_until_ms(&self) -> u64 {
-        let fenced = self.latest.values().filter(|grant| grant.version < self.fence);
-        fenced.map(|grant| grant.until_ms).max().filter(|_| !mutant::is(Mutant::M4)).unwrap_or(0)
+        let fenced = self.latest.iter().filter(|(owner, it)| self.is_fenced(owner, it.version));
+        fenced.map(|(_, it)| it.until_ms).max().filter(|_| !mutant::is(Mutant::M4)).unwrap_or(0)
+    }
+
+    fn is_fenced(&self, owner: &NodeRef, version: u64) -> bool {
+        version < self.fence || self.departed.contains(owner)
     }
 }
 
@@ -205,8 +209,10 @@ mod tests {
         let [a, b] =
             ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).unwrap(), inc: Incarnation(1) });
         let mut grants = LeaseGrants::default();
+        assert!(grants.grant(900, &a, 4));
         grants.fence_departed([&a, &b].into_iter(), &[&b]);
         grants.fence(3);
+        assert_eq!(grants.fenced_until_ms(), 900 + LEASE_GRACE_PERIOD_MS);
         assert!(!grants.grant(1000, &a, 4) && grants.grant(1000, &b, 4));
     }
 

@@ -9,7 +9,7 @@ use super::{blocking, supervisor};
 use crate::state::busy_slots::{OffloadedCall, StopReason};
 use crate::state::node::{Node, SlotLock};
 use crate::state::pubsub::Publication;
-use crate::state::replication::{PUBLISHED_LATER, PendingMessages};
+use crate::state::replication::{PUBLISHED_LATER, PendingMessagesGuard};
 use crate::state::stats::CallReport;
 use crate::util::lazy_free;
 
@@ -38,7 +38,7 @@ pub(super) struct DeferredWork {
     /// Whether the command itself has published some of them, so that its reply waits for their delivery.
     pub(super) has_published: bool,
     /// Set if the messages have subscribers on other nodes, and their write is replicated.
-    pub(super) pending: Option<PendingMessages>,
+    pub(super) pending: Option<PendingMessagesGuard>,
 }
 
 impl<'n> Invocation<'n> {
@@ -87,9 +87,11 @@ impl<'n> Invocation<'n> {
         };
         let (slots, messages) =
             (guards.iter().map(SlotLock::slot), std::mem::take(&mut deferred.messages));
-        self.report.barrier =
+        let barrier =
             self.node.publish_after(self.report.barrier, slots, messages, deferred.pending.take());
+        // The reply of a command that only causes keyspace events must not wait for the replicas of other slots.
         if deferred.has_published {
+            self.report.barrier = barrier;
             let is_held = !self.report.barrier.is_empty();
             self.report.published =
                 if is_held { PUBLISHED_LATER } else { self.node.release_messages() };

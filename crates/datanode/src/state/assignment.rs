@@ -152,8 +152,10 @@ impl Node {
             self.replication.note_loss(view.version());
         }
         let holders = decision.owner.iter().chain(&decision.replicas);
+        // A slot whose replicas do not answer is without an owner first, and has its failover in a later version.
+        let has_lost_owner = has_failed_over || decision.owner.is_none();
         if let Some(owner) =
-            before.owner(slot).filter(|_| has_failed_over && holders.clone().any(|it| it == me))
+            before.owner(slot).filter(|_| has_lost_owner && holders.clone().any(|it| it == me))
         {
             self.note_failover_of(owner, view.version());
             let others = holders

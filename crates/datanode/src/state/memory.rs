@@ -31,7 +31,7 @@ use self::resident::ResidentMemory;
 use self::usage::{MemoryUsage, RESERVE_SHARE};
 use super::clients::Clients;
 use super::node::{Node, SlotLock};
-use super::replication::PendingMessages;
+use super::replication::PendingMessagesGuard;
 use super::stats;
 use crate::config::Config;
 pub(crate) use crate::config::eviction_policy::EvictionPolicy;
@@ -329,8 +329,8 @@ fn select_and_evict<'n>(
 }
 
 /// Marks the events of evictions as pending until they are published: their records are sealed before they are known.
-fn mark_evictions_pending(node: &Node) -> Option<PendingMessages> {
-    node.key_events.has_evictions().then(|| node.replication.pending_mark())
+fn mark_evictions_pending(node: &Node) -> Option<PendingMessagesGuard> {
+    node.key_events.has_evictions().then(|| node.replication.pending_guard())
 }
 
 /// Counts and frees evicted entries, and publishes their events.

@@ -191,17 +191,21 @@ impl PubSubBroker {
         state.peers.values_mut().for_each(PubSubPeer::note_loss);
     }
 
-    /// Drops a message whose write has an unknown outcome, and closes the subscribers of the nodes that have some for it.
-    pub(crate) fn discard(&self, message: &Publication) {
+    /// Drops a message whose write has an unknown outcome, and closes the subscribers of the nodes that have some for it. Returns
+    /// a number for the loss, as [`publish`](Self::publish) does for a message.
+    pub(crate) fn discard(&self, message: &Publication) -> u64 {
         let (mut state, now_ms) = (self.state.lock(), clock::boot_millis());
         let is_wanted_here =
             state.subscribers.matching(message.audience.kind(), &message.channel).next().is_some();
         if is_wanted_here {
             self.close_subscribers(&state);
         }
-        let peers = state.peers.values_mut();
-        let wanting: u64 = peers.map(|peer| u64::from(peer.note_dropped(message, now_ms))).sum();
+        state.sequence += 1;
+        let (number, peers) = (state.sequence, state.peers.values_mut());
+        let wanting: u64 =
+            peers.map(|peer| u64::from(peer.note_dropped(message, number, now_ms))).sum();
         stats::add(&self.lost_messages, wanting + u64::from(is_wanted_here));
+        if wanting > 0 { number } else { 0 }
     }
 
     /// Drops the full queue of a peer that has stopped answering.

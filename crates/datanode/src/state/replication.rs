@@ -44,7 +44,7 @@ use self::dedup::DedupTable;
 use self::gate::GateWaiters;
 pub(crate) use self::gate::{GateRegistration, NotAcknowledged, ReplyBarrier};
 use self::held_messages::HeldMessages;
-pub(crate) use self::held_messages::{PUBLISHED_LATER, PendingMessages};
+pub(crate) use self::held_messages::{PUBLISHED_LATER, PendingMessagesGuard};
 use self::record::Record;
 use self::stream::UnsentRecords;
 pub(crate) use self::stream::{RecordBatch, ReplicationStream};
@@ -130,8 +130,6 @@ pub(crate) struct InboundStream {
     pub(crate) unapplied: BytesMut,
     /// The latest records that were applied, while slots have several replicas.
     pub(crate) tail: RecordTail,
-    /// Whether the owner's latest frame has said that messages are pending.
-    pub(crate) has_pending_messages: bool,
     /// The topology version of the owner's latest frame.
     pub(crate) topology: u64,
 }

@@ -17,6 +17,8 @@ mod frames;
 pub(crate) mod leases;
 pub(crate) mod receiver;
 mod sender;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;

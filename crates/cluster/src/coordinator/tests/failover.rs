@@ -119,6 +119,8 @@ fn a_refused_connection_empties_no_replicated_slot() {
     world.run(10_000);
     assert_eq!(unavailable(&world), slots.len());
     assert!(world.emptied().is_empty());
+    let status = world.coordinator.replication_status();
+    assert_eq!((status.in_sync_min, status.under_replicated_slots), (0, slots.len()));
 }
 
 #[test]

@@ -137,10 +137,11 @@ impl PubSubPeer {
     }
 
     /// Notes that a message is dropped instead of queued, which the next batch reports. Returns whether it had known subscribers.
-    pub(crate) fn note_dropped(&mut self, message: &Publication, now_ms: u64) -> bool {
+    pub(crate) fn note_dropped(&mut self, message: &Publication, number: u64, now_ms: u64) -> bool {
         let is_wanted = self.has_subscribers(message);
-        self.has_lost |= is_wanted;
-        if !is_wanted && now_ms >= self.lease_until_ms {
+        if is_wanted {
+            (self.has_lost, self.last_wanted) = (true, number);
+        } else if now_ms >= self.lease_until_ms {
             self.note_skipped(self.counts_version.unwrap_or_default());
         }
         self.wake.notify_one();

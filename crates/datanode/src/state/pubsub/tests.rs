@@ -198,8 +198,10 @@ fn a_discarded_message_closes_its_subscribers_also_one_that_its_node_has_not_hea
             b.flush(&a);
         }
         assert!(b.confirm(MUCH_LATER_MS));
-        a.channels.discard(&message(1));
+        let number = a.channels.discard(&message(1));
+        assert_eq!(a.channels.has_delivered(number), !is_known, "the loss is pending");
         a.flush(&b);
+        assert!(a.channels.has_delivered(number));
         assert!(!mailboxes.iter().any(|mailbox| mailbox.is_open()));
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::Poll;
 
-use annulet_ring::{NodeRef, Slot};
+use annulet_ring::{NodeRef, Slot, SlotSet};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -32,14 +32,14 @@ pub(super) struct HeldMessages {
     queue: Mutex<MessageQueue>,
     /// The memory of the queue. Written under its lock.
     bytes: AtomicUsize,
-    /// The highest number that a message of a command got when it was published.
+    /// The highest number that a message of a command got when it was published or discarded.
     published: AtomicU64,
     /// A number up to which the messages are known to have reached their subscribers.
     delivered: AtomicU64,
-    /// The number of [`PendingMessages`].
+    /// The number of [`PendingMessagesGuard`].
     pending: Arc<AtomicUsize>,
     /// What this node knows as a replica, by owner.
-    pub(super) owners: Mutex<BTreeMap<NodeRef, OwnerMessages>>,
+    pub(super) owners: Mutex<BTreeMap<NodeRef, LossDetector>>,
 }
 
 #[derive(Debug, Default)]
@@ -57,23 +57,25 @@ struct MessageGroup {
     slots: SmallVec<[Slot; 4]>,
     messages: Vec<Publication>,
     bytes: usize,
-    _pending: Option<PendingMessages>,
+    _pending: Option<PendingMessagesGuard>,
 }
 
 /// Marks messages as pending until it is dropped, by when they must be published or discarded.
 #[derive(Debug)]
-pub(crate) struct PendingMessages(Arc<AtomicUsize>);
+pub(crate) struct PendingMessagesGuard(Arc<AtomicUsize>);
 
-/// Decides whether an owner has lost messages.
+/// Detects that an owner has failed with pending messages.
 #[derive(Debug, Default)]
-pub(super) struct OwnerMessages {
+pub(super) struct LossDetector {
     /// The topology version of the owner's latest frame, if that says that messages are pending.
     pending_at: Option<u64>,
     /// The topology version of the latest failover of its slots.
     failed_at: u64,
+    /// That of the latest failover for which a loss was reported.
+    reported_at: u64,
 }
 
-impl Drop for PendingMessages {
+impl Drop for PendingMessagesGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, SeqCst);
     }
@@ -86,24 +88,24 @@ impl Replication {
         self.held_messages.bytes.load(SeqCst) >= HELD_BYTES_MAX
     }
 
-    /// Returns a mark under which messages count as pending, whether or not they have subscribers.
-    pub(crate) fn pending_mark(&self) -> PendingMessages {
+    /// Returns a guard under which messages count as pending, whether or not they have subscribers.
+    pub(crate) fn pending_guard(&self) -> PendingMessagesGuard {
         self.held_messages.pending.fetch_add(1, SeqCst);
-        PendingMessages(Arc::clone(&self.held_messages.pending))
+        PendingMessagesGuard(Arc::clone(&self.held_messages.pending))
     }
 }
 
 impl Node {
     /// Marks the messages of a replicated write as pending if other nodes have subscribers for them. To be called before it is sealed.
-    pub(crate) fn mark_pending(&self, messages: &[Publication]) -> Option<PendingMessages> {
+    pub(crate) fn mark_pending(&self, messages: &[Publication]) -> Option<PendingMessagesGuard> {
         (!messages.is_empty() && self.channels.has_remote_subscribers(messages))
-            .then(|| self.replication.pending_mark())
+            .then(|| self.replication.pending_guard())
     }
 
     /// Returns whether messages of the records that are sealed by now may be pending.
     pub(crate) fn has_pending_messages(&self) -> bool {
         let held = &self.replication.held_messages;
-        // Read first: a mark is dropped after its messages have got their numbers.
+        // Read first: a guard is dropped after its messages have got their numbers.
         if held.pending.load(SeqCst) > 0 {
             return true;
         }
@@ -128,11 +130,15 @@ impl Node {
     }
 
     /// Updates what is known of an owner, and reports a loss if it failed with pending messages. Its last frame may arrive before its failover or after it.
-    fn check_for_lost_messages(&self, owner: &NodeRef, update: impl FnOnce(&mut OwnerMessages)) {
+    fn check_for_lost_messages(&self, owner: &NodeRef, update: impl FnOnce(&mut LossDetector)) {
         let mut owners = self.replication.held_messages.owners.lock();
         let state = owners.entry(owner.clone()).or_default();
         update(state);
-        if state.pending_at.take_if(|version| *version < state.failed_at).is_some() {
+        // An owner that has not heard of its failover goes on sending frames, whose records count only until the promotion is complete.
+        if state.pending_at.take_if(|version| *version < state.failed_at).is_some()
+            && (std::mem::replace(&mut state.reported_at, state.failed_at) < state.failed_at
+                || self.replication.is_promoting.load(SeqCst))
+        {
             self.channels.report_loss();
         }
     }
@@ -144,7 +150,7 @@ impl Node {
         mut barrier: ReplyBarrier,
         slots: impl Iterator<Item = Slot>,
         messages: Vec<Publication>,
-        pending: Option<PendingMessages>,
+        pending: Option<PendingMessagesGuard>,
     ) -> ReplyBarrier {
         let held = &self.replication.held_messages;
         if messages.is_empty() || barrier.is_empty() && held.bytes.load(SeqCst) == 0 {
@@ -177,17 +183,23 @@ impl Node {
             let MessageQueue { groups, last_barriers } = &mut *held.queue.lock();
             let was_full = replication.holds_too_many_messages();
             let can_wait = held.bytes.load(SeqCst) <= UNRESPONSIVE_BYTES_MAX;
-            // From the last to the first: a barrier that passes meanwhile must not let a later message overtake an earlier one.
-            let outcomes: Vec<_> =
-                groups.iter().rev().map(|it| replication.check(it.barrier)).collect();
-            let mut outcomes = outcomes.into_iter().rev();
+            // A barrier that passes meanwhile must not let a later message of a slot overtake an earlier one.
+            let mut blocked = SlotSet::new();
             groups.retain_mut(|group| {
-                let Some(Poll::Ready(outcome)) = outcomes.next() else { return true };
-                match outcome {
-                    Ok(()) => group.messages.drain(..).for_each(|it| self.publish_now(it)),
+                match replication.check(group.barrier) {
+                    Poll::Ready(Ok(())) if !group.slots.iter().any(|&it| blocked.contains(it)) => {
+                        group.messages.drain(..).for_each(|it| self.publish_now(it));
+                    }
                     // Unlike a reply, a message can wait for an unresponsive replica. Its write stays if that returns or is removed.
-                    Err(_) if can_wait && !replication.has_failed(group.barrier) => return true,
-                    Err(_) => group.messages.iter().for_each(|it| self.channels.discard(it)),
+                    Poll::Ready(Err(_)) if !can_wait || replication.has_failed(group.barrier) => {
+                        for message in &group.messages {
+                            held.published.fetch_max(self.channels.discard(message), SeqCst);
+                        }
+                    }
+                    Poll::Ready(_) | Poll::Pending => {
+                        blocked.extend(group.slots.iter().copied());
+                        return true;
+                    }
                 }
                 for slot in &group.slots {
                     if last_barriers.get(slot) == Some(&group.barrier) {

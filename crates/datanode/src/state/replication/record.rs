@@ -66,7 +66,7 @@ pub(crate) enum DecodeError {
 }
 
 impl<'a> Record<'a> {
-    pub(super) fn encode_attach(slot: Slot, term: Epoch, attach: &Attach, out: &mut Vec<u8>) {
+    pub(crate) fn encode_attach(slot: Slot, term: Epoch, attach: &Attach, out: &mut Vec<u8>) {
         let Attach { base, began, topology } = *attach;
         let base_term = base.term.map_or(0, |term| term.0 + 1);
         put_numbers(

@@ -3,16 +3,15 @@
 use std::collections::VecDeque;
 use std::task::Poll;
 
-use annulet_commands::{ChannelKind, Mode, Session};
 use annulet_resp::{Reply, Version};
 use annulet_ring::{Incarnation, NodeId};
 
 use super::*;
 use crate::config::Config;
-use crate::state::clients::Clients;
 use crate::state::node::Node;
 use crate::state::pubsub::{DeliveryScope, Mailbox, Publication};
 use crate::state::workers::Workers;
+use crate::tests::member::subscribe;
 
 const SLOTS: [Slot; 2] = [Slot::FIRST, Slot::LAST];
 
@@ -38,11 +37,7 @@ impl Owner {
             node.replication.slot(SLOTS[index]).streams.push(Arc::clone(&stream));
             stream
         });
-        let session = Session::new(1, String::new(), String::new(), 0);
-        let client = Clients::new(1, 1, 1 << 20).admit(&session).expect("a free connection");
-        let subscriber = Arc::new(Mailbox::new(client, Mode::Standalone));
-        node.channels.subscribe(ChannelKind::Named, b"news", &subscriber);
-        Self { node, streams, subscriber }
+        Self { subscriber: subscribe(&node), node, streams }
     }
 
     /// Writes to the slots with these indices, publishes `text`, and returns the barrier of the reply.
@@ -127,6 +122,36 @@ fn a_replica_reports_pending_messages_as_lost_whether_it_hears_of_them_or_the_fa
         }
         assert_eq!(replica.subscriber.is_open(), !is_lost, "{steps:?}");
     }
+}
+
+#[test]
+fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promotion_is_complete() {
+    for is_promoting in [true, false] {
+        let (replica, failed) = (Owner::new(), node_ref(9));
+        replica.node.note_pending_messages(&failed, Some(7));
+        replica.node.note_failover_of(&failed, 8);
+        replica.node.replication.is_promoting.store(is_promoting, SeqCst);
+        let subscriber = subscribe(&replica.node);
+        replica.node.note_pending_messages(&failed, Some(7));
+        assert_eq!(subscriber.is_open(), !is_promoting);
+    }
+}
+
+#[test]
+fn a_message_does_not_overtake_an_earlier_one_whose_barrier_is_pending_again() {
+    let owner = Owner::new();
+    let late_position = owner.node.replication.position.fetch_add(1, SeqCst) + 1;
+    owner.write(&[0, 1], "first");
+    for stream in &owner.streams {
+        stream.take_unsent(&mut VecDeque::new(), &mut Vec::new());
+        stream.acknowledge(stream.backlog_bytes(), u64::MAX);
+    }
+    owner.write(&[0], "second");
+    owner.streams[1].append(late_position, |out| out.bytes.push(0));
+    owner.acknowledge(0);
+    assert!(owner.received().is_empty());
+    owner.acknowledge(1);
+    assert_eq!(owner.received(), ["first", "second"]);
 }
 
 #[test]

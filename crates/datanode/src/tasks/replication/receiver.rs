@@ -38,8 +38,8 @@ const YIELD_AFTER_BYTES: usize = 256 * 1024;
 
 /// Serves the stream of `owner` until its connection ends.
 pub(crate) async fn serve(node: &Arc<Node>, socket: Socket, owner: NodeRef) {
-    let mut receiver =
-        Receiver { node, me: node.me(), owner, socket, clock: ClockOffset::default() };
+    let (me, clock) = (node.me(), ClockOffset::default());
+    let mut receiver = Receiver { node, me, owner, socket, clock, last_refusal: None };
     let mut stop = node.stop.subscribe();
     let ended = tokio::select! {
         biased;
@@ -58,6 +58,8 @@ struct Receiver<'a> {
     owner: NodeRef,
     socket: Socket,
     clock: ClockOffset,
+    /// A refusal that is final if the next attempt has the same result.
+    last_refusal: Option<RefusedRecord>,
 }
 
 /// Why no further record was applied.
@@ -121,10 +123,8 @@ impl Receiver<'_> {
             };
             let Some(frame) = latest else { continue };
             // Before the records, which a failover may let survive.
-            let is_pending = frame.has_pending_messages;
-            if std::mem::replace(&mut inbound.has_pending_messages, is_pending) || is_pending {
-                self.node.note_pending_messages(&self.owner, is_pending.then_some(frame.topology));
-            }
+            let pending_at = frame.has_pending_messages.then_some(frame.topology);
+            self.node.note_pending_messages(&self.owner, pending_at);
             let shift = self.clock.heard(frame.now, UnixMillis(clock::unix_millis()));
             self.apply_all(&mut inbound, shift).await?;
             // After the records: one that was skipped because this node is promoted finds the fence raised.
@@ -158,7 +158,7 @@ impl Receiver<'_> {
             }
             let applier = Applier::new(shift, !make_room_for_replica(self.node));
             let (applied_bytes, end) = apply_short_records(self.node, applier, &inbound.unapplied)?;
-            let InboundStream { unapplied, tail, .. } = inbound;
+            let InboundStream { unapplied, tail, topology, .. } = inbound;
             if self.node.replication.has_several_replicas() {
                 tail.extend(&unapplied[..applied_bytes]);
                 tail.clock_ahead_ms =
@@ -183,10 +183,10 @@ impl Receiver<'_> {
                     let rest = BytesMut::from(&unapplied[length..]);
                     let record = std::mem::replace(unapplied, rest).freeze();
                     while let Err(refused) = self.apply_slow(shift, record.clone()).await {
-                        self.handle_refusal(refused).await;
+                        self.handle_refusal(refused, *topology).await;
                     }
                 }
-                BatchEnd::Refused(refused) => self.handle_refusal(refused).await,
+                BatchEnd::Refused(refused) => self.handle_refusal(refused, *topology).await,
             }
         }
         Ok(())
@@ -220,12 +220,21 @@ impl Receiver<'_> {
         }
     }
 
-    /// Waits until a record that was refused is worth another attempt.
-    async fn handle_refusal(&mut self, refused: RefusedRecord) {
-        match self.busy_stream_of_failed_owner() {
-            // The record may be from its successor, and continue those that are still being applied.
-            Some(stream) => drop(self.with_keepalives(stream.lock()).await),
-            None => self.request_removal(refused).await,
+    /// Waits until a record that was refused is worth another attempt. It may be from the successor of a failed owner, and continue
+    /// records that are still being applied. `topology` is the version that its sender has applied.
+    async fn handle_refusal(&mut self, refused: RefusedRecord, topology: u64) {
+        let (mut changes, is_repeated) =
+            (self.node.changes(), self.last_refusal.take() == Some(refused));
+        if self.node.view().version() < topology {
+            let deadline = clock::boot_millis() + REMOVAL_REQUEST_INTERVAL_MS;
+            self.with_keepalives(notify::for_change(&mut changes, deadline)).await;
+        } else if let Some(stream) = self.busy_stream_of_failed_owner() {
+            drop(self.with_keepalives(stream.lock()).await);
+        } else if is_repeated {
+            self.request_removal(refused).await;
+        } else {
+            // Such a stream may have ended just after the attempt.
+            self.last_refusal = Some(refused);
         }
     }
 

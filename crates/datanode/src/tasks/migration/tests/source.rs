@@ -28,14 +28,14 @@ impl World {
         start(&self.source, &self.target.node.me(), attempt, &self.slots);
     }
 
-    async fn called(&self) -> Hand {
-        Hand::answer(&self.listener, &self.target).await
+    async fn called(&self) -> FakePeer {
+        FakePeer::answer(&self.listener, &self.target).await
     }
 
     /// Checks that the target receives CANCEL and that the source serves its slots.
-    async fn is_cancelled(&mut self, hand: &mut Hand) {
-        hand.until("CANCEL").await;
-        assert!(hand.next().await.is_none(), "nothing follows");
+    async fn is_cancelled(&mut self, peer: &mut FakePeer) {
+        peer.until("CANCEL").await;
+        assert!(peer.next().await.is_none(), "nothing follows");
         assert_eq!(self.source.state(Slot::of_key(b"{a}")), SlotState::Owner);
         assert!(!self.source.node.keyspace().lock(Slot::of_key(b"{a}")).entries().is_exporting());
         until("it is over", || self.source.node.migration.attempts.lock().is_empty()).await;
@@ -46,11 +46,11 @@ impl World {
 async fn a_migration_that_is_requested_twice_runs_once() {
     let world = World::new();
     world.start(ATTEMPT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
     world.start(ATTEMPT);
-    hand.send(&["LEARNING"]).await;
-    hand.until("MARK").await;
+    peer.send(&["LEARNING"]).await;
+    peer.until("MARK").await;
     let slot = Slot::of_key(b"{a}");
     assert!(matches!(world.source.state(slot), SlotState::Exporting { .. }), "it goes on");
     let second = tokio::time::timeout(Duration::from_millis(100), world.listener.accept()).await;
@@ -90,44 +90,44 @@ async fn an_initial_export_pauses_as_long_as_it_has_to() {
     let world = World::new();
     world.source.node.migration.exports_paused_until_ms.store(u64::MAX, Relaxed);
     world.start(ATTEMPT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
-    hand.send(&["LEARNING"]).await;
-    let early = tokio::time::timeout(Duration::from_millis(100), hand.next()).await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
+    peer.send(&["LEARNING"]).await;
+    let early = tokio::time::timeout(Duration::from_millis(100), peer.next()).await;
     assert!(early.is_err(), "nothing is copied");
     world.source.node.migration.exports_paused_until_ms.store(0, Relaxed);
-    hand.until("DATA").await;
-    hand.until("MARK").await;
+    peer.until("DATA").await;
+    peer.until("MARK").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_side_that_aborts_reports_it() {
     let mut world = World::new();
     world.start(ATTEMPT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
-    hand.send(&["LEARNING"]).await;
-    hand.until("DATA").await;
-    hand.send(&["REFUSED", "trouble", "no"]).await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
+    peer.send(&["LEARNING"]).await;
+    peer.until("DATA").await;
+    peer.send(&["REFUSED", "trouble", "no"]).await;
     assert_eq!(world.source.aborts().await, "the target refused: no");
-    world.is_cancelled(&mut hand).await;
+    world.is_cancelled(&mut peer).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_freezes_before_the_target_has_marked_what_was_sent() {
     let mut world = World::new();
     world.start(ATTEMPT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
-    hand.send(&["LEARNING"]).await;
-    let mark = hand.until("MARK").await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
+    peer.send(&["LEARNING"]).await;
+    let mark = peer.until("MARK").await;
     assert_eq!(mark.as_args().at(1), b"1");
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(world.source.node.keyspace().lock(Slot::of_key(b"{a}")).companion().may_write());
     world.source.put("{a}since", b"value");
-    hand.send(&["MARKED", "1"]).await;
-    hand.until("DATA").await;
-    let fin = FinFrame::decode(hand.until("FIN").await.as_args()).expect("FIN");
+    peer.send(&["MARKED", "1"]).await;
+    peer.until("DATA").await;
+    let fin = FinFrame::decode(peer.until("FIN").await.as_args()).expect("FIN");
     assert_eq!((fin.keys, fin.sequence), (101, 101));
     assert!(!world.source.node.keyspace().lock(Slot::of_key(b"{a}")).companion().may_write());
     let promise = annulet_cluster::migration::ImportReceipt {
@@ -135,30 +135,30 @@ async fn nothing_freezes_before_the_target_has_marked_what_was_sent() {
         target: world.target.node.me(),
         digest: 12,
     };
-    encode_ready(&promise, &mut hand.0.output);
-    hand.flush().await;
+    encode_ready(&promise, &mut peer.0.output);
+    peer.flush().await;
     assert!(world.source.aborts().await.contains("acknowledged"), "a wrong digest is no promise");
-    world.is_cancelled(&mut hand).await;
+    world.is_cancelled(&mut peer).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_is_aborted_with_the_link_to_the_namenode() {
     let mut world = World::new();
     world.start(ATTEMPT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
     world.source.node.control_link.send_replace(ControlLinkState::Unreachable);
     assert!(world.source.aborts().await.contains("NameNode"));
-    world.is_cancelled(&mut hand).await;
+    world.is_cancelled(&mut peer).await;
     world.source.node.control_link.send_replace(ControlLinkState::Linked);
     world.start(NEXT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
-    hand.send(&["LEARNING"]).await;
-    hand.until("MARK").await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
+    peer.send(&["LEARNING"]).await;
+    peer.until("MARK").await;
     world.source.node.control_link.send_replace(ControlLinkState::Unreachable);
     assert!(world.source.aborts().await.contains("NameNode"));
-    world.is_cancelled(&mut hand).await;
+    world.is_cancelled(&mut peer).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,8 +169,8 @@ async fn an_idle_connection_that_is_dead_is_replaced() {
     let stream = tcp::connect(&address, Duration::from_secs(5)).await.expect("a connection");
     world.source.node.migration.sockets.put(world.target.node.me(), Socket::new(stream));
     world.start(ATTEMPT);
-    let mut hand = world.called().await;
-    let learn = ImportOfferFrame::decode(hand.until("LEARN").await.as_args()).expect("LEARN");
+    let mut peer = world.called().await;
+    let learn = ImportOfferFrame::decode(peer.until("LEARN").await.as_args()).expect("LEARN");
     let offer = learn.offers[0];
     assert_eq!((offer.slot, offer.epoch, offer.keys), (Slot::of_key(b"{a}"), Epoch(1), 100));
     assert!(offer.bytes > 1_000);
@@ -182,16 +182,16 @@ async fn writes_that_outrun_a_migration_wait_until_it_ends_and_those_of_other_sl
     let node = Arc::clone(&world.source.node);
     let waits = |key: &str| node.paused_slots.delays(Slot::of_key(key.as_bytes()), true);
     world.start(ATTEMPT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
-    hand.send(&["LEARNING"]).await;
-    hand.until("MARK").await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
+    peer.send(&["LEARNING"]).await;
+    peer.until("MARK").await;
     assert!(!waits("{a}"));
     world.source.put("{b}", b"small");
     world.source.put("{a}", &vec![0; 5_000_000]);
     until("writes wait", || waits("{a}")).await;
     assert!(!waits("{b}"));
-    hand.send(&["REFUSED", "trouble", "no"]).await;
+    peer.send(&["REFUSED", "trouble", "no"]).await;
     world.source.aborts().await;
     assert!(!waits("{a}"));
 }
@@ -200,25 +200,25 @@ async fn writes_that_outrun_a_migration_wait_until_it_ends_and_those_of_other_sl
 async fn a_log_that_overflows_ends_the_batch_and_a_drain_pauses_writes_for_the_next_attempt() {
     let mut world = World::new();
     world.start(ATTEMPT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
-    hand.send(&["LEARNING"]).await;
-    hand.until("MARK").await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
+    peer.send(&["LEARNING"]).await;
+    peer.until("MARK").await;
     for number in 0..600 {
         let value = vec![0; 60_000];
         (0..2).for_each(|_| world.source.put(&format!("{{a}}{number}"), &value));
     }
-    hand.send(&["MARKED", "1"]).await;
+    peer.send(&["MARKED", "1"]).await;
     let reason = world.source.aborts().await;
     assert!(reason.contains("faster than"), "{reason}");
-    world.is_cancelled(&mut hand).await;
+    world.is_cancelled(&mut peer).await;
     assert_eq!(world.source.node.keyspace().log_bytes(), 0);
 
     world.source.node.drain.send_if_modified(|state| state.leaving(false, 0));
     world.start(NEXT);
-    let mut hand = world.called().await;
-    hand.until("LEARN").await;
-    hand.send(&["LEARNING"]).await;
-    hand.until("DATA").await;
+    let mut peer = world.called().await;
+    peer.until("LEARN").await;
+    peer.send(&["LEARNING"]).await;
+    peer.until("DATA").await;
     assert!(world.source.node.paused_slots.delays(Slot::of_key(b"{a}"), true));
 }

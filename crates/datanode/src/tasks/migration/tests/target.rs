@@ -23,7 +23,7 @@ fn put<'a>(key: &'a str, value: &'a [u8], expires_at: Option<UnixMillis>) -> Eff
     Effect::Put { db: Db::default(), key: key.as_bytes(), value, expires_at }
 }
 
-impl Hand {
+impl FakePeer {
     async fn learn(&mut self, attempt: AttemptId, now: u64, offers: Vec<SlotOffer>) {
         ImportOfferFrame {
             kind: Default::default(),
@@ -50,44 +50,44 @@ impl Hand {
     }
 }
 
-async fn pair() -> (Member, Member, Hand) {
+async fn pair() -> (Member, Member, FakePeer) {
     let (source, target) =
         (Member::serving(1, Config::default()), Member::serving(2, Config::default()));
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
-    let hand = Hand::call(&source, &target).await;
-    (source, target, hand)
+    let peer = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
+    (source, target, peer)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mark_comes_back_when_everything_before_it_is_applied() {
-    let (_source, target, mut hand) = pair().await;
-    hand.learn(ATTEMPT, now(), vec![offer("{a}", 1)]).await;
-    hand.answer_is(&["LEARNING"]).await;
+    let (_source, target, mut peer) = pair().await;
+    peer.learn(ATTEMPT, now(), vec![offer("{a}", 1)]).await;
+    peer.answer_is(&["LEARNING"]).await;
     for mark in ["1", "2"] {
         let value = mark.as_bytes();
-        hand.data(now(), Slot::of_key(b"{a}"), &effects(&[put("{a}", value, None)])).await;
-        hand.send(&["MARK", mark]).await;
-        hand.answer_is(&["MARKED", mark]).await;
+        peer.data(now(), Slot::of_key(b"{a}"), &effects(&[put("{a}", value, None)])).await;
+        peer.send(&["MARK", mark]).await;
+        peer.answer_is(&["MARKED", mark]).await;
         assert_eq!(target.get("{a}").as_deref(), Some(value));
     }
-    hand.send(&["CANCEL"]).await;
+    peer.send(&["CANCEL"]).await;
     until("the import is forgotten", || target.keys() == 0).await;
     assert_eq!(target.state(Slot::of_key(b"{a}")), SlotState::None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_is_refused_once_and_the_next_one_is_taken() {
-    let (source, target, mut hand) = pair().await;
+    let (source, target, mut peer) = pair().await;
     decide(&[&source, &target], &slots_of(&["{b}"]), (2, &target, None));
-    hand.learn(ATTEMPT, now(), vec![offer("{a}", 1), offer("{b}", 2)]).await;
+    peer.learn(ATTEMPT, now(), vec![offer("{a}", 1), offer("{b}", 2)]).await;
     let slot = Slot::of_key(b"{b}");
     let reason = format!("slot {slot} cannot be imported now");
-    hand.answer_is(&["REFUSED", "trouble", &reason]).await;
-    hand.data(now(), Slot::of_key(b"{a}"), &effects(&[put("{a}", b"late", None)])).await;
-    hand.send(&["MARK", "1"]).await;
-    hand.send(&["FIN", "7", "1", "1", "1"]).await;
-    hand.learn(NEXT, now(), vec![offer("{a}", 1)]).await;
-    hand.answer_is(&["LEARNING"]).await;
+    peer.answer_is(&["REFUSED", "trouble", &reason]).await;
+    peer.data(now(), Slot::of_key(b"{a}"), &effects(&[put("{a}", b"late", None)])).await;
+    peer.send(&["MARK", "1"]).await;
+    peer.send(&["FIN", "7", "1", "1", "1"]).await;
+    peer.learn(NEXT, now(), vec![offer("{a}", 1)]).await;
+    peer.answer_is(&["LEARNING"]).await;
     assert_eq!(
         (target.keys(), crate::state::stats::get(&target.node.migration.slots_arriving)),
         (0, 1)
@@ -96,7 +96,7 @@ async fn a_batch_is_refused_once_and_the_next_one_is_taken() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_does_not_agree_with_its_fin_is_refused() {
-    let (_source, target, mut hand) = pair().await;
+    let (_source, target, mut peer) = pair().await;
     let slot = Slot::of_key(b"{a}");
     let stream = effects(&[put("{a}", b"value", None)]);
     let mut digest = Digest::default();
@@ -106,13 +106,13 @@ async fn what_does_not_agree_with_its_fin_is_refused() {
         [(2, digest), (1, Digest(1)), (1, digest)].into_iter().enumerate()
     {
         let attempt = AttemptId { number: number as u64, ..ATTEMPT };
-        hand.learn(attempt, now(), vec![offer("{a}", 1)]).await;
-        hand.answer_is(&["LEARNING"]).await;
-        hand.data(now(), slot, &stream).await;
+        peer.learn(attempt, now(), vec![offer("{a}", 1)]).await;
+        peer.answer_is(&["LEARNING"]).await;
+        peer.data(now(), slot, &stream).await;
         let fin = FinFrame { slot, keys, sequence: 0, digest };
-        fin.encode(&mut hand.0.output);
-        hand.flush().await;
-        let answer = hand.next().await.expect("an answer");
+        fin.encode(&mut peer.0.output);
+        peer.flush().await;
+        let answer = peer.next().await.expect("an answer");
         match answer.as_args().name() {
             b"REFUSED" => refused += 1,
             b"READY" => {
@@ -137,19 +137,19 @@ async fn what_does_not_agree_with_its_fin_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_source_that_is_gone_before_all_is_promised_leaves_nothing_behind() {
-    let (_source, target, mut hand) = pair().await;
-    hand.learn(ATTEMPT, now(), vec![offer("{a}", 1), offer("{b}", 1)]).await;
-    hand.answer_is(&["LEARNING"]).await;
+    let (_source, target, mut peer) = pair().await;
+    peer.learn(ATTEMPT, now(), vec![offer("{a}", 1), offer("{b}", 1)]).await;
+    peer.answer_is(&["LEARNING"]).await;
     let slot = Slot::of_key(b"{a}");
     let stream = effects(&[put("{a}", b"value", None)]);
     let mut digest = Digest::default();
     digest.update(&stream);
-    hand.data(now(), slot, &stream).await;
-    FinFrame { slot, keys: 1, sequence: 1, digest }.encode(&mut hand.0.output);
-    hand.flush().await;
+    peer.data(now(), slot, &stream).await;
+    FinFrame { slot, keys: 1, sequence: 1, digest }.encode(&mut peer.0.output);
+    peer.flush().await;
     let is_sealed = || matches!(target.state(slot), SlotState::Importing { sealed: true, .. });
     until("the first of two slots is complete", is_sealed).await;
-    drop(hand);
+    drop(peer);
     until("its import is forgotten", || target.state(slot) == SlotState::None).await;
     assert_eq!(
         (target.keys(), crate::state::stats::get(&target.node.migration.slots_arriving)),
@@ -159,18 +159,18 @@ async fn a_source_that_is_gone_before_all_is_promised_leaves_nothing_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadline_is_not_late_by_the_time_its_frame_has_waited() {
-    let (_source, target, mut hand) = pair().await;
+    let (_source, target, mut peer) = pair().await;
     let ahead = 3_600_000;
     let theirs = || now() + ahead;
-    hand.learn(ATTEMPT, theirs(), vec![offer("{a}", 1)]).await;
-    hand.answer_is(&["LEARNING"]).await;
+    peer.learn(ATTEMPT, theirs(), vec![offer("{a}", 1)]).await;
+    peer.answer_is(&["LEARNING"]).await;
     let written = theirs();
     let deadline = UnixMillis(written + 60_000);
     let (stream, expected) = (effects(&[put("{a}", b"value", Some(deadline))]), deadline.0 - ahead);
     // Pretends that the frame has waited in a buffer for five seconds.
-    hand.data(written - 5_000, Slot::of_key(b"{a}"), &stream).await;
-    hand.send(&["MARK", "1"]).await;
-    hand.answer_is(&["MARKED", "1"]).await;
+    peer.data(written - 5_000, Slot::of_key(b"{a}"), &stream).await;
+    peer.send(&["MARK", "1"]).await;
+    peer.answer_is(&["MARKED", "1"]).await;
     let mut guard = target.node.keyspace().lock(Slot::of_key(b"{a}"));
     let mut entries = guard.entries();
     let at = entries.get(UnixMillis(1), Db::default(), b"{a}").and_then(|entry| entry.expires_at());
@@ -187,47 +187,47 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
     };
     let (source, target) = (Member::serving(1, Config::default()), Member::serving(2, config()));
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
-    let mut hand = Hand::call(&source, &target).await;
+    let mut peer = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
     let large = |bytes| SlotOffer { keys: 1_000, bytes, ..offer("{a}", 1) };
-    hand.learn(ATTEMPT, now(), vec![large(1_000_001)]).await;
-    let refused = hand.next().await.expect("an answer");
+    peer.learn(ATTEMPT, now(), vec![large(1_000_001)]).await;
+    let refused = peer.next().await.expect("an answer");
     let words: Vec<_> = refused.as_args().iter().take(2).collect();
     assert_eq!(words, [b"REFUSED".as_slice(), b"full"]);
     assert_eq!((target.state(Slot::of_key(b"{a}")), target.keys()), (SlotState::None, 0));
-    hand.learn(NEXT, now(), vec![large(990_000)]).await;
-    hand.answer_is(&["LEARNING"]).await;
+    peer.learn(NEXT, now(), vec![large(990_000)]).await;
+    peer.answer_is(&["LEARNING"]).await;
     let table = target.node.keyspace().lock(Slot::of_key(b"{a}")).entries().used_bytes();
     assert!(table > 7_000, "{table} bytes of table for 1000 keys");
     // The slot grows beyond its declared size, and beyond the free memory.
     let value = vec![0; 60_000];
     for number in 0..20 {
         let key = format!("{{a}}{number}");
-        hand.data(now(), Slot::of_key(b"{a}"), &effects(&[put(&key, &value, None)])).await;
+        peer.data(now(), Slot::of_key(b"{a}"), &effects(&[put(&key, &value, None)])).await;
     }
-    let refused = hand.next().await.expect("an answer");
+    let refused = peer.next().await.expect("an answer");
     assert_eq!(refused.as_args().at(1), b"full");
     until("the import is forgotten", || target.keys() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_source_declares_takes_no_memory() {
-    let (_source, target, mut hand) = pair().await;
+    let (_source, target, mut peer) = pair().await;
     let slot = Slot::of_key(b"{a}");
-    hand.learn(
+    peer.learn(
         ATTEMPT,
         now(),
         vec![SlotOffer { keys: u64::MAX, bytes: 1 << 30, ..offer("{a}", 1) }],
     )
     .await;
-    hand.answer_is(&["LEARNING"]).await;
+    peer.answer_is(&["LEARNING"]).await;
     let table = target.node.keyspace().lock(slot).entries().used_bytes();
     assert!(table < 32 << 20, "{table} bytes of table for keys that may never come");
     let both = vec![
         SlotOffer { bytes: u64::MAX, ..offer("{a}", 1) },
         SlotOffer { bytes: u64::MAX, ..offer("{b}", 1) },
     ];
-    hand.learn(NEXT, now(), both).await;
-    let refused = hand.next().await.expect("an answer");
+    peer.learn(NEXT, now(), both).await;
+    let refused = peer.next().await.expect("an answer");
     assert_eq!(refused.as_args().at(1), b"full", "beside what is promised already");
 }
 
@@ -236,24 +236,24 @@ async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict
     let config = Config { maxmemory: "1000000".to_owned(), ..Config::default() };
     let (source, target) = (Member::serving(1, Config::default()), Member::serving(2, config));
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
-    let mut hand = Hand::call(&source, &target).await;
+    let mut peer = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
     let slots: Vec<Slot> = Db::all().filter_map(Db::slot).take(2).collect();
     let large = |slot, bytes| SlotOffer { slot, bytes, ..offer("{a}", 1) };
-    hand.learn(ATTEMPT, now(), vec![large(Slot::of_key(b"{a}"), 2_000_000)]).await;
-    hand.answer_is(&["LEARNING"]).await;
-    hand.learn(ATTEMPT, now(), vec![large(slots[0], 2_000_000)]).await;
-    assert_eq!(hand.next().await.expect("an answer").as_args().at(1), b"full");
-    hand.learn(ATTEMPT, now(), vec![large(slots[0], 500_000)]).await;
-    hand.answer_is(&["LEARNING"]).await;
+    peer.learn(ATTEMPT, now(), vec![large(Slot::of_key(b"{a}"), 2_000_000)]).await;
+    peer.answer_is(&["LEARNING"]).await;
+    peer.learn(ATTEMPT, now(), vec![large(slots[0], 2_000_000)]).await;
+    assert_eq!(peer.next().await.expect("an answer").as_args().at(1), b"full");
+    peer.learn(ATTEMPT, now(), vec![large(slots[0], 500_000)]).await;
+    peer.answer_is(&["LEARNING"]).await;
     // Another source comes at the same time, before anything has arrived and after.
-    let mut second = Hand::call(&source, &target).await;
+    let mut second = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
     let db = Db::unsharded(0).expect("a database");
     let value = vec![0; 450_000];
     let put = Effect::Put { db, key: b"queue", value: &value, expires_at: None };
     for arriving in [Vec::new(), effects(&[put])] {
-        hand.data(now(), slots[0], &arriving).await;
-        hand.send(&["MARK", "1"]).await;
-        hand.answer_is(&["MARKED", "1"]).await;
+        peer.data(now(), slots[0], &arriving).await;
+        peer.send(&["MARK", "1"]).await;
+        peer.answer_is(&["MARKED", "1"]).await;
         second.learn(NEXT, now(), vec![large(slots[1], 600_000)]).await;
         assert_eq!(second.next().await.expect("an answer").as_args().at(1), b"full");
         second.learn(NEXT, now(), vec![large(slots[1], 300_000)]).await;
