@@ -25,6 +25,7 @@ mod empty_store;
 mod event;
 mod failover;
 mod failure_detector;
+mod fallback_replicas;
 mod member;
 mod migrations;
 mod node_losses;

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 
 use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 
+use super::fallback_replicas::FallbackSync;
 use super::plan::MigrationBatch;
 use super::{
     BATCH_BYTES, BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET,
     BUSY_COMMANDS_PER_SECOND, Coordinator, DRAIN_BACKOFF_MAX_MS, LinkId, MIGRATION_BACKOFF_MAX_MS,
-    MIGRATION_OVERDUE_MS, SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX,
+    MIGRATION_OVERDUE_MS, Member, SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX,
 };
 use crate::message::{AbortCause, AttemptId, Load, MigrationKind, SlotsAtEpoch, ToNode};
 use crate::mutant::{self, Mutant};
@@ -20,6 +21,25 @@ impl Coordinator {
         while let Some(pair) = self.next_pair(now_ms) {
             self.start_batch(now_ms, pair);
         }
+        while let Some(FallbackSync { pair, fallback, slots }) = self.next_fallback_sync(now_ms) {
+            self.plan.remove_waiting(&pair, &slots);
+            let kind = MigrationKind::FullSync;
+            self.order_batch(now_ms, kind, &(pair.0, fallback), slots, Some(pair.1));
+        }
+    }
+
+    /// Returns whether a node may be the source of a further batch.
+    pub(super) fn may_send_batch(&self, id: &NodeId) -> bool {
+        let leaving = self.plan.under_way.values().filter(|batch| batch.source.id == *id);
+        self.members.get(id).is_some_and(Member::can_migrate)
+            && leaving.count() < BATCHES_IN_FLIGHT_PER_SOURCE
+    }
+
+    /// Returns whether a node may be the target of a further batch.
+    pub(super) fn may_receive_batch(&self, id: &NodeId) -> bool {
+        let arriving = self.plan.under_way.values().filter(|batch| batch.target.id == *id);
+        self.members.get(id).is_some_and(Member::can_migrate)
+            && arriving.count() < BATCHES_IN_FLIGHT_PER_TARGET
     }
 
     /// Returns the pair of nodes that moves next: the one whose source sends the fewest batches, and of those the one
@@ -34,7 +54,7 @@ impl Coordinator {
             *arriving.entry(&batch.target.id).or_insert(0) += 1;
         }
         let count = |of: &BTreeMap<&NodeId, usize>, id: &NodeId| of.get(id).copied().unwrap_or(0);
-        let ready = |id: &NodeId| self.members.get(id).is_some_and(super::Member::can_migrate);
+        let ready = |id: &NodeId| self.members.get(id).is_some_and(Member::can_migrate);
         let open = |pair: &(NodeId, NodeId)| {
             let (source, target) = pair;
             count(&leaving, source) < BATCHES_IN_FLIGHT_PER_SOURCE
@@ -51,12 +71,8 @@ impl Coordinator {
     }
 
     fn start_batch(&mut self, now_ms: u64, pair: (NodeId, NodeId)) {
-        let (Some(source), Some(target)) = (self.members.get(&pair.0), self.members.get(&pair.1))
-        else {
-            return;
-        };
+        let Some(source) = self.members.get(&pair.0) else { return };
         let slots_max = slots_per_batch(&source.load, self.slots.owned(&pair.0));
-        let Some(link) = source.link else { return };
         let mut slots = self.plan.take_waiting(&pair, slots_max);
         // A batch is of one kind: that of its first slot.
         let kind_of = |slot| self.next_migration(slot).map(|next| next.kind);
@@ -64,8 +80,25 @@ impl Coordinator {
         let others: SlotSet = slots.iter().filter(|&slot| kind_of(slot) != Some(kind)).collect();
         if !others.is_empty() {
             slots.difference_with(&others);
-            self.plan.waiting.entry(pair).or_default().union_with(&others);
+            self.plan.waiting.entry(pair.clone()).or_default().union_with(&others);
         }
+        self.order_batch(now_ms, kind, &pair, slots, None);
+    }
+
+    /// Tells a source to migrate slots that were taken from the waiting ones. Both nodes must be able to.
+    fn order_batch(
+        &mut self,
+        now_ms: u64,
+        kind: MigrationKind,
+        pair: &(NodeId, NodeId),
+        slots: SlotSet,
+        fallback_for: Option<NodeId>,
+    ) {
+        let (Some(source), Some(target)) = (self.members.get(&pair.0), self.members.get(&pair.1))
+        else {
+            return;
+        };
+        let Some(link) = source.link else { return };
         let overcommit_bytes = self.overcommit_bytes(source, target, &slots);
         self.plan.attempts += 1;
         let attempt =
@@ -82,6 +115,7 @@ impl Coordinator {
             kind,
             source,
             target,
+            fallback_for,
             slots,
             started_ms: now_ms,
             overdue_noted: false,
@@ -202,17 +236,23 @@ impl Coordinator {
         } else {
             DRAIN_BACKOFF_MAX_MS
         };
-        let backoff_ms = self.plan.backoff(now_ms, pair, cause, max_ms, reason.clone());
-        if cause == AbortCause::Other || slots.intersects(&self.plan.placement.large) {
-            self.plan.record_failure(attempt, &slots, backoff_ms);
-        }
+        let is_fallback = batch.fallback_for.is_some();
+        let backoff_ms = if is_fallback {
+            self.plan.backoff_fallback(now_ms, pair, reason.clone())
+        } else {
+            let backoff_ms = self.plan.backoff(now_ms, pair, cause, max_ms, reason.clone());
+            if cause == AbortCause::Other || slots.intersects(&self.plan.placement.large) {
+                self.plan.record_failure(attempt, &slots, backoff_ms);
+            }
+            backoff_ms
+        };
         self.log_info(format!(
             "migration {attempt} of {sender} to {target} was aborted: {reason}; retrying in {backoff_ms} ms"
         ));
         self.abort_slots_where(|number, _| number == attempt);
         match cause {
-            AbortCause::Other => self.plan_migrations(),
-            AbortCause::TargetFull => self.replan(),
+            AbortCause::TargetFull if !is_fallback => self.replan(),
+            AbortCause::TargetFull | AbortCause::Other => self.plan_migrations(),
         }
         self.cancel_stuck_drains();
     }
@@ -305,7 +345,7 @@ impl Coordinator {
 
 /// Returns the number of slots in a batch for a source with this load and number of slots: as many as have
 /// [`BATCH_BYTES`], and few while it is busy.
-fn slots_per_batch(load: &Load, owned: usize) -> usize {
+pub(super) fn slots_per_batch(load: &Load, owned: usize) -> usize {
     let slots_max = match load.commands_per_second > BUSY_COMMANDS_PER_SECOND {
         true => SLOTS_PER_BUSY_BATCH_MAX,
         false => SLOTS_PER_BATCH_MAX,

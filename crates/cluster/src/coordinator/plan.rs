@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulet_ring::{NodeId, NodeRef, Ring, Slot, SlotSet};
 
 use super::placement::Placement;
-use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Decision, MIGRATION_BACKOFF_FIRST_MS};
+use super::{
+    Coordinator, DRAIN_BACKOFF_MAX_MS, Decision, MIGRATION_BACKOFF_FIRST_MS,
+    MIGRATION_BACKOFF_MAX_MS,
+};
 use crate::message::{AbortCause, AttemptId, MemberState, MigrationKind, ToNode};
 
 /// A target counts as permanently full when its backoff has grown to this length: after three refusals in a row.
@@ -45,6 +48,8 @@ pub(super) struct MigrationPlan {
     backoffs: BTreeMap<(NodeId, NodeId), RetryBackoff>,
     /// Targets that recently had no memory for a batch.
     full: BTreeMap<NodeId, RetryBackoff>,
+    /// Sources and fallback nodes with a full sync that was aborted recently. That delays no migration of the plan.
+    fallback_backoffs: BTreeMap<(NodeId, NodeId), RetryBackoff>,
     /// Slots of migrations that were aborted, with the number of the last one. They move after all others of their
     /// pair, one by one, and those that failed last at the end, so that a slot that cannot move does not delay others.
     pub(super) failed_slots: BTreeMap<Slot, u64>,
@@ -65,6 +70,8 @@ pub(super) struct MigrationBatch {
     pub(super) kind: MigrationKind,
     pub(super) source: NodeRef,
     pub(super) target: NodeRef,
+    /// The target of the plan, if `target` is a fallback for it.
+    pub(super) fallback_for: Option<NodeId>,
     pub(super) slots: SlotSet,
     pub(super) started_ms: u64,
     pub(super) overdue_noted: bool,
@@ -108,7 +115,7 @@ impl MigrationPlan {
 
     /// Takes the slots of the next batch of a pair, up to `slots_max`.
     pub(super) fn take_waiting(&mut self, pair: &(NodeId, NodeId), slots_max: usize) -> SlotSet {
-        let Some(waiting) = self.waiting.get_mut(pair) else { return SlotSet::new() };
+        let Some(waiting) = self.waiting.get(pair) else { return SlotSet::new() };
         let Placement { large, unplaced, .. } = &self.placement;
         let untroubled = || waiting.iter().filter(|slot| !self.failed_slots.contains_key(slot));
         let placed = || untroubled().filter(|slot| !unplaced.contains(*slot));
@@ -131,11 +138,17 @@ impl MigrationPlan {
                     .min_by_key(|slot| (unplaced.contains(*slot), self.failed_slots.get(slot))),
             );
         }
-        waiting.difference_with(&slots);
+        self.remove_waiting(pair, &slots);
+        slots
+    }
+
+    /// Takes these slots out of the waiting ones of a pair.
+    pub(super) fn remove_waiting(&mut self, pair: &(NodeId, NodeId), slots: &SlotSet) {
+        let Some(waiting) = self.waiting.get_mut(pair) else { return };
+        waiting.difference_with(slots);
         if waiting.is_empty() {
             self.waiting.remove(pair);
         }
-        slots
     }
 
     /// Notes the slots of a migration that was aborted, with the backoff after it. If earlier migrations had failed
@@ -199,14 +212,33 @@ impl MigrationPlan {
         self.backoffs.get(pair).is_some_and(lasts) || self.full.get(&pair.1).is_some_and(lasts)
     }
 
-    /// Returns when the next migration between two nodes may start, if two or more in a row were aborted.
-    pub(super) fn retry_ms_if_failing(&self, source: &NodeId, target: &NodeId) -> Option<u64> {
-        if self.backoffs.is_empty() && self.full.is_empty() {
-            return None;
-        }
-        let backoffs = self.backoffs.get(&(source.clone(), target.clone())).into_iter();
-        let backoffs = backoffs.chain(self.full.get(target));
-        backoffs.filter(|it| it.length_ms > MIGRATION_BACKOFF_FIRST_MS).map(|it| it.until_ms).max()
+    /// Whether the last two migrations between two nodes, or more, were aborted.
+    pub(super) fn is_failing(&self, pair: &(NodeId, NodeId)) -> bool {
+        let mut backoffs = self.backoffs.get(pair).into_iter().chain(self.full.get(&pair.1));
+        backoffs.any(|it| it.length_ms > MIGRATION_BACKOFF_FIRST_MS)
+    }
+
+    /// Begins a backoff after a full sync from a source to a fallback node was aborted. Returns its duration.
+    pub(super) fn backoff_fallback(
+        &mut self,
+        now_ms: u64,
+        pair: (NodeId, NodeId),
+        reason: String,
+    ) -> u64 {
+        let before = self.fallback_backoffs.get(&pair);
+        let backoff = RetryBackoff::after(before, now_ms, MIGRATION_BACKOFF_MAX_MS, reason);
+        self.fallback_backoffs.entry(pair).insert_entry(backoff).get().until_ms - now_ms
+    }
+
+    /// Whether the last full sync from a source to a fallback node was aborted.
+    pub(super) fn has_fallback_failed(&self, pair: &(NodeId, NodeId)) -> bool {
+        self.fallback_backoffs.contains_key(pair)
+    }
+
+    /// Whether full syncs from a source to a fallback node are paused.
+    pub(super) fn is_fallback_paused(&self, now_ms: u64, pair: &(NodeId, NodeId)) -> bool {
+        self.is_paused(now_ms, pair)
+            || self.fallback_backoffs.get(pair).is_some_and(|it| now_ms < it.until_ms)
     }
 
     /// Whether a target has just refused slots twice in a row for lack of memory, although the plan had room for all.
@@ -228,6 +260,7 @@ impl MigrationPlan {
     /// Removes the backoff of a pair after a migration between the two was committed.
     pub(super) fn reset_backoff(&mut self, pair: &(NodeId, NodeId)) {
         self.backoffs.remove(pair);
+        self.fallback_backoffs.remove(pair);
         self.full.remove(&pair.1);
     }
 
@@ -235,6 +268,7 @@ impl MigrationPlan {
     pub(super) fn reset_backoffs(&mut self) {
         self.failed_slots.clear();
         self.backoffs.clear();
+        self.fallback_backoffs.clear();
         self.full.clear();
     }
 
@@ -369,9 +403,9 @@ impl Coordinator {
             self.log_info(text);
         }
         let members = &self.members;
-        self.plan
-            .backoffs
-            .retain(|(from, to), _| members.contains_key(from) && members.contains_key(to));
+        for backoffs in [&mut self.plan.backoffs, &mut self.plan.fallback_backoffs] {
+            backoffs.retain(|(from, to), _| members.contains_key(from) && members.contains_key(to));
+        }
         self.plan.full.retain(|target, _| members.contains_key(target));
     }
 
@@ -387,6 +421,7 @@ impl Coordinator {
             .keys()
             .map(|(_, target)| target)
             .chain(self.plan.under_way.values().map(|batch| &batch.target.id))
+            .chain(self.plan.under_way.values().filter_map(|batch| batch.fallback_for.as_ref()))
             .collect();
         for (id, member) in &mut self.members {
             if member.info.state == MemberState::Joining && !on_the_way.contains(id) {

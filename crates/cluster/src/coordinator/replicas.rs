@@ -2,12 +2,10 @@
 //!
 //! A copy is added before another one is removed, so joins and drains do not lower the number of copies.
 
-use std::cmp::Reverse;
-
 use annulet_ring::{Isolation, NodeId, NodeRef, ReplicaCandidate, Slot, SlotSet, place_replicas};
 use serde::{Deserialize, Serialize};
 
-use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Member, SLOTS_PER_BATCH_MAX, SlotRecord};
+use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Member, SlotRecord};
 use crate::message::{AbortCause, MigrationKind};
 use crate::replication::{ReplicationMode, ReplicationPolicy};
 
@@ -86,36 +84,7 @@ impl Coordinator {
         } else {
             (MigrationKind::Move, owner)
         };
-        Some(match self.fallback_replica(slot, source, target) {
-            Some(target) => NextMigration { kind: MigrationKind::FullSync, source, target },
-            None => NextMigration { kind, source, target },
-        })
-    }
-
-    /// Returns a node for a replica that a slot lacks while its migrations to `target` keep failing. The slot still waits for
-    /// `target` afterwards, and the fallback is surplus once that has its copy.
-    fn fallback_replica(&self, slot: Slot, source: &NodeId, target: &NodeId) -> Option<&NodeId> {
-        let target_retry_ms = self.plan.retry_ms_if_failing(source, target)?;
-        let record = self.slots.get(slot);
-        let member = |node: &NodeRef| self.members.get(&node.id);
-        let staying = record.replicas.iter().filter_map(member).filter(|it| it.has_share());
-        if staying.count() >= self.target_replicas(slot).len() {
-            return None;
-        }
-        let others = self.members.iter().filter(|(id, it)| {
-            it.has_share() && it.can_migrate() && record.holders().all(|holder| holder.id != **id)
-        });
-        // Nodes that fail too take turns, so that the first one to recover is found.
-        let ranked = others.map(|(id, other)| {
-            let retry_ms = self.plan.retry_ms_if_failing(source, id).unwrap_or(0);
-            let holders = record.holders().filter_map(member);
-            let isolation = holders.map(|it| it.info.domain.isolation_from(&other.info.domain));
-            ((retry_ms, Reverse(isolation.min())), id)
-        });
-        let ranked: Vec<_> = ranked.filter(|((ms, _), _)| *ms < target_retry_ms).collect();
-        let best = ranked.iter().map(|(rank, _)| rank).min()?;
-        let equals: Vec<_> = ranked.iter().filter(|(rank, _)| rank == best).collect();
-        Some(equals[slot.index() / SLOTS_PER_BATCH_MAX % equals.len()].1)
+        Some(NextMigration { kind, source, target })
     }
 
     /// Removes surplus replicas. Slots that migrate now, or whose owner does not answer, are left to [`Self::resume_trimming`].

@@ -221,6 +221,34 @@ fn the_copies_of_a_dead_node_are_rebuilt_although_one_survivor_is_unreachable() 
 }
 
 #[test]
+fn a_node_stays_joining_and_no_slot_moves_while_a_fallback_stands_in_for_it() {
+    let mut world = TestCluster::replicated(&["a"], 1);
+    world.add_process("b");
+    world.failing_targets.insert(world.node("b"), AbortCause::Other);
+    world.connect("b");
+    world.start("c");
+    world.run(2 * FALLBACK_MS);
+    assert_eq!(world.status().replication.under_replicated_slots, 0);
+    assert_eq!(world.state("b"), Some(MemberState::Joining));
+    world.failing_targets.clear();
+    world.settle();
+    world.assert_replicated(&THREE, 1);
+    assert!(world.moved.iter().all(|&moves| moves <= 1));
+}
+
+#[test]
+fn a_full_fallback_delays_no_other_migration_to_it() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.failing_targets.insert(world.node("b"), AbortCause::Other);
+    world.failing_targets.insert(world.node("c"), AbortCause::TargetFull);
+    world.remove_replica("a", "b", &world.shared("a", "b").iter().take(1).collect());
+    world.run(MIGRATION_BACKOFF_MAX_MS);
+    assert!(world.has_note("aborted: TargetFull"));
+    let pair = (world.node("b").id, world.node("c").id);
+    assert!(!world.coordinator.plan.is_failing(&pair));
+}
+
+#[test]
 fn a_replica_cannot_leave_while_its_owner_does_not_answer() {
     let mut world = TestCluster::replicated(&THREE, 1);
     let slots = world.shared("a", "b");
