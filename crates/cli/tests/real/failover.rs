@@ -118,6 +118,38 @@ fn a_write_whose_replica_fails_is_not_acknowledged_below_min_replicas_to_write()
 }
 
 #[test]
+fn a_forwarded_write_that_fails_below_min_replicas_to_write_waits_for_no_failover() {
+    let minimum = ("ANNULET_DATANODE__MIN_REPLICAS_TO_WRITE", "2");
+    let mut cluster = Cluster::start_with(2, &[TWO_REPLICAS, minimum, (FORWARD_TIMEOUT, "600000")]);
+    let replica = ProxiedNode::start(&mut cluster);
+    cluster.settle();
+    let ports = cluster.ports();
+    let (key, pid) = (&key_of_each(&cluster)[&ports[0]], replica.pid);
+    // The replica dies instead of getting the record. The value looks like a frame.
+    let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
+    replica.peer.set_trap(("TRAP", Direction::In, 0), FrameAction::Cut, kill);
+    let reply = Client::connect(ports[1]).call(&["SET", key, "$4\r\nTRAP\r\n"]).text();
+    assert!(reply.starts_with("INDETERMINATE"), "{reply}");
+}
+
+#[test]
+fn a_script_that_only_publishes_does_not_run_again_when_its_reply_dies_with_its_owner() {
+    let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let (survivor, owner) = (cluster.ports()[0], ProxiedNode::start(&mut cluster));
+    cluster.settle();
+    let (key, mut client) = (&key_of_each(&cluster)[&owner.port], Client::connect(survivor));
+    // A second run would not count this subscriber.
+    let mut subscriber = Client::connect(owner.port);
+    subscriber.call(&["SUBSCRIBE", "news"]);
+    let pid = owner.pid;
+    let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
+    owner.peer.set_trap(("RES", Direction::Out, 0), FrameAction::Cut, kill);
+    let reply = client.call(&["EVAL", "return redis.call('PUBLISH', 'news', 'once')", "1", key]);
+    owner.peer.wait_until_fired();
+    assert_eq!(reply, Value::Integer(1));
+}
+
+#[test]
 fn a_node_that_restarts_at_once_under_its_name_takes_no_key_with_it() {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let victim = cluster.ports()[0];

@@ -51,9 +51,10 @@ impl<'n> LockedSlots<'_, 'n> {
         let waits_on = matches!(call.spec.run, Run::Blocking(_))
             && !dedup.precedes_write
             && reply.is_some_and(is_null);
+        let has_published = self.invocation.deferred.as_ref().is_some_and(|it| it.has_published);
         if guard.is_replicated()
             && !waits_on
-            && (dedup.precedes_write || guard.has_unsealed_changes())
+            && (dedup.precedes_write || has_published || guard.has_unsealed_changes())
         {
             self.invocation.mark_messages_pending();
             dedup.encode_record(reply, |record| guard.seal(record));

@@ -45,8 +45,9 @@ pub(crate) enum LinkResponse<'a> {
     Gathered(GatherResponse<'a>),
     /// The request did not run: the link broke before it was sent.
     Unsent(&'a str),
-    /// The request may have run: the link broke after it was sent, or no answer came in time.
-    Unknown(&'a str),
+    /// The request may have run: the link broke after it was sent, no answer came in time, or a replica has not acknowledged it.
+    /// Only if the other node `may_fail_over` is it worth waiting for a retry.
+    Unknown { reason: &'a str, may_fail_over: bool },
 }
 
 /// Receives the answers to requests on a link.
@@ -335,8 +336,9 @@ impl PeerLink {
                 Some(ParseProgress::Whole { behind: bytes })
             }
             b"UNACKED" => {
-                let reason = format!("a replica of {} has not acknowledged it", self.to.id);
-                self.answer(number(args.get(1)?)?, LinkResponse::Unknown(&reason));
+                let reason = &format!("a replica of {} has not acknowledged it", self.to.id);
+                let (id, may_fail_over) = (number(args.get(1)?)?, args.get(2)? == b"1");
+                self.answer(id, LinkResponse::Unknown { reason, may_fail_over });
                 Some(ParseProgress::Whole { behind: 0 })
             }
             b"ALIVE" => Some(ParseProgress::Whole { behind: 0 }),
@@ -391,7 +393,7 @@ impl PeerLink {
                 let answer = if unsent {
                     LinkResponse::Unsent(&reason)
                 } else {
-                    LinkResponse::Unknown(&reason)
+                    LinkResponse::Unknown { reason: &reason, may_fail_over: true }
                 };
                 in_flight.handler.answered(in_flight.token, answer);
             }
@@ -432,7 +434,7 @@ impl PeerLink {
             if let Some(in_flight) = in_flight {
                 let answer = match id >= unsent || output.cancel(id) {
                     true => LinkResponse::Unsent(reason),
-                    false => LinkResponse::Unknown(reason),
+                    false => LinkResponse::Unknown { reason, may_fail_over: true },
                 };
                 in_flight.handler.answered(in_flight.token, answer);
             }

@@ -57,14 +57,16 @@ pub(super) struct DeferredReplies {
     cancel_guards: RefCell<BTreeMap<u64, CancelGuard>>,
     /// The node that has opened the link.
     caller: Option<NodeRef>,
+    /// The incarnation of this node that has accepted it.
+    callee: Option<NodeRef>,
     /// The connection has ended: waiting requests do not run any more.
     closed: Cell<bool>,
 }
 
 impl DeferredReplies {
-    /// Returns the state of a new link from `caller`.
-    pub(super) fn new(caller: NodeRef) -> Self {
-        Self { caller: Some(caller), ..Self::default() }
+    /// Returns the state of a new link from `caller` to `callee`.
+    pub(super) fn new(caller: NodeRef, callee: NodeRef) -> Self {
+        Self { caller: Some(caller), callee: Some(callee), ..Self::default() }
     }
 
     /// Returns the node that has opened the link.
@@ -127,7 +129,12 @@ impl DeferredReplies {
         self.held_bytes.set(self.held_bytes.get() - bytes.len());
         self.ready.borrow_mut().add(frame.id, |out| match outcome {
             Ok(()) => out.extend_from_slice(&bytes),
-            Err(_) => write_request(out, [b"UNACKED", frame.id.to_string().as_bytes()]),
+            Err(_) => {
+                // Otherwise the replica has failed, and this node stays the owner.
+                let may_fail_over = !node.has_namenode() || Some(node.me()) != self.callee;
+                let may_fail_over = if may_fail_over { b"1" } else { b"0" };
+                write_request(out, [b"UNACKED", frame.id.to_string().as_bytes(), may_fail_over]);
+            }
         });
         self.wake.raise();
         outcome.is_ok()

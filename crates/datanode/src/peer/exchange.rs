@@ -22,8 +22,8 @@ pub(crate) enum PeerResponse {
     Gathered(Vec<(SlotSet, Vec<u8>)>),
     /// The request did not run.
     Unsent(String),
-    /// The request may have run. It certainly ran where it has results.
-    Unknown(String, Vec<(SlotSet, Vec<u8>)>),
+    /// The request may have run. It certainly ran where it has results. See [`LinkResponse::Unknown`].
+    Unknown { reason: String, may_fail_over: bool, parts: Vec<(SlotSet, Vec<u8>)> },
 }
 
 struct ResponseCollector {
@@ -39,7 +39,11 @@ impl PendingResponse {
     pub(crate) async fn response(self) -> PeerResponse {
         match self.0.await {
             Ok(response) => response,
-            Err(_) => PeerResponse::Unknown("the link ended".to_owned(), Vec::new()),
+            Err(_) => PeerResponse::Unknown {
+                reason: "the link ended".to_owned(),
+                may_fail_over: true,
+                parts: Vec::new(),
+            },
         }
     }
 }
@@ -88,7 +92,9 @@ impl ResponseHandler for ResponseCollector {
                 PeerResponse::Gathered(parts())
             }
             LinkResponse::Unsent(reason) => PeerResponse::Unsent(reason.to_owned()),
-            LinkResponse::Unknown(reason) => PeerResponse::Unknown(reason.to_owned(), parts()),
+            LinkResponse::Unknown { reason, may_fail_over } => {
+                PeerResponse::Unknown { reason: reason.to_owned(), may_fail_over, parts: parts() }
+            }
         };
         if let Some(done) = self.done.borrow_mut().take() {
             // Fails only if the caller has stopped waiting.

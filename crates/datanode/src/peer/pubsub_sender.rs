@@ -124,7 +124,7 @@ impl BatchSender {
             PeerResponse::Reply(_)
             | PeerResponse::NotOwner
             | PeerResponse::Unsent(_)
-            | PeerResponse::Unknown(..) => None,
+            | PeerResponse::Unknown { .. } => None,
         }
     }
 }

@@ -52,7 +52,7 @@ const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
 /// Serves the link of another node until it ends.
 pub(crate) async fn serve_link(node: &Arc<Node>, socket: Socket, caller: NodeRef) {
     let span = tracing::debug_span!("peer_link", peer = %caller.id);
-    let deferred = Rc::new(DeferredReplies::new(caller));
+    let deferred = Rc::new(DeferredReplies::new(caller, node.me()));
     let ended = answer_link(node, socket, &deferred).instrument(span.clone()).await;
     deferred.close();
     if let Err(reason) = ended {
@@ -288,7 +288,7 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
 /// Delivers a batch of messages, and acknowledges it.
 fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<()> {
     let (id, batch) = (number(args.get(1)?)?, MessageBatch::decode(args)?);
-    let acknowledgement = node.channels.receive(deferred.caller()?, &batch);
+    let acknowledgement = node.channels.receive(&node.me(), deferred.caller()?, &batch);
     let result = acknowledgement.map(|it| it.encode()).unwrap_or_default();
     respond(id, &result, deferred);
     Some(())

@@ -8,7 +8,7 @@
 //! | `PEER ok id incarnation` or `PEER refused reason` | callee | accepts or refuses the connection |
 //! | `FWD id db resp budget-ms version count requests [ids]` | caller | run those of these requests whose slots the callee owns |
 //! | `RES id table`, then replies | callee | the outcome of each request |
-//! | `UNACKED id` | callee | the requests may have run, and a replica has not acknowledged them |
+//! | `UNACKED id may-fail-over` | callee | the requests may have run, and a replica has not acknowledged them |
 //! | `PART id left bytes`, `DROP id` | both | a fragment of a long frame; the answer is not needed any more |
 //! | `GATHER id db slots request` | caller | run this on those of the slots that the callee owns |
 //! | `GATHERED id more\|last slots result` | callee | the slots on which it ran, and the result |

@@ -216,7 +216,7 @@ async fn ask(
             response.await
         }
     };
-    if let (Some(wait), PeerResponse::Unknown(..)) = (shared.remote_wait.take(), &response) {
+    if let (Some(wait), PeerResponse::Unknown { .. }) = (shared.remote_wait.take(), &response) {
         // The owner is late, and must take no element when it goes on.
         wait.link.end_wait(wait.id);
     }
@@ -225,13 +225,13 @@ async fn ask(
             let result = parts.first().and_then(|(_, result)| decode_outcome(result));
             Ok(result.unwrap_or(WaitOutcome::NotRun))
         }
-        PeerResponse::Unknown(reason, _) if head.spec.is_write() => {
+        PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
             let Some(sent) = sent else { return Err(outcome_unknown(head.spec, &reason)) };
             shared.note_in_doubt(command.reply_index, InDoubtRequest { slot, owner, sent, reason });
             Ok(WaitOutcome::NotRun)
         }
         PeerResponse::Unsent(_)
-        | PeerResponse::Unknown(..)
+        | PeerResponse::Unknown { .. }
         | PeerResponse::NotOwner
         | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
     }

@@ -56,7 +56,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                             WaitReason::Unavailable
                         }
                         PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
-                        PeerResponse::Unknown(reason, _) => {
+                        PeerResponse::Unknown { reason, .. } => {
                             return Err(outcome_unknown(head.spec, &reason));
                         }
                     }

@@ -312,8 +312,10 @@ impl ResponseHandler for ConnectionState {
                 self.settle(id, table.results(replies));
             }
             LinkResponse::Unsent(reason) => self.send_back(id, reason),
-            LinkResponse::Unknown(reason) => self.give_up(id, reason),
-            LinkResponse::Gathered(_) => self.give_up(id, "unexpected response"),
+            LinkResponse::Unknown { reason, may_fail_over } => {
+                self.give_up(id, reason, may_fail_over)
+            }
+            LinkResponse::Gathered(_) => self.give_up(id, "unexpected response", true),
         }
         self.wake.raise();
         self.count();
@@ -397,11 +399,12 @@ impl ConnectionState {
     }
 
     /// Handles the commands of a frame that may have run: they are retried after a failover, or fail.
-    fn give_up(&self, id: FrameId, reason: &str) {
+    fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();
         let retryable = order
             .frame(id)
+            .filter(|_| may_fail_over)
             .and_then(|it| Some((it.owner.peer().clone(), it.retryable_since.get()?)));
         for (index, command, again) in order.all_unknown(id) {
             let blocked = FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned()));

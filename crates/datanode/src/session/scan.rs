@@ -98,7 +98,7 @@ async fn scan_at_owner(
                 false => Err(Error::Other("ERR unexpected reply from another node".to_owned())),
             }
         }
-        PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
+        PeerResponse::Unsent(reason) | PeerResponse::Unknown { reason, .. } => {
             Ok(WaitReason::Unreachable(reason))
         }
         PeerResponse::Reply(failed) => Err(failed.to_error()),

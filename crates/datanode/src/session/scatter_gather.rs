@@ -125,11 +125,11 @@ async fn round(
         match answer.response().await {
             PeerResponse::Gathered(parts) => take(parts, &slots, rounds)?,
             // A node that did not answer may still run the command; a retry would hide that from the client.
-            PeerResponse::Unknown(reason, _) if command.head.spec.is_write() => {
+            PeerResponse::Unknown { reason, .. } if command.head.spec.is_write() => {
                 failure = Some(outcome_unknown(command.head.spec, &reason));
             }
             // Reads may run twice on a slot.
-            PeerResponse::Unknown(_, parts) => {
+            PeerResponse::Unknown { parts, .. } => {
                 take(parts, &slots, rounds)?;
                 all_in_reach = false;
             }

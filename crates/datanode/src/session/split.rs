@@ -194,8 +194,8 @@ async fn round(
                 left.extend(keys);
                 wait_reason = WaitReason::Unavailable;
             }
-            PeerResponse::Unknown(reason, _) if spec.is_write() => {
-                let Some((index, sent)) = retryable else {
+            PeerResponse::Unknown { reason, may_fail_over, .. } if spec.is_write() => {
+                let Some((index, sent)) = retryable.filter(|_| may_fail_over) else {
                     return Err(outcome_unknown(spec, &reason));
                 };
                 let (slot, owner) = (split.slot(0), owner.peer().clone());
@@ -203,7 +203,7 @@ async fn round(
                 shared.note_in_doubt(index, InDoubtRequest { slot, owner, sent, reason });
                 left.extend(keys);
             }
-            PeerResponse::Unsent(reason) | PeerResponse::Unknown(reason, _) => {
+            PeerResponse::Unsent(reason) | PeerResponse::Unknown { reason, .. } => {
                 left.extend(keys);
                 wait_reason = WaitReason::Unreachable(reason);
             }

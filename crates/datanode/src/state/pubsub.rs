@@ -273,10 +273,16 @@ impl PubSubBroker {
     }
 
     /// Applies a batch of another node. `None`: this node does not know the sender as a member, which has to retry.
-    pub(crate) fn receive(&self, from: &NodeRef, batch: &MessageBatch) -> Option<Acknowledgement> {
+    pub(crate) fn receive(
+        &self,
+        me: &NodeRef,
+        from: &NodeRef,
+        batch: &MessageBatch,
+    ) -> Option<Acknowledgement> {
         // Locked throughout: a repetition of the batch on another connection is acknowledged only after its delivery.
         let state = &mut *self.state.lock();
-        let peer = state.peers.get_mut(from)?;
+        // After a rejoin no message may reach the subscribers before `set_members` has closed those that have missed some.
+        let peer = state.peers.get_mut(from).filter(|_| state.me.as_ref() == Some(me))?;
         if peer.is_repeated(batch) {
             return Some(peer.acknowledgement());
         }

@@ -72,8 +72,8 @@ impl TestNode {
         batch.encode(1, &mut frame);
         parser.parse(&frame).expect("a frame");
         let decoded = MessageBatch::decode(parser.args(&frame)).expect("a batch");
-        to.channels.receive(&self.me, &decoded);
-        let answer = to.channels.receive(&self.me, &decoded).expect("a member");
+        to.channels.receive(&to.me, &self.me, &decoded);
+        let answer = to.channels.receive(&to.me, &self.me, &decoded).expect("a member");
         self.peer(|peer, _| peer.acknowledge(&batch, answer, sent_ms));
         Some(())
     }
@@ -204,4 +204,16 @@ fn a_discarded_message_closes_its_subscribers_also_one_that_its_node_has_not_hea
         assert!(a.channels.has_delivered(number));
         assert!(!mailboxes.iter().any(|mailbox| mailbox.is_open()));
     }
+}
+
+#[test]
+fn a_node_that_has_rejoined_delivers_nothing_to_the_subscribers_of_its_former_incarnation() {
+    let [a, b] = unsynced_nodes();
+    let mailbox = b.subscribe();
+    b.flush(&a);
+    a.publish(1);
+    let batch = a.peer(|peer, sequence| peer.next_batch(sequence, 0)).expect("a batch");
+    let rejoined = NodeRef { inc: Incarnation(2), ..b.me.clone() };
+    assert!(b.channels.receive(&rejoined, &a.me, &batch).is_none());
+    assert_eq!(received(&mailbox), 0);
 }

@@ -71,7 +71,7 @@ pub(super) struct LossDetector {
     pending_at: Option<u64>,
     /// The topology version of the latest failover of its slots.
     failed_at: u64,
-    /// That of the latest failover for which a loss was reported.
+    /// The topology version of the latest failover for which a loss was reported.
     reported_at: u64,
 }
 

@@ -158,6 +158,7 @@ impl Receiver<'_> {
             }
             let applier = Applier::new(shift, !make_room_for_replica(self.node));
             let (applied_bytes, end) = apply_short_records(self.node, applier, &inbound.unapplied)?;
+            self.last_refusal.take_if(|_| applied_bytes > 0);
             let InboundStream { unapplied, tail, topology, .. } = inbound;
             if self.node.replication.has_several_replicas() {
                 tail.extend(&unapplied[..applied_bytes]);
@@ -185,6 +186,7 @@ impl Receiver<'_> {
                     while let Err(refused) = self.apply_slow(shift, record.clone()).await {
                         self.handle_refusal(refused, *topology).await;
                     }
+                    self.last_refusal = None;
                 }
                 BatchEnd::Refused(refused) => self.handle_refusal(refused, *topology).await,
             }
