@@ -189,6 +189,29 @@ fn a_replica_above_its_limit_stops_writes_and_keeps_its_copy() {
 }
 
 #[test]
+fn a_drain_whose_replicas_fit_nowhere_is_cancelled_and_closes_no_client() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
+    let ports = cluster.ports();
+    let mut client = Client::connect(ports[0] + UNSHARDED);
+    assert_eq!(client.call(&["SET", "large", &"x".repeat(8 << 20)]), Value::ok());
+    wait::until("it is counted", TIMEOUT, || total(&cluster, "annulet_unsharded_keys") == 1);
+    let mut by_role = ports.clone();
+    by_role.sort_by_key(|&port| {
+        (info(port, "annulet_unsharded_keys"), info(port, "used_memory_dataset") > 4 << 20)
+    });
+    let [other, replica, _owner] = by_role[..] else { panic!("three nodes") };
+    let limited = Client::connect(other + CLUSTER).call(&["CONFIG", "SET", "maxmemory", "4mb"]);
+    assert_eq!(limited, Value::ok());
+
+    let mut client = Client::connect(replica + UNSHARDED);
+    let drain = cluster.annulet(&["drain", &address(replica)]);
+    assert!(text(&drain).contains("the drain was aborted"), "{}", text(&drain));
+    assert!(cluster.namenode().log().contains("the other nodes have no memory"));
+    assert_eq!(client.call(&["STRLEN", "large"]), Value::Integer(8 << 20));
+    assert_no_replica_was_dropped(&mut cluster);
+}
+
+#[test]
 fn the_event_of_a_write_arrives_when_an_unresponsive_replica_returns() {
     let timeout = ("ANNULET_DATANODE__REPLICA_TIMEOUT_MS", "1000");
     let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, timeout, (FORWARD_TIMEOUT, "2000")]);

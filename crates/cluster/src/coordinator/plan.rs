@@ -272,13 +272,16 @@ impl MigrationPlan {
         self.full.clear();
     }
 
-    /// Returns why a node cannot give its slots away: all of their targets have had no memory for so long that waiting
-    /// does not help.
-    pub(super) fn blocked_reason(&self, source: &NodeId) -> Option<&str> {
-        if self.under_way.values().any(|batch| batch.source.id == *source) {
+    /// Returns why a node cannot give away the slots that it owns or replicates: all of their targets have had no memory for so
+    /// long that waiting does not help.
+    fn blocked_reason(&self, held: &SlotSet) -> Option<&str> {
+        // A fallback node that is busy with other slots may take these next.
+        if self.under_way.values().any(|it| it.slots.intersects(held) || it.fallback_for.is_some())
+        {
             return None;
         }
-        let targets = self.waiting.keys().filter(|(from, _)| from == source).map(|(_, to)| to);
+        let waiting = self.waiting.iter().filter(|(_, slots)| slots.intersects(held));
+        let targets = waiting.map(|((_, to), _)| to);
         let is_full = |backoff: &&RetryBackoff| backoff.length_ms >= FULL_BACKOFF_MS;
         let mut reason = None;
         for target in targets {
@@ -452,11 +455,13 @@ impl Coordinator {
     /// Cancels drains whose slots no node has memory for; the keys stay where they are. A node that is stopping
     /// would lose them, so it goes on trying.
     pub(super) fn cancel_stuck_drains(&mut self) {
+        let held =
+            |id: &NodeId| self.slots.slots_where(|it| it.holders().any(|node| node.id == *id));
         let stuck: Vec<(NodeId, String)> = self
             .draining()
             .into_iter()
             .filter(|id| !self.members[id].load.is_stopping)
-            .filter_map(|id| Some((id.clone(), self.plan.blocked_reason(&id)?.to_owned())))
+            .filter_map(|id| Some((id.clone(), self.plan.blocked_reason(&held(&id))?.to_owned())))
             .collect();
         for (id, reason) in &stuck {
             let reason = format!("the other nodes have no memory for its keys ({reason})");

@@ -233,7 +233,7 @@ impl Coordinator {
         let has_cluster_port = |member: &super::Member| !member.info.addresses.cluster.is_empty();
         let serves_cluster_clients = self.members.values().any(has_cluster_port);
         for (from, member) in &self.members {
-            warnings.extend(load_warnings(from, &member.load));
+            warnings.extend(load_warnings(from, &member.load, self.slots.has_replicas()));
             if serves_cluster_clients && !has_cluster_port(member) {
                 warnings.push(format!(
                     "the cluster port of {from} is off: cluster clients cannot reach its keys"
@@ -383,14 +383,17 @@ impl Coordinator {
 }
 
 /// Returns the warnings that follow from the last heartbeat of a member.
-fn load_warnings(id: &NodeId, load: &Load) -> impl Iterator<Item = String> {
+fn load_warnings(id: &NodeId, load: &Load, is_replicated: bool) -> impl Iterator<Item = String> {
     let full = load.is_full.then(|| {
         format!("{id} is full, or nearly, of keys that are not evicted; remove keys, raise maxmemory or change maxmemory-policy")
     });
     let oom = load.oom_errors.map(|RecentErrors { count, seconds_ago }| {
-        format!(
-            "{id} was full and refused writes (OOM errors: {count}, the latest {seconds_ago} s ago)"
-        )
+        let cause = if is_replicated {
+            "or a node with its replicas was full, and it"
+        } else {
+            "was full and"
+        };
+        format!("{id} {cause} refused writes (OOM errors: {count}, the latest {seconds_ago} s ago)")
     });
     let crossslot = load.crossslot_errors.map(|RecentErrors { count, seconds_ago }| {
         format!("{id} refused commands (CROSSSLOT errors: {count}, the latest {seconds_ago} s ago); job queues, locks and scripts need the unsharded port")

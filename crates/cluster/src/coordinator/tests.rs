@@ -27,8 +27,8 @@ use annulet_ring::{
 
 use super::*;
 use crate::message::{
-    AbortCause, Addresses, AttemptId, Load, MemberState, PROTOCOL_VERSION, Refusal, Registration,
-    SlotsAtEpoch, ToNode,
+    AbortCause, Addresses, AttemptId, Load, MemberState, MigrationKind, PROTOCOL_VERSION, Refusal,
+    Registration, SlotsAtEpoch, ToNode,
 };
 use crate::view::View;
 
@@ -111,6 +111,7 @@ struct TestCluster {
     copies_min: usize,
     /// Nodes to which all migrations are aborted, with the cause.
     failing_targets: BTreeMap<NodeRef, AbortCause>,
+    fails_only_full_syncs: bool,
 }
 
 impl TestCluster {
@@ -142,6 +143,7 @@ impl TestCluster {
             moved: vec![0; SLOT_COUNT],
             copies_min: usize::MAX,
             failing_targets: BTreeMap::new(),
+            fails_only_full_syncs: false,
         }
     }
 
@@ -366,7 +368,7 @@ impl TestCluster {
         if let ToNode::Welcome { config: Some(config), .. } | ToNode::Config(config) = &message {
             process.view = process.view.apply(config).expect("no gap and no outdated NameNode");
         }
-        if let ToNode::Migrate { attempt, target, slots, .. } = &message {
+        if let ToNode::Migrate { attempt, kind, target, slots, .. } = &message {
             for slot in slots.iter() {
                 assert_eq!(
                     process.view.owner(slot),
@@ -374,7 +376,8 @@ impl TestCluster {
                     "asked to move a slot of another node"
                 );
             }
-            if let Some(&cause) = self.failing_targets.get(target) {
+            let may_fail = *kind == MigrationKind::FullSync || !self.fails_only_full_syncs;
+            if let Some(&cause) = self.failing_targets.get(target).filter(|_| may_fail) {
                 let reason = format!("{cause:?}");
                 let message = ToNameNode::Abort { attempt: *attempt, reason, cause };
                 events.push_back(Event::Message { link, message });

@@ -4,7 +4,6 @@ use super::failure_detector::silence;
 use super::settings::change;
 use super::stale_store::restore;
 use super::*;
-use crate::message::MigrationKind;
 
 impl TestCluster {
     /// Creates a settled cluster of these nodes, with this many replicas of each slot.
@@ -246,6 +245,18 @@ fn a_full_fallback_delays_no_other_migration_to_it() {
     assert!(world.has_note("aborted: TargetFull"));
     let pair = (world.node("b").id, world.node("c").id);
     assert!(!world.coordinator.plan.is_failing(&pair));
+}
+
+#[test]
+fn a_drain_goes_on_if_a_fallback_takes_its_replicas_and_is_cancelled_if_there_is_none() {
+    for (names, state) in [(&THREE[..], Some(MemberState::Active)), (&["a", "b", "c", "d"], None)] {
+        let mut world = TestCluster::replicated(names, 1);
+        world.failing_targets.insert(world.node("c"), AbortCause::TargetFull);
+        world.fails_only_full_syncs = true;
+        world.drain("b", false).unwrap();
+        world.run(6 * FALLBACK_MS);
+        assert_eq!((world.state("b"), world.copies_min), (state, 2));
+    }
 }
 
 #[test]

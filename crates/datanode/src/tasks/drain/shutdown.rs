@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_net::clock;
+use annulet_ring::Slot;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
@@ -95,7 +96,7 @@ async fn disconnect(node: &Node) {
     }
 }
 
-/// Waits until a leaving node owns no slot. Returns false if the node is to stay after all.
+/// Waits until a leaving node has no copy of any slot. Returns false if the node is to stay after all.
 async fn until_empty(node: &Node) -> bool {
     tracing::info!(slots = node.slots_owned(), "migrating slots to other nodes");
     let mut counted_version = None;
@@ -105,9 +106,12 @@ async fn until_empty(node: &Node) -> bool {
             tracing::info!("the node stays in the cluster");
             return false;
         }
-        let version = node.view().version();
+        let (view, me) = (node.view(), node.me());
+        let version = view.version();
         let is_new_topology = counted_version.replace(version) != Some(version);
-        if state.is_over() || (is_new_topology && node.slots_owned() == 0) {
+        // The drain is cancelled if its replicas fit nowhere, and the clients must not have been closed then.
+        let has_replicas = || Slot::all().any(|slot| view.replicas(slot).contains(&me));
+        if state.is_over() || (is_new_topology && node.slots_owned() == 0 && !has_replicas()) {
             return true;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
