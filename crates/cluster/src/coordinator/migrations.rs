@@ -85,7 +85,7 @@ impl Coordinator {
         self.order_batch(now_ms, kind, &pair, slots, None);
     }
 
-    /// Tells a source to migrate slots that were taken from the waiting ones. Both nodes must be able to.
+    /// Tells a source to migrate slots that were taken from the waiting ones. Both nodes must have a link.
     fn order_batch(
         &mut self,
         now_ms: u64,

@@ -137,10 +137,17 @@ impl Node {
         // An owner that has not heard of its failover goes on sending frames, whose records count only until the promotion is complete.
         if state.pending_at.take_if(|version| *version < state.failed_at).is_some()
             && (std::mem::replace(&mut state.reported_at, state.failed_at) < state.failed_at
-                || self.replication.is_promoting.load(SeqCst))
+                || self.awaits_promotion())
         {
             self.channels.report_loss();
         }
+    }
+
+    /// Returns whether this node has a copy of a slot that has lost its owner and is not served again yet.
+    fn awaits_promotion(&self) -> bool {
+        let (view, me) = (self.view(), self.me());
+        self.replication.is_promoting.load(SeqCst)
+            || Slot::all().any(|it| view.owner(it).is_none() && view.replicas(it).contains(&me))
     }
 
     /// Publishes the messages of a command on `slots` when a barrier has passed, and discards them if it fails. The messages of a slot

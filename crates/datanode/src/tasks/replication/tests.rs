@@ -163,6 +163,9 @@ async fn pending_messages_are_lost_when_their_slot_is_left_without_an_owner() {
     replica.node.note_pending_messages(&owner.node.me(), Some(1));
     replica.configure(&[successor, replica], &decision(&slots(), 2, None, &[successor, replica]));
     assert!(!subscriber.is_open());
+    let subscriber = subscribe(&replica.node);
+    replica.node.note_pending_messages(&owner.node.me(), Some(1));
+    assert!(!subscriber.is_open(), "the records of a late frame survive too");
 }
 
 #[tokio::test]
