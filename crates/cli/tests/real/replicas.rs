@@ -182,6 +182,9 @@ fn a_replica_above_its_limit_stops_writes_and_keeps_its_copy() {
 
     assert_eq!(client.call(&["SET", "large", &"x".repeat(4 << 20)]), Value::ok());
     assert!(client.call(&["SET", "other", "v"]).text().starts_with("OOM"));
+    wait::until("the status names the replicas", TIMEOUT, || {
+        cluster.ask("STATUS")["warnings"].to_string().contains("a node with its replicas was full")
+    });
     assert_eq!(client.call(&["DEL", "large"]), Value::Integer(1));
     assert_no_replica_was_dropped(&mut cluster);
     cluster.take_node(owner).kill();

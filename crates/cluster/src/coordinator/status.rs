@@ -388,12 +388,11 @@ fn load_warnings(id: &NodeId, load: &Load, is_replicated: bool) -> impl Iterator
         format!("{id} is full, or nearly, of keys that are not evicted; remove keys, raise maxmemory or change maxmemory-policy")
     });
     let oom = load.oom_errors.map(|RecentErrors { count, seconds_ago }| {
-        let cause = if is_replicated {
-            "or a node with its replicas was full, and it"
-        } else {
-            "was full and"
-        };
-        format!("{id} {cause} refused writes (OOM errors: {count}, the latest {seconds_ago} s ago)")
+        let errors = format!("OOM errors: {count}, the latest {seconds_ago} s ago");
+        match is_replicated {
+            true => format!("{id} refused writes because it or a node with its replicas was full ({errors}); compare the memory of the nodes with their maxmemory"),
+            false => format!("{id} was full and refused writes ({errors})"),
+        }
     });
     let crossslot = load.crossslot_errors.map(|RecentErrors { count, seconds_ago }| {
         format!("{id} refused commands (CROSSSLOT errors: {count}, the latest {seconds_ago} s ago); job queues, locks and scripts need the unsharded port")
