@@ -197,11 +197,13 @@ fn a_drain_whose_replicas_fit_nowhere_is_cancelled_and_closes_no_client() {
     let ports = cluster.ports();
     let mut client = Client::connect(ports[0] + UNSHARDED);
     assert_eq!(client.call(&["SET", "large", &"x".repeat(8 << 20)]), Value::ok());
-    wait::until("it is counted", TIMEOUT, || total(&cluster, "annulet_unsharded_keys") == 1);
-    let mut by_role = ports.clone();
-    by_role.sort_by_key(|&port| {
-        (info(port, "annulet_unsharded_keys"), info(port, "used_memory_dataset") > 4 << 20)
+    let has_copy = |port| info(port, "used_memory_dataset") > 4 << 20;
+    wait::until("the key and both copies are counted", TIMEOUT, || {
+        total(&cluster, "annulet_unsharded_keys") == 1
+            && ports.iter().filter(|&&port| has_copy(port)).count() == 2
     });
+    let mut by_role = ports.clone();
+    by_role.sort_by_key(|&port| (info(port, "annulet_unsharded_keys"), has_copy(port)));
     let [other, replica, _owner] = by_role[..] else { panic!("three nodes") };
     let limited = Client::connect(other + CLUSTER).call(&["CONFIG", "SET", "maxmemory", "4mb"]);
     assert_eq!(limited, Value::ok());
