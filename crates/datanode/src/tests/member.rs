@@ -22,7 +22,7 @@ use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::state::clients::Clients;
 use crate::state::lifecycle::ControlLinkState;
 use crate::state::node::Node;
-use crate::state::pubsub::Mailbox;
+use crate::state::pubsub::{Mailbox, PubSubBroker};
 use crate::state::workers::Workers;
 use crate::util::socket::{IoOutcome, Socket};
 
@@ -149,12 +149,12 @@ pub(crate) fn decision(
     }
 }
 
-/// Subscribes a client of a node to the channel `news`.
-pub(crate) fn subscribe(node: &Node) -> Arc<Mailbox> {
+/// Subscribes a new client to the channel `news`.
+pub(crate) fn subscribe(channels: &PubSubBroker) -> Arc<Mailbox> {
     let session = Session::new(1, String::new(), String::new(), 0);
     let client = Clients::new(1, 1, 1 << 20).admit(&session).expect("a free connection");
     let subscriber = Arc::new(Mailbox::new(client, Mode::Standalone));
-    node.channels.subscribe(ChannelKind::Named, b"news", &subscriber);
+    channels.subscribe(ChannelKind::Named, b"news", &subscriber);
     subscriber
 }
 

@@ -1,6 +1,5 @@
 //! Two nodes whose batches the test carries by hand.
 
-use annulet_commands::Session;
 use annulet_resp::{Reply, RequestParser, Version};
 use annulet_ring::{Incarnation, NodeId};
 use bytes::BytesMut;
@@ -8,7 +7,6 @@ use bytes::BytesMut;
 use super::peer::{QUEUE_BYTES_MAX, SILENCE_TIMEOUT_MS};
 use super::*;
 use crate::peer::wire::LIMITS;
-use crate::state::clients::Clients;
 
 /// A time at which every lease has expired.
 const MUCH_LATER_MS: u64 = u64::MAX / 2;
@@ -39,11 +37,7 @@ fn message(bytes: usize) -> Publication {
 
 impl TestNode {
     fn subscribe(&self) -> Arc<Mailbox> {
-        let session = Session::new(1, String::new(), String::new(), 0);
-        let client = Clients::new(1, 1, 1 << 20).admit(&session).expect("room");
-        let mailbox = Arc::new(Mailbox::new(client, Mode::Standalone));
-        self.channels.subscribe(ChannelKind::Named, b"news", &mailbox);
-        mailbox
+        crate::tests::member::subscribe(&self.channels)
     }
 
     fn confirm(&self, now_ms: u64) -> bool {

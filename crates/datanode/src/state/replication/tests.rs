@@ -37,7 +37,7 @@ impl Owner {
             node.replication.slot(SLOTS[index]).streams.push(Arc::clone(&stream));
             stream
         });
-        Self { subscriber: subscribe(&node), node, streams }
+        Self { subscriber: subscribe(&node.channels), node, streams }
     }
 
     /// Writes to the slots with these indices, publishes `text`, and returns the barrier of the reply.
@@ -131,7 +131,7 @@ fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promo
         replica.node.note_pending_messages(&failed, Some(7));
         replica.node.note_failover_of(&failed, 8);
         replica.node.replication.is_promoting.store(is_promoting, SeqCst);
-        let subscriber = subscribe(&replica.node);
+        let subscriber = subscribe(&replica.node.channels);
         replica.node.note_pending_messages(&failed, Some(7));
         assert_eq!(subscriber.is_open(), !is_promoting);
     }

@@ -159,11 +159,11 @@ async fn a_flush_waits_for_a_slow_record_in_either_keyspace() {
 #[tokio::test]
 async fn pending_messages_are_lost_when_their_slot_is_left_without_an_owner() {
     let ReplicaSet { owner, successor, replica } = &ReplicaSet::new();
-    let subscriber = subscribe(&replica.node);
+    let subscriber = subscribe(&replica.node.channels);
     replica.node.note_pending_messages(&owner.node.me(), Some(1));
     replica.configure(&[successor, replica], &decision(&slots(), 2, None, &[successor, replica]));
     assert!(!subscriber.is_open());
-    let subscriber = subscribe(&replica.node);
+    let subscriber = subscribe(&replica.node.channels);
     replica.node.note_pending_messages(&owner.node.me(), Some(1));
     assert!(!subscriber.is_open(), "the records of a late frame survive too");
 }
