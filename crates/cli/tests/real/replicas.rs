@@ -192,7 +192,8 @@ fn a_replica_above_its_limit_stops_writes_and_keeps_its_copy() {
 }
 
 #[test]
-fn a_drain_whose_replicas_fit_nowhere_is_cancelled_and_closes_no_client() {
+fn a_drain_whose_replicas_fit_nowhere_is_cancelled_and_closes_no_client_unless_the_node_is_stopping()
+ {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let ports = cluster.ports();
     let mut client = Client::connect(ports[0] + UNSHARDED);
@@ -214,6 +215,12 @@ fn a_drain_whose_replicas_fit_nowhere_is_cancelled_and_closes_no_client() {
     assert!(cluster.namenode().log().contains("the other nodes have no memory"));
     assert_eq!(client.call(&["STRLEN", "large"]), Value::Integer(8 << 20));
     assert_no_replica_was_dropped(&mut cluster);
+
+    // A node that is stopping closes its clients in order, and does not leave that to its timeout.
+    cluster.node(replica).signal(Signal::TERM);
+    wait::until("it closes its clients", TIMEOUT, || {
+        cluster.node(replica).log().contains("all slots migrated; closing clients")
+    });
 }
 
 #[test]

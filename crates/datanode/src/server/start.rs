@@ -179,7 +179,11 @@ impl DataNode {
         };
         tokio::time::timeout(timeout, ended).await.unwrap_or_else(|_| {
             if self.node.slots_owned() == 0 {
-                // Only clients are left.
+                // Only clients and replicas are left, so no key is lost.
+                let replicas = self.node.slots_replicated();
+                if replicas > 0 {
+                    tracing::warn!(replicas, "stopping before these replicas were rebuilt on other nodes; \"annulet status\" shows what delays that");
+                }
                 return Ok(());
             }
             let (left, seconds) = (drain::status(&self.node), timeout.as_secs());

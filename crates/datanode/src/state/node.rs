@@ -370,6 +370,12 @@ impl Node {
         Slot::all().filter(|&slot| view.owner(slot) == Some(&me)).count()
     }
 
+    /// Returns the number of slots of which this node is an in-sync replica.
+    pub(crate) fn slots_replicated(&self) -> usize {
+        let (view, me) = (self.view(), self.me());
+        Slot::all().filter(|&slot| view.replicas(slot).contains(&me)).count()
+    }
+
     /// Whether more commands may wait.
     pub(crate) fn has_room_to_wait(&self) -> bool {
         stats::get(&self.stats.waiting_bytes) < WAITING_BYTES_MAX

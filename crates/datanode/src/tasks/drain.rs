@@ -195,7 +195,13 @@ fn describe(node: &Node, state: &DrainState) -> String {
         DrainState::Staying => format!("serving: {slots} slots, {keys} keys"),
         DrainState::Requested { .. } => "waiting for the NameNode's permission".to_owned(),
         DrainState::Leaving { evicts_bytes, .. } => {
-            let left = format!("draining: {slots} slots ({moving} migrating) and {keys} keys left");
+            let replicas = match node.slots_replicated() {
+                0 => String::new(),
+                count => format!(", {count} replicas"),
+            };
+            let left = format!(
+                "draining: {slots} slots ({moving} migrating){replicas} and {keys} keys left"
+            );
             match evicts_bytes.div_ceil(1_000_000) {
                 0 => left,
                 mb => format!(

@@ -96,11 +96,8 @@ pub(super) const REPLICATION: &[MetricRow] = &[
         it.node.view().replication().replicas as u64
     })
     .exported("annulet_replicas_configured", "Replicas that each slot should have"),
-    MetricRow::gauge("annulet_replica_slots", |it| {
-        let (view, me) = (it.node.view(), it.node.me());
-        Slot::all().filter(|&slot| view.replicas(slot).contains(&me)).count() as u64
-    })
-    .exported("annulet_replica_slots", "Slots of which this node is an in-sync replica"),
+    MetricRow::gauge("annulet_replica_slots", |it| it.node.slots_replicated() as u64)
+        .exported("annulet_replica_slots", "Slots of which this node is an in-sync replica"),
     MetricRow::gauge("annulet_under_replicated_slots", |it| {
         let (view, me) = (it.node.view(), it.node.me());
         let lacks = |slot: &Slot| view.replicas(*slot).len() < view.replication().replicas;

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_net::clock;
-use annulet_ring::Slot;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
@@ -96,22 +95,24 @@ async fn disconnect(node: &Node) {
     }
 }
 
-/// Waits until a leaving node has no copy of any slot. Returns false if the node is to stay after all.
+/// Waits until a leaving node owns no slot and, unless it is stopping, has no replica. Returns false if the node is to stay after all.
 async fn until_empty(node: &Node) -> bool {
     tracing::info!(slots = node.slots_owned(), "migrating slots to other nodes");
-    let mut counted_version = None;
+    let mut counted_at = None;
     loop {
         let state = node.drain.borrow().clone();
         if !is_leaving(&state) {
             tracing::info!("the node stays in the cluster");
             return false;
         }
-        let (view, me) = (node.view(), node.me());
-        let version = view.version();
-        let is_new_topology = counted_version.replace(version) != Some(version);
-        // The drain is cancelled if its replicas fit nowhere, and the clients must not have been closed then.
-        let has_replicas = || Slot::all().any(|slot| view.replicas(slot).contains(&me));
-        if state.is_over() || (is_new_topology && node.slots_owned() == 0 && !has_replicas()) {
+        let (version, is_stopping) =
+            (node.view().version(), node.is_stopping.load(Ordering::Relaxed));
+        let has_changed =
+            counted_at.replace((version, is_stopping)) != Some((version, is_stopping));
+        // The drain is cancelled if its replicas fit nowhere, and the clients must not have been closed then. That of a node that
+        // is stopping never is, and its clients need their time before the process ends.
+        let is_empty = || node.slots_owned() == 0 && (is_stopping || node.slots_replicated() == 0);
+        if state.is_over() || (has_changed && is_empty()) {
             return true;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
