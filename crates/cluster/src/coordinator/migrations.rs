@@ -254,6 +254,10 @@ impl Coordinator {
             AbortCause::TargetFull if !is_fallback => self.replan(),
             AbortCause::TargetFull | AbortCause::Other => self.plan_migrations(),
         }
+        // A drain is not stuck while a fallback node can still be tried.
+        if !self.draining().is_empty() && !self.are_decisions_paused() {
+            self.start_migrations(now_ms);
+        }
         self.cancel_stuck_drains();
     }
 

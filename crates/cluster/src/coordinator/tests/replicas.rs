@@ -260,6 +260,25 @@ fn a_drain_goes_on_if_a_fallback_takes_its_replicas_and_is_cancelled_if_there_is
 }
 
 #[test]
+fn a_drain_is_not_cancelled_before_every_fallback_was_tried() {
+    for refusing in ["d", "e"] {
+        let mut world = TestCluster::replicated(&["a", "b", "c", "d", "e"], 1);
+        world.failing_targets.insert(world.node("c"), AbortCause::TargetFull);
+        world.fails_only_full_syncs = true;
+        // The full syncs to c fail for long before any fallback is willing.
+        for name in ["a", "d", "e"] {
+            world.failing_targets.insert(world.node(name), AbortCause::Other);
+        }
+        world.drain("b", false).unwrap();
+        world.run(2 * MIGRATION_BACKOFF_FIRST_MS);
+        let still_failing = [world.node("c"), world.node(refusing)];
+        world.failing_targets.retain(|node, _| still_failing.contains(node));
+        world.run(MIGRATION_BACKOFF_MAX_MS);
+        assert_eq!((world.state("b"), world.copies_min), (None, 2));
+    }
+}
+
+#[test]
 fn a_replica_cannot_leave_while_its_owner_does_not_answer() {
     let mut world = TestCluster::replicated(&THREE, 1);
     let slots = world.shared("a", "b");
