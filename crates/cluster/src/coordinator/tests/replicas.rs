@@ -260,7 +260,7 @@ fn a_drain_goes_on_if_a_fallback_takes_its_replicas_and_is_cancelled_if_there_is
 }
 
 #[test]
-fn a_drain_is_not_cancelled_before_every_fallback_was_tried() {
+fn a_drain_ends_although_one_of_the_fallbacks_stays_unreachable() {
     for refusing in ["d", "e"] {
         let mut world = TestCluster::replicated(&["a", "b", "c", "d", "e"], 1);
         world.failing_targets.insert(world.node("c"), AbortCause::TargetFull);
