@@ -55,7 +55,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
     /// Number of DataNodes
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: u16,
     /// Port of the first DataNode; the other nodes get the ports after it, the NameNode the port before it
     #[arg(long, value_name = "PORT", default_value_t = 7001, value_parser = clap::value_parser!(u16).range(2..))]
@@ -69,7 +69,17 @@ pub(crate) struct DevArgs {
     /// sync: replies wait for the replicas; async: they do not [default: sync]
     #[arg(long, value_name = "MODE")]
     pub(crate) replication: Option<ReplicationMode>,
+    /// Directory in which the cluster keeps its data; without one nothing is kept
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// When the log is synced to disk [default: everysec]
+    #[arg(long, value_name = "WHEN", requires = "data_dir", value_parser = FSYNC_POLICIES)]
+    pub(crate) fsync: Option<String>,
 }
+
+/// The most DataNodes of `annulet dev`.
+pub(crate) const NODES_MAX: u16 = 99;
+const FSYNC_POLICIES: [&str; 3] = ["always", "everysec", "no"];
 
 #[derive(Debug, Args)]
 pub(crate) struct NamenodeArgs {
@@ -115,6 +125,12 @@ pub(crate) struct DatanodeArgs {
     /// Share of the slots compared with other nodes: 200 gets twice as many as 100 [default: 100]
     #[arg(long, value_name = "N")]
     pub(crate) weight: Option<u32>,
+    /// Directory for this node's log and snapshots; without one, keys are kept in memory only
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<String>,
+    /// When the log is synced to disk [default: everysec]
+    #[arg(long, value_name = "WHEN", value_parser = FSYNC_POLICIES)]
+    pub(crate) fsync: Option<String>,
     #[command(flatten)]
     pub(crate) other: SettingFlags<annulet_datanode::Config>,
 }

@@ -17,7 +17,8 @@
 //! - a commit names the attempt, the target with its incarnation, and the epoch of every slot, or it is void (R1);
 //! - an incarnation that was declared dead, or that has left, never returns (R9);
 //! - no member is declared dead because of silence alone: three probes have to fail;
-//! - only an in-sync replica is promoted, and the last copy of a replicated slot is given up only when it is known to be gone (R8).
+//! - only an in-sync replica is promoted, and the last copy of a replicated slot is given up only when it is known to be gone (R8);
+//! - a slot whose last copy is in a data directory waits for it (R19).
 
 mod drain;
 mod durable_state;
@@ -35,6 +36,7 @@ mod plan;
 mod rebalance;
 mod registration;
 mod replicas;
+mod restored_copies;
 mod settings;
 mod slot_table;
 mod stale_store;
@@ -190,6 +192,8 @@ pub struct Coordinator {
     pending_settings: Vec<PendingSettingsChange>,
     /// The store was found empty: until this time it waits for nodes of its former cluster.
     survivors_until_ms: Option<u64>,
+    /// When the copies that members have loaded from disk are looked at next.
+    restored_check_ms: u64,
     last_tick_ms: u64,
     output: StepOutput,
 }
@@ -226,6 +230,7 @@ impl Coordinator {
             settings: stored.settings,
             pending_settings: Vec::new(),
             survivors_until_ms: None,
+            restored_check_ms: 0,
             last_tick_ms: now_ms,
             output: StepOutput::default(),
         };
@@ -254,6 +259,7 @@ impl Coordinator {
         if !self.are_decisions_paused() {
             self.declare_failed_members_dead(now_ms);
             self.conclude_takeovers(now_ms);
+            self.settle_restored_copies(now_ms);
         }
         if !self.are_decisions_paused() {
             self.finish_bootstrap(now_ms);

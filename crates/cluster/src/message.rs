@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use annulet_ring::{Epoch, FailureDomain, Generation, NodeId, NodeRef, Slot, SlotSet};
+use annulet_ring::{Epoch, FailureDomain, Generation, Incarnation, NodeId, NodeRef, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
-pub const PROTOCOL_VERSION: u32 = 10;
+pub const PROTOCOL_VERSION: u32 = 11;
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;
@@ -92,9 +92,51 @@ pub struct Registration {
     /// The settings of the cluster that it follows (R10).
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
+    /// What the node's data directory holds; `None` if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskReport>,
+}
+
+/// The content of a node's data directory (R19).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DiskReport {
+    /// The latest processes that have used the directory.
+    pub incarnations: Vec<Incarnation>,
+    /// The copies that the node has loaded, and that it has neither served, attached to an owner nor discarded since.
+    pub copies: BTreeMap<Slot, CopyVersion>,
+    /// Whether the operator agrees that this directory replaces a newer one of the same node.
+    pub accepts_data_loss: bool,
+}
+
+/// The version of a copy on disk. Of two in-sync copies of a slot, the higher one has all that the other has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "(Epoch, u64)", into = "(Epoch, u64)")]
+pub struct CopyVersion {
+    /// The epoch at which the copy began, was imported, or last got a new owner or new replicas.
+    pub term: Epoch,
+    /// The sequence number of the latest write.
+    pub sequence: u64,
+}
+
+impl From<(Epoch, u64)> for CopyVersion {
+    fn from((term, sequence): (Epoch, u64)) -> Self {
+        Self { term, sequence }
+    }
+}
+
+impl From<CopyVersion> for (Epoch, u64) {
+    fn from(version: CopyVersion) -> Self {
+        (version.term, version.sequence)
+    }
 }
 
 impl Registration {
+    /// Returns whether the node has the data directory that the process `predecessor` had, and not an older copy of it.
+    pub fn succeeds(&self, predecessor: &NodeRef) -> bool {
+        self.node.id == predecessor.id
+            && self.disk.as_ref().is_some_and(|disk| disk.incarnations.contains(&predecessor.inc))
+    }
+
     /// Returns all epochs that the registration contains.
     pub fn epochs(&self) -> impl Iterator<Item = Epoch> {
         let known = self.known.iter().map(|part| part.epoch);
@@ -146,6 +188,9 @@ pub struct MemberInfo {
     pub domain: FailureDomain,
     /// The node's process id.
     pub pid: u32,
+    /// Whether the node has a data directory, so that its slots wait for it when it fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_persistent: bool,
 }
 
 /// Slots with one epoch, one owner and the same replicas.
@@ -252,6 +297,9 @@ pub struct Load {
     /// Whether the node holds replies for its replicas, and these have everything that it acknowledged before it did so.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replicates_synchronously: bool,
+    /// Why the node cannot write to its data directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_error: Option<String>,
 }
 
 /// The memory of the keys that a node cannot evict. Slots are placed by it.
@@ -422,6 +470,8 @@ pub enum Refusal {
     IdTaken,
     /// This incarnation was declared dead; the node has to start over, empty, under a new one.
     DeclaredDead,
+    /// The node lacks slots whose last copy is in the data directory that its id had before.
+    DataLoss,
     /// The node has not proved to know the cluster secret.
     NoProof,
     /// The registration is not valid, for example an empty address or a weight of 0.
@@ -487,6 +537,11 @@ pub enum ToNode {
         number: u64,
         /// Why nothing was changed; `None`: the change was made.
         refused: Option<String>,
+    },
+    /// `DISCARD`: other nodes serve these slots, so the node's copies from disk are of no use.
+    Discard {
+        /// The slots.
+        slots: SlotSet,
     },
     /// `DRAINED`: the node has no slots any more, and every other member knows it. It may stop.
     Drained,

@@ -36,6 +36,10 @@ pub enum Mutant {
     M15,
     /// The source of a full sync serves on while the commit adds a replica that it does not wait for. In the model only.
     M16,
+    /// With `fsync always`, replies do not wait for the sync of the log.
+    M17,
+    /// The target of a migration answers READY before its copy is durable.
+    M18,
 }
 
 impl Mutant {

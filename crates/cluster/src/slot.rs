@@ -13,6 +13,8 @@
 //!   any state --Config with a higher epoch--> Owner, Replica or None, as it names this node
 //!
 //!   Replica --Config of a failover--> Promoting --Activate--> Owner
+//!
+//!   Restored --Config of a failover--> Promoting;  --attached by an owner--> Replica;  --DiscardRestored, StartImport--> (dropped)
 //! ```
 //!
 //! Invariants
@@ -20,6 +22,7 @@
 //! - the epoch of a slot never falls (I3);
 //! - `InDoubt` ends only by a configuration with a higher epoch (R2);
 //! - the entries of an importing slot are never visible, and survive only the commit of its own attempt (R13);
+//! - a copy from disk is served only after a promotion, and is kept until the NameNode or an owner replaces it (R19);
 //! - a replica applies the records of one term only, in the order of their sequence numbers (R17).
 
 use std::cmp::Ordering;
@@ -49,6 +52,13 @@ pub enum SlotState {
         term: Epoch,
         /// Whether an owner has attached it to its replication stream.
         is_attached: bool,
+    },
+    /// A copy that this process has loaded from disk; clients do not see its entries.
+    Restored {
+        /// The term of the content.
+        term: Epoch,
+        /// Whether the NameNode counts this node among the slot's in-sync replicas.
+        is_in_sync: bool,
     },
     /// The owner by a failover. Serves nothing until the former owner's lease has ended.
     Promoting {
@@ -147,6 +157,8 @@ pub enum SlotEvent {
     Config(Assignment),
     /// The leases that this node granted before its promotion have ended.
     Activate,
+    /// The NameNode says that another node serves the slot, so that a copy from disk is of no use.
+    DiscardRestored,
     /// The NameNode asks to move the slot.
     StartExport {
         /// The attempt.
@@ -193,6 +205,13 @@ pub enum SlotEvent {
 impl SlotEvent {
     /// Converts a decision of the NameNode to the event for the slots that it names, on node `me`.
     pub fn config(decision: &SlotsConfig, me: &NodeRef) -> Self {
+        Self::Config(Assignment::of(decision, me))
+    }
+}
+
+impl Assignment {
+    /// Returns what a decision of the NameNode means for node `me`.
+    pub fn of(decision: &SlotsConfig, me: &NodeRef) -> Self {
         let mine = decision.owner.as_ref().is_some_and(|owner| match mutant::is(Mutant::M12) {
             true => owner.id == me.id,
             false => owner == me,
@@ -203,7 +222,7 @@ impl SlotEvent {
             (false, false) => Role::None,
         };
         let SlotsConfig { epoch, attempt, began, failover, .. } = *decision;
-        Self::Config(Assignment { epoch, role, attempt, began, failover })
+        Self { epoch, role, attempt, began, failover }
     }
 }
 
@@ -253,6 +272,7 @@ impl Slot {
             SlotState::None
             | SlotState::Importing { .. }
             | SlotState::Replica { .. }
+            | SlotState::Restored { .. }
             | SlotState::Promoting { .. }
             | SlotState::InDoubt { .. } => false,
         }
@@ -265,6 +285,7 @@ impl Slot {
             SlotState::None
             | SlotState::Importing { .. }
             | SlotState::Replica { .. }
+            | SlotState::Restored { .. }
             | SlotState::Promoting { .. }
             | SlotState::Frozen { .. }
             | SlotState::InDoubt { .. } => false,
@@ -281,9 +302,10 @@ impl Slot {
             SlotState::Frozen { .. } | SlotState::InDoubt { .. } | SlotState::Promoting { .. } => {
                 Access::Wait
             }
-            SlotState::Importing { .. } | SlotState::Replica { .. } | SlotState::None => {
-                Access::NotOwner
-            }
+            SlotState::Importing { .. }
+            | SlotState::Replica { .. }
+            | SlotState::Restored { .. }
+            | SlotState::None => Access::NotOwner,
         }
     }
 
@@ -295,6 +317,13 @@ impl Slot {
                 SlotState::Promoting { .. } => {
                     self.state = SlotState::Owner;
                     effects.push(SlotEffect::Wake);
+                }
+                _ => effects.push(SlotEffect::Refuse),
+            },
+            SlotEvent::DiscardRestored => match self.state {
+                SlotState::Restored { is_in_sync: false, .. } => {
+                    self.state = SlotState::None;
+                    effects.push(SlotEffect::DropData);
                 }
                 _ => effects.push(SlotEffect::Refuse),
             },
@@ -361,6 +390,7 @@ impl Slot {
         let before = std::mem::take(&mut self.state);
         let keeps = is_continued
             && match (&before, role) {
+                (SlotState::Restored { .. }, _) => role != Role::Owner || is_promoted,
                 (SlotState::None, _) | (_, Role::None) => false,
                 (SlotState::Importing { attempt, sealed }, Role::Owner) => {
                     *sealed && (is_promoted || by == Some(*attempt))
@@ -389,6 +419,12 @@ impl Slot {
         }
         effects.extend(is_promoted.then_some(SlotEffect::Fence));
         self.state = match (role, before) {
+            (Role::Owner, SlotState::Restored { term, .. }) if keeps => {
+                SlotState::Promoting { term: Some(term) }
+            }
+            (_, SlotState::Restored { term, .. }) if keeps => {
+                SlotState::Restored { term, is_in_sync: role == Role::Replica }
+            }
             (Role::None, _) => SlotState::None,
             (Role::Replica, replica @ SlotState::Replica { .. }) if keeps => replica,
             (Role::Replica, _) => {
@@ -408,16 +444,20 @@ impl Slot {
     /// Handles the record with which an owner begins a `term`. `base` is the version of the owner's content, and `sequence` the
     /// sequence number of this copy. The owner's decision, which makes this node a replica at the epoch `term`, must have been applied.
     pub fn attach(&mut self, term: Epoch, base: SlotVersion, sequence: u64) -> RecordAction {
-        match self.state {
+        let followed = match self.state {
             SlotState::Replica { term: followed, is_attached } if term > followed => {
-                if !base.matches(SlotVersion { term: is_attached.then_some(followed), sequence }) {
-                    return RecordAction::Diverged;
-                }
-                self.state = SlotState::Replica { term, is_attached: true };
-                RecordAction::Apply
+                is_attached.then_some(followed)
             }
-            _ => RecordAction::Skip,
+            SlotState::Restored { term: followed, is_in_sync: true } if term > followed => {
+                Some(followed)
+            }
+            _ => return RecordAction::Skip,
+        };
+        if !base.matches(SlotVersion { term: followed, sequence }) {
+            return RecordAction::Diverged;
         }
+        self.state = SlotState::Replica { term, is_attached: true };
+        RecordAction::Apply
     }
 
     /// Returns what to do with changes that an owner has made in `term`, after the write with the sequence number `base`. `sequence`
@@ -437,7 +477,12 @@ impl Slot {
             {
                 RecordAction::Apply
             }
-            SlotState::Replica { term: followed, .. } if term > followed => RecordAction::Diverged,
+            SlotState::Replica { term: followed, .. }
+            | SlotState::Restored { term: followed, is_in_sync: true }
+                if term > followed =>
+            {
+                RecordAction::Diverged
+            }
             _ => RecordAction::Skip,
         }
     }
@@ -449,6 +494,11 @@ impl Slot {
             SlotState::None if epoch >= self.epoch => {}
             // The source has received a decision that takes this node out of the in-sync replicas.
             SlotState::Replica { .. } if epoch > self.epoch => effects.push(SlotEffect::DropData),
+            SlotState::Restored { is_in_sync, .. }
+                if epoch > self.epoch || epoch == self.epoch && !is_in_sync =>
+            {
+                effects.push(SlotEffect::DropData);
+            }
             SlotState::Importing { attempt: older, .. }
                 if epoch >= self.epoch && *older < attempt =>
             {

@@ -261,6 +261,20 @@ impl View {
         groups.into_iter().map(config).collect()
     }
 
+    /// Returns the complete configuration from which this view follows.
+    pub fn to_config(&self) -> Config {
+        Config {
+            generation: self.generation,
+            instance: self.instance,
+            from_version: None,
+            version: self.version,
+            slots: self.decisions(),
+            members: self.members.to_vec(),
+            settings: self.settings.clone(),
+            replication: self.replication,
+        }
+    }
+
     /// Returns the highest epoch of all slots.
     pub fn epoch_max(&self) -> Epoch {
         self.slots.iter().map(|entry| entry.epoch).max().unwrap_or_default()

@@ -32,7 +32,7 @@ pub use api::partial_result::{PartialResult, ResultCheckpoint};
 pub use api::script_cache::{CachedScript, ScriptCache};
 pub use api::server::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode,
-    REDIS_VERSION, Server, SlowLogEntry, UnblockMode,
+    REDIS_VERSION, SaveAction, Server, SlowLogEntry, UnblockMode,
 };
 pub use api::session::{Session, SessionContext};
 pub use api::spec::{

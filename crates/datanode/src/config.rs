@@ -4,6 +4,7 @@
 //! threads: a [`Config`] is parsed before the node starts, and `state::settings` applies later changes to the node.
 
 pub(crate) mod eviction_policy;
+pub(crate) mod fsync_policy;
 mod password;
 mod size;
 mod table;
@@ -91,6 +92,24 @@ pub enum ConfigError {
         /// What is wrong with the value.
         reason: InvalidNodeId,
     },
+    /// `id` differs from the id in the data directory.
+    #[error(
+        "id = {value:?}, but data_dir belongs to the node {stored:?}; leave the id out, or use that node's"
+    )]
+    IdOfDataDir {
+        /// The setting's value.
+        value: String,
+        /// The id in the directory.
+        stored: String,
+    },
+    /// `fsync` is set, and `data_dir` is not.
+    #[error(
+        "fsync = {value:?} has no effect without data_dir: nothing would be written to disk; add --data-dir DIR"
+    )]
+    FsyncWithoutDataDir {
+        /// The setting's value.
+        value: String,
+    },
     /// The file with the cluster secret cannot be read, or the secret is too short.
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -146,6 +165,9 @@ impl Config {
     /// # Errors
     /// The first setting that cannot be used.
     pub fn resolve(&self) -> Result<ResolvedAddresses, ConfigError> {
+        if self.data_dir.is_none() && self.fsync != Self::default().fsync {
+            return Err(ConfigError::FsyncWithoutDataDir { value: self.fsync.clone() });
+        }
         let listen = self.listen()?;
         let announce = self.announce(&listen)?;
         let id = self.id.as_ref().unwrap_or(&announce.client);

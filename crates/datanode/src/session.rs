@@ -34,6 +34,7 @@ mod merge;
 mod offload;
 pub(crate) mod order;
 mod owners;
+mod persistence;
 mod replies;
 mod retry;
 mod scan;
@@ -138,6 +139,7 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
         batches: 0,
         usage: BufferUsage::default(),
         has_written: false,
+        was_loading: node.is_loading(),
         is_reset: false,
         auth_deadline_ms: None,
         idle_timeout_s: 0,
@@ -189,6 +191,8 @@ struct Connection {
     usage: BufferUsage,
     /// The client has sent a write since it last had all of its replies.
     has_written: bool,
+    /// The node was loading when the connection last looked.
+    was_loading: bool,
     /// The client has reset the connection, so no reply reaches it.
     is_reset: bool,
     /// When the connection is closed unless it has authenticated, in boot milliseconds.

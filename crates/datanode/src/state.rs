@@ -4,7 +4,7 @@
 //! subscribes to `Node::changes` *before* it tries, and tries again after each change.
 //!
 //! Lock order: a blocked request or the evictor, then slots in ascending order, then any one registry (busy slots, blocked clients,
-//! replication, pub/sub, clients). No such lock is held across an `await`.
+//! replication, log, pub/sub, clients). No such lock is held across an `await`.
 
 mod assignment;
 pub(crate) mod blocked_clients;
@@ -17,6 +17,7 @@ pub(crate) mod memory;
 pub(crate) mod migration;
 pub(crate) mod node;
 pub(crate) mod paused_slots;
+pub(crate) mod persistence;
 pub(crate) mod pubsub;
 pub(crate) mod recently_migrated;
 pub(crate) mod replication;

@@ -5,6 +5,7 @@
 //! | [`control`] | control | heartbeats and commits to the NameNode; applies its configurations on a job thread |
 //! | [`migration`] | migration threads, low priority | exports and imports slots, as the NameNode asks |
 //! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
+//! | [`persistence`] | two of its own | loads the data directory; writes the log and the snapshots |
 //! | [`drain`] | control | asks for all slots to be migrated away, closes the clients, leaves the cluster |
 //! | [`housekeeping`] | its own | active expiry, defragmentation, measurements |
 //!
@@ -14,4 +15,5 @@ pub(crate) mod control;
 pub(crate) mod drain;
 pub(crate) mod housekeeping;
 pub(crate) mod migration;
+pub(crate) mod persistence;
 pub(crate) mod replication;

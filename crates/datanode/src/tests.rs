@@ -105,6 +105,7 @@ impl Member {
             version,
             slots: vec![slots],
             members: vec![MemberInfo {
+                is_persistent: false,
                 domain: Default::default(),
                 node,
                 addresses,

@@ -5,6 +5,7 @@
 pub mod backoff;
 pub mod clock;
 pub mod frames;
+pub mod fs;
 pub mod http;
 pub mod limiter;
 pub mod log;

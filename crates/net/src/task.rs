@@ -137,3 +137,41 @@ pub async fn on_disk<T>(work: impl FnOnce() -> T) -> T {
     tokio::time::sleep(crate::sim::disk_latency()).await;
     done
 }
+
+/// Runs work that waits for the disk on another thread, with the usual priority. Must be called inside a tokio runtime.
+#[cfg(not(annulet_sim))]
+pub fn spawn_on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    tokio::task::spawn_blocking(work)
+}
+
+/// Runs `work` like [`on_disk`], as a task of the simulated host.
+#[cfg(annulet_sim)]
+pub fn spawn_on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    tokio::spawn(on_disk(work))
+}
+
+/// Runs `work` on as many threads as there are cores, `threads_max` at most, and returns the result of each.
+#[cfg(not(annulet_sim))]
+pub fn in_parallel<T: Send>(threads_max: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(threads_max);
+    std::thread::scope(|scope| {
+        // If no thread can be started, this one does all the work.
+        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, &work).ok();
+        let others: Vec<_> = (1..threads).filter_map(spawn).collect();
+        let own = work();
+        let joined = others
+            .into_iter()
+            .map(|it| it.join().unwrap_or_else(|it| std::panic::resume_unwind(it)));
+        joined.chain([own]).collect()
+    })
+}
+
+/// Runs `work` once.
+#[cfg(annulet_sim)]
+pub fn in_parallel<T: Send>(_threads_max: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
+    vec![work()]
+}

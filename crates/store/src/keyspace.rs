@@ -66,7 +66,7 @@ impl<S> Keyspace<S> {
         }
     }
 
-    /// Sets the receiver of the changes of [replicated](SlotGuard::set_replicated) slots.
+    /// Sets the receiver of the changes of [replicated](SlotGuard::set_replicated) and of [persistent](SlotGuard::set_persistent) slots.
     pub fn with_change_sink(self, sink: Arc<dyn ChangeSink>) -> Keyspace<S> {
         Keyspace { shared: SharedState { sink: Some(sink), ..self.shared }, ..self }
     }

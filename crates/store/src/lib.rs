@@ -28,7 +28,7 @@ pub use log::{
     ChangeRecord, ChangeSink, CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow,
 };
 pub use primitives::cpu_cache::prefetch_value;
-pub use primitives::{ClockShift, ColdBox, DATABASES, Db, DbKind, UnixMillis, heap};
+pub use primitives::{ClockShift, ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
 pub use slot::{
     ChangeKind, CollectionEditor, Entries, ExportProgress, KeyChange, OwnedEntries, ScanStep,
     SlotGuard, WatchToken, WrongType,

@@ -13,7 +13,7 @@ pub(crate) mod eviction_scorer;
 pub mod heap;
 pub(crate) mod key_hash;
 mod time;
-pub(crate) mod varint;
+pub mod varint;
 
 pub use cold_box::ColdBox;
 pub use db::{DATABASES, Db, DbKind};

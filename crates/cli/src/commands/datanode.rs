@@ -1,4 +1,4 @@
-//! `annulet datanode`: one DataNode in this process, which drains before it stops.
+//! `annulet datanode`: one DataNode in this process, which syncs its data directory or else drains before it stops.
 
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
     tracing::info!("registering with the NameNode at {namenode}");
     tokio::select! {
         opened = node.opened() => opened.map_err(start_error)?,
-        signal = signals.next() => {
+        signal = stop_request(&mut signals, &node) => {
             tracing::info!("{signal}: stopped during startup");
-            return Ok(());
+            return node.close().await.map_err(unsynced_error);
         }
     }
     announce(&banner(&node));
@@ -37,7 +37,14 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
             announce(&summary);
             Ok(())
         }
-        signal = signals.next() => {
+        signal = stop_request(&mut signals, &node) => {
+            if node.is_persistent() {
+                tracing::info!("{signal}: syncing the log and stopping; the node stays a member, \"annulet drain\" removes one");
+                return tokio::select! {
+                    outcome = node.close() => outcome.map_err(unsynced_error),
+                    signal = signals.next() => Err(CliError::Failed(format!("{signal} again: stopped before the log was synced"))),
+                };
+            }
             let seconds = drain_timeout.as_secs();
             tracing::info!("{signal}: draining for at most {seconds} s; a second signal stops immediately");
             tokio::select! {
@@ -53,6 +60,21 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
     }
 }
 
+/// Waits for a signal or for the command SHUTDOWN, and returns its name.
+async fn stop_request(signals: &mut StopSignals, node: &DataNode) -> String {
+    tokio::select! {
+        signal = signals.next() => signal.to_string(),
+        () = node.shutdown_requested() => "SHUTDOWN".to_owned(),
+    }
+}
+
+/// Returns the error of a node that stops although its log cannot be synced.
+pub(super) fn unsynced_error(reason: String) -> CliError {
+    CliError::Failed(format!(
+        "stopped, but the last writes may be lost: the log cannot be synced: {reason}"
+    ))
+}
+
 /// Reads the settings: the defaults, overridden by file, environment and flags.
 fn settings(args: &DatanodeArgs) -> CliResult<Config> {
     let flags = [
@@ -61,6 +83,8 @@ fn settings(args: &DatanodeArgs) -> CliResult<Config> {
         ("threads", args.threads.map(|threads| threads.to_string())),
         ("id", args.id.clone()),
         ("announce", args.announce.clone()),
+        ("data_dir", args.data_dir.clone()),
+        ("fsync", args.fsync.clone()),
         ("weight", args.weight.map(|weight| weight.to_string())),
     ];
     let flags = [&flags, &args.other.values[..]].concat();
@@ -71,7 +95,9 @@ fn settings(args: &DatanodeArgs) -> CliResult<Config> {
 fn start_error(error: StartError) -> CliError {
     match error {
         StartError::Config(_) => CliError::Usage(error.to_string()),
-        StartError::Listen(_) | StartError::Refused { .. } => CliError::Failed(error.to_string()),
+        StartError::Listen(_) | StartError::Disk(_) | StartError::Refused { .. } => {
+            CliError::Failed(error.to_string())
+        }
     }
 }
 
@@ -99,6 +125,7 @@ async fn leave(node: &DataNode, timeout: Duration) -> CliResult {
 fn banner(node: &DataNode) -> String {
     let addresses = node.addresses();
     let drain = match addresses.drain.as_str() {
+        "" if node.is_persistent() => "annulet drain".to_owned(),
         "" => "Ctrl-C or SIGTERM".to_owned(),
         address => format!("telnet {}, then k", address.replace(':', " ")),
     };

@@ -1,14 +1,16 @@
-//! `annulet dev`: a whole cluster in this process, for development. Nothing is stored on disk.
+//! `annulet dev`: a whole cluster in this process, for development. It uses the disk only with `--data-dir`.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::task::Poll;
 
 use annulet_cluster::message::Addresses;
 use annulet_datanode::{Config, DataNode, Workers};
-use annulet_namenode::{MemoryStore, NameNode};
+use annulet_namenode::{MemoryStore, MetaStore, NameNode, RedbStore};
 
-use super::datanode::client_ports;
+use super::datanode::{client_ports, unsynced_error};
 use super::program;
-use crate::args::DevArgs;
+use crate::args::{DevArgs, NODES_MAX};
 use crate::config;
 use crate::error::{CliError, CliResult};
 use crate::output::announce;
@@ -21,6 +23,7 @@ const PORT_OFFSET_MAX: u16 = 400;
 /// Variables for settings that follow from the flags of `annulet dev`, or mean nothing to it.
 const IGNORED_VARIABLES: &[&str] = &[
     "ANNULET_DATANODE__ID",
+    "ANNULET_DATANODE__DATA_DIR",
     "ANNULET_DATANODE__LISTEN",
     "ANNULET_DATANODE__NAMENODE",
     "ANNULET_DATANODE__THREADS",
@@ -43,18 +46,90 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
     }
     let mut signals =
         StopSignals::listen(HangupAction::Terminate).map_err(|error| cannot_start(&error))?;
-    tokio::select! {
-        signal = signals.next() => {
-            tracing::info!("{signal}: stopped");
-            Ok(())
-        }
-        outcome = serve(args) => outcome,
+    let (mut namenode, nodes) = start(args).await?;
+    let reason = tokio::select! {
+        signal = signals.next() => signal.to_string(),
+        () = shutdown_requested(&nodes) => "SHUTDOWN".to_owned(),
+        ended = namenode.ended() => return ended.map_err(|error| CliError::Failed(format!("the NameNode stopped: {error}"))),
+        error = announce_when_open(args, &nodes) => return Err(error),
+    };
+    let persistent = nodes.iter().filter(|node| node.is_persistent());
+    // All clients first: one node may still need another for its last replies.
+    for node in persistent.clone() {
+        node.close_clients().await;
     }
+    let mut outcome = Ok(());
+    for node in persistent {
+        outcome = outcome.and(node.close().await.map_err(unsynced_error));
+    }
+    tracing::info!("{reason}: stopped");
+    outcome
 }
 
-/// Starts the cluster, prints its addresses, and serves until it is dropped.
-async fn serve(args: &DevArgs) -> CliResult {
-    let namenode = format!("127.0.0.1:{}", args.port - 1);
+/// Waits until a client of any node sends SHUTDOWN.
+async fn shutdown_requested(nodes: &[DataNode]) {
+    let mut requests: Vec<_> =
+        nodes.iter().map(|node| Box::pin(node.shutdown_requested())).collect();
+    std::future::poll_fn(|context| {
+        match requests.iter_mut().any(|it| it.as_mut().poll(context).is_ready()) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    })
+    .await;
+}
+
+/// Prints the addresses when all nodes are open. Returns only if one cannot start.
+async fn announce_when_open(args: &DevArgs, nodes: &[DataNode]) -> CliError {
+    // At once, since a node that cannot start may keep the others from opening.
+    let mut openings: Vec<_> = nodes.iter().map(|node| Box::pin(node.opened())).collect();
+    let failure = std::future::poll_fn(|context| {
+        let mut failure = None;
+        openings.retain_mut(|it| {
+            it.as_mut()
+                .poll(context)
+                .map(|outcome| failure = failure.take().or(outcome.err()))
+                .is_pending()
+        });
+        if failure.is_some() || openings.is_empty() { Poll::Ready(failure) } else { Poll::Pending }
+    });
+    if let Some(error) = failure.await {
+        return cannot_start(&error);
+    }
+    if let Some(first) = nodes.first() {
+        announce(&banner(args, first.addresses(), &namenode_address(args), &program()));
+    }
+    std::future::pending().await
+}
+
+fn namenode_address(args: &DevArgs) -> String {
+    format!("127.0.0.1:{}", args.port - 1)
+}
+
+/// Opens the NameNode's store: in memory, or in the folder `namenode` of the data directory.
+fn open_store(args: &DevArgs) -> CliResult<Box<dyn MetaStore>> {
+    let Some(directory) = &args.data_dir else { return Ok(Box::<MemoryStore>::default()) };
+    let further =
+        (args.nodes + 1..=NODES_MAX).rfind(|&number| node_directory(directory, number).exists());
+    if let Some(nodes) = further {
+        return Err(CliError::Usage(format!(
+            "{} has the data of {nodes} nodes; use --nodes {nodes}",
+            directory.display()
+        )));
+    }
+    Ok(Box::new(
+        RedbStore::open(&directory.join("namenode")).map_err(|error| cannot_start(&error))?,
+    ))
+}
+
+/// Returns the data directory of the node with this number, from 1 on.
+fn node_directory(directory: &Path, number: u16) -> PathBuf {
+    directory.join(format!("node-{number}"))
+}
+
+/// Starts the NameNode and the DataNodes.
+async fn start(args: &DevArgs) -> CliResult<(NameNode, Vec<DataNode>)> {
+    let namenode = namenode_address(args);
     let secret = secret::load(None)?;
     let common: Config = config::load("DATANODE", None, &[])?;
     let defaults: annulet_namenode::Config = config::load("NAMENODE", None, &[])?;
@@ -70,12 +145,12 @@ async fn serve(args: &DevArgs) -> CliResult {
     for name in IGNORED_VARIABLES.iter().filter(|name| std::env::var_os(name).is_some()) {
         tracing::warn!("{name} is ignored: \"annulet dev\" chooses this setting itself");
     }
-    let mut running = NameNode::start(settings, Box::<MemoryStore>::default())
-        .await
-        .map_err(|error| cannot_start(&error))?;
+    let running =
+        NameNode::start(settings, open_store(args)?).await.map_err(|error| cannot_start(&error))?;
     let workers = Workers::start(args.threads).map_err(|error| cannot_start(&error))?;
     let mut nodes = Vec::new();
     for port in args.port..args.port + args.nodes {
+        let number = port - args.port + 1;
         let for_node =
             |first: &Option<String>| first.as_deref().map(|it| shifted(it, port - args.port));
         let settings = Config {
@@ -85,7 +160,10 @@ async fn serve(args: &DevArgs) -> CliResult {
             secret: secret.clone(),
             shares_process: true,
             // Settings that differ for each node.
-            id: None,
+            // An address may belong to another node after a restart.
+            id: args.data_dir.as_ref().map(|_| format!("node-{number}")),
+            data_dir: args.data_dir.as_ref().map(|it| node_directory(it, number)),
+            fsync: args.fsync.clone().unwrap_or_else(|| common.fsync.clone()),
             cluster_listen: for_node(&common.cluster_listen),
             unsharded_listen: for_node(&common.unsharded_listen),
             peer_listen: for_node(&common.peer_listen),
@@ -101,20 +179,7 @@ async fn serve(args: &DevArgs) -> CliResult {
                 .map_err(|error| cannot_start(&error))?,
         );
     }
-    for node in &nodes {
-        node.opened().await.map_err(|error| cannot_start(&error))?;
-    }
-    if let Some(first) = nodes.first() {
-        announce(&banner(args, first.addresses(), &namenode, &program()));
-    }
-    for node in nodes {
-        // A node that has left is dropped after its last line; the others and the NameNode continue.
-        tokio::spawn(async move { node.finished().await });
-    }
-    running
-        .ended()
-        .await
-        .map_err(|error| CliError::Failed(format!("the NameNode stopped: {error}")))
+    Ok((running, nodes))
 }
 
 fn cannot_start(error: &dyn std::fmt::Display) -> CliError {
@@ -134,12 +199,16 @@ fn banner(args: &DevArgs, addresses: &Addresses, namenode: &str, annulet: &str) 
     let (first, last) = (args.port, args.port + args.nodes - 1);
     let ports = if first == last { first.to_string() } else { format!("{first} to {last}") };
     let another = last + 1;
+    let kept = args
+        .data_dir
+        .as_ref()
+        .map_or("nothing is kept".to_owned(), |it| format!("the data stays in {}", it.display()));
     let drain = match addresses.drain.as_str() {
         "" => format!("{annulet} drain 127.0.0.1:{last} --namenode {namenode}"),
         address => format!("telnet {}    then k", shifted(address, last - first).replace(':', " ")),
     };
     format!(
-        "annulet dev: NameNode on {namenode}, DataNodes on ports {ports}; Ctrl-C stops all, nothing is kept\n\n\
+        "annulet dev: NameNode on {namenode}, DataNodes on ports {ports}; Ctrl-C stops all, {kept}\n\n\
          {}\n\
          \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}\n\
          \x20 drain one   {drain}\n\
@@ -156,7 +225,15 @@ mod tests {
     fn the_banner_names_the_ports_that_were_chosen_and_what_they_suit() {
         let config = Config { listen: "127.0.0.1:8001".to_owned(), ..Config::default() };
         let addresses = config.resolve().expect("usable").announce;
-        let args = DevArgs { nodes: 3, port: 8001, threads: 0, replicas: None, replication: None };
+        let args = DevArgs {
+            nodes: 3,
+            port: 8001,
+            threads: 0,
+            replicas: None,
+            replication: None,
+            data_dir: None,
+            fsync: None,
+        };
         let text = banner(&args, &addresses, "127.0.0.1:8000", "annulet");
         for part in [
             "DataNodes on ports 8001 to 8003",

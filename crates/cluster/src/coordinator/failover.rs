@@ -1,4 +1,5 @@
-//! Failover: promotes the replicas of a failed member. The member is declared dead unless it has the last copy of a replicated slot.
+//! Failover: promotes the replicas of a failed member. The member is declared dead unless it has the last copy of a replicated slot,
+//! or of any slot if it has a data directory.
 //!
 //! Silence does not prove that a copy is gone, and neither does a refused connection, which a firewall can cause. An owner and its
 //! replica that are cut off together go on acknowledging writes. So such slots wait until a copy returns, every holder has restarted
@@ -21,13 +22,13 @@ impl Coordinator {
         }
         let node = member.node().clone();
         let suspected_ms = member.health_check.as_ref().map_or(now_ms, |check| check.began_ms);
+        let may_return = member.info.is_persistent || self.replication().replicas > 0;
         let has_changed = self.fail_over(&node, suspected_ms);
-        let is_replicated = self.replication().replicas > 0;
         let awaited = self.slots.slots_where(|record| {
-            (is_replicated || !record.replicas.is_empty()) && record.holders().any(|it| *it == node)
+            (may_return || !record.replicas.is_empty()) && record.holders().any(|it| *it == node)
         });
         if awaited.is_empty() {
-            self.declare_dead(id, reason);
+            self.declare_dead(id, reason, false);
             return;
         }
         let is_new = self
@@ -55,7 +56,8 @@ impl Coordinator {
         {
             let is_up = |node: &&NodeRef| {
                 self.members.get(&node.id).is_some_and(|member| {
-                    member.can_migrate() && member.heard_ms.is_some_and(|ms| ms >= suspected_ms)
+                    member.is_live_holder(slot)
+                        && member.heard_ms.is_some_and(|ms| ms >= suspected_ms)
                 })
             };
             let record = self.slots.get(slot);
@@ -119,7 +121,9 @@ impl Coordinator {
         let mut promoted = 0;
         for slot in self.slots.slots_where(|record| record.owner.is_none()).iter() {
             let is_up = |node: &&NodeRef| {
-                self.members.get(&node.id).is_some_and(|it| it.node() == *node && it.can_migrate())
+                self.members
+                    .get(&node.id)
+                    .is_some_and(|it| it.node() == *node && it.is_live_holder(slot))
             };
             let SlotRecord { replicas, .. } = self.slots.get(slot);
             if let Some(replica) = replicas.iter().find(is_up).cloned() {
@@ -137,6 +141,8 @@ impl Coordinator {
     pub(super) fn forget_requested(&mut self, request: RequestId, id: &NodeId) {
         let answer = if !self.members.contains_key(id) {
             Err(format!("there is no node {id}; \"annulet nodes\" lists them"))
+        } else if let Some(slots) = self.forget_during_recovery(id) {
+            Ok(slots)
         } else if self.are_decisions_paused() {
             let starting =
                 || "the NameNode has just started and waits for its members; try again".to_owned();
@@ -144,14 +150,19 @@ impl Coordinator {
         } else if !self.is_lost(id) && self.members[id].failure_checked_ms.is_none() {
             Err(format!("{id} has not failed; \"annulet drain {id}\" removes it without a loss"))
         } else {
-            Ok(self.declare_dead(id, "forgotten by an administrator"))
+            Ok(self.forget(id))
         };
         self.then(Effect::AdminReply { request, answer: AdminReply::Forget(answer) });
     }
 
-    /// Declares a member dead. The slots of which it had the last copy are reassigned empty at once, its migrations are
-    /// void, and a rebalance is planned. Returns the number of those slots.
-    fn declare_dead(&mut self, id: &NodeId, reason: &str) -> usize {
+    /// Gives a member up for an administrator. Returns the number of slots that start empty.
+    pub(super) fn forget(&mut self, id: &NodeId) -> usize {
+        self.declare_dead(id, "forgotten by an administrator", true)
+    }
+
+    /// Declares a member dead. The slots of which it had the last in-sync copy are reassigned at once: to a stale copy if there is one
+    /// and `accepts_stale`, else empty. Its migrations are void, and a rebalance is planned. Returns the number of empty slots.
+    fn declare_dead(&mut self, id: &NodeId, reason: &str, accepts_stale: bool) -> usize {
         let Some(member) = self.members.remove(id) else { return 0 };
         let node = member.node().clone();
         if let Some(link) = member.link {
@@ -160,7 +171,10 @@ impl Coordinator {
         }
         self.remove_member(&node, true);
         self.abort_migrations_of(&node);
-        let lost = self.release_copies(&node);
+        let mut lost = self.release_copies(&node);
+        if accepts_stale {
+            self.promote_stale_copies(&mut lost);
+        }
         let text = match lost.len() {
             0 => format!("{node}: dead: {reason}; no slot is lost"),
             slots => format!(

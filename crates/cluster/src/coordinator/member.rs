@@ -1,11 +1,13 @@
 //! A member as the NameNode knows it: its published data, and its connection.
 
-use annulet_ring::NodeRef;
+use std::collections::BTreeMap;
+
+use annulet_ring::{NodeRef, Slot};
 
 use super::{
     LinkId, PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, SILENCE_MS, StoredMember,
 };
-use crate::message::{Load, MemberInfo, MemberState};
+use crate::message::{CopyVersion, Load, MemberInfo, MemberState};
 
 /// A member of the cluster, as the NameNode sees it.
 #[derive(Debug, Clone, Hash)]
@@ -34,6 +36,10 @@ pub(super) struct Member {
     pub(super) slots_at_last_heartbeat: usize,
     /// The topology version at which a node that drains had no slots any more.
     pub(super) empty_at_version: Option<u64>,
+    /// The copies that the node has loaded from disk, about which nothing is decided yet.
+    pub(super) restored: BTreeMap<Slot, CopyVersion>,
+    /// When the node reported them.
+    pub(super) restored_ms: u64,
 }
 
 impl Member {
@@ -54,6 +60,8 @@ impl Member {
             failure_checked_ms: None,
             slots_at_last_heartbeat: 0,
             empty_at_version: None,
+            restored: BTreeMap::new(),
+            restored_ms: 0,
         }
     }
 
@@ -79,6 +87,11 @@ impl Member {
         let later = |then_ms: Option<u64>| then_ms.is_some_and(|then_ms| then_ms >= since_ms);
         let reached = self.health_check.as_ref().is_some_and(HealthCheck::has_proof);
         later(self.heard_ms) || later(self.answered_ms) || reached
+    }
+
+    /// Whether the node answers, and a copy of this slot that it has is not one that it has just loaded from disk.
+    pub(super) fn is_live_holder(&self, slot: Slot) -> bool {
+        self.can_migrate() && !self.restored.contains_key(&slot)
     }
 
     /// Whether the node may take part in a new migration.

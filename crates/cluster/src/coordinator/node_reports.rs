@@ -1,5 +1,7 @@
 //! Compares registrations with the store, and learns from them if the store is stale (R10).
 
+use annulet_ring::NodeId;
+
 use super::{Coordinator, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember};
 use crate::message::{MemberInfo, Registration, SlotsConfig};
 
@@ -32,6 +34,8 @@ impl Coordinator {
             return;
         }
         self.recovery.members_version = *version;
+        let is_former = |id: &&NodeId| crate::message::find(members, id).is_none();
+        self.recovery.former_members = self.members.keys().filter(is_former).cloned().collect();
         for info in members {
             let is_member = |id| self.members.get(id).is_some_and(|it| *it.node() == info.node);
             let has_departed = self.departed.iter().any(|left| left.node == info.node);
@@ -58,14 +62,15 @@ impl Coordinator {
         self.members.insert(info.node.id.clone(), Member::new(stored, trusted_until_ms));
     }
 
-    /// While decisions are missing: whether this process is, or has become, the member with its id.
+    /// While decisions are missing: whether this process is, or has become, the member with its id, or has that member's disk.
     pub(super) fn is_known_process(&mut self, now_ms: u64, registration: &Registration) -> bool {
         let Registration { node, addresses, version, .. } = registration;
         let Some(member) = self.members.get(&node.id) else { return *version > 0 };
-        if member.node() == node {
+        // A successor replaces the member when decisions are allowed again.
+        if member.node() == node || registration.succeeds(member.node()) {
             return true;
         }
-        if member.info.addresses.peer != addresses.peer {
+        if member.info.is_persistent || member.info.addresses.peer != addresses.peer {
             return false;
         }
         // Another process uses its address, so the known one is gone and has no data.

@@ -91,8 +91,12 @@ impl Coordinator {
         if let Some(theirs) =
             cluster_id.as_ref().filter(|&theirs| *theirs != self.identity.cluster_id)
         {
+            let (subject, advice) = match registration.disk {
+                Some(_) => ("the node's data directory", "give the node an empty one"),
+                None => ("the node", "restart the node"),
+            };
             let reason = format!(
-                "the node belongs to cluster {theirs} and this NameNode serves cluster {}; check the NameNode's address, or restart the node to join this one",
+                "{subject} belongs to cluster {theirs} and this NameNode serves cluster {}; check the NameNode's address, or {advice} to join this one",
                 self.identity.cluster_id
             );
             return Some((Refusal::OtherCluster, reason));
@@ -167,7 +171,7 @@ impl Coordinator {
         self.log_info(format!("{}: joins at {}", info.node, info.addresses.client));
         let member = Member::new(StoredMember { info, stay: false }, now_ms);
         self.members.insert(registration.node.id.clone(), member);
-        self.attach(now_ms, link, &registration.node);
+        self.attach(now_ms, link, registration);
         self.replan();
     }
 
@@ -185,7 +189,7 @@ impl Coordinator {
             self.put_member(&fresh, stay);
         }
         self.abort_where(|batch| batch.source == *node);
-        self.attach(now_ms, link, node);
+        self.attach(now_ms, link, registration);
         self.log_info(format!("{node}: reconnected"));
         let Some(member) = self.members.get(&node.id) else { return };
         let stay = member.stay;
@@ -201,7 +205,8 @@ impl Coordinator {
     }
 
     /// Makes `link` the link of a member and welcomes the node on it.
-    fn attach(&mut self, now_ms: u64, link: LinkId, node: &NodeRef) {
+    fn attach(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
+        let node = &registration.node;
         self.bootstrap.start(now_ms + self.options.bootstrap_ms);
         self.recovery.obeyed |= !self.is_store_stale();
         let Some(member) = self.members.get_mut(&node.id) else { return };
@@ -210,6 +215,10 @@ impl Coordinator {
         member.health_check = None;
         member.absence_noted = false;
         member.failure_checked_ms = None;
+        if let Some(disk) = &registration.disk {
+            (member.restored, member.restored_ms) = (disk.copies.clone(), now_ms);
+            self.restored_check_ms = 0;
+        }
         let replaced = member.link.replace(link).filter(|&old| old != link);
         // If the connection had registered as another node, it is not that one's link any more.
         if let Some(other) =
@@ -294,16 +303,18 @@ impl Coordinator {
             else {
                 continue;
             };
-            if self.members.get(&id).is_some_and(|member| *member.node() == old) {
-                self.replace(now_ms, link, &registration);
-            } else {
+            if self.members.get(&id).is_none_or(|member| *member.node() != old) {
                 self.register(now_ms, link, registration);
+            } else if let Some(reason) = self.data_loss_reason(&old, &registration) {
+                self.refuse(link, &registration.node, Refusal::DataLoss, reason);
+            } else {
+                self.replace(now_ms, link, &registration);
             }
         }
     }
 
-    /// Replaces a dead process by the new one (R9). Replicas take over the old one's slots. The new process gets the others,
-    /// empty, under higher epochs.
+    /// Replaces a dead process by the new one (R9). The new one inherits the copies on its disk, and replicas take over the old
+    /// one's slots. The new process gets the slots without a copy, empty, under higher epochs.
     fn replace(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let Some(member) = self.members.remove(&registration.node.id) else { return };
         let old = member.node().clone();
@@ -313,6 +324,7 @@ impl Coordinator {
         }
         self.remove_member(&old, true);
         self.abort_migrations_of(&old);
+        let inherited = self.inherit_copies(&old, registration);
         let slots = self.release_copies(&old);
         for slot in slots.iter() {
             self.assign_empty(slot, Some(registration.node.clone()));
@@ -321,7 +333,10 @@ impl Coordinator {
             "{old}: dead, replaced by a new process; its {} slots without another copy start again empty",
             slots.len()
         );
-        self.record_death(text, &member, &slots);
+        match inherited > 0 && slots.is_empty() {
+            true => self.log_info(format!("{old}: restarted, with {inherited} slots on its disk")),
+            false => self.record_death(text, &member, &slots),
+        }
         self.admit(now_ms, link, registration);
     }
 
@@ -339,6 +354,7 @@ pub(super) fn member_info(registration: &Registration) -> MemberInfo {
         weight: registration.weight,
         domain: registration.domain.clone(),
         pid: registration.pid,
+        is_persistent: registration.disk.is_some(),
     }
 }
 

@@ -8,7 +8,8 @@
 //! one, or knows a version, an epoch or an owner that was never issued here. From then on nothing is decided and no
 //! configuration is sent; nodes serve as before. When enough members have reported what they know
 //! ([`Coordinator::finish_recovery`]), the latest decision about each slot holds again, under an epoch, a version and a
-//! generation above all that were reported.
+//! generation above all that were reported. Members with a data directory are all waited for: one that is down may have the only record
+//! of a decision, and the newest copy of a slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +48,10 @@ pub(super) struct StoreRecovery {
     version_seen: u64,
     /// The highest version whose members were adopted from a report.
     pub(super) members_version: u64,
+    /// The members that this version does not have.
+    pub(super) former_members: BTreeSet<NodeId>,
+    /// The members that an administrator has given up while decisions are missing.
+    forgotten: BTreeSet<NodeId>,
 }
 
 /// Counts of the reports, while decisions are missing.
@@ -73,6 +78,8 @@ impl StoreRecovery {
             lost_ms: None,
             version_seen: 0,
             members_version: 0,
+            former_members: BTreeSet::new(),
+            forgotten: BTreeSet::new(),
         }
     }
 }
@@ -115,6 +122,11 @@ impl Coordinator {
     /// Returns why nothing is decided, as human-readable text.
     pub(super) fn stale_store_reason(&self) -> Option<String> {
         self.recovery.lost_ms?;
+        if let Some(id) = self.awaited_disks().next() {
+            return Some(format!(
+                "the NameNode's store is stale; topology changes are paused until {id} is back with its data directory; if that is gone for good, run \"annulet forget {id}\""
+            ));
+        }
         Some(format!(
             "the NameNode's store is stale; topology changes are paused until enough of {} members have reported their state, and {} have",
             self.report_counts().expected,
@@ -200,6 +212,27 @@ impl Coordinator {
         owners.into_iter().cloned().collect()
     }
 
+    /// Returns the members with a data directory that have not reported.
+    fn awaited_disks(&self) -> impl Iterator<Item = &NodeId> {
+        let StoreRecovery { reporters, former_members, .. } = &self.recovery;
+        let persistent = self.members.iter().filter(|(_, member)| member.info.is_persistent);
+        persistent
+            .map(|(id, _)| id)
+            .filter(|id| !reporters.contains(*id) && !former_members.contains(*id))
+    }
+
+    /// Gives up a failed member whose disk the recovery waits for, and returns the number of slots that have no other copy as far as
+    /// is known. Returns `None` if it is no such member.
+    pub(super) fn forget_during_recovery(&mut self, id: &NodeId) -> Option<usize> {
+        if !self.is_store_stale() || !self.is_lost(id) || !self.awaited_disks().any(|it| it == id) {
+            return None;
+        }
+        self.recovery.reporters.insert(id.clone());
+        self.recovery.forgotten.insert(id.clone());
+        let latest = |slot| self.recovery.known.get(&slot).unwrap_or_else(|| self.slots.get(slot));
+        Some(Slot::all().filter(|&slot| latest(slot).holders().map(|it| &it.id).eq([id])).count())
+    }
+
     /// Counts the members that have reported, and those that still have to.
     fn report_counts(&self) -> ReportCounts {
         let departed: BTreeSet<&NodeRef> = self.departed.iter().map(|left| &left.node).collect();
@@ -230,7 +263,7 @@ impl Coordinator {
         let had_time = now_ms >= lost_ms + RECOVERY_WAIT_MS;
         let enough = absent == 0 || (had_time && !is_partitioned);
         let reported = self.recovery.reporters.len();
-        if reported == 0 || !enough {
+        if reported == 0 || !enough || self.awaited_disks().next().is_some() {
             return;
         }
         self.log_info(format!(
@@ -255,6 +288,12 @@ impl Coordinator {
             }
         }
         self.recover_settings();
+        for id in std::mem::take(&mut self.recovery.forgotten) {
+            // It may have come back after all.
+            if self.is_lost(&id) && !self.takeovers.contains_key(&id) {
+                self.forget(&id);
+            }
+        }
         self.publish_all();
         self.replan();
     }

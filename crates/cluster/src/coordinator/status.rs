@@ -230,6 +230,7 @@ impl Coordinator {
             self.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
         };
         let mut warnings = self.replication_warnings();
+        warnings.extend(self.disk_warnings());
         let has_cluster_port = |member: &super::Member| !member.info.addresses.cluster.is_empty();
         let serves_cluster_clients = self.members.values().any(has_cluster_port);
         for (from, member) in &self.members {

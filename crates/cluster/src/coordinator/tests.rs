@@ -15,6 +15,7 @@ mod rebalance;
 mod registration;
 mod replicas;
 mod restart;
+mod restored_copies;
 mod settings;
 mod stale_store;
 mod status;
@@ -27,8 +28,8 @@ use annulet_ring::{
 
 use super::*;
 use crate::message::{
-    AbortCause, Addresses, AttemptId, Load, MemberState, MigrationKind, PROTOCOL_VERSION, Refusal,
-    Registration, SlotsAtEpoch, ToNode,
+    AbortCause, Addresses, AttemptId, DiskReport, Load, MemberState, MigrationKind,
+    PROTOCOL_VERSION, Refusal, Registration, SlotsAtEpoch, ToNode,
 };
 use crate::view::View;
 
@@ -48,6 +49,7 @@ struct FakeNode {
     view: View,
     sequence: u64,
     inbox: Vec<ToNode>,
+    disk: Option<DiskReport>,
 }
 
 impl FakeNode {
@@ -175,6 +177,7 @@ impl TestCluster {
             view: View::default(),
             sequence: 0,
             inbox: Vec::new(),
+            disk: None,
         };
         self.processes.insert(name, process);
     }
@@ -189,8 +192,9 @@ impl TestCluster {
         let process = &self.processes[name];
         let known = process.view.version() > 0;
         Registration {
+            disk: process.disk.clone(),
             protocol: PROTOCOL_VERSION,
-            cluster_id: known.then(|| self.stored.cluster_id.clone()),
+            cluster_id: known.then(|| "c".repeat(32)),
             node: process.node.clone(),
             addresses: Addresses {
                 client: format!("{name}:7001"),

@@ -104,7 +104,27 @@ struct LeavingBody {
 }
 
 #[derive(Serialize, Deserialize)]
+struct DiscardBody {
+    slots: SlotSet,
+}
+
+#[derive(Serialize, Deserialize)]
 struct EmptyBody {}
+
+impl Config {
+    /// Returns the configuration as JSON.
+    pub fn encode(&self) -> String {
+        json(self)
+    }
+
+    /// Decodes what [`encode`](Self::encode) has returned.
+    ///
+    /// # Errors
+    /// When the JSON is no configuration.
+    pub fn decode(json: &[u8]) -> Result<Self, MalformedMessage> {
+        parse(b"CONFIG", json)
+    }
+}
 
 impl ToNameNode {
     /// Returns the verb and the JSON body.
@@ -190,6 +210,7 @@ impl ToNode {
             Self::Changed { number, refused } => {
                 ("CHANGED", json(&ConfigChangedBody { number, refused }))
             }
+            Self::Discard { slots } => ("DISCARD", json(&DiscardBody { slots })),
             Self::Drained => ("DRAINED", json(&EmptyBody {})),
         }
     }
@@ -224,6 +245,7 @@ impl ToNode {
                 let ConfigChangedBody { number, refused } = parse(verb, body)?;
                 Self::Changed { number, refused }
             }
+            b"DISCARD" => Self::Discard { slots: parse::<DiscardBody>(verb, body)?.slots },
             b"DRAINED" => {
                 parse::<EmptyBody>(verb, body)?;
                 Self::Drained

@@ -84,6 +84,7 @@ impl ModelDataNode {
     pub(super) fn registration(&self) -> Registration {
         let known = self.view.version() > 0;
         Registration {
+            disk: None,
             cluster_id: known.then(ModelCluster::cluster_id),
             epoch_max: self.view.epoch_max(),
             generation_max: self.view.generation(),
@@ -168,6 +169,7 @@ impl ModelCluster {
             ToNode::Grant { .. }
             | ToNode::Leaving { .. }
             | ToNode::Changed { .. }
+            | ToNode::Discard { .. }
             | ToNode::Drained => {}
         }
         self.settle(n);

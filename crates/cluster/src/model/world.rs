@@ -173,6 +173,7 @@ impl ModelCluster {
 
     pub(super) fn registration(node: &NodeRef) -> Registration {
         Registration {
+            disk: None,
             protocol: PROTOCOL_VERSION,
             cluster_id: None,
             node: node.clone(),

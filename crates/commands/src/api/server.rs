@@ -51,6 +51,18 @@ pub trait Server {
     /// Returns whether this is the password of the user `default`; `None` when it has none.
     fn is_password(&self, password: &[u8]) -> Option<bool>;
 
+    /// Returns whether this node has a data directory.
+    fn is_persistent(&self) -> bool {
+        false
+    }
+
+    /// Has the data directories asked before the command's reply is sent, which an error or the answer to LASTSAVE may replace.
+    /// Only for a node that [is persistent](Self::is_persistent).
+    fn save(&self, _action: SaveAction) {}
+
+    /// Stops the process as SIGTERM does.
+    fn shutdown(&self) {}
+
     /// Resets the counters behind `INFO`.
     fn reset_stats(&self);
 
@@ -77,6 +89,17 @@ pub trait Server {
 
     /// Returns the members and their slots, for cluster clients.
     fn topology(&self) -> ClusterTopology;
+}
+
+/// What a command asks of the snapshots of the nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SaveAction {
+    /// Start one on each node.
+    Start,
+    /// Start one on each node, and reply when all have ended.
+    StartAndWait,
+    /// Reply with the time of the oldest one.
+    LastSave,
 }
 
 /// How a port presents itself to clients.

@@ -9,6 +9,7 @@ pub(crate) mod quit;
 pub(crate) mod reset;
 pub(crate) mod select;
 pub(crate) mod wait;
+pub(crate) mod waitaof;
 
 use crate::api::spec::Spec;
 
@@ -37,4 +38,5 @@ pub(crate) const ROWS: &[&Spec] = &[
     &reset::SPEC,
     &select::SPEC,
     &wait::SPEC,
+    &waitaof::SPEC,
 ];

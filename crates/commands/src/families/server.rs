@@ -1,15 +1,20 @@
 //! Commands on the server.
 
 pub(crate) mod acl;
+pub(crate) mod bgrewriteaof;
+pub(crate) mod bgsave;
 pub(crate) mod command;
 pub(crate) mod config;
 pub(crate) mod dbsize;
 pub(crate) mod flushall;
 pub(crate) mod flushdb;
 pub(crate) mod info;
+pub(crate) mod lastsave;
 pub(crate) mod latency;
 pub(crate) mod module;
 pub(crate) mod role;
+pub(crate) mod save;
+pub(crate) mod shutdown;
 pub(crate) mod slowlog;
 pub(crate) mod time;
 
@@ -22,6 +27,8 @@ pub(crate) const ROWS: &[&Spec] = &[
     &acl::help::SPEC,
     &acl::users::SPEC,
     &acl::whoami::SPEC,
+    &bgrewriteaof::SPEC,
+    &bgsave::SPEC,
     &command::SPEC,
     &command::count::SPEC,
     &command::docs::SPEC,
@@ -40,6 +47,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &flushall::SPEC,
     &flushdb::SPEC,
     &info::SPEC,
+    &lastsave::SPEC,
     &latency::SPEC,
     &latency::doctor::SPEC,
     &latency::help::SPEC,
@@ -51,6 +59,8 @@ pub(crate) const ROWS: &[&Spec] = &[
     &module::help::SPEC,
     &module::list::SPEC,
     &role::SPEC,
+    &save::SPEC,
+    &shutdown::SPEC,
     &slowlog::SPEC,
     &slowlog::get::SPEC,
     &slowlog::help::SPEC,

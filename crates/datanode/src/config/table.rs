@@ -11,12 +11,13 @@ use annulet_net::secret::Secret;
 use annulet_net::settings::{boolean, duration, integer, path, string};
 
 use super::eviction_policy::EvictionPolicy;
+use super::fsync_policy::FsyncPolicy;
 use super::{AUTO, Password, size};
 
 annulet_net::settings! {
     /// The settings of a DataNode. Values are checked when they are parsed, addresses by [`Config::resolve`].
     pub struct Config {
-        /// Name of the node in the cluster; by default the announced address of its sharded port.
+        /// Name of the node in the cluster; by default the one in `data_dir`, or else the announced address of its sharded port.
         id: Option<String> = None, string;
         /// `host:port` of the sharded port.
         listen: String = "127.0.0.1:7001".into(), string;
@@ -49,6 +50,15 @@ annulet_net::settings! {
         zone: Option<String> = None, string;
         /// The name of the machine; by default the announced host. Replicas are placed on another host, if there is one.
         host: Option<String> = None, string;
+
+        /// Directory for this node's log and snapshots; without one, keys are kept in memory only.
+        data_dir: Option<PathBuf> = None, path;
+        /// When the log is synced to disk: "always" (before each reply), "everysec" or "no".
+        fsync | appendfsync: String = FsyncPolicy::default().name().into(), fsync;
+        /// Bytes of log below which no compaction starts by itself.
+        compaction_min_size | auto_aof_rewrite_min_size: u64 = 64 * 1024 * 1024, size::limit;
+        /// Starts with an empty or outdated `data_dir` although the node's earlier one has the last copy of some slots.
+        accept_data_loss: bool = false, boolean;
 
         /// Password of the user `default`; without one, clients need none.
         requirepass: Option<Password> = None, Password::parse;
@@ -134,6 +144,11 @@ fn policy(text: &str) -> Result<&str, String> {
     let unknown =
         || format!("argument(s) must be one of the following: {}", EvictionPolicy::names());
     EvictionPolicy::parse(text).map(EvictionPolicy::name).ok_or_else(unknown)
+}
+
+fn fsync(text: &str) -> Result<&str, String> {
+    let unknown = "argument(s) must be one of the following: always, everysec, no";
+    Ok(FsyncPolicy::parse(text).ok_or(unknown)?.name())
 }
 
 fn event_classes(text: &str) -> Result<String, String> {

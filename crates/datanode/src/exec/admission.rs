@@ -11,6 +11,7 @@ use crate::exec::invoke::Invocation;
 use crate::state::busy_slots::busy_error;
 use crate::state::memory;
 use crate::state::node::{Node, SlotLock};
+use crate::state::persistence::DiskFault;
 use crate::state::stats::CallReport;
 
 /// Why a command is not admitted.
@@ -24,6 +25,8 @@ pub(super) enum Refusal {
     BusyScript,
     /// The client gets `-NOREPLICAS`: the slot has fewer in-sync replicas than `min-replicas-to-write`.
     NoReplicas,
+    /// The client gets `-MISCONF`.
+    Disk(DiskFault),
 }
 
 const UNAVAILABLE: Refusal = Refusal::NotRun(NotRun::Unavailable);
@@ -46,6 +49,10 @@ impl Refusal {
                 exec_abort(&no_replicas())
             }
             Self::NoReplicas => no_replicas(),
+            Self::Disk(fault) if call.spec.group == Group::Transactions => {
+                exec_abort(&fault.error())
+            }
+            Self::Disk(fault) => fault.error(),
         });
         report.is_rejected = true;
         Ok(())
@@ -86,7 +93,7 @@ pub(super) fn admit<'n, T>(
     };
     let mut locked = LockedSlots { guards, invocation };
     let result = work(&mut locked);
-    locked.defer_work();
+    locked.defer_work(call);
     Ok(result)
 }
 
@@ -107,15 +114,35 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             Err(UNAVAILABLE)
         }
         Access::Run
-            if guard.is_replicated() && node.replication.stall_reason(slot, is_write).is_some() =>
+            if guard.is_recorded()
+                && let Err(refusal) = check_followers(node, call, guard) =>
         {
-            Err(UNAVAILABLE)
+            Err(refusal)
         }
         Access::Run if is_write && node.replication.lacks_replicas(slot) => {
             // A client that is blocked already goes on waiting.
             Err(if call.is_blocked { UNAVAILABLE } else { Refusal::NoReplicas })
         }
         Access::Run => Ok(()),
+    }
+}
+
+/// Checks whether the log and the replicas of a locked slot allow the command now.
+#[inline(never)]
+fn check_followers(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), Refusal> {
+    let is_write = call.spec.is_write();
+    if let Some(log) = node.log().filter(|_| is_write) {
+        match log.fault() {
+            Some(fault) if !call.is_blocked => return Err(Refusal::Disk(fault)),
+            // A client that is blocked already goes on waiting.
+            Some(_) => return Err(UNAVAILABLE),
+            None if log.has_backpressure() => return Err(UNAVAILABLE),
+            None => {}
+        }
+    }
+    match guard.is_replicated() && node.replication.stall_reason(guard.slot(), is_write).is_some() {
+        true => Err(UNAVAILABLE),
+        false => Ok(()),
     }
 }
 

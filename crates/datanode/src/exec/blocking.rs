@@ -60,7 +60,7 @@ pub(crate) async fn wait(
     match wait_for_element(node, slot, request, budget_ms).await {
         WaitOutcome::Reply(done) => WaitOutcome::Reply(run::await_sendable(node, spec, done).await),
         // The client may be told next that there is no element, which only the owner can know.
-        WaitOutcome::Again(args) if node.replication.is_gating() => {
+        WaitOutcome::Again(args) if node.replication.is_gating() || node.log().is_some() => {
             match node.confirm_read(slot).await {
                 Ok(()) => WaitOutcome::Again(args),
                 Err(_) => WaitOutcome::NotRun,
@@ -82,7 +82,9 @@ async fn wait_for_element(
     let is_retry = request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let waiter = loop {
-        let lacks_replicas = node.replication.lacks_replicas(slot) && node.holds(slot);
+        let has_fault = node.log().is_some_and(|log| log.fault().is_some());
+        let refuses_writes =
+            (has_fault || node.replication.lacks_replicas(slot)) && node.holds(slot);
         // A retry is not refused: `-OOM` or `-BUSY` would say that it did not run.
         let mut call = call_of(&request);
         call.is_blocked |= is_retry;
@@ -100,7 +102,7 @@ async fn wait_for_element(
             }
             Ok(Err(waiter)) => break waiter,
             Err(Refusal::NotRun(NotRun::Unavailable))
-                if lacks_replicas || node.will_reopen(slot) || node.is_open(slot) => {}
+                if refuses_writes || node.will_reopen(slot) || node.is_open(slot) => {}
             Err(refusal) => {
                 let mut done = Completion::default();
                 let answered = refusal.answer(
@@ -114,7 +116,7 @@ async fn wait_for_element(
         tokio::select! {
             biased;
             () = request.cancellation.cancelled() => return WaitOutcome::NotRun,
-            () = &mut timeout, if lacks_replicas => {
+            () = &mut timeout, if refuses_writes => {
                 return if is_retry { WaitOutcome::NotRun } else { WaitOutcome::Again(request.args) };
             }
             // Requests that wait for the slot get it in their order of arrival.

@@ -36,7 +36,7 @@ pub(crate) struct PartialGather {
 /// partial results from time to time; the rest is returned.
 ///
 /// # Errors
-/// `-BUSY`, `-NOREPLICAS`, or a replica has not acknowledged. The command may have run on other slots.
+/// `-BUSY`, `-NOREPLICAS`, `-MISCONF`, or a replica has not acknowledged. The command may have run on other slots.
 pub(crate) async fn gather_local(
     node: &Node,
     call: &Call<'_>,
@@ -77,6 +77,7 @@ pub(crate) async fn gather_local(
                     }
                 }
                 Err(Refusal::NoReplicas) => return Err(no_replicas()),
+                Err(Refusal::Disk(fault)) => return Err(fault.error()),
                 Err(refusal) => {
                     if refusal != Refusal::NotRun(NotRun::NotOwner) {
                         part.closed.insert(slot);

@@ -131,15 +131,21 @@ impl<'n> LockedSlots<'_, 'n> {
 
     /// Seals change records, publishes messages, and moves changes and removed values to the invocation. Called last before the slots are unlocked.
     #[inline(always)]
-    pub(super) fn defer_work(&mut self) {
+    pub(super) fn defer_work(&mut self, call: &Call<'_>) {
         for guard in self.guards.iter_mut().filter(|guard| !guard.is_checked_out()) {
             if guard.has_garbage() || guard.entries().collects_changes() {
                 defer_work_of(guard, self.invocation);
             }
-            if guard.is_replicated() {
-                self.invocation.mark_messages_pending();
+            if guard.is_recorded() {
+                if guard.is_replicated() {
+                    self.invocation.mark_messages_pending();
+                }
                 let Invocation { node, report, has_sealed, .. } = &mut *self.invocation;
-                report.barrier.merge(node.replication.reply_barrier(guard, *has_sealed));
+                report.barrier.merge(node.replication.reply_barrier(
+                    guard,
+                    *has_sealed,
+                    call.spec.is_write(),
+                ));
             }
         }
         if self.invocation.deferred.is_some() {

@@ -158,7 +158,7 @@ fn run_checked_out(
     if result.is_ok() {
         locked.record_reply(call, reply.whole_since(0));
     }
-    locked.defer_work();
+    locked.defer_work(call);
     drop(guards);
     // Blocked clients come before the commands that have waited.
     invocation.finish();

@@ -125,9 +125,9 @@ pub(super) fn replay(
     match admitted {
         Ok(reply) => Ok(reply.map(|reply| Completion { reply, report: invocation.report })),
         Err(Refusal::NotRun(reason)) => Err(reason),
-        Err(Refusal::OutOfMemory | Refusal::BusyScript | Refusal::NoReplicas) => {
-            Err(NotRun::Unavailable)
-        }
+        Err(
+            Refusal::OutOfMemory | Refusal::BusyScript | Refusal::NoReplicas | Refusal::Disk(_),
+        ) => Err(NotRun::Unavailable),
     }
 }
 

@@ -10,6 +10,7 @@ mod endpoints;
 mod human_bytes;
 mod labels;
 mod memory;
+mod persistence;
 mod server;
 mod snapshot;
 mod stats;
@@ -60,7 +61,7 @@ const SECTIONS: [InfoSection; 14] = [
     InfoSection::by_default("Server", server::SERVER),
     InfoSection::by_default("Clients", server::CLIENTS),
     InfoSection::by_default("Memory", memory::MEMORY),
-    InfoSection::by_default("Persistence", server::PERSISTENCE),
+    InfoSection::by_default("Persistence", persistence::PERSISTENCE),
     InfoSection::by_default("Stats", stats::STATS),
     InfoSection::by_default("Replication", server::REPLICATION),
     InfoSection::by_default("CPU", server::CPU),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use annulet_cluster::message::Addresses;
 use annulet_commands::{
     ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Outcome,
-    ScriptCache, Server, SlowLogEntry, UnblockMode,
+    SaveAction, ScriptCache, Server, SlowLogEntry, UnblockMode,
 };
 use annulet_net::{clock, secret};
 use annulet_ring::{NodeRef, Slot, SlotSet};
@@ -35,6 +35,8 @@ pub(crate) enum DeferredAction {
     AwaitSlot(Slot),
     /// The reply shows keys of this slot, and waits for its replicas.
     ConfirmRead(Slot),
+    /// Ask the data directories of the nodes.
+    Save(SaveAction),
 }
 
 impl<'a> ServerView<'a> {
@@ -74,14 +76,21 @@ impl Server for ServerView<'_> {
         let port = port(self.local).to_string();
         let cluster = if self.mode == Mode::Cluster { "yes" } else { "no" };
         let mut settings = vec![
-            ("appendonly", text("no")),
+            ("appendonly", text(if self.is_persistent() { "yes" } else { "no" })),
             ("bind", self.local.rsplit_once(':').map_or_else(String::new, |(host, _)| text(host))),
             ("client-query-buffer-limit", text("1073741824")),
             ("cluster-enabled", text(cluster)),
             ("cluster-require-full-coverage", text("no")),
             ("databases", DATABASES.to_string()),
             ("dbfilename", String::new()),
-            ("dir", text("/")),
+            (
+                "dir",
+                self.node
+                    .config
+                    .data_dir
+                    .as_ref()
+                    .map_or_else(|| text("/"), |it| it.display().to_string()),
+            ),
             ("hz", text("10")),
             ("latency-tracking", text("yes")),
             ("port", port),
@@ -118,6 +127,18 @@ impl Server for ServerView<'_> {
 
     fn is_config_mutable(&self, name: &str) -> bool {
         settings::is_mutable(name)
+    }
+
+    fn is_persistent(&self) -> bool {
+        self.node.persistence.is_some()
+    }
+
+    fn save(&self, action: SaveAction) {
+        self.deferred_action.set(Some(DeferredAction::Save(action)));
+    }
+
+    fn shutdown(&self) {
+        self.node.shutdown_requested.notify_one();
     }
 
     fn reset_stats(&self) {

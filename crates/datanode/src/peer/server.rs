@@ -32,6 +32,7 @@ use crate::exec::wait::count_acknowledgements;
 use crate::exec::{blocking, gather};
 use crate::state::blocked_clients::BlockedRequest;
 use crate::state::node::Node;
+use crate::state::persistence::{DiskReply, DiskRequest};
 use crate::state::pubsub::MessageBatch;
 use crate::state::stats;
 use crate::state::stats::CallReport;
@@ -227,6 +228,14 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
                     &count_acknowledgements(&node, &slots, budget_ms).await.to_le_bytes(),
                     deferred,
                 );
+            });
+        }
+        b"DISK" => {
+            let (id, request, node) =
+                (number(args.get(1)?)?, DiskRequest::parse(args.get(2)?)?, Arc::clone(node));
+            spawn(deferred, async move |deferred| {
+                let reply = async { node.persistence.as_ref()?.answer(request).await }.await;
+                respond(id, &reply.map(DiskReply::encode).unwrap_or_default(), deferred);
             });
         }
         b"MESSAGES" => messages(node, args, deferred)?,

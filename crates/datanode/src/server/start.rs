@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_cluster::message::Addresses;
+use annulet_disk::DataDirectory;
 use annulet_net::tcp::{self, DetachedStream, TcpListener, TcpStream};
 use annulet_net::{LogRateLimiter, http, task};
 use tokio::sync::{mpsc, watch};
@@ -20,6 +21,7 @@ use crate::peer::scripts;
 use crate::state::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use crate::state::memory;
 use crate::state::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
+use crate::state::persistence::Persistence;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
 use crate::tasks::{control, drain, housekeeping, replication};
@@ -30,6 +32,8 @@ use crate::{peer, session};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long clients may take to read their last replies when the node stops without a complete drain.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a node with a data directory stays after its last sync.
+const LAST_ANSWERS_DELAY: Duration = Duration::from_millis(20);
 static NOT_ACCEPTED: LogRateLimiter = LogRateLimiter::new();
 /// How often a stopping node that cannot drain checks whether a peer is left to wait for.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,6 +47,9 @@ pub enum StartError {
     /// A port cannot be opened; the text names it.
     #[error(transparent)]
     Listen(#[from] io::Error),
+    /// The data directory cannot be used; the text names the file and says what to do.
+    #[error("{0}")]
+    Disk(String),
     /// The NameNode refuses this node.
     #[error("the NameNode at {namenode} refused this node: {reason}")]
     Refused {
@@ -92,12 +99,13 @@ impl std::fmt::Debug for DataNode {
 impl DataNode {
     /// Takes the node's ports and starts to register. The peer port opens at once, so that the NameNode's probes find
     /// this incarnation and the initial exports wait instead of failing. Client ports open when the node is registered and
-    /// every slot of the cluster is served; see [`Self::opened`]. Must be called inside the control runtime.
+    /// every slot of the cluster is served; see [`Self::opened`]. With the data directory of an earlier process they open at once, and
+    /// answer `-LOADING` until then. Must be called inside the control runtime.
     ///
     /// # Errors
-    /// When a setting cannot be used or a port cannot be had.
+    /// When a setting cannot be used, or a port or the data directory cannot be had.
     pub fn start(config: Config, workers: Arc<Workers>) -> Result<Self, StartError> {
-        let resolved = config.resolve()?;
+        let mut resolved = config.resolve()?;
         let ports = &resolved.listen;
         let secret = config.cluster_secret().map_err(ConfigError::from)?;
         if secret.is_none() && !tcp::is_loopback(&ports.peer)? {
@@ -111,8 +119,32 @@ impl DataNode {
             return Err(ConfigError::RemoteDrainPort { listen: drain.clone() }.into());
         }
         let BoundPorts { clients, peer, drain, metrics } = BoundPorts::bind(ports)?;
+        let directory = config.data_dir.as_deref().map(DataDirectory::open).transpose();
+        let directory = directory.map_err(|error| StartError::Disk(error.to_string()))?;
+        let identity = directory.as_ref().and_then(|it| it.initial_identity().cloned());
+        if let Some(identity) = &identity {
+            match config.id.clone() {
+                None => resolved.id = identity.node_id.clone(),
+                Some(value) if resolved.id != identity.node_id && identity.cluster.is_some() => {
+                    return Err(ConfigError::IdOfDataDir {
+                        value,
+                        stored: identity.node_id.to_string(),
+                    }
+                    .into());
+                }
+                Some(_) => {}
+            }
+        }
         let (control, queue) = mpsc::channel(CONTROL_QUEUE_MESSAGES_MAX);
-        let node = Arc::new(Node::new((config, secret), resolved, workers, control));
+        let node = Node::new((config, secret), resolved, workers, control);
+        let node = Arc::new(match directory {
+            Some(directory) => node.with_persistence(Persistence::new(directory)),
+            None => node,
+        });
+        if let Some(cluster) = identity.and_then(|identity| identity.cluster) {
+            node.is_loading.store(true, Ordering::Relaxed);
+            node.join(cluster.id, cluster.hash_seed);
+        }
         handshake::listen(&node, peer);
         let control_link = node.control_link.subscribe();
         let (opened, opened_seen) = watch::channel(None);
@@ -143,18 +175,19 @@ impl DataNode {
     /// Waits until the client ports are open.
     ///
     /// # Errors
-    /// When the NameNode refuses the node, or a port cannot be opened.
+    /// When the NameNode refuses the node, its data directory is damaged, or a port cannot be opened.
     pub async fn opened(&self) -> Result<(), StartError> {
         let mut opened = self.opened.clone();
         let outcome = opened.wait_for(Option::is_some).await.map(|outcome| outcome.clone());
         match outcome {
             Ok(Some(Ok(()))) => Ok(()),
-            Ok(Some(Err(reason)))
-                if matches!(*self.node.control_link.borrow(), ControlLinkState::Refused(_)) =>
-            {
-                Err(StartError::Refused { namenode: self.node.config.namenode.clone(), reason })
-            }
-            Ok(Some(Err(reason))) => Err(StartError::Listen(io::Error::other(reason))),
+            Ok(Some(Err(reason))) => Err(match *self.node.control_link.borrow() {
+                ControlLinkState::Refused(_) => {
+                    StartError::Refused { namenode: self.node.config.namenode.clone(), reason }
+                }
+                ControlLinkState::DiskFailed(_) => StartError::Disk(reason),
+                _ => StartError::Listen(io::Error::other(reason)),
+            }),
             Ok(None) | Err(_) => Err(StartError::Listen(io::Error::other(
                 "the node stopped before its ports were open",
             ))),
@@ -236,7 +269,36 @@ impl DataNode {
         shutdown::close_clients(&self.node, CLOSE_TIMEOUT).await;
     }
 
-    /// Stops the node at once; its keys are lost.
+    /// Returns whether the node has a data directory.
+    pub fn is_persistent(&self) -> bool {
+        self.node.persistence.is_some()
+    }
+
+    /// Prepares a node with a data directory for the end of its process, without a drain: closes the clients and syncs the log.
+    ///
+    /// # Errors
+    /// When the log cannot be synced, with the reason.
+    pub async fn close(&self) -> Result<(), String> {
+        self.close_clients().await;
+        let has_started = matches!(
+            *self.node.control_link.borrow(),
+            ControlLinkState::Linked | ControlLinkState::Unreachable
+        );
+        let Some(log) = self.node.log().filter(|_| has_started && !*self.node.stop.borrow()) else {
+            return Ok(());
+        };
+        log.close().await.map_err(|_| log.error().unwrap_or_default())?;
+        // Other nodes get the answers that have waited for the sync.
+        tokio::time::sleep(LAST_ANSWERS_DELAY).await;
+        Ok(())
+    }
+
+    /// Waits until a client sends SHUTDOWN.
+    pub async fn shutdown_requested(&self) {
+        self.node.shutdown_requested.notified().await;
+    }
+
+    /// Stops the node at once; keys that are not on its disk are lost.
     pub fn stop(&self) {
         self.node.halt();
     }
@@ -250,16 +312,23 @@ impl DataNode {
 /// Serves the drain port when the node is registered, and opens the client ports when every slot is served.
 async fn open(
     node: Arc<Node>,
-    clients: Vec<ClientPort>,
+    mut clients: Vec<ClientPort>,
     drain: Option<TcpListener>,
     mut control_link: watch::Receiver<ControlLinkState>,
     opened: watch::Sender<Option<Result<(), String>>>,
 ) {
+    if node.is_loading()
+        && let Err(error) = accept_clients(&node, std::mem::take(&mut clients))
+    {
+        opened.send_replace(Some(Err(error.to_string())));
+        return;
+    }
     let registered = control_link
         .wait_for(|control_link| *control_link != ControlLinkState::New)
         .await
         .map(|control_link| control_link.clone());
-    if let Ok(ControlLinkState::Refused(reason)) = registered {
+    if let Ok(ControlLinkState::Refused(reason) | ControlLinkState::DiskFailed(reason)) = registered
+    {
         opened.send_replace(Some(Err(reason)));
         return;
     }
@@ -282,19 +351,24 @@ async fn open(
         let syncing = Arc::clone(&node);
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
         node.channels.snapshots_received().await;
-        for port in clients {
-            let mode = port.mode;
-            accept(&node, port.listen()?, move |node, worker, stream| {
-                session::serve(node, worker, stream, mode)
-            });
-        }
-        io::Result::Ok(())
+        node.is_loading.store(false, Ordering::Relaxed);
+        accept_clients(&node, clients)
     };
     let outcome = early.await.map_err(|error| error.to_string());
     if outcome.is_ok() {
         tracing::info!(address = %node.resolved.announce.client, "open for clients");
     }
     opened.send_replace(Some(outcome));
+}
+
+fn accept_clients(node: &Arc<Node>, ports: Vec<ClientPort>) -> io::Result<()> {
+    for port in ports {
+        let mode = port.mode;
+        accept(node, port.listen()?, move |node, worker, stream| {
+            session::serve(node, worker, stream, mode)
+        });
+    }
+    Ok(())
 }
 
 /// Accepts connections while the node serves clients, and gives each to the worker that has the fewest.

@@ -94,7 +94,10 @@ pub(super) struct ConnectionState {
     /// The number of held replies.
     pub(super) held_count: Cell<usize>,
     pub(super) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
+    /// The writes that WAIT has not confirmed.
     pub(super) unconfirmed: RefCell<Option<Box<UnconfirmedWrites>>>,
+    /// The writes that WAITAOF has not confirmed.
+    pub(super) unsynced: RefCell<Option<Box<UnconfirmedWrites>>>,
     /// Raised when there is a reply, or a command to start: the loop calls [`Self::start_new`] and takes the replies.
     pub(super) wake: Signal,
     /// Whether a barrier command runs: see [`super::barrier`].
@@ -159,6 +162,7 @@ impl ConnectionState {
             held_count: Cell::new(0),
             in_doubt: RefCell::default(),
             unconfirmed: RefCell::default(),
+            unsynced: RefCell::default(),
             wake: Signal::default(),
             in_barrier: Cell::new(false),
             is_blocked: Cell::new(false),

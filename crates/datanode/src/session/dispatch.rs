@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 use super::batch::BatchFlow;
 use super::connection_state::Request;
 use super::{
-    Connection, blocking, chunked, cross_db_move, info, scan, scatter_gather, scripts, transaction,
-    wait,
+    Connection, blocking, chunked, cross_db_move, info, persistence, scan, scatter_gather, scripts,
+    transaction, wait,
 };
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::{Call, slots_of};
@@ -33,9 +33,12 @@ impl Connection {
             return BatchFlow::Continue;
         }
         self.session.command = spec.name;
+        if self.was_loading && self.rejects_while_loading(node, spec) {
+            return BatchFlow::Continue;
+        }
         if spec.is_write() {
             self.has_written = true;
-            if node.replication.is_enabled() {
+            if node.replication.is_enabled() || node.log().is_some() {
                 self.shared.note_write(request, first_slot);
             }
         }
@@ -55,6 +58,24 @@ impl Connection {
         self.dispatch_other(node, *request)
     }
 
+    /// Answers `-LOADING` if the node is still loading and the command needs its data or its cluster. Returns whether it has.
+    #[cold]
+    fn rejects_while_loading(&mut self, node: &Node, spec: &Spec) -> bool {
+        self.was_loading = node.is_loading();
+        let is_rejected = self.was_loading
+            && (!spec.flags.contains(Flags::LOADING)
+                || matches!(spec.run, Run::PubSub(_))
+                || spec.name == "watch"
+                || spec.group == Group::Cluster);
+        if is_rejected {
+            self.reject(
+                Some(spec),
+                &Error::Other("LOADING Redis is loading the dataset in memory".to_owned()),
+            );
+        }
+        is_rejected
+    }
+
     /// Runs or queues a request that is not a plain command on one key.
     #[inline(never)]
     fn dispatch_other(&mut self, node: &Node, request: Request<'_>) -> BatchFlow {
@@ -71,6 +92,16 @@ impl Connection {
                     true => wait::spawn(&self.shared, request),
                     false => return BatchFlow::Hold,
                 }
+            }
+            Run::Session(_) if spec.name == "waitaof" && node.log().is_some() => match is_idle {
+                true => wait::spawn_waitaof(&self.shared, request),
+                false => return BatchFlow::Hold,
+            },
+            // The writes before it are answered, and are part of the snapshot.
+            Run::Session(_)
+                if !is_idle && (persistence::is_save_command(spec) || spec.name == "shutdown") =>
+            {
+                return BatchFlow::Hold;
             }
             // SCRIPT FLUSH must not overtake the requests before it, which may need the scripts.
             Run::Session(_)

@@ -6,7 +6,7 @@ use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
 use super::connection_state::{ConnectionState, Request};
-use super::{Connection, barrier, scripts, transaction};
+use super::{Connection, barrier, persistence, scripts, transaction};
 use crate::info::server_view::{DeferredAction, ServerView};
 use crate::state::settings::change_cluster;
 
@@ -22,6 +22,7 @@ impl Connection {
             && self.shared.node.clients.count_blocked() > 0;
         if !unblocks
             && spec.group != Group::Scripting
+            && !persistence::is_save_command(spec)
             && !matches!(
                 spec.name,
                 "config|set" | "cluster|getkeysinslot" | "cluster|countkeysinslot"
@@ -96,6 +97,9 @@ pub(super) async fn run_on_connection(
             (out, Some(DeferredAction::ConfirmRead(slot))) => {
                 let confirmed = shared.node.confirm_read(slot).await;
                 return confirmed.map(|()| out).map_err(|failure| failure.error(false));
+            }
+            (out, Some(DeferredAction::Save(action))) => {
+                return persistence::run(shared, action, out).await;
             }
             (_, Some(DeferredAction::AwaitSlot(slot))) => shared.node.until_not_busy(slot).await?,
         }

@@ -1,18 +1,20 @@
-//! WAIT in a cluster with replicas: asks the owners of the slots that the connection has written to how many replicas have those writes.
+//! WAIT and WAITAOF: ask the nodes of the slots that the connection has written to how many copies have those writes.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use annulet_commands::{Group, Run};
 use annulet_net::clock;
 use annulet_resp::{Reply, write_request};
-use annulet_ring::{Slot, SlotSet};
+use annulet_ring::{NodeRef, Slot, SlotSet};
 use smallvec::SmallVec;
 
 use super::connection_state::{ConnectionState, Request};
 use super::owners::{OwnerGroups, by_owner};
-use super::{barrier, keyless};
+use super::{barrier, keyless, persistence};
 use crate::exec::wait::count_acknowledgements;
 use crate::peer::{PeerResponse, exchange};
+use crate::state::persistence::DiskRequest;
 use crate::util::notify;
 use crate::util::parse::{number, words};
 
@@ -23,22 +25,38 @@ const ROUND_MS_MAX: u64 = 100;
 /// Pause before the owners are asked again, in milliseconds.
 const PAUSE_MS: u64 = 10;
 
-/// The writes of a connection since WAIT last found them on enough replicas.
+/// The writes of a connection since WAIT or WAITAOF last found them on enough copies.
 pub(super) struct UnconfirmedWrites {
     /// `None`: they may be in any slot.
     slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
     /// The topology version at the first of them.
     since_version: u64,
-    /// Whether WAIT has found that they may be lost. It says so until the next write.
+    /// Whether the command has found that they may be lost. It says so until the next write.
     are_lost: bool,
 }
 
+type WriteTracker = RefCell<Option<Box<UnconfirmedWrites>>>;
+
 impl ConnectionState {
-    /// Notes a write for WAIT. `first_slot` is the slot of its first key.
+    /// Notes a write for WAIT and WAITAOF. `first_slot` is the slot of its first key.
     #[inline(never)]
     pub(super) fn note_write(&self, request: &Request<'_>, first_slot: Option<Slot>) {
+        if self.node.replication.is_enabled() {
+            self.note_write_in(&self.unconfirmed, request, first_slot);
+        }
+        if self.node.log().is_some() {
+            self.note_write_in(&self.unsynced, request, first_slot);
+        }
+    }
+
+    fn note_write_in(
+        &self,
+        writes: &WriteTracker,
+        request: &Request<'_>,
+        first_slot: Option<Slot>,
+    ) {
         let Request { spec, db, .. } = *request;
-        let mut unconfirmed = self.unconfirmed.borrow_mut();
+        let mut unconfirmed = writes.borrow_mut();
         unconfirmed.take_if(|writes| writes.are_lost);
         let since_version = || self.node.view().version();
         let writes = unconfirmed.get_or_insert_with(|| {
@@ -76,44 +94,124 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let args = command.args.as_args();
         // The command itself only checks its arguments.
         keyless::run_on_connection(shared, command.head.spec, args).await?;
-        let wanted = number(args.at(1)).unwrap_or(0);
-        let deadline = match number(args.at(2)).unwrap_or(0) {
-            0 => u64::MAX,
-            timeout_ms => clock::boot_millis().saturating_add(timeout_ms),
+        let (wanted, deadline) = (number(args.at(1)).unwrap_or(0), deadline_of(args.at(2)));
+        let count = async |slots: &SlotSet| {
+            let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
+            CopyCounts { owners: 0, replicas: count_replicas(shared, slots, budget_ms).await }
         };
-        let count = wait(shared, wanted, deadline).await;
-        Reply::new(out, command.head.version).integer(count as i64);
+        let counts = wait(
+            shared,
+            &shared.unconfirmed,
+            CopyCounts { owners: 0, replicas: wanted },
+            deadline,
+            count,
+        )
+        .await;
+        Reply::new(out, command.head.version).integer(counts.replicas as i64);
         Ok(())
     });
 }
 
-/// Returns the number of replicas that have all writes of the connection, as soon as it is `wanted` or at the deadline.
-async fn wait(shared: &ConnectionState, wanted: u64, deadline: u64) -> u64 {
-    let (node, mut writes) = (&shared.node, shared.unconfirmed.take());
+/// Runs WAITAOF on an idle connection of a node with a data directory.
+pub(super) fn spawn_waitaof(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        let args = command.args.as_args();
+        // The command itself only checks its arguments.
+        keyless::run_on_connection(shared, command.head.spec, args).await?;
+        let wanted = CopyCounts {
+            owners: number(args.at(1)).unwrap_or(0),
+            replicas: number(args.at(2)).unwrap_or(0),
+        };
+        let deadline = deadline_of(args.at(3));
+        let counts = wait(shared, &shared.unsynced, wanted, deadline, async |slots| {
+            count_synced(shared, slots, deadline).await
+        })
+        .await;
+        let mut reply = Reply::new(out, command.head.version);
+        reply.array(2);
+        reply.integer(counts.owners as i64);
+        reply.integer(counts.replicas as i64);
+        Ok(())
+    });
+}
+
+/// The copies that have all writes of a connection, in the slot with the fewest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct CopyCounts {
+    /// 1 if the owner has synced them.
+    owners: u64,
+    replicas: u64,
+}
+
+/// Returns the end of a timeout in milliseconds that begins now, in boot milliseconds. 0 is none.
+fn deadline_of(timeout: &[u8]) -> u64 {
+    match number(timeout).unwrap_or(0) {
+        0 => u64::MAX,
+        timeout_ms => clock::boot_millis().saturating_add(timeout_ms),
+    }
+}
+
+/// Returns what `count` says of the slots of the writes in `tracker`, as soon as it is `wanted` or at the deadline.
+async fn wait(
+    shared: &ConnectionState,
+    tracker: &WriteTracker,
+    wanted: CopyCounts,
+    deadline: u64,
+    count: impl AsyncFn(&SlotSet) -> CopyCounts,
+) -> CopyCounts {
+    let (node, mut writes) = (&shared.node, tracker.take());
     let slots = match writes.as_ref().and_then(|it| it.slots.as_ref()) {
         Some(slots) if !slots.is_empty() => slots.iter().copied().collect(),
         Some(_) | None => SlotSet::all(),
     };
     let mut changes = node.changes();
     loop {
-        let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
-        let count = count_replicas(shared, &slots, budget_ms).await;
+        let counts = count(&slots).await;
         // Checked afterwards: the answers may be from the successor of an owner that took the writes with it.
         if let Some(mut lost) =
             writes.take_if(|it| node.replication.may_have_lost_writes_since(it.since_version))
         {
             lost.are_lost = true;
-            shared.unconfirmed.replace(Some(lost));
-            return 0;
+            tracker.replace(Some(lost));
+            return CopyCounts::default();
         }
-        if count >= wanted && count > 0 {
-            return count;
+        let is_enough = counts.owners >= wanted.owners && counts.replicas >= wanted.replicas;
+        if is_enough && counts != CopyCounts::default() {
+            return counts;
         }
-        if wanted == 0 || clock::boot_millis() >= deadline || shared.client.is_closing() {
-            shared.unconfirmed.replace(writes);
-            return count;
+        if is_enough || clock::boot_millis() >= deadline || shared.client.is_closing() {
+            tracker.replace(writes);
+            return counts;
         }
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;
+    }
+}
+
+/// Has all nodes with a copy of one of the slots sync their logs, and counts those that have.
+async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) -> CopyCounts {
+    let (node, now_ms) = (&shared.node, clock::boot_millis());
+    // First: a replica syncs only what it has received.
+    let received = match node.replication.is_enabled() {
+        true => {
+            count_replicas(shared, slots, deadline.saturating_sub(now_ms).min(ROUND_MS_MAX)).await
+        }
+        false => 0,
+    };
+    let view = node.view();
+    let holds = |node: &NodeRef| {
+        slots.iter().any(|it| view.owner(it) == Some(node) || view.replicas(it).contains(node))
+    };
+    let members: Vec<_> = view.members().iter().filter(|member| holds(&member.node)).collect();
+    let deadline = deadline.min(now_ms + node.config.forward_timeout_ms);
+    let replies = persistence::ask(shared, &members, DiskRequest::Sync, deadline).await;
+    let has_synced = |node: &NodeRef| {
+        members.iter().zip(&replies).any(|(member, reply)| member.node == *node && reply.is_some())
+    };
+    let unsynced_replicas =
+        |slot| view.replicas(slot).iter().filter(|it| !has_synced(it)).count() as u64;
+    CopyCounts {
+        owners: slots.iter().all(|slot| view.owner(slot).is_some_and(has_synced)).into(),
+        replicas: received.saturating_sub(slots.iter().map(unsynced_replicas).max().unwrap_or(0)),
     }
 }
 

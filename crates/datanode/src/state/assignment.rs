@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
-use annulet_cluster::slot::{Access, Slot as SlotRole, SlotEffect, SlotEvent, SlotState};
+use annulet_cluster::slot::{
+    Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
+};
 use annulet_cluster::view::{View, ViewUpdateError};
+use annulet_disk::Record;
 use annulet_net::{clock, random};
 use annulet_ring::{Incarnation, NodeRef, Slot};
 use annulet_store::DetachedEntries;
@@ -39,8 +42,8 @@ impl Node {
         let mut dropped = None;
         for effect in effects {
             match effect {
-                // The exporter starts it when it first gets the entries.
-                SlotEffect::StartLog if guard.is_checked_out() => {}
+                // The exporter starts it when it first gets the entries. That of a snapshot must have ended by then.
+                SlotEffect::StartLog if guard.is_checked_out() => guard.stop_export(),
                 SlotEffect::StartLog => guard.entries().start_export(),
                 SlotEffect::StopLog => guard.stop_export(),
                 SlotEffect::Deposed => self.replication.fail_held_replies(guard.slot(), |_| true),
@@ -60,15 +63,17 @@ impl Node {
     pub(crate) fn assign_slot(
         &self,
         guard: &mut SlotLock<'_>,
-        decision: SlotEvent,
+        decision: Assignment,
         version: u64,
         effects: &mut Vec<SlotEffect>,
     ) -> Option<DetachedEntries> {
         let is_owner = |role: &SlotRole| role.access(false) != Access::NotOwner;
-        let had_copy =
-            !matches!(guard.companion().state(), SlotState::None | SlotState::Importing { .. });
+        let had_copy = !matches!(
+            guard.companion().state(),
+            SlotState::None | SlotState::Importing { .. } | SlotState::Restored { .. }
+        );
         let (slot, was_owner) = (guard.slot(), is_owner(guard.companion()));
-        let dropped = self.step_slot(guard, decision, effects);
+        let dropped = self.step_slot(guard, SlotEvent::Config(decision), effects);
         if effects.is_empty() {
             return None;
         }
@@ -77,7 +82,14 @@ impl Node {
             self.replication.grants.lock().fence(version);
             self.replication.is_promoting.store(true, SeqCst);
         }
-        let is_replica = matches!(guard.companion().state(), SlotState::Replica { .. });
+        if let Some(log) =
+            self.log().filter(|log| decision.role != Role::None && log.term(slot).is_none())
+        {
+            // The slot begins empty here. The NameNode will expect a copy on this node's disk.
+            log.begin_term(slot, decision.began, guard.sequence());
+            log.request_sync();
+        }
+        let is_replica = decision.role == Role::Replica;
         if !had_copy || dropped.is_some() || was_owner && is_replica {
             self.replication.dedup.note_new_copy(slot, version, is_replica);
         }
@@ -102,6 +114,8 @@ impl Node {
         let _one_at_a_time = self.configuring.lock();
         let before = self.view();
         let view = before.apply(topology)?;
+        // Logged before any write that it allows, so that a NameNode which has lost its store learns it from this disk (R10).
+        self.log().inspect(|log| log.append(Record::Topology(topology.encode().as_bytes())));
         let me = self.me();
         let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
         self.channels.set_members(&me, &members);
@@ -114,7 +128,7 @@ impl Node {
             for slot in change.slots.iter() {
                 self.note_owner_failure(slot, change, &before, &view, &me);
                 let mut guard = self.keyspace().lock(slot);
-                let decision = SlotEvent::config(change, &me);
+                let decision = Assignment::of(change, &me);
                 dropped.extend(self.assign_slot(
                     &mut guard,
                     decision,
@@ -148,10 +162,19 @@ impl Node {
     ) {
         let (has_failed_over, is_reset) =
             (decision.failover > before.epoch(slot), decision.began > before.epoch(slot));
-        if is_reset || has_failed_over && self.replication.may_lose_writes_in_failover() {
+        let holders = decision.owner.iter().chain(&decision.replicas);
+        let former_holders = || before.owner(slot).into_iter().chain(before.replicas(slot));
+        // A copy from disk may lack its last writes. It has a new process, or was not in sync.
+        let is_restored = holders
+            .clone()
+            .any(|new| former_holders().any(|old| old.id == new.id && old != new))
+            || has_failed_over && !former_holders().any(|old| Some(old) == decision.owner.as_ref());
+        if is_reset
+            || is_restored
+            || has_failed_over && self.replication.may_lose_writes_in_failover()
+        {
             self.replication.note_loss(view.version());
         }
-        let holders = decision.owner.iter().chain(&decision.replicas);
         // A slot whose replicas do not answer is without an owner first, and has its failover in a later version.
         let has_lost_owner = has_failed_over || decision.owner.is_none();
         if let Some(owner) =
@@ -191,6 +214,9 @@ impl Node {
                 // Watchers from an earlier time as the owner have missed the changes since.
                 guard.entries().clear_watchers();
                 self.step_slot(&mut guard, SlotEvent::Activate, &mut effects);
+                if let Some(log) = self.log() {
+                    log.begin_term(slot, guard.companion().epoch(), guard.sequence());
+                }
                 self.replication.attach(&mut guard, &view, term);
                 count += 1;
             }
@@ -231,9 +257,13 @@ impl Node {
     }
 
     /// Takes all entries out of a slot that this node has lost, and stops a command that works on them.
-    fn detach(&self, guard: &mut SlotLock<'_>) -> DetachedEntries {
+    pub(crate) fn detach(&self, guard: &mut SlotLock<'_>) -> DetachedEntries {
         if guard.is_checked_out() {
             self.busy.revoke(guard.slot());
+        }
+        if let Some(log) = self.log() {
+            guard.seal(&[]);
+            log.reset(guard.slot());
         }
         self.replication.detach(guard);
         guard.detach()

@@ -94,7 +94,9 @@ impl Node {
             let (mut barrier, mut pending) = Default::default();
             if guard.is_replicated() {
                 pending = self.mark_pending(&messages);
-                barrier = self.replication.reply_barrier(guard, false);
+            }
+            if guard.is_recorded() {
+                barrier = self.replication.reply_barrier(guard, false, false);
             }
             self.publish_after(barrier, std::iter::once(guard.slot()), messages, pending);
         }

@@ -13,6 +13,8 @@ pub(crate) enum ControlLinkState {
     Unreachable,
     /// The NameNode refuses this node, which has never served a slot: it cannot start.
     Refused(String),
+    /// The data directory cannot be loaded or written: the node cannot start.
+    DiskFailed(String),
 }
 
 /// The state of a drain.

@@ -17,7 +17,7 @@ use annulet_ring::{FailureDomain, Incarnation, NodeRef, SLOT_COUNT, Slot};
 use annulet_store::{Keyspace, SlotGuard};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use super::blocked_clients::BlockedClients;
 use super::busy_slots::{BusySlots, busy_error};
@@ -28,6 +28,7 @@ use super::memory::MemoryLimit;
 use super::memory::capacity::ImportCapacity;
 use super::migration::SharedMigrationState;
 use super::paused_slots::PausedSlots;
+use super::persistence::{LogQueue, Persistence};
 use super::pubsub::PubSubBroker;
 use super::replication::{NotAcknowledged, ReplicaStall, Replication};
 use super::settings::PendingConfigChanges;
@@ -100,6 +101,12 @@ pub(crate) struct Node {
     pub(crate) drain_sessions: AtomicUsize,
     pub(crate) migration: SharedMigrationState,
     pub(crate) replication: Arc<Replication>,
+    /// The data directory, if there is one.
+    pub(crate) persistence: Option<Persistence>,
+    /// Whether the node has a data directory of an earlier process, and does not serve clients yet.
+    pub(crate) is_loading: AtomicBool,
+    /// Notified when a client has sent SHUTDOWN.
+    pub(crate) shutdown_requested: Notify,
     /// The last measurement of unevictable keys, for heartbeats.
     pub(crate) unevictable: Mutex<UnevictableMemory>,
     /// Whether the process ends after its drain, even if that fails.
@@ -148,6 +155,9 @@ impl Node {
             blocked: BlockedClients::default(),
             migration: SharedMigrationState::new(config.migration_rate_limit),
             replication: Arc::default(),
+            persistence: None,
+            is_loading: AtomicBool::new(false),
+            shutdown_requested: Notify::new(),
             unevictable: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             idle_timeout_s: AtomicU32::new(config.timeout),
@@ -184,6 +194,12 @@ impl Node {
         }
     }
 
+    /// Gives a new node a data directory.
+    pub(crate) fn with_persistence(mut self, persistence: Persistence) -> Self {
+        self.replication = Arc::new(Replication::with_log(Arc::clone(&persistence.log)));
+        Self { persistence: Some(persistence), ..self }
+    }
+
     /// The node's id and incarnation. The incarnation changes when the node was declared dead and starts over.
     pub(crate) fn me(&self) -> NodeRef {
         NodeRef::clone(&self.identity.load())
@@ -211,11 +227,13 @@ impl Node {
         // All nodes hash the members of sets with the same seed, so that SSCAN can continue at another node.
         annulet_store::value::set_member_seed(hash_seed);
         if self.cluster.get().is_none() {
-            let keyspace = || {
-                Keyspace::new(hash_seed, |_| SlotRole::default())
-                    .with_change_sink(self.replication.clone())
-            };
-            self.cluster.get_or_init(|| (cluster_id, keyspace()));
+            let keyspace = Keyspace::new(hash_seed, |_| SlotRole::default())
+                .with_change_sink(self.replication.clone());
+            // What is loaded must not be logged again.
+            if self.persistence.is_some() && !self.is_loading() {
+                Slot::all().for_each(|slot| keyspace.lock(slot).set_persistent());
+            }
+            self.cluster.get_or_init(|| (cluster_id, keyspace));
             settings::apply_initial(self);
         }
     }
@@ -295,8 +313,9 @@ impl Node {
     /// Waits until what has just been read of a slot may be shown to a client. Locks the slot.
     pub(crate) async fn confirm_read(&self, slot: Slot) -> Result<(), NotAcknowledged> {
         // Also while the slot is busy.
-        let guard = Some(self.keyspace().lock(slot)).filter(SlotLock::is_replicated);
-        let barrier = guard.map(|mut guard| self.replication.reply_barrier(&mut guard, false));
+        let guard = Some(self.keyspace().lock(slot)).filter(SlotLock::is_recorded);
+        let barrier =
+            guard.map(|mut guard| self.replication.reply_barrier(&mut guard, false, false));
         self.replication.wait_for_acks(barrier.unwrap_or_default()).await
     }
 
@@ -315,6 +334,7 @@ impl Node {
                 self.paused_slots.delays(slot, true)
                     || self.channels.has_backpressure()
                     || self.replication.holds_too_many_messages()
+                    || self.log().is_some_and(LogQueue::has_backpressure)
                     || self.replication.stall_reason(slot, true) == Some(ReplicaStall::Backpressure)
             }
             Some(Access::NotOwner) => false,

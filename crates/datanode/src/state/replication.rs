@@ -8,12 +8,13 @@
 //! ```
 //!
 //! Each record gets a *position* from one counter of the node. A reply depends on the last record of its slots, so it needs no more than
-//! a position and a set of streams: a [`ReplyBarrier`].
+//! a position and a set of streams: a [`ReplyBarrier`]. The [log](super::persistence) gets the same records, and has a position of its own
+//! in the barrier.
 //!
 //! Invariants
 //! - The records of a slot enter its streams under the slot's lock, and so in order.
 //! - The streams of a slot are those of its in-sync replicas. They change only with a configuration (R6).
-//! - A slot without replicas makes no record, and its commands test one flag.
+//! - Without replicas and a log a slot makes no record, and its commands test one flag.
 
 pub(crate) mod dedup;
 mod gate;
@@ -50,6 +51,7 @@ use self::stream::UnsentRecords;
 pub(crate) use self::stream::{RecordBatch, ReplicationStream};
 pub(crate) use self::tail::{RecordTail, TailRecipient};
 use super::node::SlotLock;
+use super::persistence::LogQueue;
 
 /// The sequence number of a replica that cannot be used: no record continues it, and no owner attaches to it.
 pub(crate) const NO_SEQUENCE: u64 = u64::MAX / 2;
@@ -57,6 +59,8 @@ pub(crate) const NO_SEQUENCE: u64 = u64::MAX / 2;
 /// The replication streams from and to one node, and the replies that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct Replication {
+    /// The queue of the log, if the node has a data directory.
+    pub(crate) log: Option<Arc<LogQueue>>,
     /// Whether replies wait for replicas.
     is_sync: AtomicBool,
     /// The number of replicas that slots should have.
@@ -144,6 +148,10 @@ pub(crate) enum ReplicaStall {
 }
 
 impl Replication {
+    pub(crate) fn with_log(log: Arc<LogQueue>) -> Self {
+        Self { log: Some(log), ..Self::default() }
+    }
+
     fn slot(&self, slot: Slot) -> MutexGuard<'_, SlotReplication> {
         self.slots.get_or_init(|| Slot::all().map(|_| SlotCell::default()).collect())[slot.index()]
             .0
@@ -288,6 +296,7 @@ impl Replication {
             // All replicas begin a new term, so that one encoding of each record serves them all.
             (state.term, state.topology) = (guard.companion().epoch(), view.version());
             state.sequence = guard.sequence();
+            self.log.as_ref().inspect(|log| log.begin_term(slot, state.term, state.sequence));
             let base = SlotVersion { term, sequence: state.sequence };
             let (term, began, topology) = (state.term, view.began(slot), state.topology);
             let attach = record::Attach { base, began, topology };
@@ -342,12 +351,19 @@ impl Replication {
         state.streams.iter().for_each(|stream| stream.append(state.position, &encode));
     }
 
-    /// Returns what the reply to a command on a locked, replicated slot has to wait for. Seals the slot's changes.
-    pub(crate) fn reply_barrier(&self, guard: &mut SlotLock<'_>, has_sealed: bool) -> ReplyBarrier {
+    /// Returns what the reply to a command on a locked slot with change records has to wait for. Seals the slot's changes.
+    pub(crate) fn reply_barrier(
+        &self,
+        guard: &mut SlotLock<'_>,
+        has_sealed: bool,
+        is_write: bool,
+    ) -> ReplyBarrier {
         let has_written = has_sealed || guard.has_unsealed_changes();
         guard.seal(&[]);
-        if !self.is_sync.load(SeqCst) {
-            return ReplyBarrier::default();
+        let log_position =
+            self.log.as_ref().map_or(0, |log| log.reply_position(guard.slot(), is_write));
+        if !guard.is_replicated() || !self.is_sync.load(SeqCst) {
+            return ReplyBarrier::default().with_log(log_position);
         }
         let (slot, mut state) = (guard.slot(), self.slot(guard.slot()));
         // The acknowledgement of a record proves that no replica was promoted before the command ran. A lease proves the same without a
@@ -361,7 +377,7 @@ impl Replication {
                 self.append_changes(&mut state, empty);
             }
         }
-        state.barrier()
+        state.barrier().with_log(log_position)
     }
 
     /// Returns a barrier that passes when all replicas of a slot have its latest record, in either mode.
@@ -437,7 +453,12 @@ impl SlotReplication {
 }
 
 impl ChangeSink for Replication {
-    fn append(&self, record: ChangeRecord<'_>) {
-        self.append_changes(&mut self.slot(record.slot), record);
+    fn append(&self, record: ChangeRecord<'_>, is_replicated: bool) {
+        if let Some(log) = &self.log {
+            log.append_changes(record);
+        }
+        if is_replicated {
+            self.append_changes(&mut self.slot(record.slot), record);
+        }
     }
 }

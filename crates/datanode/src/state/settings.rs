@@ -22,6 +22,7 @@ pub(crate) use self::pending_changes::{PendingConfigChanges, change_cluster};
 use super::node::Node;
 use super::{clients, memory};
 use crate::config::Config;
+use crate::config::fsync_policy::FsyncPolicy;
 
 /// Returns the function that puts a setting into effect on a node that has joined a cluster; `None`: the setting cannot
 /// change at run time. These functions run while `Node::current_config` is locked, and wait for no slot.
@@ -30,6 +31,12 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         "busy-reply-threshold" => {
             |node, new| node.busy_reply_threshold_ms.store(new.busy_reply_threshold, Relaxed)
         }
+        // The snapshot writer reads the current settings.
+        "compaction-min-size" => |_, _| {},
+        "fsync" => |node, new| {
+            node.log()
+                .inspect(|log| log.set_policy(FsyncPolicy::parse(&new.fsync).unwrap_or_default()));
+        },
         "latency-monitor-threshold" => {
             |node, new| node.stats.spikes.millis_min.store(new.latency_monitor_threshold, Relaxed)
         }

@@ -6,12 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    Config, Load, PROTOCOL_VERSION, Refusal, Registration, SlotsAtEpoch, ToNameNode, ToNode,
+    Config, DiskReport, Load, PROTOCOL_VERSION, Refusal, Registration, SlotsAtEpoch, ToNameNode,
+    ToNode,
 };
+use annulet_cluster::slot::SlotEvent;
 use annulet_cluster::view::ViewUpdateError;
+use annulet_disk::ClusterIdentity;
 use annulet_net::secret::ClientHandshake;
 use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
-use annulet_net::{Backoff, FrameError, FrameReader, FrameWriter, clock, process, tcp};
+use annulet_net::{Backoff, FrameError, FrameReader, FrameWriter, clock, process, task, tcp};
 use annulet_resp::{Args, Limits};
 use annulet_ring::SlotSet;
 use annulet_store::DetachedEntries;
@@ -20,8 +23,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::drain::shutdown;
 use super::migration::source::{self, MigrationOrder};
+use super::persistence;
 use crate::state::lifecycle::{ControlLinkState, DrainState};
 use crate::state::node::Node;
+use crate::state::persistence::LogQueue;
 use crate::state::{memory, stats, unsharded_db_sizes};
 use crate::util::job_thread::JobThread;
 use crate::util::lazy_free::free;
@@ -49,6 +54,8 @@ enum DisconnectReason {
     Rejoin,
     /// The NameNode refused this node, and would refuse it again.
     Refused(String),
+    /// The data directory cannot be written.
+    Disk(String),
     /// The node has left the cluster.
     Left,
 }
@@ -64,6 +71,10 @@ pub(crate) async fn run(
     let mut command_rate = RateMeter::new(RATE_WINDOW_MS, 0, clock::boot_millis());
     let mut stop = node.stop.subscribe();
     let mut told = String::new();
+    if let Err(reason) = persistence::load(&node).await {
+        control_link.send_replace(ControlLinkState::DiskFailed(reason));
+        return;
+    }
     loop {
         let (queue, backoff, command_rate) = (&mut queue, &mut backoff, &mut command_rate);
         let link = ControlLink {
@@ -91,10 +102,17 @@ pub(crate) async fn run(
                 continue;
             }
             DisconnectReason::Refused(reason) if !joined => {
+                task::on_disk(|| persistence::restore_identity(&node)).await;
                 control_link.send_replace(ControlLinkState::Refused(reason));
                 return;
             }
-            DisconnectReason::Refused(reason) | DisconnectReason::Broken(reason) => reason,
+            DisconnectReason::Disk(reason) if !joined => {
+                control_link.send_replace(ControlLinkState::DiskFailed(reason));
+                return;
+            }
+            DisconnectReason::Refused(reason)
+            | DisconnectReason::Disk(reason)
+            | DisconnectReason::Broken(reason) => reason,
         };
         if joined {
             control_link.send_replace(ControlLinkState::Unreachable);
@@ -142,6 +160,7 @@ impl ControlLink<'_> {
     /// Connects, registers, and applies the whole configuration.
     async fn open(&mut self) -> Result<(Reader, Writer, Duration), DisconnectReason> {
         let broken = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
+        let disk = self.disk_report().await?;
         let stream: TcpStream = tcp::connect(&self.node.config.namenode, CONNECT_TIMEOUT)
             .await
             .map_err(|error| broken(&error))?;
@@ -163,7 +182,7 @@ impl ControlLink<'_> {
                 ended => ended,
             })?;
         }
-        send(&mut writer, &ToNameNode::Register(self.registration()))
+        send(&mut writer, &ToNameNode::Register(self.registration(disk)))
             .await
             .map_err(|error| broken(&error))?;
         let welcome = tokio::time::timeout(REGISTER_TIMEOUT, receive(&mut reader)).await;
@@ -174,7 +193,9 @@ impl ControlLink<'_> {
                         "it is the NameNode of another cluster, {cluster_id}"
                     )));
                 }
-                self.node.join(cluster_id, hash_seed);
+                self.node.join(cluster_id.clone(), hash_seed);
+                let cluster = ClusterIdentity { id: cluster_id, hash_seed };
+                self.on_disk(move |node| persistence::start_writing(node, cluster)).await?;
                 // The NameNode sends no configuration when it has lost its own: it asks the nodes for theirs.
                 if let Some(config) = config {
                     let applied = self.configure(config).await.unwrap_or_else(|_| Ok(Vec::new()));
@@ -207,8 +228,31 @@ impl ControlLink<'_> {
         })
     }
 
-    fn registration(&self) -> Registration {
-        let (node, view) = (self.node, self.node.view());
+    /// Runs work on the data directory, if there is one, on the thread for work that locks slots.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Arc<Node>) -> Result<T, String> + Send + 'static,
+    ) -> Result<Option<T>, DisconnectReason> {
+        if self.node.persistence.is_none() {
+            return Ok(None);
+        }
+        let node = Arc::clone(self.node);
+        let outcome = self.job_thread.run(move || work(&node)).await;
+        outcome.map_err(|it| it.to_string()).flatten().map(Some).map_err(DisconnectReason::Disk)
+    }
+
+    /// Records the node's incarnation in its data directory, and returns what that holds.
+    async fn disk_report(&self) -> Result<Option<DiskReport>, DisconnectReason> {
+        let report = self.on_disk(|node| {
+            persistence::record_incarnation(node).map_err(|error| error.to_string())?;
+            Ok(node.disk_report())
+        });
+        Ok(report.await?.flatten())
+    }
+
+    fn registration(&self, disk: Option<DiskReport>) -> Registration {
+        let (node, view) = (self.node, self.node.latest_known_view());
+        let terms = disk.iter().flat_map(|disk| disk.copies.values().map(|copy| copy.term));
         Registration {
             protocol: PROTOCOL_VERSION,
             cluster_id: node.cluster_id().cloned(),
@@ -219,13 +263,14 @@ impl ControlLink<'_> {
             pid: process::id(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             hash_seed: node.hash_seed(),
-            epoch_max: view.epoch_max(),
+            epoch_max: terms.fold(view.epoch_max(), Ord::max),
             generation_max: view.generation(),
             instance: view.instance(),
             version: view.version(),
             known: view.decisions(),
             members: view.members().to_vec(),
             settings: view.settings().clone(),
+            disk,
         }
     }
 
@@ -337,6 +382,7 @@ impl ControlLink<'_> {
             is_stopping: node.is_stopping.load(Relaxed),
             replication_lag_bytes: node.replication.lag_bytes(),
             replicates_synchronously: node.replication.is_synchronous(),
+            disk_error: node.log().and_then(LogQueue::error),
             unreachable: node.unreachable.ids(),
             is_full: unsharded_db_sizes::is_full(node, &databases),
             databases,
@@ -383,6 +429,15 @@ impl ControlLink<'_> {
                 if !stay {
                     return Err(DisconnectReason::Left);
                 }
+            }
+            ToNode::Discard { slots } => {
+                let node = Arc::clone(self.node);
+                // Later configurations and registrations are queued behind it.
+                drop(self.job_thread.run(move || {
+                    slots
+                        .iter()
+                        .for_each(|slot| _ = node.slot_event(slot, SlotEvent::DiscardRestored));
+                }));
             }
             ToNode::Changed { number, refused } => self.node.config_changes.answer(number, refused),
             ToNode::Config(_) | ToNode::Grant { .. } | ToNode::Welcome { .. } => {}

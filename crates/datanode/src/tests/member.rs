@@ -57,6 +57,7 @@ impl Member {
             state,
             weight: 100,
             pid: 1,
+            is_persistent: false,
         };
         (Member { node, said, info }, peer)
     }

@@ -25,6 +25,7 @@ impl Member {
             replication: Default::default(),
             slots: vec![slots],
             members: vec![MemberInfo {
+                is_persistent: false,
                 domain: Default::default(),
                 node,
                 addresses,

@@ -232,6 +232,7 @@ impl Link {
         let view = self.seen.lock().expect("no panic").view.clone();
         let [client, cluster, drain] = [1, 2, 3].map(|port| format!("127.0.0.1:{port}"));
         Registration {
+            disk: None,
             domain: Default::default(),
             protocol: PROTOCOL_VERSION,
             cluster_id: None,
@@ -314,6 +315,7 @@ impl Link {
             }
             ToNode::Refused { reason, .. } => seen.refused = Some(reason),
             leaving @ ToNode::Leaving { .. } => seen.leaving = Some(leaving),
+            ToNode::Discard { .. } => {}
             ToNode::Drained => seen.drained = true,
             ToNode::Grant { .. } | ToNode::Changed { .. } => {}
         }

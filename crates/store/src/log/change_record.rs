@@ -21,8 +21,8 @@ pub struct ChangeRecord<'a> {
     pub annotation: &'a [&'a [u8]],
 }
 
-/// Receives the change records of replicated slots.
+/// Receives the change records of replicated and of persistent slots.
 pub trait ChangeSink: Debug + Send + Sync {
     /// Takes the next record of a slot. The slot is locked, which keeps its records in order: this must not lock a slot or wait.
-    fn append(&self, record: ChangeRecord<'_>);
+    fn append(&self, record: ChangeRecord<'_>, is_replicated: bool);
 }

@@ -3,7 +3,8 @@
 use crate::primitives::UnixMillis;
 
 /// Appends a number.
-pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+#[inline]
+pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -37,7 +38,7 @@ pub(crate) fn put_deadline(out: &mut Vec<u8>, deadline: UnixMillis) {
 
 /// Reads what the functions of this module have written. Every method returns `None` for invalid bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ByteReader<'a>(pub(crate) &'a [u8]);
+pub struct ByteReader<'a>(pub &'a [u8]);
 
 impl<'a> ByteReader<'a> {
     #[inline]
@@ -47,8 +48,9 @@ impl<'a> ByteReader<'a> {
         Some(*first)
     }
 
+    /// Reads a number.
     #[inline]
-    pub(crate) fn number(&mut self) -> Option<u64> {
+    pub fn number(&mut self) -> Option<u64> {
         match self.byte()? {
             byte if byte < 0x80 => Some(byte.into()),
             byte => self.long_number(byte),
@@ -80,8 +82,9 @@ impl<'a> ByteReader<'a> {
         Some(bytes)
     }
 
+    /// Reads a length, and a byte string of that length.
     #[inline]
-    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
+    pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let length = self.number()?;
         self.take(length)
     }

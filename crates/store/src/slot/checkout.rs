@@ -97,7 +97,7 @@ impl<'k, S> SlotGuard<'k, S> {
         self.publish_memory();
         let mut owned = OwnedEntries::empty(self);
         let mut slot = self.entries();
-        let id = slot.shared.checkouts.fetch_add(1, Relaxed);
+        let id = slot.shared.ids.fetch_add(1, Relaxed);
         owned.checkout_id = Some(id);
         owned.metadata = slot.metadata.placeholder(Checkout { id, stops_export: false });
         // The table's address stays published: it tells eviction that the slot has keys, and a prefetch never faults.

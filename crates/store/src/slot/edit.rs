@@ -152,6 +152,18 @@ impl<T: Collection> CollectionEditor<'_, '_, T> {
         self.apply(edit)
     }
 
+    /// Makes a change of another node, which only the change record and an export see.
+    pub(super) fn apply_received(&mut self, edit: T::Edit<'_>) {
+        self.apply_unrecorded(edit);
+        if self.entries.is_exporting() || self.entries.metadata.is_recorded() {
+            // Encoded anew, with the times of this node's clock.
+            let mut bytes = Vec::new();
+            T::encode(edit, &mut bytes);
+            let (db, key) = (self.db, self.key);
+            self.entries.record_received(Effect::Edit { db, key, of: T::TYPE, edit: &bytes });
+        }
+    }
+
     pub(crate) fn apply_unrecorded(&mut self, edit: T::Edit<'_>) -> T::Change {
         self.is_changed = true;
         self.value.apply(edit)
@@ -173,7 +185,7 @@ impl Entries<'_> {
             return;
         }
         let mut bytes = Vec::new();
-        if self.is_exporting() || self.metadata.is_replicated() {
+        if self.is_exporting() || self.metadata.is_recorded() {
             T::encode(edit, &mut bytes);
         }
         self.record(Effect::Edit { db, key, of: T::TYPE, edit: &bytes });

@@ -9,6 +9,8 @@
 //! A write adds an effect to the log only if it changes something that was already sent. Values of any size are sent in
 //! segments, and the export never starts over when a table or a value grows.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::entry::{Entry, Value};
 use crate::log::Effect;
 use crate::log::backlog::{Backlog, LogOverflow, SlotLogBudget};
@@ -42,6 +44,8 @@ pub enum ExportProgress {
 /// The state of the export of one slot.
 #[derive(Clone, Default)]
 pub(crate) struct ExportState {
+    /// Unique in the keyspace.
+    id: u64,
     /// Scan position of the next entry to send.
     cursor: u64,
     log: Backlog,
@@ -90,11 +94,23 @@ impl ChunkWriter<'_> {
 }
 
 impl Entries<'_> {
-    /// Starts an export. From now on writes are logged for the target.
+    /// Starts an export, which replaces one under way. From now on writes are logged for the target.
     pub fn start_export(&mut self) {
         self.stop_export();
-        self.metadata.set_export(Box::default());
+        let id = self.shared.ids.fetch_add(1, Relaxed);
+        self.metadata.set_export(Box::new(ExportState { id, ..ExportState::default() }));
         self.metadata.set_stage(ExportStage::Running);
+    }
+
+    /// Returns the id of the export under way, by which its reader notices that it was stopped or replaced.
+    pub fn export_id(&self) -> Option<u64> {
+        self.metadata.export().map(|export| export.id)
+    }
+
+    /// Appends the effects that create all entries, at once. Needs no export, and takes time in proportion to
+    /// [`entry_bytes`](Self::entry_bytes).
+    pub fn export_all(&self, out: &mut Vec<u8>) {
+        self.tables.iter().for_each(|entry| write_entry(entry, out));
     }
 
     /// Marks the export as complete: the target has everything. Nothing may change until [`stop_export`](Self::stop_export);
@@ -232,7 +248,7 @@ impl Entries<'_> {
         // Effects are about as long as the allocations of their entries.
         if export.cursor == 0 && self.metadata.entry_bytes <= chunk.room_bytes() as u64 {
             let (start, room_bytes) = (chunk.out.len(), chunk.room_bytes());
-            self.tables.iter().for_each(|entry| write_entry(entry, chunk.out));
+            self.export_all(chunk.out);
             if chunk.out.len() - start <= room_bytes {
                 export.cursor = SCAN_POSITIONS;
                 return true;
@@ -307,12 +323,47 @@ impl Entries<'_> {
         let is_removal = matches!(effect, Effect::Delete { .. });
         let kind = if is_removal { ChangeKind::Removed } else { ChangeKind::Changed };
         self.note_change(effect.identity(), kind);
-        self.replicate(effect);
+        self.add_to_record(effect);
         match self.metadata.stage() {
             ExportStage::None => {}
             ExportStage::Running => self.log_effect(effect),
             ExportStage::Complete => debug_assert!(false, "{effect:?} after the end of the export"),
         }
+    }
+
+    /// Adds an effect of another node to the change record and to the export. Must be called before the effect is carried out.
+    pub(super) fn record_received(&mut self, effect: Effect<'_>) {
+        self.add_to_record(effect);
+        if self.metadata.stage() == ExportStage::Running {
+            self.log_effect(effect);
+        }
+    }
+
+    /// Adds the entry that an [`Effect::Copy`] has made to the export, whose target may not have the source yet.
+    pub(super) fn export_copied_entry(&mut self, db: Db, key: &[u8]) {
+        if self.metadata.stage() != ExportStage::Running {
+            return;
+        }
+        self.log_effect(Effect::Delete { db, key });
+        let Some(mut export) = self.metadata.take_export() else { return };
+        if let Some(entry) = self.find(db, key).and_then(|index| self.tables.get(index))
+            && !export.has_overflowed
+            && self.is_sent(&export, Some((db, key)))
+        {
+            let budget = &self.shared.backlogs;
+            match PartialValue::of(entry) {
+                Some(partial) => export.partials.set(db, key, partial, budget),
+                None => {
+                    let mut effects = Vec::new();
+                    write_entry(entry, &mut effects);
+                    export.has_overflowed = Effect::decode(&effects)
+                        .flatten()
+                        .filter(|effect| effect.identity().is_some())
+                        .any(|effect| export.log.push(effect, budget).is_err());
+                }
+            }
+        }
+        self.metadata.set_export(export);
     }
 
     #[cold]

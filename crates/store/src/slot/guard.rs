@@ -165,6 +165,13 @@ impl<'a, S> SlotGuard<'a, S> {
         unsafe { &*self.slot_data.parts.get() }.metadata.is_replicated()
     }
 
+    /// Returns whether the slot is [replicated](Self::set_replicated) or [persistent](Self::set_persistent).
+    #[inline]
+    pub fn is_recorded(&self) -> bool {
+        // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
+        unsafe { &*self.slot_data.parts.get() }.metadata.is_recorded()
+    }
+
     /// Returns the entries of the slot, which must not be checked out.
     pub fn entries(&mut self) -> Entries<'_> {
         debug_assert!(!self.is_checked_out(), "the entries of {:?} are checked out", self.slot);

@@ -18,13 +18,19 @@ impl Entries<'_> {
         self.grow_for(keys);
     }
 
-    /// Applies effects of another node without logging them. Returns their number.
+    /// Applies effects of another node, or from the disk. Returns their number. The change record of a persistent slot and an export
+    /// get them with the times of this node's clock; watchers do not notice them.
     ///
     /// # Errors
     /// When the bytes are not valid effects, a key belongs to another slot, or a change does not fit the existing
     /// value. The effects before the error have been applied, so the caller must abort the import and call
     /// [`detach`](Self::detach).
     pub fn apply(&mut self, effects: &[u8], shift: ClockShift) -> Result<usize, CorruptEffects> {
+        // A log that contains an effect which does not fit could not be loaded.
+        self.apply_all(effects, shift).inspect_err(|_| drop(self.output.record.take()))
+    }
+
+    fn apply_all(&mut self, effects: &[u8], shift: ClockShift) -> Result<usize, CorruptEffects> {
         let mut decode = Effect::decode(effects);
         let mut applied = 0;
         let mut previous = None;
@@ -34,7 +40,12 @@ impl Entries<'_> {
             if effect.identity().is_some_and(|(db, key)| db.slot_of(key) != self.slot) {
                 return Err(CorruptEffects { offset });
             }
-            self.apply_one(effect, previous, shift).ok_or(CorruptEffects { offset })?;
+            if self.metadata.is_unobserved() {
+                self.apply_one(effect, previous, shift)
+            } else {
+                self.apply_observed(effect, previous, shift)
+            }
+            .ok_or(CorruptEffects { offset })?;
             previous = Some(effect);
             applied += 1;
         }
@@ -43,6 +54,48 @@ impl Entries<'_> {
     /// Continues numbering writes after the source's latest one.
     pub fn set_sequence(&mut self, sequence: u64) {
         self.metadata.sequence = sequence;
+    }
+
+    /// Applies an effect like [`apply_one`](Self::apply_one), and records it.
+    fn apply_observed(
+        &mut self,
+        effect: Effect<'_>,
+        previous: Option<Effect<'_>>,
+        shift: ClockShift,
+    ) -> Option<()> {
+        match effect {
+            Effect::Put { db, key, value, expires_at } => {
+                let expires_at = expires_at.map(|deadline| shift.shift(deadline));
+                self.record_received(Effect::Put { db, key, value, expires_at });
+            }
+            Effect::Expire { db, key, at } => {
+                self.record_received(Effect::Expire { db, key, at: shift.shift(at) });
+            }
+            Effect::Edit { db, key, of, edit } => {
+                return of.with(EditApplier {
+                    entries: self,
+                    db,
+                    key,
+                    edit,
+                    shift,
+                    records: true,
+                })?;
+            }
+            Effect::Copy { db, key, .. } => {
+                self.add_to_record(effect);
+                self.apply_one(effect, previous, shift)?;
+                self.export_copied_entry(db, key);
+                return Some(());
+            }
+            Effect::Reserve { .. } => self.add_to_record(effect),
+            Effect::Access { .. } => {}
+            Effect::Append { .. }
+            | Effect::WriteAt { .. }
+            | Effect::Delete { .. }
+            | Effect::Persist { .. }
+            | Effect::Flush { .. } => self.record_received(effect),
+        }
+        self.apply_one(effect, previous, shift)
     }
 
     /// Applies the effect that follows `previous`. Returns `None` when it does not fit the existing value.
@@ -88,7 +141,7 @@ impl Entries<'_> {
                 }
             }
             Effect::Edit { db, key, of, edit } => {
-                of.with(EditApplier { entries: self, db, key, edit, shift })??;
+                of.with(EditApplier { entries: self, db, key, edit, shift, records: false })??;
             }
             Effect::Copy { db, key, source_db, source } => {
                 (source_db.slot_of(source) == self.slot).then_some(())?;
@@ -133,6 +186,8 @@ struct EditApplier<'a, 'b> {
     key: &'a [u8],
     edit: &'a [u8],
     shift: ClockShift,
+    /// Whether the change record and an export get the edit.
+    records: bool,
 }
 
 impl TypeVisitor for EditApplier<'_, '_> {
@@ -140,9 +195,13 @@ impl TypeVisitor for EditApplier<'_, '_> {
     type Result = Option<()>;
 
     fn run<T: Collection>(self) -> Option<()> {
-        let EditApplier { entries, db, key, edit, shift } = self;
+        let EditApplier { entries, db, key, edit, shift, records } = self;
         let edit = T::decode(edit, shift)?;
-        entries.edit_ignoring_expiry::<T>(shift.receiver_now, db, key).ok()?.apply_unrecorded(edit);
+        let mut editor = entries.edit_ignoring_expiry::<T>(shift.receiver_now, db, key).ok()?;
+        match records {
+            true => editor.apply_received(edit),
+            false => _ = editor.apply_unrecorded(edit),
+        }
         Some(())
     }
 }

@@ -15,7 +15,7 @@ pub(crate) struct SlotMetadata {
     /// Changes whenever entries may have changed their buckets, which invalidates remembered bucket indices.
     pub(crate) generation: u32,
     stage: ExportStage,
-    /// The bits [`WATCHED`] and [`REPLICATED`].
+    /// The bits [`WATCHED`], [`REPLICATED`] and [`PERSISTENT`].
     observers: u8,
     has_undo: bool,
     is_checked_out: bool,
@@ -32,8 +32,12 @@ pub(crate) struct SlotMetadata {
 
 /// The slot has watchers, collected changes or an undo log.
 const WATCHED: u8 = 1;
-/// The slot's changes form change records.
+/// The slot's changes form change records, for its replicas.
 const REPLICATED: u8 = 2;
+/// The slot's changes form change records, for the disk.
+const PERSISTENT: u8 = 4;
+/// Why a slot has change records.
+const RECORDED: u8 = REPLICATED | PERSISTENT;
 
 const _: () =
     assert!(size_of::<SlotMetadata>() == 8 + 5 * 8, "with the companion, two cache lines");
@@ -190,7 +194,7 @@ impl SlotMetadata {
         }
     }
 
-    /// Returns whether changes need not be recorded: the slot has no export, replica, watcher, collected changes or undo log.
+    /// Returns whether changes need not be recorded: the slot has no export, change records, watcher, collected changes or undo log.
     #[inline]
     pub(crate) fn is_unobserved(&self) -> bool {
         self.stage == ExportStage::None && self.observers == 0
@@ -203,6 +207,27 @@ impl SlotMetadata {
 
     pub(crate) fn set_replicated(&mut self, is_replicated: bool) {
         self.set_observer(REPLICATED, is_replicated);
+    }
+
+    pub(crate) fn set_persistent(&mut self) {
+        self.set_observer(PERSISTENT, true);
+    }
+
+    /// Returns whether the slot's changes form change records.
+    #[inline]
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.observers & RECORDED != 0
+    }
+
+    /// Stops the change records until the result is given to [`resume_recording`](Self::resume_recording).
+    pub(crate) fn pause_recording(&mut self) -> u8 {
+        let bits = self.observers & RECORDED;
+        self.set_observer(RECORDED, false);
+        bits
+    }
+
+    pub(crate) fn resume_recording(&mut self, bits: u8) {
+        self.set_observer(bits, true);
     }
 
     fn set_observer(&mut self, bit: u8, is_set: bool) {
@@ -274,7 +299,7 @@ impl SlotMetadata {
         let cold = ColdMetadata { unsharded, checkout: Some(checkout), ..ColdMetadata::default() };
         SlotMetadata {
             generation: self.generation,
-            observers: self.observers & REPLICATED,
+            observers: self.observers & RECORDED,
             is_checked_out: true,
             sequence: self.sequence,
             entry_bytes: self.entry_bytes,

@@ -1,4 +1,4 @@
-//! The owner's side of replicating a slot: collects the effects of writes, and seals them as one change record before the slot is
+//! Change records for replicas and for the disk: collects the effects of writes, and seals them as one record before the slot is
 //! unlocked.
 
 use std::cell::Cell;
@@ -25,22 +25,22 @@ thread_local! {
 }
 
 impl Entries<'_> {
-    /// Returns the effects that are not sealed yet, for appending; `None` if the slot is not replicated.
+    /// Returns the effects that are not sealed yet, for appending; `None` if the slot has no change records.
     pub(super) fn open_record(&mut self) -> Option<&mut Vec<u8>> {
         let open = || SPARE.take().unwrap_or_default();
         self.metadata
-            .is_replicated()
+            .is_recorded()
             .then(|| &mut self.output.record.get_or_insert_with(open).effects)
     }
 
-    /// Adds an effect to the open record, if the slot is replicated.
-    pub(super) fn replicate(&mut self, effect: Effect<'_>) {
+    /// Adds an effect to the open record, if the slot has change records.
+    pub(super) fn add_to_record(&mut self, effect: Effect<'_>) {
         if let Some(effects) = self.open_record() {
             effect.encode(effects);
         }
     }
 
-    /// Runs `put`, which must set `key` to a clone of the value of `source` in this slot, with its deadline. Replicas get only the two
+    /// Runs `put`, which must set `key` to a clone of the value of `source` in this slot, with its deadline. The change record has only the two
     /// names, so a large value is not encoded.
     pub fn put_copy(
         &mut self,
@@ -49,11 +49,10 @@ impl Entries<'_> {
         key: &[u8],
         put: impl FnOnce(&mut Self),
     ) {
-        let is_replicated = self.metadata.is_replicated();
-        self.metadata.set_replicated(false);
+        let paused = self.metadata.pause_recording();
         put(self);
-        self.metadata.set_replicated(is_replicated);
-        self.replicate(Effect::Copy { db, key, source_db, source });
+        self.metadata.resume_recording(paused);
+        self.add_to_record(Effect::Copy { db, key, source_db, source });
     }
 
     /// Returns the length of the effects that are not sealed yet, in bytes.
@@ -67,6 +66,12 @@ impl<S> SlotGuard<'_, S> {
     /// holds from the check-in on.
     pub fn set_replicated(&mut self, is_replicated: bool) {
         self.parts().0.metadata.set_replicated(is_replicated);
+    }
+
+    /// Makes all changes of the slot go to the keyspace's [`ChangeSink`](crate::ChangeSink) from now on, also those that are
+    /// [applied](Entries::apply). The slot must not be checked out.
+    pub fn set_persistent(&mut self) {
+        self.entries().metadata.set_persistent();
     }
 
     /// Returns the sequence number of the slot's latest write; while it is checked out, that from before.
@@ -93,11 +98,12 @@ impl<S> SlotGuard<'_, S> {
             (None, None) => &[],
         };
         if let Some(sink) = entries.shared.sink.as_ref()
-            && entries.metadata.is_replicated()
+            && entries.metadata.is_recorded()
             && !(effects.is_empty() && annotation.is_empty())
         {
             let (slot, sequence) = (entries.slot, entries.sequence());
-            sink.append(ChangeRecord { slot, sequence, effects, offloaded, annotation });
+            let record = ChangeRecord { slot, sequence, effects, offloaded, annotation };
+            sink.append(record, entries.metadata.is_replicated());
         }
         if let Some(mut spare) = open.filter(|record| record.effects.capacity() <= SPARE_BYTES_MAX)
         {

@@ -17,7 +17,7 @@ const PART_BYTES_MAX: i64 = 16 * 1024;
 #[derive(Debug, Default)]
 pub(crate) struct SharedState {
     pub(crate) backlogs: SlotLogBudget,
-    /// Takes the change records of replicated slots.
+    /// Takes the change records of slots.
     pub(crate) sink: Option<Arc<dyn ChangeSink>>,
     /// The eviction rule of each kind of databases.
     pub(crate) heats: [EvictionScorer; 2],
@@ -26,8 +26,8 @@ pub(crate) struct SharedState {
     pub(crate) unsharded_used: MemoryCounter,
     /// Whether expired keys are removed without delay, however much scanning that takes.
     pub(crate) expires_promptly: AtomicBool,
-    /// Number of checkouts so far, which gives each its id.
-    pub(crate) checkouts: AtomicU64,
+    /// Number of checkouts and exports so far, which gives each its id.
+    pub(crate) ids: AtomicU64,
     /// Number of random numbers drawn so far.
     pub(crate) draws: AtomicU64,
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use annulet_store::{ChangeRecord, ChangeSink, ClockShift};
+use annulet_store::{ChangeRecord, ChangeSink, ClockShift, Effect, UnixMillis};
 use proptest::prelude::*;
 
 use crate::undo::{fingerprint, operations};
@@ -13,7 +13,7 @@ use crate::{DAWN, db, key, keyspace, slot};
 struct Records(Mutex<Vec<Vec<u8>>>);
 
 impl ChangeSink for Records {
-    fn append(&self, record: ChangeRecord<'_>) {
+    fn append(&self, record: ChangeRecord<'_>, _: bool) {
         self.0.lock().unwrap().push(record.effects.to_vec());
     }
 }
@@ -64,7 +64,7 @@ fn only_the_record_of_a_checkout_is_marked_as_offloaded() {
     #[derive(Debug, Default)]
     struct Marks(Mutex<Vec<bool>>);
     impl ChangeSink for Marks {
-        fn append(&self, record: ChangeRecord<'_>) {
+        fn append(&self, record: ChangeRecord<'_>, _: bool) {
             self.0.lock().unwrap().push(record.offloaded.is_some());
         }
     }
@@ -102,4 +102,48 @@ fn a_copy_of_a_large_value_is_replicated_by_its_name() {
     assert!(effects.len() < 100);
     replica.entries().apply(&effects, ClockShift::NONE).unwrap();
     assert!(fingerprint(&guard.entries()) == fingerprint(&replica.entries()));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_log_and_the_export_of_a_persistent_replica_have_its_entries_on_its_own_clock(
+        rounds in prop::collection::vec((operations(), 0..100_000_usize), 1..10),
+    ) {
+        let [sent, logged] = [(); 2].map(|()| Arc::new(Records::default()));
+        let (owner, replica) = (keyspace().with_change_sink(sent.clone()), keyspace().with_change_sink(logged.clone()));
+        owner.lock(slot()).set_replicated(true);
+        replica.lock(slot()).set_persistent();
+        let shift = ClockShift { sender_now: DAWN, receiver_now: UnixMillis(77) };
+        let mut snapshot = Vec::new();
+        for (operations, chunk_bytes) in rounds {
+            operations.iter().for_each(|it| it.run(&mut owner.lock(slot()).entries(), DAWN));
+            let mut replica = replica.lock(slot());
+            let mut entries = replica.entries();
+            sent.take().iter().for_each(|effects| _ = entries.apply(effects, shift).unwrap());
+            if !entries.is_exporting() {
+                entries.start_export();
+            }
+            entries.export_chunk(chunk_bytes, &mut snapshot).unwrap();
+        }
+        snapshot.extend(crate::sent(&mut replica.lock(slot()).entries()));
+
+        for effects in [logged.take().concat(), snapshot] {
+            let loaded = keyspace();
+            loaded.lock(slot()).entries().apply(&effects, ClockShift::NONE).unwrap();
+            prop_assert!(fingerprint(&loaded.lock(slot()).entries()) == fingerprint(&replica.lock(slot()).entries()));
+        }
+    }
+}
+
+#[test]
+fn effects_that_do_not_fit_are_not_logged() {
+    let records = Arc::new(Records::default());
+    let replica = keyspace().with_change_sink(records.clone());
+    replica.lock(slot()).set_persistent();
+    let mut effects = Vec::new();
+    Effect::WriteAt { db: db(0), key: &key(1), offset: 5, part: b"x" }.encode(&mut effects);
+    assert!(replica.lock(slot()).entries().apply(&effects, ClockShift::NONE).is_err());
+    assert!(records.take().is_empty());
 }

@@ -14,7 +14,7 @@ struct CrateRules {
     dependencies: &'static [&'static str],
 }
 
-const CRATES: [CrateRules; 14] = [
+const CRATES: [CrateRules; 15] = [
     CrateRules { name: "ring", pure: true, dependencies: &[] },
     CrateRules { name: "resp", pure: true, dependencies: &[] },
     CrateRules { name: "catalogue", pure: true, dependencies: &["resp"] },
@@ -27,11 +27,12 @@ const CRATES: [CrateRules; 14] = [
     CrateRules { name: "scripting", pure: true, dependencies: &["resp"] },
     CrateRules { name: "cluster", pure: true, dependencies: &["ring"] },
     CrateRules { name: "net", pure: false, dependencies: &["resp"] },
+    CrateRules { name: "disk", pure: false, dependencies: &["net", "ring", "store"] },
     CrateRules { name: "namenode", pure: false, dependencies: &["cluster", "net", "resp", "ring"] },
     CrateRules {
         name: "datanode",
         pure: false,
-        dependencies: &["cluster", "commands", "net", "resp", "ring", "store"],
+        dependencies: &["cluster", "commands", "disk", "net", "resp", "ring", "store"],
     },
     CrateRules { name: "client", pure: false, dependencies: &["catalogue", "net", "resp", "ring"] },
     CrateRules {

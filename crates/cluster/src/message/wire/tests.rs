@@ -55,6 +55,7 @@ fn config() -> Config {
             },
         ],
         members: vec![MemberInfo {
+            is_persistent: false,
             node: node("a:1", u128::MAX),
             addresses: addresses(),
             state: MemberState::Draining,
@@ -78,6 +79,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
     let at_epoch = vec![SlotsAtEpoch { slots: slots(&[9, 10]), epoch: Epoch(2) }];
     vec![
         ToNameNode::Register(Registration {
+            disk: None,
             protocol: super::super::PROTOCOL_VERSION,
             cluster_id: Some("0".repeat(32)),
             node: node("a:1", 0),

@@ -9,7 +9,6 @@ const NAME_BYTES_MAX: usize = 32;
 pub fn unsupported_reason(name: &str) -> Option<&'static str> {
     Some(match name {
         "acl|load" | "acl|save" => "There is no file of users.",
-        "bgrewriteaof" => "Nothing is written to a disk.",
         "failover" | "psync" | "replconf" | "replicaof" | "slaveof" | "sync" => {
             "The NameNode decides which node owns what."
         }
@@ -18,7 +17,6 @@ pub fn unsupported_reason(name: &str) -> Option<&'static str> {
             "Redis's modules are libraries for its own process."
         }
         "pfdebug" | "pfselftest" => "It is for Redis's own tests.",
-        "shutdown" => "SIGTERM hands the keys of a node over, then stops it.",
         "swapdb" => "Databases lie on several nodes, which cannot swap them at one moment.",
         _ => return None,
     })
@@ -47,9 +45,7 @@ mod tests {
 
     #[test]
     fn a_command_that_is_left_out_is_refused_with_the_reason() {
-        assert!(
-            error(&[b"Shutdown", b"NOW"]).starts_with("ERR SHUTDOWN is not supported. SIGTERM")
-        );
+        assert!(error(&[b"SwapDB", b"0"]).starts_with("ERR SWAPDB is not supported. Databases"));
         assert!(error(&[b"acl", b"save"]).starts_with("ERR ACL SAVE is not supported. There"));
         assert!(error(&[b"synchronize"]).starts_with("ERR unknown command"));
     }

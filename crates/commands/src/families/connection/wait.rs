@@ -25,11 +25,17 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     parse_integer(args.at(1)).ok_or(Error::NotAnInteger)?;
-    let timeout = parse_integer(args.at(2)).ok_or(Error::TimeoutNotAnInteger)?;
+    check_timeout(cx, args.at(2))?;
+    reply.integer(0);
+    Ok(())
+}
+
+/// Checks a timeout in milliseconds.
+pub(super) fn check_timeout(cx: &SessionContext<'_>, timeout: &[u8]) -> Outcome {
+    let timeout = parse_integer(timeout).ok_or(Error::TimeoutNotAnInteger)?;
     let timeout = u64::try_from(timeout).map_err(|_| Error::NegativeTimeout)?;
     if timeout > i64::MAX as u64 - cx.now_micros / 1000 {
         return Err(Error::TimeoutOutOfRange);
     }
-    reply.integer(0);
     Ok(())
 }

@@ -51,6 +51,9 @@ fn metrics(node: &Arc<Node>) -> String {
 /// Returns why clients should use another node; `None`: they should not.
 fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
     match &*opened.borrow() {
+        None if node.is_loading() => {
+            return Some("loading the data directory, or waiting for the NameNode".to_owned());
+        }
         None => return Some("waiting for the NameNode, or for slots without an owner".to_owned()),
         Some(Err(reason)) => return Some(reason.clone()),
         Some(Ok(())) => {}

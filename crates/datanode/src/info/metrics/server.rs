@@ -67,23 +67,6 @@ pub(super) const CLIENTS: &[MetricRow] = &[
     MetricRow::fixed("total_blocking_keys_on_nokey", "0"),
 ];
 
-pub(super) const PERSISTENCE: &[MetricRow] = &[
-    MetricRow::gauge("loading", |_| 0)
-        .exported("redis_loading_dump_file", "Whether the node reads a dump; never"),
-    MetricRow::fixed("async_loading", "0"),
-    MetricRow::fixed("rdb_changes_since_last_save", "0"),
-    MetricRow::fixed("rdb_bgsave_in_progress", "0"),
-    MetricRow::fixed("rdb_last_save_time", "0"),
-    MetricRow::fixed("rdb_last_bgsave_status", "ok"),
-    MetricRow::fixed("rdb_last_bgsave_time_sec", "-1"),
-    MetricRow::fixed("rdb_current_bgsave_time_sec", "-1"),
-    MetricRow::fixed("aof_enabled", "0"),
-    MetricRow::fixed("aof_rewrite_in_progress", "0"),
-    MetricRow::fixed("aof_rewrite_scheduled", "0"),
-    MetricRow::fixed("aof_last_bgrewrite_status", "ok"),
-    MetricRow::fixed("aof_last_write_status", "ok"),
-];
-
 pub(super) const REPLICATION: &[MetricRow] = &[
     MetricRow::fixed("role", "master"),
     MetricRow::gauge("connected_slaves", |it| {

@@ -1,7 +1,7 @@
 //! The reply gate: in sync mode no client sees what a failover can undo (R7).
 //!
 //! A command runs at once and unlocks its slots. Its reply, also that of a read or an error, is held until the in-sync replicas have
-//! acknowledged the last record of those slots.
+//! acknowledged the last record of those slots, and the node's log has it.
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering::SeqCst;
@@ -11,6 +11,7 @@ use annulet_resp::Error;
 use annulet_ring::Slot;
 
 use super::{Replication, ReplicationStream};
+use crate::state::persistence::DiskFault;
 
 /// The acknowledgements that a reply waits for. The default is none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,11 +21,18 @@ pub(crate) struct ReplyBarrier {
     /// The positions of the first and the last record on which the reply depends.
     first: u64,
     last: u64,
+    /// The position that the node's log has to reach; 0 if none.
+    log: u64,
 }
 
-/// The replicas will not acknowledge what a reply depends on: this node was replaced, or one of them has been silent for too long.
+/// Who will not acknowledge what a reply depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct NotAcknowledged;
+pub(crate) enum NotAcknowledged {
+    /// This node was replaced, or a replica has been silent for too long.
+    Replica,
+    /// The log cannot be written.
+    Disk,
+}
 
 /// A task that waits at the gate.
 #[derive(Debug)]
@@ -50,25 +58,30 @@ pub(crate) struct GateRegistration {
 
 impl ReplyBarrier {
     /// The barrier of a command whose slot, or a replica that it needs, was lost while it ran. It fails, since no record has position 0.
-    pub(crate) const LOST: Self = Self { streams: u64::MAX, first: 0, last: 0 };
+    pub(crate) const LOST: Self = Self { streams: u64::MAX, first: 0, last: 0, log: 0 };
 
     pub(super) fn new(position: u64, streams: u64) -> Self {
-        Self { streams, first: position, last: position }
+        Self { streams, first: position, last: position, log: 0 }
+    }
+
+    pub(super) fn with_log(self, position: u64) -> Self {
+        Self { log: position, ..self }
     }
 
     /// Returns whether there is nothing to wait for.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.streams == 0
+        self.streams | self.log == 0
     }
 
     /// Adds what `other` waits for.
     #[inline]
     pub(crate) fn merge(&mut self, other: Self) {
-        if other.is_empty() {
+        self.log = self.log.max(other.log);
+        if other.streams == 0 {
             return;
         }
-        self.first = if self.is_empty() { other.first } else { self.first.min(other.first) };
+        self.first = if self.streams == 0 { other.first } else { self.first.min(other.first) };
         self.last = self.last.max(other.last);
         self.streams |= other.streams;
     }
@@ -77,14 +90,14 @@ impl ReplyBarrier {
 impl NotAcknowledged {
     /// Returns the reply that the client gets instead.
     pub(crate) fn error(self, is_write: bool) -> Error {
-        match is_write {
-            true => Error::Indeterminate {
-                reason: "The command may or may not have run: a replica of its slot has not acknowledged it".to_owned(),
-            },
-            false => Error::TryAgain {
-                reason: "The read could not be confirmed by the replicas of its slot".to_owned(),
-            },
+        let reason = match (self, is_write) {
+            (Self::Replica, true) => "The command may or may not have run: a replica of its slot has not acknowledged it",
+            (Self::Replica, false) => "The read could not be confirmed by the replicas of its slot",
+            (Self::Disk, true) => "The command has run, and may be lost in a restart: the disk of its node is full or has failed",
+            (Self::Disk, false) => "The read depends on a write that has not reached the disk",
         }
+        .to_owned();
+        if is_write { Error::Indeterminate { reason } } else { Error::TryAgain { reason } }
     }
 }
 
@@ -115,6 +128,7 @@ impl Replication {
         let streams = self.streams.load();
         let waiting = streams.iter().filter(|it| !it.has_acknowledged(barrier.last));
         ReplyBarrier::new(barrier.last, waiting.fold(0, |bits, it| bits | it.bit) & barrier.streams)
+            .with_log(barrier.log)
     }
 
     pub(super) fn is_acknowledged(&self, barrier: ReplyBarrier) -> bool {
@@ -126,9 +140,10 @@ impl Replication {
     pub(crate) fn has_failed(&self, barrier: ReplyBarrier) -> bool {
         let is_failed =
             |(bit, before): (&u64, &u64)| bit & barrier.streams != 0 && barrier.first < *before;
-        barrier.first == 0
-            || barrier.first < self.failed_before.load(SeqCst)
-                && self.failed_streams.lock().iter().any(is_failed)
+        barrier.streams != 0
+            && (barrier.first == 0
+                || barrier.first < self.failed_before.load(SeqCst)
+                    && self.failed_streams.lock().iter().any(is_failed))
     }
 
     /// Returns the number of a slot's replicas that have what a barrier waits for.
@@ -140,13 +155,19 @@ impl Replication {
 
     /// Returns whether a reply may be sent, or never may.
     pub(crate) fn check(&self, barrier: ReplyBarrier) -> Poll<Result<(), NotAcknowledged>> {
-        if barrier.is_empty() {
+        if let Some(log) = self.log.as_ref().filter(|log| !log.has_acknowledged(barrier.log)) {
+            return match log.fault() {
+                Some(DiskFault::Failed) => Poll::Ready(Err(NotAcknowledged::Disk)),
+                Some(DiskFault::Full) | None => Poll::Pending,
+            };
+        }
+        if barrier.streams == 0 {
             return Poll::Ready(Ok(()));
         }
         let is_acknowledged = self.is_acknowledged(barrier);
         // Read second: a barrier that has passed because this node learned of its replacement sees that here.
         if self.has_failed(barrier) {
-            return Poll::Ready(Err(NotAcknowledged));
+            return Poll::Ready(Err(NotAcknowledged::Replica));
         }
         if is_acknowledged {
             return Poll::Ready(Ok(()));
@@ -157,7 +178,7 @@ impl Replication {
             .iter()
             .any(|it| it.bit & barrier.streams != 0 && it.is_unresponsive())
         {
-            true => Poll::Ready(Err(NotAcknowledged)),
+            true => Poll::Ready(Err(NotAcknowledged::Replica)),
             false => Poll::Pending,
         }
     }

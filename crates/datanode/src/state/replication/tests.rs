@@ -46,7 +46,7 @@ impl Owner {
         for slot in slots.clone() {
             let record =
                 ChangeRecord { slot, sequence: 1, effects: b"x", offloaded: None, annotation: &[] };
-            self.node.replication.append(record);
+            self.node.replication.append(record, true);
             barrier.merge(self.node.replication.slot_barrier(slot));
         }
         let (audience, channel) = (DeliveryScope::Channel, b"news".to_vec());
@@ -88,7 +88,7 @@ fn the_loss_of_a_slot_fails_no_reply_that_waits_only_for_other_replicas() {
     owner.node.replication.fail_held_replies(SLOTS[0], |_| true);
     [0, 1].into_iter().for_each(|index| owner.acknowledge(index));
     let outcomes = barriers.map(|barrier| owner.node.replication.check(barrier));
-    assert_eq!(outcomes, [Poll::Ready(Err(NotAcknowledged)), Poll::Ready(Ok(()))]);
+    assert_eq!(outcomes, [Poll::Ready(Err(NotAcknowledged::Replica)), Poll::Ready(Ok(()))]);
     assert!(!owner.subscriber.is_open());
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind};
 use annulet_cluster::migration::{ImportReceipt, STALL_MS_MAX};
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
 use annulet_commands::Mode;
 use annulet_net::{clock, task};
@@ -25,6 +26,7 @@ use crate::peer::wire::LIMITS;
 use crate::state::lock_time::measured;
 use crate::state::memory::capacity::ImportCapacity;
 use crate::state::node::{Node, SlotLock};
+use crate::state::persistence::LogQueue;
 use crate::state::{memory, stats};
 use crate::util::clock_offset::ClockOffset;
 use crate::util::parse::number;
@@ -58,7 +60,8 @@ pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), String
 }
 
 async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), String> {
-    let mut learner = Importer { node, batch: None, clock: ClockOffset::default() };
+    let mut learner =
+        Importer { node, batch: None, clock: ClockOffset::default(), needs_sync: false };
     let ended = learner.serve(&mut socket).await;
     learner.forget_unpromised();
     ended
@@ -68,6 +71,8 @@ struct Importer<'a> {
     node: &'a Node,
     batch: Option<BatchImport<'a>>,
     clock: ClockOffset,
+    /// Whether the log has to be durable before the next answer.
+    needs_sync: bool,
 }
 
 /// The slots that are being received.
@@ -85,6 +90,7 @@ struct BatchImport<'a> {
     reservation: MemoryReservation<'a>,
     /// Digest of all FINs.
     digest: Digest,
+    has_mark: bool,
 }
 
 /// A slot of which this node is a replica, and is to become the owner.
@@ -108,6 +114,16 @@ impl Importer<'_> {
                     if let Err(refusal) = taken {
                         refusal.encode(&mut socket.output);
                         self.forget_all();
+                    }
+                    if let Some(log) = self.node.log() {
+                        // The answer to the frame is not sent before this.
+                        let is_due = std::mem::take(&mut self.needs_sync);
+                        if (if is_due { log.sync().await } else { log.until_writable().await })
+                            .is_err()
+                        {
+                            self.forget_all();
+                            return Err("this node cannot write to its disk".to_owned());
+                        }
                     }
                     taken_bytes += length;
                     if taken_bytes >= TURN_BYTES_MAX {
@@ -161,6 +177,11 @@ impl Importer<'_> {
                 self.evict_to_fit()?;
             }
             b"MARK" if args.len() == 2 => {
+                // The bulk of the batch is synced now, so that little is left when the slots are frozen.
+                self.needs_sync = self
+                    .batch
+                    .as_mut()
+                    .is_some_and(|it| !std::mem::replace(&mut it.has_mark, true));
                 // Everything before it on this connection is applied.
                 encode_mark("MARKED", number(args.at(1)).ok_or_else(garbled)?, out);
             }
@@ -170,6 +191,8 @@ impl Importer<'_> {
             }
             b"FIN" => {
                 if let Some(promise) = self.fin(FinFrame::decode(args).ok_or_else(garbled)?)? {
+                    // With any `fsync`: the source drops its copy, so a power loss here would take old data too.
+                    self.needs_sync = !mutant::is(Mutant::M18);
                     encode_ready(&promise, out);
                 }
             }
@@ -183,6 +206,9 @@ impl Importer<'_> {
         self.forget_unpromised();
         self.clock = ClockOffset::default();
         self.clock.heard(learn.now, now());
+        if let Some(error) = self.node.log().and_then(LogQueue::error) {
+            return Err(format!("it cannot write to its disk: {error}").into());
+        }
         let attempt = learn.attempt;
         let capacity = ImportCapacity::of(self.node);
         let kept = learn.offers.iter().filter(|offer| {
@@ -201,6 +227,7 @@ impl Importer<'_> {
             bytes: 0,
             reservation,
             digest: Digest::default(),
+            has_mark: false,
         });
         if learn.kind == MigrationKind::Switchover {
             for offer in &learn.offers {
@@ -323,6 +350,9 @@ impl Importer<'_> {
                         return Err(changed_state(slot));
                     }
                     guard.entries().set_sequence(fin.sequence);
+                    if let Some(log) = self.node.log() {
+                        log.begin_term(slot, guard.companion().epoch(), fin.sequence);
+                    }
                 }
             }
         }

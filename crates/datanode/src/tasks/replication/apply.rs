@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulet_cluster::slot::{Access, Assignment, RecordAction, Role, SlotEvent};
+use annulet_cluster::slot::{Access, Assignment, RecordAction, Role};
 use annulet_net::clock;
 use annulet_ring::{Epoch, Slot};
 use annulet_store::{ClockShift, Effect, KeyHash};
@@ -132,7 +132,7 @@ impl Applier {
         let is_valid = applied.is_ok() && (changes.annotation.is_empty() || dedup().is_some());
         if !is_valid {
             tracing::error!(%slot, "the replica has diverged from its owner, and is dropped");
-            let dropped = guard.detach();
+            let dropped = node.detach(&mut guard);
             guard.entries().discard_all(dropped);
         }
         guard.entries().set_sequence(if is_valid { changes.sequence } else { NO_SEQUENCE });
@@ -157,9 +157,12 @@ fn begin_term(
         Assignment { epoch: term, role: Role::Replica, attempt: None, began, failover: Epoch(0) };
     let (mut guard, mut effects) = (node.keyspace().lock(slot), Vec::new());
     let was_owner = guard.companion().access(false) != Access::NotOwner;
-    let dropped = node.assign_slot(&mut guard, SlotEvent::Config(decision), topology, &mut effects);
+    let dropped = node.assign_slot(&mut guard, decision, topology, &mut effects);
     let sequence = sequence_unless_checked_out(&mut guard);
     let action = guard.companion_mut().attach(term, base, sequence);
+    if let Some(log) = node.log().filter(|_| action == RecordAction::Apply) {
+        log.begin_term(slot, term, sequence);
+    }
     drop(guard);
     lazy_free::free_large(dropped.into_iter().collect());
     if was_owner && !effects.is_empty() {

@@ -36,6 +36,8 @@ const READ_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of records that are applied before other connections of the worker get their turn.
 const YIELD_AFTER_BYTES: usize = 256 * 1024;
 
+const DISK_FAILED: &str = "this node cannot write to its disk";
+
 /// Serves the stream of `owner` until its connection ends.
 pub(crate) async fn serve(node: &Arc<Node>, socket: Socket, owner: NodeRef) {
     let (me, clock) = (node.me(), ClockOffset::default());
@@ -127,6 +129,10 @@ impl Receiver<'_> {
             self.node.note_pending_messages(&self.owner, pending_at);
             let shift = self.clock.heard(frame.now, UnixMillis(clock::unix_millis()));
             self.apply_all(&mut inbound, shift).await?;
+            // So every in-sync copy survives what the owner's does. A replica whose disk fails falls silent, and is removed.
+            if let Some(log) = self.node.log() {
+                log.until_acknowledged().await.map_err(|_| DISK_FAILED)?;
+            }
             // After the records: one that was skipped because this node is promoted finds the fence raised.
             if self.node.replication.grants.lock().grant(
                 clock::boot_millis(),
@@ -155,6 +161,9 @@ impl Receiver<'_> {
         while !inbound.unapplied.is_empty() {
             if self.node.me() != self.me {
                 return Err("this node has rejoined with a new incarnation".to_owned());
+            }
+            if let Some(log) = self.node.log() {
+                log.until_writable().await.map_err(|_| DISK_FAILED)?;
             }
             let applier = Applier::new(shift, !make_room_for_replica(self.node));
             let (applied_bytes, end) = apply_short_records(self.node, applier, &inbound.unapplied)?;

@@ -16,6 +16,7 @@ fn member(id: &str) -> StoredMember {
     let [client, cluster, peer, drain] = std::array::from_fn(|_| address.clone());
     let addresses = Addresses { client, cluster, unsharded: String::new(), peer, drain };
     let info = MemberInfo {
+        is_persistent: false,
         domain: Default::default(),
         node: node(id),
         addresses,

@@ -153,7 +153,7 @@ impl<'a> StreamEdit<'a> {
             }
             Self::Several(edits) => {
                 out.push(SEVERAL);
-                out.extend_from_slice(edits.bytes);
+                edits.for_each(|edit| edit.encode(out));
             }
             _ => self.encode_of_group(out),
         }

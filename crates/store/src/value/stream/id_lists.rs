@@ -164,7 +164,10 @@ impl<'a> StreamDeliveries<'a> {
     }
 
     pub(super) fn encode(self, out: &mut Vec<u8>) {
-        self.list.encode(out);
+        match self.clock == ClockShift::NONE {
+            true => self.list.encode(out),
+            false => DeltaList::Given(&self.collect::<Vec<_>>()).encode(out),
+        }
     }
 
     pub(super) fn decode(bytes: &mut ByteReader<'a>, clock: ClockShift) -> Option<Self> {

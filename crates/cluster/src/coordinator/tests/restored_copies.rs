@@ -1,0 +1,200 @@
+//! Tests of nodes that restart with a data directory (R19).
+
+use super::failover::forget;
+use super::*;
+use crate::coordinator::restored_copies::RESTORE_WAIT_MS;
+use crate::message::CopyVersion;
+use crate::replication::ReplicationMode;
+
+/// What a stopped node has on its disk.
+#[derive(Clone)]
+struct DataDirectory {
+    report: DiskReport,
+    view: View,
+}
+
+fn persistent(names: &[&'static str], replicas: usize, mode: ReplicationMode) -> TestCluster {
+    let mut world = TestCluster::with(Options {
+        replication: ReplicationPolicy { replicas, mode },
+        ..Options::default()
+    });
+    names.iter().for_each(|name| start(&mut world, name, empty()));
+    world.settle();
+    world
+}
+
+fn empty() -> DataDirectory {
+    DataDirectory { report: DiskReport::default(), view: View::default() }
+}
+
+fn start(
+    world: &mut TestCluster,
+    name: &'static str,
+    DataDirectory { mut report, view }: DataDirectory,
+) {
+    world.add_process(name);
+    report.incarnations.push(world.node(name).inc);
+    (world.process(name).disk, world.process(name).view) = (Some(report), view);
+    world.connect(name);
+}
+
+/// Kills a node whose copies all have this sequence number.
+fn stop(world: &mut TestCluster, name: &'static str, sequence: u64) -> DataDirectory {
+    world.kill(name);
+    let FakeNode { node, view, disk, .. } = world.process(name);
+    let held = Slot::all()
+        .filter(|&slot| view.owner(slot) == Some(node) || view.replicas(slot).contains(node));
+    let copies =
+        held.map(|slot| (slot, CopyVersion { term: view.began(slot), sequence })).collect();
+    DataDirectory { report: DiskReport { copies, ..disk.clone().unwrap() }, view: view.clone() }
+}
+
+fn discarded(world: &TestCluster, name: &str) -> usize {
+    let slots =
+        |message: &ToNode| if let ToNode::Discard { slots } = message { slots.len() } else { 0 };
+    world.processes[name].inbox.iter().map(slots).sum()
+}
+
+#[test]
+fn slots_wait_for_the_disk_of_a_failed_node_and_return_to_it() {
+    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+    let (slots, disk) = (world.owned("a"), stop(&mut world, "a", 5));
+    world.run(2 * RESTORE_WAIT_MS);
+    assert_eq!(world.coordinator.replication_status().unavailable_slots, slots.len());
+    start(&mut world, "a", disk);
+    world.settle();
+    assert_eq!(world.owned("a"), slots);
+    assert!(world.emptied().is_empty() && world.moved.iter().all(|&moves| moves == 0));
+    assert_eq!(world.coordinator.loss_totals(), LossTotals::default());
+}
+
+#[test]
+fn equal_copies_keep_their_roles_and_else_the_highest_version_wins() {
+    for sequence_of_b in [5, 6] {
+        let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+        let slots = world.owned("a");
+        let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", sequence_of_b));
+        world.restart_name_node();
+        world.hold_after(0);
+        start(&mut world, "a", a);
+        world.run(RESTORE_WAIT_MS / 2);
+        assert!(world.owned("a").is_empty(), "the first to return does not win");
+        start(&mut world, "b", b);
+        world.run(500);
+        if sequence_of_b == 5 {
+            assert_eq!(world.owned("a"), slots);
+            world.assert_replicated(&["a", "b"], 1);
+        } else {
+            assert_eq!((world.owned("b").len(), discarded(&world, "a")), (SLOT_COUNT, SLOT_COUNT));
+            assert!(world.stored.slots.iter().all(|record| record.replicas.is_empty()));
+        }
+    }
+}
+
+#[test]
+fn a_copy_in_memory_wins_over_one_from_disk() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    world.hold_after(0);
+    let disk = stop(&mut world, "a", 99);
+    start(&mut world, "a", disk);
+    world.run(500);
+    assert_eq!((world.owned("b").len(), discarded(&world, "a")), (SLOT_COUNT, SLOT_COUNT));
+    assert!(world.stored.slots.iter().all(|record| record.replicas.is_empty()));
+}
+
+#[test]
+fn a_restored_replica_is_promoted_after_a_wait_but_not_in_async_mode() {
+    for mode in [ReplicationMode::Sync, ReplicationMode::Async] {
+        let mut world = persistent(&["a", "b"], 1, mode);
+        let slots = world.owned("a").len();
+        let (a, _) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+        start(&mut world, "a", a);
+        world.run(RESTORE_WAIT_MS + 1000);
+        assert_eq!(
+            world.owned("a").len(),
+            if mode == ReplicationMode::Sync { SLOT_COUNT } else { slots }
+        );
+        assert!(world.emptied().is_empty());
+    }
+}
+
+#[test]
+fn a_stale_copy_is_kept_and_only_an_administrator_promotes_it() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let stale = stop(&mut world, "a", 5);
+    world.run(1000);
+    stop(&mut world, "b", 9);
+    start(&mut world, "a", stale);
+    world.run(2 * RESTORE_WAIT_MS);
+    assert_eq!((world.owned("a").len(), discarded(&world, "a")), (0, 0));
+    assert_eq!(forget(&mut world, "b"), Ok(0));
+    assert_eq!(world.owned("a").len(), SLOT_COUNT);
+    assert!(world.emptied().is_empty() && world.has_note("stale copies"));
+}
+
+#[test]
+fn an_empty_or_older_directory_takes_the_place_of_the_last_copy_only_with_consent() {
+    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+    let (slots, mut older) = (world.owned("a"), stop(&mut world, "a", 5));
+    start(&mut world, "a", older.clone());
+    world.settle();
+    stop(&mut world, "a", 9);
+    let before = world.stored.slots.clone();
+    for disk in [Some(empty()), Some(older.clone()), None] {
+        match disk {
+            Some(disk) => start(&mut world, "a", disk),
+            None => world.start("a"),
+        }
+        world.run(500);
+        assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
+        assert!(world.stored.slots == before);
+    }
+    older.report.accepts_data_loss = true;
+    start(&mut world, "a", older);
+    world.settle();
+    assert!(world.owned("a") == slots && world.emptied().is_empty());
+}
+
+#[test]
+fn an_older_directory_does_not_replace_the_copies_of_a_replica_that_is_down() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let (older, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+    start(&mut world, "a", older.clone());
+    start(&mut world, "b", b);
+    world.settle();
+    let (_, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
+    world.hold_after(0);
+    start(&mut world, "a", older);
+    world.run(2 * RESTORE_WAIT_MS);
+    assert!(world.owned("a").is_empty());
+    start(&mut world, "b", b);
+    world.run(500);
+    assert_eq!((world.owned("b").len(), discarded(&world, "a")), (SLOT_COUNT, SLOT_COUNT));
+}
+
+#[test]
+fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() {
+    for returns in [true, false] {
+        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+        let slots = world.owned("a");
+        let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+        world.stored =
+            DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
+        world.restart_name_node();
+        start(&mut world, "a", a);
+        world.run(2 * RECOVERY_WAIT_MS);
+        assert!(
+            world.coordinator.unsettled_reasons().iter().any(|it| it.contains("annulet forget b"))
+        );
+        match returns {
+            true => start(&mut world, "b", b),
+            false => assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT - slots.len())),
+        }
+        world.settle();
+        let owned = world.owned("a");
+        assert!(
+            slots.iter().all(|slot| owned.contains(slot)) && !world.emptied().intersects(&slots)
+        );
+        assert_eq!(world.emptied().len(), if returns { 0 } else { SLOT_COUNT - slots.len() });
+    }
+}

@@ -1,0 +1,342 @@
+//! The records on their way to the log file, and how far they have come.
+//!
+//! Invariants
+//! - The records of a slot enter the queue under the slot's lock, and so in order.
+//! - `synced <= appended` and `acknowledged <= appended`; all three only rise.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+
+use annulet_disk::Record;
+use annulet_resp::Error;
+use annulet_ring::{Epoch, Slot};
+use annulet_store::ChangeRecord;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::config::fsync_policy::FsyncPolicy;
+
+/// Bytes that are not durable, above which writes wait. The log writer keeps them in memory.
+const UNSYNCED_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
+/// Why writes are refused with `-MISCONF`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskFault {
+    /// No further space can be allocated. Writes that have run still reach the log.
+    Full = 1,
+    /// The log cannot be written or synced.
+    Failed = 2,
+}
+
+impl DiskFault {
+    /// Returns the reply to a write that has not run.
+    pub(crate) fn error(self) -> Error {
+        let reason = match self {
+            Self::Full => "No space left on device",
+            Self::Failed => "the disk is full or has failed",
+        };
+        Error::Other(format!(
+            "MISCONF Errors writing to the AOF file: {reason}. Writes resume when the disk of the key's node works again; \"annulet status\" names it"
+        ))
+    }
+}
+
+/// The queue of one node's log. Any thread appends; the log writer takes the records and reports its progress.
+#[derive(Debug)]
+pub(crate) struct LogQueue {
+    pending: Mutex<PendingRecords>,
+    /// The position after the latest record. Written under the lock of `pending`.
+    appended: AtomicU64,
+    /// The position up to which replies may be sent.
+    acknowledged: AtomicU64,
+    /// The position up to which the log is durable.
+    synced: AtomicU64,
+    /// A position up to which some task waits for the log to be durable.
+    sync_requested: AtomicU64,
+    /// By slot: the position after its latest record.
+    slot_positions: Box<[AtomicU64]>,
+    /// By slot: the term of this node's copy plus 1; 0 if it has none. Written under the slot's lock.
+    terms: Box<[AtomicU64]>,
+    /// A [`FsyncPolicy`].
+    policy: AtomicU8,
+    /// 0 or a [`DiskFault`].
+    fault: AtomicU8,
+    /// The error behind `fault`.
+    error: Mutex<Option<String>>,
+    /// Whether writes wait so that a snapshot can end.
+    is_paused: AtomicBool,
+    /// Whether the node is about to stop, so that writes wait.
+    is_closing: AtomicBool,
+    /// How often the log writer has marked the end of the log as durable since then.
+    pub(crate) closing_steps: AtomicU64,
+    /// The number of syncs so far.
+    pub(crate) syncs: AtomicU64,
+    /// Wakes the log writer.
+    pub(crate) wake: Notify,
+    /// Notified after each step of the log writer, and at the end of a pause.
+    progress: Notify,
+}
+
+/// Whole records: the bytes of `shared`, and then `bytes`.
+#[derive(Debug, Default)]
+struct PendingRecords {
+    shared: Vec<Arc<Vec<u8>>>,
+    bytes: Vec<u8>,
+    /// The number of change records since the process started.
+    changes: u64,
+}
+
+impl Default for LogQueue {
+    fn default() -> Self {
+        let by_slot = || Slot::all().map(|_| AtomicU64::new(0)).collect();
+        Self {
+            pending: Mutex::default(),
+            appended: AtomicU64::new(0),
+            acknowledged: AtomicU64::new(0),
+            synced: AtomicU64::new(0),
+            sync_requested: AtomicU64::new(0),
+            slot_positions: by_slot(),
+            terms: by_slot(),
+            policy: AtomicU8::new(FsyncPolicy::default() as u8),
+            fault: AtomicU8::new(0),
+            error: Mutex::default(),
+            is_paused: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
+            closing_steps: AtomicU64::new(0),
+            syncs: AtomicU64::new(0),
+            wake: Notify::new(),
+            progress: Notify::new(),
+        }
+    }
+}
+
+/// What those who append and wait call.
+impl LogQueue {
+    /// Appends a record. Its slot must be locked.
+    pub(crate) fn append(&self, record: Record<'_>) {
+        self.push(record, None);
+    }
+
+    /// Appends the effects of a change record. Its slot must be locked.
+    pub(crate) fn append_changes(&self, record: ChangeRecord<'_>) {
+        let ChangeRecord { slot, sequence, effects, offloaded, .. } = record;
+        if !effects.is_empty() {
+            self.push(Record::Changes { slot, sequence, effects }, offloaded);
+        }
+    }
+
+    /// `shared` is the buffer of the record's effects, if they are too long to copy.
+    fn push(&self, record: Record<'_>, shared: Option<&Arc<Vec<u8>>>) {
+        let mut pending = self.pending.lock();
+        let (start, was_empty) = (pending.bytes.len(), pending.bytes.is_empty());
+        let body = record.encode_header(&mut pending.bytes);
+        let position =
+            self.appended.load(Relaxed) + (pending.bytes.len() - start + body.len()) as u64;
+        match shared {
+            Some(shared) => {
+                let before = Arc::new(std::mem::take(&mut pending.bytes));
+                pending.shared.extend([before, Arc::clone(shared)]);
+            }
+            None => pending.bytes.extend_from_slice(body),
+        }
+        pending.changes += u64::from(matches!(record, Record::Changes { .. }));
+        self.appended.store(position, SeqCst);
+        drop(pending);
+        if let Some(slot) = record.slot() {
+            self.slot_positions[slot.index()].store(position, Relaxed);
+        }
+        if was_empty {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Returns the term of this node's copy of a slot; `None` if it has no complete one.
+    pub(crate) fn term(&self, slot: Slot) -> Option<Epoch> {
+        self.terms[slot.index()].load(Relaxed).checked_sub(1).map(Epoch)
+    }
+
+    /// Sets the term of a locked slot without logging it.
+    pub(crate) fn set_term(&self, slot: Slot, term: Option<Epoch>) {
+        self.terms[slot.index()].store(term.map_or(0, |term| term.0.saturating_add(1)), Relaxed);
+    }
+
+    /// Logs that the copy of a locked slot, which has this sequence number, belongs to a term from now on.
+    pub(crate) fn begin_term(&self, slot: Slot, term: Epoch, sequence: u64) {
+        self.set_term(slot, Some(term));
+        self.append(Record::Term { slot, term, sequence });
+    }
+
+    /// Logs that the copy of a locked slot was dropped.
+    pub(crate) fn reset(&self, slot: Slot) {
+        self.set_term(slot, None);
+        self.append(Record::Reset { slot, keys: 0 });
+    }
+
+    /// Returns the position after the latest record.
+    pub(crate) fn position(&self) -> u64 {
+        self.appended.load(SeqCst)
+    }
+
+    /// Returns the number of change records since the process started.
+    pub(crate) fn changes(&self) -> u64 {
+        self.pending.lock().changes
+    }
+
+    /// Returns the bytes that are not durable.
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.position().saturating_sub(self.synced.load(SeqCst))
+    }
+
+    /// Returns the position that the reply to a command on a locked slot waits for; 0 if none. Reads go on while the disk fails.
+    #[inline]
+    pub(crate) fn reply_position(&self, slot: Slot, is_write: bool) -> u64 {
+        let acknowledged = self.acknowledged.load(SeqCst);
+        // An idle log needs no look at the slot.
+        if acknowledged >= self.position() || !is_write && self.fault() == Some(DiskFault::Failed) {
+            return 0;
+        }
+        Some(self.slot_positions[slot.index()].load(Relaxed))
+            .filter(|&it| it > acknowledged)
+            .unwrap_or(0)
+    }
+
+    /// Returns whether replies that depend on the records before `position` may be sent.
+    #[inline]
+    pub(crate) fn has_acknowledged(&self, position: u64) -> bool {
+        self.acknowledged.load(SeqCst) >= position
+    }
+
+    #[inline]
+    pub(crate) fn fault(&self) -> Option<DiskFault> {
+        let code = self.fault.load(SeqCst);
+        [DiskFault::Full, DiskFault::Failed].into_iter().find(|fault| *fault as u8 == code)
+    }
+
+    /// Returns the error behind the present [fault](Self::fault).
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.lock().clone()
+    }
+
+    /// Returns whether writes have to wait. The end of that is a change of the node.
+    #[inline]
+    pub(crate) fn has_backpressure(&self) -> bool {
+        self.unsynced_bytes() >= UNSYNCED_BYTES_MAX
+            || self.is_paused.load(SeqCst)
+            || self.is_closing()
+    }
+
+    /// Starts or ends a pause of all writes. Returns whether that is a change.
+    pub(crate) fn set_paused(&self, is_paused: bool) -> bool {
+        let has_changed = self.is_paused.swap(is_paused, SeqCst) != is_paused;
+        if has_changed {
+            self.progress.notify_waiters();
+        }
+        has_changed
+    }
+
+    pub(crate) fn policy(&self) -> FsyncPolicy {
+        FsyncPolicy::ALL[usize::from(self.policy.load(Relaxed))]
+    }
+
+    pub(crate) fn set_policy(&self, policy: FsyncPolicy) {
+        self.policy.store(policy as u8, Relaxed);
+    }
+
+    /// Asks the log writer to make all records so far durable without delay. Returns the position after them.
+    pub(crate) fn request_sync(&self) -> u64 {
+        let position = self.position();
+        if self.sync_requested.fetch_max(position, SeqCst) < position {
+            self.wake.notify_one();
+        }
+        position
+    }
+
+    /// Makes all records so far durable. Cancel safe.
+    pub(crate) async fn sync(&self) -> Result<(), DiskFault> {
+        let position = self.request_sync();
+        self.until(|| self.synced.load(SeqCst) >= position).await
+    }
+
+    /// Waits until all records so far are as durable as the policy requires for a reply. Cancel safe.
+    pub(crate) async fn until_acknowledged(&self) -> Result<(), DiskFault> {
+        let position = self.position();
+        self.until(|| self.has_acknowledged(position)).await
+    }
+
+    /// Waits while there is [backpressure](Self::has_backpressure). Cancel safe.
+    pub(crate) async fn until_writable(&self) -> Result<(), DiskFault> {
+        self.until(|| !self.has_backpressure()).await
+    }
+
+    async fn until(&self, is_reached: impl Fn() -> bool) -> Result<(), DiskFault> {
+        loop {
+            // Created before the check, so that it gets every notification after it.
+            let progress = self.progress.notified();
+            if is_reached() {
+                return Ok(());
+            }
+            if self.fault() == Some(DiskFault::Failed) {
+                return Err(DiskFault::Failed);
+            }
+            progress.await;
+        }
+    }
+
+    /// Lets no further write begin, and waits until those so far are durable. A reply to one that was under way waits for a sync too.
+    pub(crate) async fn close(&self) -> Result<(), DiskFault> {
+        self.is_closing.store(true, SeqCst);
+        self.sync().await?;
+        let steps = self.closing_steps.load(SeqCst);
+        self.wake.notify_one();
+        self.until(|| self.closing_steps.load(SeqCst) > steps).await
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_closing.load(SeqCst)
+    }
+}
+
+/// What the loader and the log writer call.
+impl LogQueue {
+    /// Sets the position at which the loaded log ends, before any record is appended.
+    pub(crate) fn start_at(&self, position: u64) {
+        [&self.appended, &self.acknowledged, &self.synced]
+            .iter()
+            .for_each(|it| it.store(position, SeqCst));
+    }
+
+    /// Takes the pending records: they are the result, and then `bytes`, whose buffer takes the next ones.
+    pub(crate) fn take(&self, bytes: &mut Vec<u8>) -> Vec<Arc<Vec<u8>>> {
+        bytes.clear();
+        let mut pending = self.pending.lock();
+        std::mem::swap(&mut pending.bytes, bytes);
+        std::mem::take(&mut pending.shared)
+    }
+
+    /// Returns whether a task waits for records after `position` to be durable.
+    pub(crate) fn is_sync_requested_after(&self, position: u64) -> bool {
+        self.sync_requested.load(SeqCst) > position
+    }
+
+    /// Publishes the writer's progress and its fault with the error's text. Returns whether writes may have waited for that.
+    pub(crate) fn report(
+        &self,
+        acknowledged: u64,
+        synced: u64,
+        fault: Option<(DiskFault, String)>,
+    ) -> bool {
+        self.acknowledged.fetch_max(acknowledged, SeqCst);
+        let synced_before = self.synced.swap(synced, SeqCst);
+        let code = fault.as_ref().map_or(0, |(fault, _)| *fault as u8);
+        let has_changed = self.fault.load(SeqCst) != code;
+        if has_changed {
+            *self.error.lock() = fault.map(|(_, error)| error);
+            self.fault.store(code, SeqCst);
+        }
+        self.progress.notify_waiters();
+        // The position is read after the swap, so it is not below one for which a write was made to wait.
+        has_changed
+            || synced > synced_before && self.position() - synced_before >= UNSYNCED_BYTES_MAX
+    }
+}

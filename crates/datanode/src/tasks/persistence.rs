@@ -1,0 +1,79 @@
+//! Keeps the data directory: loads it, records whose it is, and writes the log and the snapshots.
+//!
+//! A start has three steps. Until the NameNode has accepted the node, only the identity file changes.
+//! 1. [`load`] fills the keyspace. Its slots are *restored*: held, but not served.
+//! 2. [`record_incarnation`], before each registration, so that the next process can prove that it has this one's disk.
+//! 3. [`start_writing`], before the first configuration.
+
+mod load;
+mod log_writer;
+mod snapshot;
+
+use std::sync::Arc;
+
+use annulet_disk::{ClusterIdentity, DiskError, Identity, LogWriter};
+use annulet_net::task;
+use tokio::sync::mpsc;
+
+pub(crate) use self::load::load;
+use crate::state::node::Node;
+use crate::state::persistence::Persistence;
+
+/// Adds the node's incarnation to the identity file, if there is a data directory. Blocks.
+pub(crate) fn record_incarnation(node: &Node) -> Result<(), DiskError> {
+    let (Some(persistence), me) = (&node.persistence, node.me()) else { return Ok(()) };
+    let new = || Identity { node_id: me.id.clone(), cluster: None, incarnations: Vec::new() };
+    let mut identity = persistence.identity.lock().clone().unwrap_or_else(new);
+    if identity.incarnations.last() == Some(&me.inc) {
+        return Ok(());
+    }
+    // A NameNode has accepted the one that the topology names, so it knows no earlier one.
+    let accepted = node.latest_known_view().member(&me.id).map(|member| member.node.inc);
+    let accepted = identity.incarnations.iter().position(|inc| Some(*inc) == accepted);
+    identity.incarnations.drain(..accepted.unwrap_or(0));
+    identity.incarnations.push(me.inc);
+    identity.node_id = me.id;
+    save_identity(persistence, identity)
+}
+
+/// Undoes [`record_incarnation`] for a node that was refused at its start. Blocks.
+pub(crate) fn restore_identity(node: &Node) {
+    if let Some(persistence) = &node.persistence
+        && let Some(initial) = persistence.directory.initial_identity()
+        && let Err(error) = persistence.directory.save_identity(initial)
+    {
+        tracing::warn!(%error, "the identity file still names this process, which does no harm");
+    }
+}
+
+/// Opens the log and starts the tasks that write, unless they run already or there is no data directory. Blocks.
+pub(crate) fn start_writing(node: &Arc<Node>, cluster: ClusterIdentity) -> Result<(), String> {
+    let Some(persistence) = &node.persistence else { return Ok(()) };
+    let Some(end) = persistence.log_end.lock().take() else { return Ok(()) };
+    if let Some(torn) = &end.torn_tail {
+        let (path, offset, bytes) = (torn.path.display(), torn.offset, torn.bytes);
+        tracing::warn!(
+            "{path}: torn tail: cutting {bytes} bytes from byte {offset} on, whose writes were interrupted"
+        );
+    }
+    let writer =
+        LogWriter::open(Arc::clone(&persistence.directory), &end).map_err(|it| it.to_string())?;
+    let without_cluster = persistence.identity.lock().clone().filter(|it| it.cluster.is_none());
+    if let Some(identity) = without_cluster {
+        save_identity(persistence, Identity { cluster: Some(cluster), ..identity })
+            .map_err(|it| it.to_string())?;
+    }
+    let (rotations, requests) = mpsc::channel(1);
+    let (logging, saving) = (Arc::clone(node), Arc::clone(node));
+    task::thread("annulet-log", move || log_writer::run(logging, writer, requests))
+        .and_then(|()| {
+            task::background_thread("annulet-snapshot", move || snapshot::run(saving, rotations))
+        })
+        .map_err(|error| format!("cannot start a thread: {error}"))
+}
+
+fn save_identity(persistence: &Persistence, identity: Identity) -> Result<(), DiskError> {
+    persistence.directory.save_identity(&identity)?;
+    *persistence.identity.lock() = Some(identity);
+    Ok(())
+}

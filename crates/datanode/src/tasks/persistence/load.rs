@@ -1,0 +1,121 @@
+//! Loads the data directory into the keyspace. No memory limit applies, and nothing expires: only an owner evicts and expires.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use annulet_cluster::message::Config as Topology;
+use annulet_cluster::slot::{Slot as SlotRole, SlotState};
+use annulet_disk::{DiskError, LogEnd, Record};
+use annulet_net::{clock, task};
+use annulet_ring::Slot;
+use annulet_store::{ClockShift, UnixMillis};
+
+use crate::state::node::Node;
+use crate::state::persistence::Persistence;
+
+/// How often the progress is logged.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Loads the data directory, if there is one. A node that [is loading](Node::is_loading) must have joined the directory's cluster.
+///
+/// # Errors
+/// When a file cannot be read or is damaged.
+pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
+    let Some(persistence) = &node.persistence else { return Ok(()) };
+    let loading_node = Arc::clone(node);
+    let mut loading = task::spawn_on_disk(move || {
+        loading_node.persistence.as_ref().map(|it| read(&loading_node, it))
+    });
+    let end = loop {
+        tokio::select! {
+            biased;
+            end = &mut loading => break end.map_err(|it| it.to_string())?.transpose().map_err(|it| it.to_string())?,
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => {
+                let progress = &persistence.load_progress;
+                let (loaded, total) = (progress.loaded_bytes.load(Relaxed), progress.total_bytes.load(Relaxed));
+                tracing::info!("loading: {} % of {} MB", loaded * 100 / total.max(1), total / 1_000_000);
+            }
+        }
+    };
+    *persistence.log_end.lock() = end;
+    Ok(())
+}
+
+fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, DiskError> {
+    let (log, started_ms, now) =
+        (&persistence.log, clock::boot_millis(), UnixMillis(clock::unix_millis()));
+    // Deadlines stay as they are, so the time for which the node was down counts.
+    let shift = ClockShift { sender_now: now, receiver_now: now };
+    let end = persistence.directory.load(&persistence.load_progress, |record| {
+        match node.is_loading() {
+            true => apply(node, persistence, record, shift),
+            false => Err("a record in a directory that belongs to no cluster".to_owned()),
+        }
+    })?;
+    log.start_at(end.position);
+    if !node.is_loading() {
+        return Ok(end);
+    }
+    let (mut slots, mut keys) = (0, 0);
+    for slot in Slot::all() {
+        let mut guard = node.keyspace().lock(slot);
+        match log.term(slot) {
+            Some(term) => {
+                *guard.companion_mut() =
+                    SlotRole::new(term, SlotState::Restored { term, is_in_sync: false });
+                (slots, keys) = (slots + 1, keys + guard.entries().total_len());
+            }
+            // An import that had not ended.
+            None if !guard.entries().is_empty() => drop(node.detach(&mut guard)),
+            None => {}
+        }
+        guard.set_persistent();
+    }
+    let (path, took_ms) =
+        (persistence.directory.path().display(), clock::boot_millis() - started_ms);
+    tracing::info!("loaded {keys} keys in {slots} slots from {path} in {took_ms} ms");
+    Ok(end)
+}
+
+fn apply(
+    node: &Node,
+    persistence: &Persistence,
+    record: Record<'_>,
+    shift: ClockShift,
+) -> Result<(), String> {
+    match record {
+        Record::Changes { slot, sequence, effects } => {
+            let mut guard = node.keyspace().lock(slot);
+            let mut entries = guard.entries();
+            entries
+                .apply(effects, shift)
+                .map_err(|error| format!("slot {slot}: {error} of a record in the block"))?;
+            entries.set_sequence(sequence);
+        }
+        Record::Reset { slot, keys } => {
+            persistence.log.set_term(slot, None);
+            let mut guard = node.keyspace().lock(slot);
+            drop(guard.detach());
+            // Each key takes some bytes of the files.
+            let keys = keys.min(persistence.load_progress.total_bytes.load(Relaxed));
+            if keys > 0 {
+                guard.entries().reserve_keys(keys as usize);
+            }
+        }
+        Record::Term { slot, term, sequence } => {
+            persistence.log.set_term(slot, Some(term));
+            node.keyspace().lock(slot).entries().set_sequence(sequence);
+        }
+        Record::Topology(json) => {
+            let topology = Topology::decode(json).map_err(|error| error.to_string())?;
+            let mut view = persistence.loaded_view.lock();
+            // The log may begin before the snapshot, with a configuration of an earlier NameNode.
+            if let Ok(next) = view.apply(&topology) {
+                *view = Arc::new(next);
+            }
+        }
+        Record::Checkpoint { .. } => return Err("a checkpoint outside a snapshot".to_owned()),
+    }
+    Ok(())
+}

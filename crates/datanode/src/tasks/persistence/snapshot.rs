@@ -1,0 +1,283 @@
+//! Writes snapshots and removes the log before them (compaction), while clients go on writing.
+//!
+//! There is no fork and no copy of the data. A small slot is encoded under one lock. A large one is read like the source of a migration,
+//! in chunks that include the changes to what was read before. Either way the slot is complete at one position of the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_cluster::slot::SlotState;
+use annulet_disk::{DiskUsage, Record, SNAPSHOT_FILES, SnapshotWriter, slots_of_snapshot};
+use annulet_net::{clock, task};
+use annulet_ring::Slot;
+use annulet_store::ExportProgress;
+use tokio::sync::{mpsc, oneshot};
+
+use super::log_writer::Rotation;
+use crate::state::lock_time::measured;
+use crate::state::node::{Node, SlotLock};
+use crate::state::persistence::Persistence;
+
+/// How often the size of the log is checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause after a snapshot has failed, before one starts by itself, in milliseconds.
+const RETRY_PAUSE_MS: u64 = 2_000;
+/// How often a slot that is busy or migrates is tried.
+const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Bytes that are encoded under one lock, and written at a time.
+const CHUNK_BYTES: usize = 128 * 1024;
+/// Bytes of log below which a nearly full disk is no reason for a compaction.
+const LOG_BYTES_MIN: u64 = 1024 * 1024;
+/// Bytes of changes that wait behind a large value of a slot, above which writes pause. The export would overflow at twice as many.
+const EXPORT_BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Writes a snapshot whenever one is requested or the log has grown, until the node stops.
+pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
+    let (Some(persistence), mut stop) = (&node.persistence, node.stop.subscribe()) else { return };
+    let work = async {
+        let (mut measured_at, mut retry_ms) = (None, 0);
+        loop {
+            let _ = tokio::time::timeout(CHECK_INTERVAL, persistence.snapshot_requested.notified())
+                .await;
+            let position = persistence.log.position();
+            let usage = match measured_at.replace(position) == Some(position) {
+                true => persistence.snapshots.lock().usage,
+                false => measure(persistence),
+            };
+            let bytes_min = node.current_config.lock().compaction_min_size;
+            if needs_compaction(usage, bytes_min) && clock::boot_millis() >= retry_ms {
+                persistence.request_snapshot();
+            }
+            if persistence.snapshots.lock().is_in_progress()
+                && !save(&node, persistence, &rotations).await
+            {
+                retry_ms = clock::boot_millis() + RETRY_PAUSE_MS;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = stop.wait_for(|stop| *stop) => {}
+        () = work => {}
+    }
+}
+
+fn measure(persistence: &Persistence) -> DiskUsage {
+    let usage = persistence.directory.usage();
+    let mut status = persistence.snapshots.lock();
+    // A directory that cannot be read fails the next write or snapshot, which reports it.
+    status.usage = usage.unwrap_or(status.usage);
+    status.usage
+}
+
+/// Returns whether the log is larger than the snapshot and `bytes_min`, or takes a quarter of the space that it could have.
+fn needs_compaction(usage: DiskUsage, bytes_min: u64) -> bool {
+    usage.log_bytes > usage.snapshot_bytes.max(bytes_min)
+        || usage.log_bytes > LOG_BYTES_MIN.max(usage.available_bytes / 3)
+}
+
+/// Writes one snapshot and keeps its status. Returns whether it has succeeded.
+async fn save(node: &Node, persistence: &Persistence, rotations: &mpsc::Sender<Rotation>) -> bool {
+    let (started_ms, changes) = (clock::boot_millis(), persistence.log.changes());
+    {
+        let mut status = persistence.snapshots.lock();
+        (status.started, status.started_ms) = (status.requested, started_ms);
+    }
+    let mut snapshot = Snapshot {
+        node,
+        persistence,
+        records: Vec::new(),
+        effects: Vec::new(),
+        pause_at: u64::MAX,
+    };
+    let outcome = snapshot.write_all(rotations).await;
+    snapshot.pause_writes(false);
+    let (usage, duration_ms) = (measure(persistence), clock::boot_millis() - started_ms);
+    let mut status = persistence.snapshots.lock();
+    match &outcome {
+        Ok(()) => {
+            tracing::info!(
+                "wrote a snapshot of {} MB in {duration_ms} ms, and removed the log before it",
+                usage.snapshot_bytes / 1_000_000
+            );
+            (status.succeeded, status.successes) = (status.started, status.successes + 1);
+            (status.saved_at_s, status.saved_changes) = (clock::unix_millis() / 1000, changes);
+        }
+        Err(error) if status.has_last_failed() => {
+            tracing::debug!("the snapshot has failed again: {error}")
+        }
+        Err(error) => {
+            tracing::error!("the snapshot has failed, so the log is not compacted: {error}")
+        }
+    }
+    (status.ended, status.duration_ms) = (status.started, Some(duration_ms));
+    outcome.is_ok()
+}
+
+/// One snapshot that is being written.
+struct Snapshot<'a> {
+    node: &'a Node,
+    persistence: &'a Persistence,
+    /// Records that are not written yet.
+    records: Vec<u8>,
+    effects: Vec<u8>,
+    /// The position of the log from which writes pause, because it would take the disk space that the snapshot needs.
+    pause_at: u64,
+}
+
+/// The outcome of one lock of a slot.
+enum SlotStep {
+    Done,
+    More {
+        backlog_bytes: usize,
+    },
+    /// The slot is busy or migrates.
+    Wait,
+}
+
+const LOG_FAILED: &str = "the log cannot be written";
+
+impl Snapshot<'_> {
+    async fn write_all(&mut self, rotations: &mpsc::Sender<Rotation>) -> Result<(), String> {
+        let (Persistence { directory, log, .. }, (request, answer)) =
+            (self.persistence, oneshot::channel());
+        if self.persistence.log.error().is_some() {
+            // The log writer takes no request while it fails.
+            log.sync().await.map_err(|_| LOG_FAILED)?;
+        }
+        rotations.send(request).await.map_err(|_| LOG_FAILED)?;
+        let start = answer.await.map_err(|_| LOG_FAILED)??;
+        self.pause_at =
+            log.position().saturating_add(measure(self.persistence).available_bytes / 4);
+        for index in 0..SNAPSHOT_FILES {
+            let mut file = SnapshotWriter::create(directory, index).map_err(|it| it.to_string())?;
+            for slot in slots_of_snapshot(index) {
+                let mut export_id = None;
+                let outcome = self.write_slot(slot, &mut export_id, &mut file).await;
+                self.stop_export(slot, export_id).await;
+                outcome?;
+            }
+            if index == 0 {
+                // After the checkpoints, so that every later topology is in a log file that is loaded.
+                Record::Topology(self.node.settled_view().to_config().encode().as_bytes())
+                    .encode(&mut self.records);
+            }
+            self.write_records(&mut file).await?;
+            log.sync().await.map_err(|_| LOG_FAILED)?;
+            task::on_disk(|| file.commit()).await.map_err(|it| it.to_string())?;
+        }
+        directory.remove_logs_before(start).map_err(|it| it.to_string())
+    }
+
+    async fn write_slot(
+        &mut self,
+        slot: Slot,
+        export_id: &mut Option<u64>,
+        file: &mut SnapshotWriter<'_>,
+    ) -> Result<(), String> {
+        loop {
+            let node = self.node;
+            let step = measured(&node.stats, || {
+                node.lock(slot)
+                    .map_or(SlotStep::Wait, |mut guard| self.read_slot(&mut guard, export_id))
+            });
+            task::preemption_point();
+            let is_tight = self.persistence.log.position() >= self.pause_at;
+            // Never while waiting: a migration or a script of one slot must not hold up the others.
+            self.pause_writes(match step {
+                SlotStep::Done => is_tight,
+                SlotStep::More { backlog_bytes } => {
+                    is_tight || backlog_bytes >= EXPORT_BACKLOG_BYTES_MAX
+                }
+                SlotStep::Wait => false,
+            });
+            if self.records.len() >= CHUNK_BYTES {
+                self.write_records(file).await?;
+            }
+            match step {
+                SlotStep::Done => return Ok(()),
+                SlotStep::More { .. } => {}
+                SlotStep::Wait => tokio::time::sleep(SLOT_POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Encodes the next part of a locked slot. `export_id` is that of the slot's export, if this snapshot has started one.
+    fn read_slot(&mut self, guard: &mut SlotLock<'_>, export_id: &mut Option<u64>) -> SlotStep {
+        let (slot, log) = (guard.slot(), &self.persistence.log);
+        let is_migrating = matches!(
+            guard.companion().state(),
+            SlotState::Exporting { .. } | SlotState::Frozen { .. } | SlotState::InDoubt { .. }
+        );
+        let mut entries = guard.entries();
+        let (keys, sequence) = (entries.total_len() as u64, entries.sequence());
+        self.effects.clear();
+        // A migration replaces the export, and dropping the slot ends it. Then the slot starts over.
+        if export_id.is_none() || entries.export_id() != *export_id {
+            let is_small = entries.entry_bytes() <= CHUNK_BYTES as u64;
+            if !is_small && (is_migrating || entries.is_exporting()) {
+                return SlotStep::Wait;
+            }
+            Record::Reset { slot, keys }.encode(&mut self.records);
+            *export_id = None;
+            if is_small {
+                entries.export_all(&mut self.effects);
+            } else {
+                entries.start_export();
+                *export_id = entries.export_id();
+            }
+        }
+        let progress = match export_id {
+            None => Ok(ExportProgress::UpToDate),
+            Some(_) => entries.export_chunk(
+                CHUNK_BYTES + entries.log_bytes().min(EXPORT_BACKLOG_BYTES_MAX / 16),
+                &mut self.effects,
+            ),
+        };
+        if !self.effects.is_empty() {
+            Record::Changes { slot, sequence, effects: &self.effects }.encode(&mut self.records);
+        }
+        if progress == Ok(ExportProgress::More) {
+            return SlotStep::More { backlog_bytes: entries.log_bytes() };
+        }
+        if export_id.take().is_some() {
+            entries.stop_export();
+        }
+        if progress.is_err() {
+            // The export has overflowed, and would again unless writes pause.
+            self.pause_at = 0;
+            return SlotStep::More { backlog_bytes: 0 };
+        }
+        if let Some(term) = log.term(slot) {
+            Record::Term { slot, term, sequence }.encode(&mut self.records);
+        }
+        // All records of the slot so far are in the queue, and no further one enters it before the unlock.
+        Record::Checkpoint { slot, position: log.position() }.encode(&mut self.records);
+        SlotStep::Done
+    }
+
+    /// Ends an export that a failure has left behind.
+    async fn stop_export(&self, slot: Slot, export_id: Option<u64>) {
+        let stop = |mut guard: SlotLock<'_>| {
+            if guard.entries().export_id() == export_id {
+                guard.stop_export();
+            }
+        };
+        while export_id.is_some() && self.node.lock(slot).map(stop).is_none() {
+            self.pause_writes(false);
+            tokio::time::sleep(SLOT_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn write_records(&mut self, file: &mut SnapshotWriter<'_>) -> Result<(), String> {
+        task::on_disk(|| file.write(&self.records)).await.map_err(|it| it.to_string())?;
+        self.records.clear();
+        Ok(())
+    }
+
+    fn pause_writes(&self, is_paused: bool) {
+        if self.persistence.log.set_paused(is_paused) && !is_paused {
+            self.node.changed();
+        }
+    }
+}

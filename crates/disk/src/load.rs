@@ -1,0 +1,227 @@
+//! Reads a directory: the snapshot files in parallel, then the log from the checkpoint of each slot on. Changes nothing.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use annulet_net::fs::File;
+use annulet_net::task;
+use annulet_ring::Slot;
+use annulet_store::varint::ByteReader;
+
+use crate::block::{BlockHeader, BlockReader, HEADER_BYTES, NextBlock};
+use crate::directory::DataDirectory;
+use crate::error::DiskError;
+use crate::record::Record;
+use crate::snapshot::{SNAPSHOT_FILES, slots_of_snapshot};
+
+/// How far loading is, for other threads.
+#[derive(Debug, Default)]
+pub struct LoadProgress {
+    /// Bytes of all files.
+    pub total_bytes: AtomicU64,
+    /// Bytes that were read.
+    pub loaded_bytes: AtomicU64,
+}
+
+/// Where the log continues. The default is the beginning of a new directory.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogEnd {
+    /// The position at which the newest file begins.
+    pub(crate) start: u64,
+    /// The position after the last whole block.
+    pub position: u64,
+    /// The file offset after the last whole block.
+    pub(crate) offset: u64,
+    /// The file offset up to which the file is known to be durable.
+    pub(crate) synced_offset: u64,
+    /// What follows the last whole block.
+    pub torn_tail: Option<TornTail>,
+}
+
+/// The end of a log whose last writes were interrupted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TornTail {
+    /// The log file.
+    pub path: PathBuf,
+    /// The offset from which the file is not loaded.
+    pub offset: u64,
+    /// The number of bytes from there on.
+    pub bytes: u64,
+}
+
+struct Loader<'a, F> {
+    directory: &'a DataDirectory,
+    progress: &'a LoadProgress,
+    apply: F,
+    /// By slot: the position from which the log has what its snapshot lacks.
+    checkpoints: Vec<AtomicU64>,
+}
+
+impl DataDirectory {
+    /// Calls `apply` with all records that make up the data, on several threads. The records of one slot come in order, and so do the
+    /// topologies; a topology may be older than the first one.
+    ///
+    /// # Errors
+    /// When a file cannot be read, is damaged or missing, or `apply` refuses a record with a reason.
+    pub fn load<F>(&self, progress: &LoadProgress, apply: F) -> Result<LogEnd, DiskError>
+    where
+        F: Fn(Record<'_>) -> Result<(), String> + Sync,
+    {
+        let (usage, snapshots, next) = (self.usage()?, self.snapshots()?, AtomicUsize::new(0));
+        progress.total_bytes.store(usage.log_bytes + usage.snapshot_bytes, Relaxed);
+        let checkpoints = Slot::all().map(|_| AtomicU64::new(0)).collect();
+        let loader = Loader { directory: self, progress, apply, checkpoints };
+        let outcomes = task::in_parallel(SNAPSHOT_FILES, || {
+            std::iter::from_fn(|| snapshots.get(next.fetch_add(1, Relaxed)))
+                .try_for_each(|&index| loader.load_snapshot(index))
+        });
+        outcomes.into_iter().collect::<Result<(), _>>()?;
+
+        let checkpoints = || loader.checkpoints.iter().map(|it| it.load(Relaxed));
+        let (first, last) = (checkpoints().min().unwrap_or(0), checkpoints().max().unwrap_or(0));
+        let logs = self.logs()?;
+        let Some(skipped) = logs.iter().rposition(|&start| start <= first) else {
+            let missing = (0..SNAPSHOT_FILES).find(|index| !snapshots.contains(index));
+            return match missing {
+                _ if logs.is_empty() && snapshots.is_empty() && self.is_new() => {
+                    Ok(LogEnd::default())
+                }
+                Some(index) if !logs.is_empty() && !snapshots.is_empty() => {
+                    Err(DiskError::damaged(&self.snapshot_path(index), "the file is missing"))
+                }
+                Some(_) | None => Err(DiskError::damaged(
+                    self.path(),
+                    format!("the log file with position {first} is missing"),
+                )),
+            };
+        };
+        let mut end = LogEnd { position: logs[skipped], ..LogEnd::default() };
+        for &start in &logs[skipped..] {
+            if start != end.position {
+                let reason = format!(
+                    "the log ends at position {}, and the next file begins at {start}",
+                    end.position
+                );
+                return Err(DiskError::damaged(&self.log_path(end.start), reason));
+            }
+            end = loader.load_log(start, Some(&start) == logs.last())?;
+        }
+        if end.position < last {
+            let reason =
+                format!("the log ends at position {}, and was durable up to {last}", end.position);
+            return Err(DiskError::damaged(&self.log_path(end.start), reason));
+        }
+        Ok(end)
+    }
+
+    fn is_new(&self) -> bool {
+        self.initial_identity().is_none_or(|identity| identity.cluster.is_none())
+    }
+}
+
+impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
+    fn reader(&self, path: &Path, position: u64) -> Result<BlockReader, DiskError> {
+        File::open(path)
+            .and_then(|file| BlockReader::new(file, self.directory.checksum_seed, position))
+            .map_err(DiskError::io(path, "read"))
+    }
+
+    fn load_snapshot(&self, index: usize) -> Result<(), DiskError> {
+        let path = self.directory.snapshot_path(index);
+        let (mut reader, mut slots) = (self.reader(&path, 0)?, slots_of_snapshot(index).peekable());
+        loop {
+            let offset = reader.offset;
+            let damaged =
+                |reason: &str| DiskError::damaged(&path, format!("{reason} at byte {offset}"));
+            let (header, payload) = match reader.next().map_err(DiskError::io(&path, "read"))? {
+                NextBlock::Block(_, []) if slots.peek().is_none() => break,
+                NextBlock::Block(header, payload) => (header, payload),
+                NextBlock::End => return Err(damaged("the file is truncated")),
+                NextBlock::Invalid(reason) => return Err(damaged(reason)),
+            };
+            self.for_each_record(header, payload, |record, _| match record {
+                _ if record.slot().is_some_and(|slot| slots.peek() != Some(&slot)) => {
+                    Err("a slot out of sequence".to_owned())
+                }
+                Record::Checkpoint { slot, position } => {
+                    self.checkpoints[slot.index()].store(position, Relaxed);
+                    slots.next();
+                    Ok(())
+                }
+                _ => (self.apply)(record),
+            })
+            .map_err(|reason| damaged(&reason))?;
+        }
+        match reader.offset == reader.file_bytes {
+            true => Ok(()),
+            false => Err(DiskError::damaged(
+                &path,
+                format!("bytes after its end at byte {}", reader.offset),
+            )),
+        }
+    }
+
+    fn load_log(&self, start: u64, is_newest: bool) -> Result<LogEnd, DiskError> {
+        let path = self.directory.log_path(start);
+        let mut reader = self.reader(&path, start)?;
+        // The blocks that no later header has named as durable: the position after each, and its offset.
+        let mut unsynced = VecDeque::new();
+        let torn_tail = loop {
+            let offset = reader.offset;
+            let damaged =
+                |reason: &str| DiskError::damaged(&path, format!("{reason} at byte {offset}"));
+            match reader.next().map_err(DiskError::io(&path, "read"))? {
+                NextBlock::Block(header, payload) => {
+                    while unsynced.pop_front_if(|(end, _)| *end <= header.synced).is_some() {}
+                    unsynced.push_back((header.position + header.length, offset));
+                    self.for_each_record(header, payload, |record, position| match record.slot() {
+                        Some(slot) if position < self.checkpoints[slot.index()].load(Relaxed) => {
+                            Ok(())
+                        }
+                        Some(_) | None => (self.apply)(record),
+                    })
+                    .map_err(|reason| damaged(&reason))?;
+                }
+                NextBlock::End => break None,
+                NextBlock::Invalid(reason) => {
+                    if !is_newest
+                        || reader.is_rest_synced().map_err(DiskError::io(&path, "read"))?
+                    {
+                        return Err(damaged(reason));
+                    }
+                    break Some(TornTail {
+                        path: path.clone(),
+                        offset,
+                        bytes: reader.file_bytes - offset,
+                    });
+                }
+            }
+        };
+        let synced_offset = unsynced.front().map_or(reader.offset, |(_, offset)| *offset);
+        Ok(LogEnd {
+            start,
+            position: reader.position,
+            offset: reader.offset,
+            synced_offset,
+            torn_tail,
+        })
+    }
+
+    /// Calls `visit` with each record of a block and its position.
+    fn for_each_record(
+        &self,
+        header: BlockHeader,
+        payload: &[u8],
+        mut visit: impl FnMut(Record<'_>, u64) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let mut rest = ByteReader(payload);
+        while !rest.0.is_empty() {
+            let position = header.position + (payload.len() - rest.0.len()) as u64;
+            visit(Record::decode(&mut rest).ok_or("a malformed record in the block")?, position)?;
+        }
+        self.progress.loaded_bytes.fetch_add((HEADER_BYTES + payload.len()) as u64, Relaxed);
+        Ok(())
+    }
+}
