@@ -129,7 +129,7 @@ pub(crate) struct DatanodeArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
     /// When the log is synced to disk [default: everysec]
-    #[arg(long, value_name = "WHEN", value_parser = FSYNC_POLICIES)]
+    #[arg(long, alias = "appendfsync", value_name = "WHEN", value_parser = FSYNC_POLICIES)]
     pub(crate) fsync: Option<String>,
     #[command(flatten)]
     pub(crate) other: SettingFlags<annulet_datanode::Config>,

@@ -33,6 +33,8 @@ impl StopSignals {
     /// # Errors
     /// When the operating system refuses.
     pub(crate) fn listen(on_hangup: HangupAction) -> io::Result<Self> {
+        // With a handler, which outlasts this value, a write beyond `ulimit -f` fails like one to a full disk.
+        drop(signal(SignalKind::from_raw(annulet_net::process::FILE_SIZE_SIGNAL))?);
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,

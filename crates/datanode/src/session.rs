@@ -139,7 +139,6 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
         batches: 0,
         usage: BufferUsage::default(),
         has_written: false,
-        was_loading: node.is_loading(),
         is_reset: false,
         auth_deadline_ms: None,
         idle_timeout_s: 0,
@@ -191,8 +190,6 @@ struct Connection {
     usage: BufferUsage,
     /// The client has sent a write since it last had all of its replies.
     has_written: bool,
-    /// The node was loading when the connection last looked.
-    was_loading: bool,
     /// The client has reset the connection, so no reply reaches it.
     is_reset: bool,
     /// When the connection is closed unless it has authenticated, in boot milliseconds.

@@ -169,6 +169,7 @@ fn damage_to_anything_that_was_durable_names_its_file_and_changes_nothing() {
     fixture.write(2);
     let start = fixture.snapshot(0);
     fixture.directory.remove_logs_before(start).unwrap();
+    fixture.write(1);
     fixture.snapshot(SNAPSHOT_FILES - 1);
     let (folder, _) = fixture.close();
     let (original, newest) = (files(folder.path()), newest_log(folder.path()).0);

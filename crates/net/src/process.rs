@@ -8,6 +8,9 @@ use crate::clock;
 
 pub use memory_limit::memory_limit_bytes;
 
+/// The number of SIGXFSZ, which a process gets for a write beyond its limit on the size of files.
+pub const FILE_SIZE_SIGNAL: i32 = rustix::process::Signal::XFSZ.as_raw();
+
 /// The least time between two reads of the allocator's statistics, which have to be summed over all threads.
 const ALLOCATOR_INTERVAL_MS: u64 = 1000;
 

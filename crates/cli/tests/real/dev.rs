@@ -129,3 +129,39 @@ fn scripts_are_removed_behind_the_requests_that_were_sent_before() {
         assert_eq!(replies[..4], keys.map(Value::bulk), "round {round}");
     }
 }
+
+#[test]
+fn with_a_data_directory_it_keeps_its_keys_also_on_other_ports() {
+    let (block, directory) = (PortRange::take(), TempDir::new().expect("a temporary directory"));
+    let start = |nodes: &str, port: u16| {
+        let arguments = [
+            "dev",
+            "--nodes",
+            nodes,
+            "--port",
+            &port.to_string(),
+            "--data-dir",
+            "data",
+            "--fsync",
+            "always",
+        ];
+        Process::start(directory.path(), "dev", &arguments, &[])
+    };
+    for (port, count) in [(block.base + 1, 1), (block.base + 2, 2)] {
+        let mut process = start("2", port);
+        wait::until("dev is open", Duration::from_secs(20), || {
+            process.output().contains("the data stays in data")
+        });
+        let mut client = Client::connect(port);
+        (0..20).for_each(|key| {
+            assert_eq!(client.call(&["INCR", &key.to_string()]), Value::Integer(count))
+        });
+        assert!(client.try_call(&["SHUTDOWN"]).is_err());
+        assert!(process.wait_for_exit(Duration::from_secs(20)).success());
+    }
+    let mut fewer = start("1", block.base + 1);
+    assert!(
+        !fewer.wait_for_exit(Duration::from_secs(20)).success()
+            && fewer.log().contains("use --nodes 2")
+    );
+}

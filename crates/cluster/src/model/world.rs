@@ -101,6 +101,7 @@ impl ModelCluster {
         };
         let members = (0..NAMES.len()).map(|n| {
             let info = MemberInfo {
+                is_persistent: false,
                 node: node(n),
                 addresses: addresses(&node(n)),
                 state: MemberState::Active,

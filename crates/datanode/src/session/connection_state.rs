@@ -19,7 +19,7 @@ use super::forward::RouteCache;
 use super::held_replies::HeldReplies;
 use super::order::{CommandOrder, PendingCommand};
 use super::replies::{ReplyIndex, ReplyQueue};
-use super::wait::UnconfirmedWrites;
+use super::wait::WriteTracker;
 use super::watch::WatchedKeys;
 use super::{Connection, forward, offload};
 use crate::exec::accounting;
@@ -95,9 +95,9 @@ pub(super) struct ConnectionState {
     pub(super) held_count: Cell<usize>,
     pub(super) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
     /// The writes that WAIT has not confirmed.
-    pub(super) unconfirmed: RefCell<Option<Box<UnconfirmedWrites>>>,
+    pub(super) unconfirmed: WriteTracker,
     /// The writes that WAITAOF has not confirmed.
-    pub(super) unsynced: RefCell<Option<Box<UnconfirmedWrites>>>,
+    pub(super) unsynced: WriteTracker,
     /// Raised when there is a reply, or a command to start: the loop calls [`Self::start_new`] and takes the replies.
     pub(super) wake: Signal,
     /// Whether a barrier command runs: see [`super::barrier`].
@@ -161,8 +161,8 @@ impl ConnectionState {
             held: RefCell::default(),
             held_count: Cell::new(0),
             in_doubt: RefCell::default(),
-            unconfirmed: RefCell::default(),
-            unsynced: RefCell::default(),
+            unconfirmed: Cell::default(),
+            unsynced: Cell::default(),
             wake: Signal::default(),
             in_barrier: Cell::new(false),
             is_blocked: Cell::new(false),

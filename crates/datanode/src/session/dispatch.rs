@@ -33,7 +33,11 @@ impl Connection {
             return BatchFlow::Continue;
         }
         self.session.command = spec.name;
-        if self.was_loading && self.rejects_while_loading(node, spec) {
+        if node.is_loading() && !runs_while_loading(spec) {
+            self.reject(
+                Some(spec),
+                &Error::Other("LOADING Redis is loading the dataset in memory".to_owned()),
+            );
             return BatchFlow::Continue;
         }
         if spec.is_write() {
@@ -56,24 +60,6 @@ impl Connection {
             return BatchFlow::Continue;
         }
         self.dispatch_other(node, *request)
-    }
-
-    /// Answers `-LOADING` if the node is still loading and the command needs its data or its cluster. Returns whether it has.
-    #[cold]
-    fn rejects_while_loading(&mut self, node: &Node, spec: &Spec) -> bool {
-        self.was_loading = node.is_loading();
-        let is_rejected = self.was_loading
-            && (!spec.flags.contains(Flags::LOADING)
-                || matches!(spec.run, Run::PubSub(_))
-                || spec.name == "watch"
-                || spec.group == Group::Cluster);
-        if is_rejected {
-            self.reject(
-                Some(spec),
-                &Error::Other("LOADING Redis is loading the dataset in memory".to_owned()),
-            );
-        }
-        is_rejected
     }
 
     /// Runs or queues a request that is not a plain command on one key.
@@ -278,6 +264,15 @@ impl Connection {
             replies.push_with(|out| write(&mut Reply::new(out, version)));
         }
     }
+}
+
+/// Returns whether a command needs neither the node's data nor its cluster.
+#[cold]
+fn runs_while_loading(spec: &Spec) -> bool {
+    let needs_cluster = matches!(spec.run, Run::PubSub(_))
+        || spec.group == Group::Cluster
+        || matches!(spec.name, "watch" | "lastsave");
+    spec.flags.contains(Flags::LOADING) && !needs_cluster
 }
 
 /// Returns whether a request moves or copies a key to another unsharded database.

@@ -1,6 +1,6 @@
 //! WAIT and WAITAOF: ask the nodes of the slots that the connection has written to how many copies have those writes.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::rc::Rc;
 
 use annulet_commands::{Group, Run};
@@ -35,40 +35,40 @@ pub(super) struct UnconfirmedWrites {
     are_lost: bool,
 }
 
-type WriteTracker = RefCell<Option<Box<UnconfirmedWrites>>>;
+/// The unconfirmed writes of a connection, if it has any.
+pub(super) type WriteTracker = Cell<Option<Box<UnconfirmedWrites>>>;
 
 impl ConnectionState {
     /// Notes a write for WAIT and WAITAOF. `first_slot` is the slot of its first key.
     #[inline(never)]
     pub(super) fn note_write(&self, request: &Request<'_>, first_slot: Option<Slot>) {
+        let note_in = |tracker: &WriteTracker| {
+            let mut writes =
+                tracker.take().filter(|writes| !writes.are_lost).unwrap_or_else(|| {
+                    let since_version = self.node.view().version();
+                    Box::new(UnconfirmedWrites {
+                        slots: Some(SmallVec::new()),
+                        since_version,
+                        are_lost: false,
+                    })
+                });
+            writes.add(request, first_slot);
+            tracker.set(Some(writes));
+        };
         if self.node.replication.is_enabled() {
-            self.note_write_in(&self.unconfirmed, request, first_slot);
+            note_in(&self.unconfirmed);
         }
         if self.node.log().is_some() {
-            self.note_write_in(&self.unsynced, request, first_slot);
+            note_in(&self.unsynced);
         }
     }
+}
 
-    fn note_write_in(
-        &self,
-        writes: &WriteTracker,
-        request: &Request<'_>,
-        first_slot: Option<Slot>,
-    ) {
+impl UnconfirmedWrites {
+    fn add(&mut self, request: &Request<'_>, first_slot: Option<Slot>) {
         let Request { spec, db, .. } = *request;
-        let mut unconfirmed = writes.borrow_mut();
-        unconfirmed.take_if(|writes| writes.are_lost);
-        let since_version = || self.node.view().version();
-        let writes = unconfirmed.get_or_insert_with(|| {
-            Box::new(UnconfirmedWrites {
-                slots: Some(SmallVec::new()),
-                since_version: since_version(),
-                are_lost: false,
-            })
-        });
         // The commands of a transaction were noted when they were queued.
-        let Some(slots) = writes.slots.as_mut().filter(|_| spec.group != Group::Transactions)
-        else {
+        let Some(slots) = self.slots.as_mut().filter(|_| spec.group != Group::Transactions) else {
             return;
         };
         let has_one_slot = match db.slot() {
@@ -83,7 +83,7 @@ impl ConnectionState {
         match db.slot().or(first_slot).filter(|_| has_one_slot) {
             Some(slot) if slots.contains(&slot) => {}
             Some(slot) if slots.len() < WRITTEN_SLOTS_MAX => slots.push(slot),
-            Some(_) | None => writes.slots = None,
+            Some(_) | None => self.slots = None,
         }
     }
 }
@@ -172,7 +172,7 @@ async fn wait(
             writes.take_if(|it| node.replication.may_have_lost_writes_since(it.since_version))
         {
             lost.are_lost = true;
-            tracker.replace(Some(lost));
+            tracker.set(Some(lost));
             return CopyCounts::default();
         }
         let is_enough = counts.owners >= wanted.owners && counts.replicas >= wanted.replicas;
@@ -180,7 +180,7 @@ async fn wait(
             return counts;
         }
         if is_enough || clock::boot_millis() >= deadline || shared.client.is_closing() {
-            tracker.replace(writes);
+            tracker.set(writes);
             return counts;
         }
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;

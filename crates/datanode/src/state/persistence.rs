@@ -163,6 +163,7 @@ impl Node {
     }
 
     /// Returns whether clients get `-LOADING`.
+    #[inline]
     pub(crate) fn is_loading(&self) -> bool {
         self.is_loading.load(Relaxed)
     }

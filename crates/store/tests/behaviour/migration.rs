@@ -291,7 +291,7 @@ fn remaining_time_travels_and_the_target_is_due_by_its_own_clock() {
 }
 
 #[test]
-fn what_a_target_applies_is_not_sent_on() {
+fn what_a_target_applies_reaches_the_export_of_its_snapshot() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
@@ -302,7 +302,7 @@ fn what_a_target_applies_is_not_sent_on() {
     entries.start_export();
     sent(&mut entries);
     assert_eq!(entries.apply(&stream, SHIFT), Ok(3));
-    assert_eq!((entries.unsent_bytes(), entries.total_len()), (0, 0));
+    assert_eq!((sent(&mut entries), entries.total_len()), (stream, 0));
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::TcpStream;
+use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use annulet_ring::{Slot, SlotSet};
+use rustix::process::Signal;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -32,6 +34,9 @@ pub(crate) const SHORT_NAMENODE_TIMEOUT: Variable =
 /// Each slot has one replica, or two.
 pub(crate) const ONE_REPLICA: Variable = ("ANNULET_NAMENODE__REPLICAS", "1");
 pub(crate) const TWO_REPLICAS: Variable = ("ANNULET_NAMENODE__REPLICAS", "2");
+/// Each DataNode has the data directory `node-PORT`. Only the tests read this variable.
+pub(crate) const DATA_DIRS: Variable = ("DATA_DIRS", "yes");
+
 /// Distances of a DataNode's other ports from its client port.
 pub(crate) const CLUSTER: u16 = 100;
 pub(crate) const DRAIN: u16 = 300;
@@ -154,9 +159,50 @@ impl Cluster {
         let (listen, namenode) = (address(port), self.namenode_address());
         let mut all = vec!["datanode", "--listen", &listen, "--namenode", &namenode];
         all.extend(arguments);
+        let data_dir = format!("node-{port}");
+        if self.variables.contains(&DATA_DIRS) && !arguments.contains(&"--data-dir") {
+            all.extend(["--data-dir", &data_dir]);
+        }
         let secret = self.secret.map(|secret| (SECRET, secret));
         let variables = [secret.as_slice(), &self.variables].concat();
         Process::start(self.directory.path(), &format!("datanode-{port}"), &all, &variables)
+    }
+
+    /// Returns the data directory of the node that first started on a port.
+    pub(crate) fn data_dir(&self, port: u16) -> PathBuf {
+        self.directory.path().join(format!("node-{port}"))
+    }
+
+    /// Kills the NameNode and all DataNodes at once, and returns the ports of these.
+    pub(crate) fn kill_all(&mut self) -> Vec<u16> {
+        let ports = self.ports();
+        self.nodes.values().chain([&self.namenode]).for_each(|it| it.signal(Signal::KILL));
+        self.nodes.values_mut().chain([&mut self.namenode]).for_each(Process::kill);
+        self.nodes.clear();
+        ports
+    }
+
+    /// Waits until all nodes have loaded their data directories, and the cluster is settled.
+    #[track_caller]
+    pub(crate) fn wait_until_loaded(&mut self) {
+        for (&port, process) in &mut self.nodes {
+            wait_open(process, port);
+            wait::until("the node has loaded its data", OPEN_TIMEOUT, || {
+                info(port, "loading") == 0
+            });
+        }
+        self.settle();
+    }
+
+    /// Kills all processes at once, and starts them again.
+    #[track_caller]
+    pub(crate) fn restart_all(&mut self) {
+        let ports = self.kill_all();
+        self.restart_namenode();
+        for port in ports {
+            self.put_node(port, self.start_process(port, &[]));
+        }
+        self.wait_until_loaded();
     }
 
     /// Returns a port for one more node.

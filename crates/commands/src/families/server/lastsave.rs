@@ -16,7 +16,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Server,
     arity: Arity::Exactly(1),
     keys: Keys::None,
-    flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST).and(Flags::CALLED_ADMIN),
+    flags: Flags::LOADING
+        .and(Flags::STALE)
+        .and(Flags::FAST)
+        .and(Flags::CALLED_ADMIN)
+        .and(Flags::DANGEROUS),
     run: Run::Session(run),
 };
 

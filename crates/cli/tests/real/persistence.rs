@@ -1,0 +1,338 @@
+//! Nodes with data directories: restarts of one and of all, snapshots, and the commands around them.
+
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::support::cluster::{
+    CLUSTER, DATA_DIRS, FORWARD_TIMEOUT, ONE_REPLICA, Variable, address, assert_holds, fill, info,
+    key_of_each, text,
+};
+use crate::support::{Client, Cluster, Value, wait};
+
+const UNSHARDED: u16 = 400;
+const WITHIN: Duration = Duration::from_secs(30);
+const KEYS: usize = 3000;
+/// Snapshots follow each other as soon as the log is larger than the last one.
+const FREQUENT_SNAPSHOTS: Variable = ("ANNULET_DATANODE__COMPACTION_MIN_SIZE", "0");
+
+fn run(port: u16, line: &str) -> Value {
+    Client::connect(port).call(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Writes all types, with each kind of change, under keys that end in `suffix`.
+fn write_all_types(port: u16, suffix: &str) {
+    let many = |each: &dyn Fn(usize) -> String| (0..600).map(each).collect::<Vec<_>>().join(" ");
+    let (members, pairs) = (many(&|n| format!("m{n}")), many(&|n| format!("{n} m{n}")));
+    let lines = format!(
+        "SET text# abc;APPEND text# def;SETRANGE text# 1 X;SET gone# 1;DEL gone#;SET timed# v PXAT 4102444800000;\
+         SET kept# v EX 100;PERSIST kept#;SET later# v;PEXPIREAT later# 4102444800001;SETRANGE {{l}}a# 70000 z;COPY {{l}}a# {{l}}b#;DEL {{l}}a#;\
+         HSET hash# a 1 b 2 c 3 d 4;HDEL hash# c;HPEXPIREAT hash# 4102444800002 FIELDS 2 a b;HPERSIST hash# FIELDS 1 b;HINCRBY hash# a 1;HSET bighash# {pairs};\
+         SADD set# a b c;SREM set# b;SADD bigset# {members};\
+         RPUSH list# a b c d e;LPUSH list# z;LSET list# 1 A;LINSERT list# BEFORE c x;LREM list# 0 d;RPOP list#;RPUSH biglist# {members};LTRIM biglist# 5 -5;\
+         ZADD zset# 1 a 2 b 3 c 4 d;ZINCRBY zset# 0.5 a;ZREM zset# b;ZPOPMAX zset#;ZADD bigzset# {pairs};ZREMRANGEBYRANK bigzset# 3 9;\
+         XADD stream# 1-1 f 1;XADD stream# 2-1 f 2;XADD stream# 3-1 g 3;XADD stream# 4-1 f 4;XADD stream# 5-1 f 5;XTRIM stream# MINID 2;XDEL stream# 5-1;\
+         XGROUP CREATE stream# g 0;XGROUP CREATE stream# h 0;XGROUP DESTROY stream# h;XREADGROUP GROUP g ann COUNT 2 STREAMS stream# >;XACK stream# g 2-1;\
+         XGROUP CREATECONSUMER stream# g bob;XGROUP DELCONSUMER stream# g bob;PFADD hll# a b c"
+    );
+    for line in lines.replace('#', suffix).split(';') {
+        assert!(!run(port, line).is_error(), "{line}");
+    }
+}
+
+/// Writes all types to both keyspaces, before and after `between`.
+fn write_twice(port: u16, between: impl FnOnce()) {
+    [port, port + UNSHARDED].into_iter().for_each(|port| write_all_types(port, "1"));
+    between();
+    [port, port + UNSHARDED].into_iter().for_each(|port| write_all_types(port, "2"));
+}
+
+/// Returns what [`write_twice`] has written.
+fn read_all_types(port: u16) -> Vec<Value> {
+    let lines = "DBSIZE;GET text#;PEXPIRETIME timed#;PTTL kept#;PEXPIRETIME later#;GET {l}b#;HMGET hash# a b c d;HPEXPIRETIME hash# FIELDS 2 a b;\
+         HLEN bighash#;HGET bighash# 599;SMISMEMBER set# a b c;SCARD bigset#;SISMEMBER bigset# m599;LRANGE list# 0 -1;LRANGE biglist# 0 -1;\
+         ZRANGE zset# 0 -1 WITHSCORES;ZRANGE bigzset# 0 -1 WITHSCORES;XINFO STREAM stream#;XRANGE stream# - +;XINFO GROUPS stream#;XPENDING stream# g;PFCOUNT hll#";
+    let lines = ["1", "2"].map(|suffix| lines.replace('#', suffix)).join(";");
+    let replies: Vec<_> = [port, port + UNSHARDED]
+        .iter()
+        .flat_map(|&port| lines.split(';').map(move |line| run(port, line)))
+        .collect();
+    assert!(!replies.iter().any(Value::is_error), "{replies:?}");
+    replies
+}
+
+#[test]
+fn all_types_survive_in_the_snapshot_and_in_the_log_also_on_the_disk_of_a_replica() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
+    let [a, b] = cluster.ports()[..] else { panic!("two nodes") };
+    write_twice(a, || assert_eq!(run(a, "SAVE"), Value::ok()));
+    assert_eq!(info(b, "rdb_saves"), 1, "SAVE concerns all nodes");
+    let before = read_all_types(a);
+    cluster.restart_all();
+    assert!(read_all_types(b) == before);
+    assert_eq!(
+        info(a, "sync_full") + info(b, "sync_full"),
+        0,
+        "equal copies stay replicas"
+    );
+
+    cluster.kill_all();
+    cluster.restart_namenode();
+    cluster.start_node(b);
+    wait::until("the node is forgotten", WITHIN, || {
+        cluster.annulet(&["forget", &address(a)]).status.success()
+    });
+    wait::until("the node has loaded", WITHIN, || info(b, "loading") == 0);
+    assert!(read_all_types(b) == before);
+}
+
+/// To write the directory of a new format, stop a node by SIGTERM after [`write_twice`] with SAVE in between.
+#[test]
+fn a_directory_of_format_1_is_loaded() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
+    let port = cluster.ports()[0];
+    write_twice(port, || ());
+    let expected = read_all_types(port);
+    cluster.kill_all();
+    for folder in [cluster.data_dir(port), cluster.directory.path().join("data")] {
+        std::fs::remove_dir_all(folder).expect("removed");
+    }
+    copy_directory(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-1"),
+        &cluster.data_dir(port),
+    );
+    cluster.restart_namenode();
+    cluster.start_node(port);
+    cluster.wait_until_loaded();
+    assert!(read_all_types(port) == expected);
+}
+
+pub(crate) fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("a directory");
+    for file in std::fs::read_dir(from).expect("a directory").flatten() {
+        std::fs::copy(file.path(), to.join(file.file_name())).expect("a copy");
+    }
+}
+
+#[test]
+fn nodes_stop_without_a_drain_and_start_before_a_new_namenode_at_new_addresses() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
+    let old = cluster.ports();
+    fill(old[0], "k", KEYS);
+    cluster.namenode().kill();
+    cluster.node(old[0]).signal(Signal::TERM);
+    assert!(Client::connect(old[1]).try_call(&["SHUTDOWN"]).is_err(), "no reply");
+    for &port in &old {
+        assert!(cluster.take_node(port).wait_for_exit(WITHIN).success());
+    }
+    std::fs::remove_dir_all(cluster.directory.path().join("data")).expect("removed");
+
+    let new = [cluster.next_port(), old[0]];
+    for (port, former) in new.into_iter().zip(&old) {
+        let process = cluster.start_process(port, &["--data-dir", &format!("node-{former}")]);
+        cluster.put_node(port, process);
+        crate::support::cluster::wait_for_port(port);
+        for line in ["GET k:1", "PING"] {
+            assert_eq!(
+                run(port, line),
+                Value::error("LOADING Redis is loading the dataset in memory")
+            );
+        }
+        assert_eq!(info(port, "loading"), 1);
+    }
+    cluster.restart_namenode();
+    cluster.wait_until_loaded();
+    assert_holds(new[0], "k", KEYS);
+}
+
+#[test]
+fn the_slots_of_a_node_that_is_down_wait_for_it_and_the_others_are_served() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, (FORWARD_TIMEOUT, "200")]);
+    let ([a, b], keys) = (cluster.ports().try_into().expect("two nodes"), key_of_each(&cluster));
+    assert_eq!(run(a, &format!("SET {} old", keys[&b])), Value::ok());
+    cluster.take_node(b).kill();
+    wait::until("status names the node", WITHIN, || {
+        text(&cluster.annulet(&["status"])).contains("annulet forget")
+    });
+    assert!(run(a, &format!("SET {} new", keys[&b])).is_error());
+    assert!(run(a, "BGSAVE").is_error());
+    assert_eq!(run(a + CLUSTER, "SAVE"), Value::ok(), "a cluster port saves its own node");
+    assert_eq!(run(a, &format!("SET {} new", keys[&a])), Value::ok());
+    cluster.start_node(b);
+    cluster.wait_until_loaded();
+    assert_eq!(run(a, &format!("GET {}", keys[&b])), Value::bulk("old"));
+}
+
+/// Appends to lists on both ports until the connection breaks. Returns their lengths by the last replies, after checking that they
+/// had `acknowledged` elements or one more, in order.
+fn append_until_killed(port: u16, acknowledged: &[i64]) -> Vec<i64> {
+    let mut clients = [port, port + UNSHARDED].map(Client::connect);
+    let mut lengths = Vec::new();
+    for (index, &known) in acknowledged.iter().enumerate() {
+        let list =
+            clients[index % 2].call(&["LRANGE", &format!("{port}:{index}"), "0", "-1"]).items();
+        assert!(
+            (known..=known + 1).contains(&(list.len() as i64)),
+            "{} of {known} in list {index} of {port}",
+            list.len()
+        );
+        assert!(list.iter().enumerate().all(|(number, it)| it.text() == number.to_string()));
+        lengths.push(list.len() as i64);
+    }
+    let _ = clients[0].try_call(&["INCR", "writers"]);
+    for index in (0..lengths.len()).cycle() {
+        match clients[index % 2].try_call(&[
+            "RPUSH",
+            &format!("{port}:{index}"),
+            &lengths[index].to_string(),
+        ]) {
+            Ok(Value::Integer(length)) => {
+                assert_eq!(length, std::mem::replace(&mut lengths[index], length) + 1)
+            }
+            Ok(_) | Err(_) => break,
+        }
+    }
+    lengths
+}
+
+fn kill_everything_under_load(rounds: i64) {
+    let mut cluster = Cluster::start_with(3, &[DATA_DIRS, ONE_REPLICA, FREQUENT_SNAPSHOTS]);
+    let mut acknowledged: Vec<_> =
+        cluster.ports().into_iter().map(|port| (port, vec![0; 16])).collect();
+    for round in 1..=rounds + 1 {
+        let ports = thread::scope(|scope| {
+            for (port, lengths) in &mut acknowledged {
+                scope.spawn(|| *lengths = append_until_killed(*port, lengths));
+            }
+            let port = cluster.ports()[0];
+            wait::until("all writers have checked their lists", WITHIN, || {
+                run(port, "GET writers") == Value::bulk((3 * round).to_string())
+            });
+            let commands = info(port, "total_commands_processed");
+            assert!(!run(port, if round % 2 == 0 { "BGSAVE" } else { "PING" }).is_error());
+            wait::until("they have written", WITHIN, || {
+                info(port, "total_commands_processed") > commands + 100
+            });
+            cluster.kill_all()
+        });
+        // The NameNode starts first, last and in between.
+        for (index, &port) in ports.iter().chain(&[0]).enumerate().filter(|_| round <= rounds) {
+            if index as i64 == round % 4 {
+                cluster.restart_namenode();
+            }
+            if port != 0 {
+                cluster.put_node(port, cluster.start_process(port, &[]));
+            }
+        }
+        if round <= rounds {
+            cluster.wait_until_loaded();
+        }
+    }
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_when_all_processes_are_killed_at_once() {
+    kill_everything_under_load(3);
+}
+
+#[test]
+#[ignore = "a minute; scripts/test --long disk runs it"]
+fn no_acknowledged_write_is_lost_when_all_processes_are_killed_20_times() {
+    kill_everything_under_load(20);
+}
+
+#[test]
+fn a_cluster_that_is_killed_in_the_middle_of_a_join_has_each_key_once() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
+    let first = cluster.ports()[0];
+    fill(first, "k", 20 * KEYS);
+    assert_eq!(run(first, "CONFIG SET migration-rate-limit 1mb"), Value::ok());
+    let new = cluster.add_node();
+    wait::until("some slots have moved", WITHIN, || cluster.shares()[&new] > 0);
+    let ports = cluster.kill_all();
+    cluster.restart_namenode();
+    ports.into_iter().for_each(|port| cluster.start_node(port));
+    wait::until("the limit is lifted", WITHIN, || {
+        run(first, "CONFIG SET migration-rate-limit 0") == Value::ok()
+    });
+    cluster.wait_until_loaded();
+    cluster.assert_fair();
+    cluster.assert_keys(20 * KEYS);
+    assert_holds(new, "k", 20 * KEYS);
+}
+
+#[test]
+fn the_directory_stays_small_while_a_large_database_is_overwritten() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, FREQUENT_SNAPSHOTS]);
+    let (port, keys) = (cluster.ports()[0], 5000);
+    let (mut client, value) =
+        (Client::connect(port + UNSHARDED), |round: usize| format!("{round:0200}"));
+    let mut rounds = 0;
+    while rounds < 20 || info(port, "rdb_saves") < 3 {
+        rounds += 1;
+        let write =
+            |key| [format!("SET {key} {}", value(rounds)), format!("HSET large {key} {rounds}")];
+        let requests: Vec<Vec<String>> = (0..keys)
+            .flat_map(write)
+            .map(|line| line.split(' ').map(str::to_owned).collect())
+            .collect();
+        assert!(!client.pipeline(&requests).iter().any(Value::is_error));
+    }
+    let bytes = || {
+        std::fs::read_dir(cluster.data_dir(port))
+            .expect("a directory")
+            .flatten()
+            .filter_map(|it| Some(it.metadata().ok()?.len()))
+            .sum::<u64>()
+    };
+    wait::until("the log is compacted", WITHIN, || bytes() < 4_000_000);
+    cluster.restart_all();
+    let mut client = Client::connect(port + UNSHARDED);
+    let gets: Vec<_> = (0..keys).map(|key| vec!["GET".to_owned(), key.to_string()]).collect();
+    assert!(client.pipeline(&gets) == vec![Value::bulk(value(rounds)); keys]);
+    assert!(
+        client.call(&["HVALS", "large"]).items() == vec![Value::bulk(rounds.to_string()); keys]
+    );
+}
+
+#[test]
+fn a_full_node_loads_all_its_keys_under_the_same_limit() {
+    let limit = [
+        ("ANNULET_DATANODE__MAXMEMORY", "8mb"),
+        ("ANNULET_DATANODE__MAXMEMORY_POLICY", "noeviction"),
+    ];
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, limit[0], limit[1]]);
+    let (port, value) = (cluster.ports()[0], "v".repeat(10_000));
+    let mut client = Client::connect(port);
+    let keys = (0..)
+        .take_while(|key: &i64| !client.call(&["SET", &key.to_string(), &value]).is_error())
+        .count();
+    cluster.restart_all();
+    assert_eq!(run(port, "DBSIZE").integer(), keys as i64);
+}
+
+#[test]
+fn waitaof_syncs_the_copies_of_the_written_slots_and_counts_them() {
+    let cluster =
+        Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA, ("ANNULET_DATANODE__FSYNC", "no")]);
+    let mut client = Client::connect(cluster.ports()[0]);
+    let counts = Value::Array(vec![Value::Integer(1), Value::Integer(1)]);
+    assert_eq!(client.call(&["WAITAOF", "1", "1", "0"]), counts);
+    assert_eq!(client.call(&["SET", "k", "v"]), Value::ok());
+    assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") > 0));
+    assert_eq!(client.call(&["WAITAOF", "1", "1", "0"]), counts);
+    assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
+}
+
+#[test]
+fn with_fsync_always_a_write_is_synced_before_its_reply() {
+    let cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
+    let mut client = Client::connect(cluster.ports()[0]);
+    assert_eq!(client.call(&["CONFIG", "SET", "appendfsync", "always"]), Value::ok());
+    for key in 0..10 {
+        assert_eq!(client.call(&["SET", &key.to_string(), "v"]), Value::ok());
+        assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
+    }
+}
