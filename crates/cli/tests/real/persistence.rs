@@ -72,11 +72,7 @@ fn all_types_survive_in_the_snapshot_and_in_the_log_also_on_the_disk_of_a_replic
     let before = read_all_types(a);
     cluster.restart_all();
     assert!(read_all_types(b) == before);
-    assert_eq!(
-        info(a, "sync_full") + info(b, "sync_full"),
-        0,
-        "equal copies stay replicas"
-    );
+    assert_eq!(info(a, "sync_full") + info(b, "sync_full"), 0, "equal copies stay replicas");
 
     cluster.kill_all();
     cluster.restart_namenode();
@@ -324,6 +320,16 @@ fn waitaof_syncs_the_copies_of_the_written_slots_and_counts_them() {
     assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") > 0));
     assert_eq!(client.call(&["WAITAOF", "1", "1", "0"]), counts);
     assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
+}
+
+#[test]
+fn a_key_that_moves_to_another_database_is_synced_there_before_it_is_deleted() {
+    let cluster = Cluster::start_with(1, &[DATA_DIRS, ("ANNULET_DATANODE__FSYNC", "no")]);
+    let port = cluster.ports()[0] + UNSHARDED;
+    assert_eq!(run(port, "WAITAOF 1 0 0").items()[0], Value::Integer(1));
+    assert_eq!(run(port, &format!("SET k {}", "v".repeat(1000))), Value::ok());
+    assert_eq!(run(port, "MOVE k 1"), Value::Integer(1));
+    assert!(info(port, "aof_buffer_length") < 1000);
 }
 
 #[test]

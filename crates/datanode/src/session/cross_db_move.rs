@@ -7,7 +7,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use annulet_cluster::message::MemberInfo;
 use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, VALUE, WATCH_KEYS};
+use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
@@ -17,10 +19,11 @@ use super::connection_state::{ConnectionState, Request};
 use super::retry::{Retry, WaitReason};
 use super::split::SplitRequest;
 use super::watch::WatchRegistration;
-use super::{barrier, forward, split, watch};
+use super::{barrier, forward, persistence, split, watch};
 use crate::exec::call::outcome_unknown;
 use crate::exec::call::{OwnedCall, RequestHead, slots_of};
 use crate::peer::PeerResponse;
+use crate::state::persistence::DiskRequest;
 
 /// How often a key is moved anew because it has changed meanwhile.
 const TRIES_MAX: usize = 100;
@@ -33,9 +36,10 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let done = loop {
             let view = shared.node.view();
             let owner = view.owner(slots[0]);
-            // Two slots may have different replicas: a failover must not keep the deletion and lose the copy.
-            let is_replicated = slots.len() > 1 && view.replication().replicas > 0;
-            if is_replicated || slots.iter().any(|slot| view.owner(*slot) != owner) {
+            // Two slots have a change record each: a failover or a crash must not keep the deletion and lose the copy.
+            let has_disks = view.members().iter().any(|member| member.is_persistent);
+            let is_recorded = slots.len() > 1 && (view.replication().replicas > 0 || has_disks);
+            if is_recorded || slots.iter().any(|slot| view.owner(*slot) != owner) {
                 return run_across_nodes(shared, command, out).await;
             }
             let reason = match forward::route(shared, &view, slots[0]) {
@@ -133,7 +137,11 @@ async fn move_key(
         if stored.is_empty() {
             return Ok(false);
         }
-        let removed = ask(shared, &MOVE_FROM, source, &[key, watcher]).await;
+        let removed = async {
+            sync_copies(shared, target).await?;
+            ask(shared, &MOVE_FROM, source, &[key, watcher]).await
+        };
+        let removed = removed.await;
         match &removed {
             Ok(removed) if removed == b"1" => return Ok(true),
             Err(Error::Indeterminate { .. }) => {
@@ -156,6 +164,25 @@ async fn move_key(
     }
     let reason = "The key changes too often to be moved to another node; it is where it was";
     Err(Error::TryAgain { reason: reason.to_owned() })
+}
+
+/// Has the nodes that keep a database on disk sync their logs. Else a power loss could undo the copy of an old key and keep its deletion.
+async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
+    let (view, Some(slot)) = (shared.node.view(), db.slot()) else { return Ok(()) };
+    let holds = |member: &&MemberInfo| {
+        view.owner(slot) == Some(&member.node) || view.replicas(slot).contains(&member.node)
+    };
+    let members: Vec<_> =
+        view.members().iter().filter(|it| it.is_persistent).filter(holds).collect();
+    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    match persistence::ask(shared, &members, DiskRequest::Sync, deadline).await.contains(&None) {
+        true => Err(Error::TryAgain {
+            reason: format!(
+                "A node of database {db} has not synced its disk; the key is where it was"
+            ),
+        }),
+        false => Ok(()),
+    }
 }
 
 /// Asks the node that holds a database, and returns the string that it answers; it is empty for null.

@@ -269,6 +269,11 @@ impl LogQueue {
         self.until(|| !self.has_backpressure()).await
     }
 
+    /// Waits until the log cannot be written. Cancel safe.
+    pub(crate) async fn until_failed(&self) {
+        let _ = self.until(|| false).await;
+    }
+
     async fn until(&self, is_reached: impl Fn() -> bool) -> Result<(), DiskFault> {
         loop {
             // Created before the check, so that it gets every notification after it.

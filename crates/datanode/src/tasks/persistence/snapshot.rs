@@ -36,6 +36,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
     let (Some(persistence), mut stop) = (&node.persistence, node.stop.subscribe()) else { return };
     let work = async {
         let (mut measured_at, mut retry_ms) = (None, 0);
+        let mut rotator = LogRotator { requests: rotations, start: None };
         loop {
             let _ = tokio::time::timeout(CHECK_INTERVAL, persistence.snapshot_requested.notified())
                 .await;
@@ -49,7 +50,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
                 persistence.request_snapshot();
             }
             if persistence.snapshots.lock().is_in_progress()
-                && !save(&node, persistence, &rotations).await
+                && !save(&node, persistence, &mut rotator).await
             {
                 retry_ms = clock::boot_millis() + RETRY_PAUSE_MS;
             }
@@ -77,7 +78,7 @@ fn needs_compaction(usage: DiskUsage, bytes_min: u64) -> bool {
 }
 
 /// Writes one snapshot and keeps its status. Returns whether it has succeeded.
-async fn save(node: &Node, persistence: &Persistence, rotations: &mpsc::Sender<Rotation>) -> bool {
+async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) -> bool {
     let (started_ms, changes) = (clock::boot_millis(), persistence.log.changes());
     {
         let mut status = persistence.snapshots.lock();
@@ -90,7 +91,7 @@ async fn save(node: &Node, persistence: &Persistence, rotations: &mpsc::Sender<R
         effects: Vec::new(),
         pause_at: u64::MAX,
     };
-    let outcome = snapshot.write_all(rotations).await;
+    let outcome = snapshot.write_all(rotator).await;
     snapshot.pause_writes(false);
     let (usage, duration_ms) = (measure(persistence), clock::boot_millis() - started_ms);
     let mut status = persistence.snapshots.lock();
@@ -131,22 +132,41 @@ enum SlotStep {
     More {
         backlog_bytes: usize,
     },
+    /// The slot has changed faster than it was read, and starts over.
+    Overflowed,
     /// The slot is busy or migrates.
     Wait,
 }
 
 const LOG_FAILED: &str = "the log cannot be written";
 
-impl Snapshot<'_> {
-    async fn write_all(&mut self, rotations: &mpsc::Sender<Rotation>) -> Result<(), String> {
-        let (Persistence { directory, log, .. }, (request, answer)) =
-            (self.persistence, oneshot::channel());
-        if self.persistence.log.error().is_some() {
-            // The log writer takes no request while it fails.
-            log.sync().await.map_err(|_| LOG_FAILED)?;
+/// Has the log writer start a new file for each snapshot.
+struct LogRotator {
+    requests: mpsc::Sender<Rotation>,
+    /// The position of the new file, until a snapshot has succeeded. Those that fail share it.
+    start: Option<u64>,
+}
+
+impl LogRotator {
+    /// Returns the position at which the file begins.
+    async fn rotate(&mut self) -> Result<u64, String> {
+        if let Some(start) = self.start {
+            return Ok(start);
         }
-        rotations.send(request).await.map_err(|_| LOG_FAILED)?;
-        let start = answer.await.map_err(|_| LOG_FAILED)??;
+        let (request, answer) = oneshot::channel();
+        self.requests.send(request).await.map_err(|_| LOG_FAILED)?;
+        Ok(*self.start.insert(answer.await.map_err(|_| LOG_FAILED)??))
+    }
+}
+
+impl Snapshot<'_> {
+    async fn write_all(&mut self, rotator: &mut LogRotator) -> Result<(), String> {
+        let Persistence { directory, log, .. } = self.persistence;
+        let start = tokio::select! {
+            biased;
+            () = log.until_failed() => return Err(LOG_FAILED.to_owned()),
+            start = rotator.rotate() => start?,
+        };
         self.pause_at =
             log.position().saturating_add(measure(self.persistence).available_bytes / 4);
         for index in 0..SNAPSHOT_FILES {
@@ -166,6 +186,7 @@ impl Snapshot<'_> {
             log.sync().await.map_err(|_| LOG_FAILED)?;
             task::on_disk(|| file.commit()).await.map_err(|it| it.to_string())?;
         }
+        rotator.start = None;
         directory.remove_logs_before(start).map_err(|it| it.to_string())
     }
 
@@ -175,6 +196,7 @@ impl Snapshot<'_> {
         export_id: &mut Option<u64>,
         file: &mut SnapshotWriter<'_>,
     ) -> Result<(), String> {
+        let mut has_overflowed = false;
         loop {
             let node = self.node;
             let step = measured(&node.stats, || {
@@ -183,11 +205,12 @@ impl Snapshot<'_> {
             });
             task::preemption_point();
             let is_tight = self.persistence.log.position() >= self.pause_at;
+            has_overflowed |= matches!(step, SlotStep::Overflowed);
             // Never while waiting: a migration or a script of one slot must not hold up the others.
             self.pause_writes(match step {
-                SlotStep::Done => is_tight,
+                SlotStep::Done | SlotStep::Overflowed => is_tight,
                 SlotStep::More { backlog_bytes } => {
-                    is_tight || backlog_bytes >= EXPORT_BACKLOG_BYTES_MAX
+                    is_tight || has_overflowed || backlog_bytes >= EXPORT_BACKLOG_BYTES_MAX
                 }
                 SlotStep::Wait => false,
             });
@@ -196,7 +219,7 @@ impl Snapshot<'_> {
             }
             match step {
                 SlotStep::Done => return Ok(()),
-                SlotStep::More { .. } => {}
+                SlotStep::More { .. } | SlotStep::Overflowed => {}
                 SlotStep::Wait => tokio::time::sleep(SLOT_POLL_INTERVAL).await,
             }
         }
@@ -244,9 +267,7 @@ impl Snapshot<'_> {
             entries.stop_export();
         }
         if progress.is_err() {
-            // The export has overflowed, and would again unless writes pause.
-            self.pause_at = 0;
-            return SlotStep::More { backlog_bytes: 0 };
+            return SlotStep::Overflowed;
         }
         if let Some(term) = log.term(slot) {
             Record::Term { slot, term, sequence }.encode(&mut self.records);
