@@ -42,6 +42,7 @@ pub use api::spec::{
 pub use dispatch::CommandTable;
 pub use dispatch::call::{check_in_transaction, run};
 pub use dispatch::table::{TABLE, find, number, resolve, unsupported_reason};
+pub use families::key::resumeexpiry::SUSPENDED_DEADLINES;
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
 pub use families::scripting::{
@@ -54,3 +55,7 @@ pub use families::transactions::{
     scripts_named_by,
 };
 pub use util::glob::{Glob, MatchState};
+pub use util::rdb::{
+    CommandWords, RdbDialect, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord, RestorePlan,
+    printable,
+};

@@ -9,6 +9,7 @@ mod hashes;
 mod keys;
 mod migration;
 mod payloads;
+mod rdb_files;
 mod scan;
 mod scripts;
 mod sessions;

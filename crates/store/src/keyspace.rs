@@ -96,6 +96,18 @@ impl<S> Keyspace<S> {
         self.shared.heat(kind).track_frequency(is_on);
     }
 
+    /// Drops the [dumps](crate::Entries::dump_chunk) that their clients have abandoned. Locks each slot if there is any dump.
+    pub fn stop_idle_dumps(&self, now: UnixMillis) {
+        // Each dump holds a reference to the counter.
+        if Arc::strong_count(&self.shared.dump_bytes) > 1 {
+            for mut guard in Slot::all().map(|slot| self.lock(slot)) {
+                if !guard.is_checked_out() {
+                    guard.entries().stop_idle_dump(now);
+                }
+            }
+        }
+    }
+
     /// Locks one slot and waits while another thread holds it. Lock several slots in ascending order. Locking a slot
     /// twice in one thread is a deadlock.
     pub fn lock(&self, slot: Slot) -> SlotGuard<'_, S> {

@@ -3,7 +3,7 @@
 //! A [`SlotGuard`] lends [`Entries`], which has all reads and writes. A write takes these steps:
 //! 1. It removes the key if that has expired ([`expiry`]).
 //! 2. It takes a sequence number and tells the slot's observers: WATCH and keyspace notifications ([`watch`]), a running
-//!    [`export`], [replication](replicate) and the [`undo`] log. Without observers this is one test.
+//!    [`export`] or [`dump`], [replication](replicate) and the [`undo`] log. Without observers this is one test.
 //! 3. It changes the table and the counters ([`metadata`]).
 //!
 //! When the guard is dropped, it seals the change record, adds the change of memory to the node's total ([`shared`]), unlocks, and then frees large
@@ -19,6 +19,7 @@
 
 mod checkout;
 mod defrag;
+mod dump;
 mod edit;
 mod entries;
 pub(crate) mod expiry;
@@ -36,6 +37,7 @@ mod undo;
 mod watch;
 
 pub use checkout::OwnedEntries;
+pub use dump::{DumpDecoder, DumpLost, DumpedEntry};
 pub use edit::{CollectionEditor, WrongType};
 pub use entries::Entries;
 pub use export::ExportProgress;

@@ -144,6 +144,12 @@ impl<'a> Context<'a> {
         Some(SlotContext { now, db, random, position, entries })
     }
 
+    /// Returns the entries of the key's slot.
+    pub(crate) fn slot_of(&mut self, key: &[u8]) -> &mut Entries<'a> {
+        let index = self.index(key);
+        &mut self.locked[index]
+    }
+
     /// Registers a watcher of the key.
     pub(crate) fn watch(&mut self, key: &[u8], watcher: WatchToken) {
         let (now, db, slot) = (self.now, self.db, self.index(key));

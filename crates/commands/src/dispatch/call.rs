@@ -128,7 +128,7 @@ fn gather(
     mut run: impl FnMut(&mut SlotContext<'_>, &mut PartialResult) -> Option<u64>,
     pattern: Option<&Glob<'_>>,
 ) -> Result<PartialResult, Error> {
-    if matches!(spec.name, "keys" | "flushdb") {
+    if matches!(spec.name, "keys" | "flushdb" | "resumeexpiry") {
         let keys = cx.whole_database(0).map_or(0, |slot| slot.entries.total_len());
         cx.budget(Cost::Lookups(keys))?;
     }

@@ -3,6 +3,7 @@
 pub(crate) mod copy;
 pub(crate) mod del;
 pub(crate) mod dump;
+pub(crate) mod dumpslot;
 pub(crate) mod exists;
 pub(crate) mod expire;
 pub(crate) mod expireat;
@@ -20,6 +21,7 @@ pub(crate) mod randomkey;
 pub(crate) mod rename;
 pub(crate) mod renamenx;
 pub(crate) mod restore;
+pub(crate) mod resumeexpiry;
 pub(crate) mod scan;
 pub(crate) mod sort;
 pub(crate) mod touch;
@@ -35,6 +37,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &copy::SPEC,
     &del::SPEC,
     &dump::SPEC,
+    &dumpslot::SPEC,
     &exists::SPEC,
     &expire::SPEC,
     &expireat::SPEC,
@@ -60,6 +63,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &rename::SPEC,
     &renamenx::SPEC,
     &restore::SPEC,
+    &resumeexpiry::SPEC,
     &scan::SPEC,
     &sort::SORT,
     &sort::SORT_RO,

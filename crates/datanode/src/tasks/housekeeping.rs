@@ -83,6 +83,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 measure(&node);
             }
             node.clients.keep_to_limit();
+            node.keyspace().stop_idle_dumps(UnixMillis(clock::unix_millis()));
             defrag_if_due(&node);
             remove_orphaned_watchers(&node, &mut last_seen_ms, now);
         }

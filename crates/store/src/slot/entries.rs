@@ -385,6 +385,9 @@ impl Entries<'_> {
     pub(crate) fn take(&mut self, index: usize) -> Option<Entry> {
         let entry = self.tables.take(index)?;
         self.metadata.subtract(&entry);
+        if self.metadata.has_dump() {
+            self.save_for_dump(entry.db(), entry.key(), Some(&entry), &WriteKind::Remove);
+        }
         if self.metadata.has_undo() {
             self.save(entry.db(), entry.key(), Some(&entry), WriteKind::Remove);
         }

@@ -58,6 +58,7 @@ impl Entries<'_> {
     /// Removes all entries of one database, or of all. Takes constant time if no other database has keys in the slot.
     pub(crate) fn take_all(&mut self, db: Option<Db>) -> DetachedEntries {
         if db.is_none_or(|db| self.len(db) == self.total_len()) {
+            self.stop_dump();
             self.flush_into_undo_log();
             self.next_expiry.store(NO_EXPIRY, Ordering::Relaxed);
             let all =

@@ -26,6 +26,8 @@ impl Entries<'_> {
     /// value. The effects before the error have been applied, so the caller must abort the import and call
     /// [`detach`](Self::detach).
     pub fn apply(&mut self, effects: &[u8], shift: ClockShift) -> Result<usize, CorruptEffects> {
+        // A dump that began while this node was the owner would miss these changes.
+        self.stop_dump();
         // A log that contains an effect which does not fit could not be loaded.
         self.apply_all(effects, shift).inspect_err(|_| drop(self.output.record.take()))
     }

@@ -3,6 +3,7 @@
 use crate::entry::Entry;
 use crate::primitives::Db;
 use crate::primitives::db::ALL_DATABASES;
+use crate::slot::dump::SlotDump;
 use crate::slot::expiry::ExpiryScan;
 use crate::slot::export::ExportState;
 use crate::slot::undo::UndoLog;
@@ -15,7 +16,7 @@ pub(crate) struct SlotMetadata {
     /// Changes whenever entries may have changed their buckets, which invalidates remembered bucket indices.
     pub(crate) generation: u32,
     stage: ExportStage,
-    /// The bits [`WATCHED`], [`REPLICATED`] and [`PERSISTENT`].
+    /// The bits [`WATCHED`], [`REPLICATED`], [`PERSISTENT`] and [`DUMPED`].
     observers: u8,
     has_undo: bool,
     is_checked_out: bool,
@@ -38,6 +39,8 @@ const REPLICATED: u8 = 2;
 const PERSISTENT: u8 = 4;
 /// Why a slot has change records.
 const RECORDED: u8 = REPLICATED | PERSISTENT;
+/// The slot has a dump under way.
+const DUMPED: u8 = 8;
 
 const _: () =
     assert!(size_of::<SlotMetadata>() == 8 + 5 * 8, "with the companion, two cache lines");
@@ -66,6 +69,7 @@ struct ColdMetadata {
     /// The watchers of keys.
     watched: Option<WatchedKeys>,
     undo: Option<Box<UndoLog>>,
+    dump: Option<Box<SlotDump>>,
     checkout: Option<Checkout>,
     /// The counts of the other databases.
     others: [KeyCounts; ALL_DATABASES as usize - 1],
@@ -285,6 +289,32 @@ impl SlotMetadata {
         Some(undo)
     }
 
+    /// Returns whether a dump is under way. Reads only the first cache line.
+    #[inline]
+    pub(crate) fn has_dump(&self) -> bool {
+        self.observers & DUMPED != 0
+    }
+
+    pub(crate) fn dump(&self) -> Option<&SlotDump> {
+        self.cold.as_ref()?.dump.as_deref()
+    }
+
+    pub(crate) fn dump_mut(&mut self) -> Option<&mut SlotDump> {
+        self.cold.as_mut()?.dump.as_deref_mut()
+    }
+
+    pub(crate) fn set_dump(&mut self, dump: Box<SlotDump>) {
+        self.cold.get_or_insert_default().dump = Some(dump);
+        self.set_observer(DUMPED, true);
+    }
+
+    pub(crate) fn take_dump(&mut self) -> Option<Box<SlotDump>> {
+        let dump = self.cold.as_mut()?.dump.take()?;
+        self.set_observer(DUMPED, false);
+        self.drop_cold_if_unused();
+        Some(dump)
+    }
+
     /// Sets the counts of keys and bytes to those of `other`.
     pub(crate) fn copy_counts(&mut self, other: &SlotMetadata) {
         (self.entry_bytes, self.first) = (other.entry_bytes, other.first);
@@ -362,6 +392,7 @@ impl SlotMetadata {
             let is_idle = cold.scan.is_none()
                 && cold.export.is_none()
                 && cold.undo.is_none()
+                && cold.dump.is_none()
                 && cold.checkout.is_none();
             is_idle && cold.watched.is_none() && cold.changed.is_none() && cold.others == none
         };

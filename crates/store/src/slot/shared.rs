@@ -28,6 +28,8 @@ pub(crate) struct SharedState {
     pub(crate) expires_promptly: AtomicBool,
     /// Number of checkouts and exports so far, which gives each its id.
     pub(crate) ids: AtomicU64,
+    /// The memory that the dumps of all slots take, in bytes.
+    pub(crate) dump_bytes: Arc<AtomicU64>,
     /// Number of random numbers drawn so far.
     pub(crate) draws: AtomicU64,
 }

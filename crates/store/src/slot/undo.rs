@@ -273,9 +273,12 @@ impl Entries<'_> {
         }
     }
 
-    /// Saves what a write to `key` is about to destroy, if an undo log is open.
+    /// Saves what a write to `key` is about to destroy, if an undo log is open or a dump is under way.
     #[inline]
     pub(super) fn save_key(&mut self, db: Db, key: &[u8], write: WriteKind) {
+        if self.metadata.has_dump() {
+            self.save_for_dump(db, key, None, &write);
+        }
         if self.metadata.has_undo() {
             self.save(db, key, None, write);
         }

@@ -16,7 +16,7 @@ use super::{CHECKSUM, FOOTER_BYTES, stream_read, types};
 use crate::util::double;
 
 /// From this version on, the payload is one of Valkey, which has types of its own.
-const FIRST_OF_VALKEY: u16 = 80;
+pub(super) const FIRST_OF_VALKEY: u16 = 80;
 
 /// The value of a payload.
 pub(crate) enum DecodedValue {
@@ -78,10 +78,12 @@ fn value(
         types::STREAM => stream_read::read(limit, reader, 2)?,
         20 => set(limit, listpack(&reader.string(limit)?))?,
         types::STREAM_WITH_ACTIVE_TIMES => stream_read::read(limit, reader, 3)?,
-        22 if is_of_valkey => hash_with_deadlines(limit, reader, |reader| {
-            let (field, value) = (reader.string(limit)?, reader.string(limit)?);
-            Some((field, value, Some(reader.u64()?).filter(|deadline| *deadline != u64::MAX)))
-        })?,
+        types::VALKEY_HASH_WITH_DEADLINES if is_of_valkey => {
+            hash_with_deadlines(limit, reader, |reader| {
+                let (field, value) = (reader.string(limit)?, reader.string(limit)?);
+                Some((field, value, Some(reader.u64()?).filter(|deadline| *deadline != u64::MAX)))
+            })?
+        }
         _ if is_of_valkey => return None,
         types::HASH_WITH_DEADLINES => {
             let first = reader.u64()?;

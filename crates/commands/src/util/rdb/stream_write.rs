@@ -3,22 +3,32 @@
 use annulet_store::value::{StreamEntry, StreamGroup, StreamId, StreamView};
 
 use super::compact_encodings::length_bytes;
-use super::types;
-use super::write::{write_number, write_string};
+use super::write::{PayloadWriter, write_number, write_string};
+use super::{RdbDialect, types};
 
 /// The most entries in a node.
 const NODE_ENTRIES_MAX: usize = 100;
+/// A node ends with the entry that fills this many bytes: the length of a listpack has 32 bits.
+const NODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Lengths of strings in bytes after which Redis 7.0 expects one byte more in a listpack than Redis 8 and Valkey do.
 const AMBIGUOUS_LENGTHS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
 
-pub(super) fn write(out: &mut Vec<u8>, stream: StreamView<'_>) {
+pub(super) fn write(out: &mut PayloadWriter, stream: StreamView<'_>, dialect: RdbDialect) {
     let entries: Vec<StreamEntry<'_>> = stream.range(StreamId::MIN, StreamId::MAX).collect();
-    let has_active_times = !suits_redis_7_0(stream, &entries);
+    let has_active_times = !suits_redis_7_0(stream, &entries, dialect);
     out.push(if has_active_times { types::STREAM_WITH_ACTIVE_TIMES } else { types::STREAM });
-    write_number(out, entries.len().div_ceil(NODE_ENTRIES_MAX) as u64);
-    for entries in entries.chunks(NODE_ENTRIES_MAX) {
-        write_node(out, entries);
-    }
+    let (mut count, mut bytes) = (0, 0);
+    let nodes = Vec::from_iter(entries.chunk_by(|entry, _| {
+        count += 1;
+        bytes += entry.fields.into_iter().map(|it| it.0.len() + it.1.len()).sum::<usize>();
+        let has_room = count < NODE_ENTRIES_MAX && bytes < NODE_BYTES_MAX;
+        if !has_room {
+            (count, bytes) = (0, 0);
+        }
+        has_room
+    }));
+    write_number(out, nodes.len() as u64);
+    nodes.into_iter().for_each(|entries| write_node(out, entries));
     write_number(out, stream.len());
     write_id(out, stream.last_id());
     write_id(out, entries.first().map_or(StreamId::MIN, |entry| entry.id));
@@ -28,13 +38,26 @@ pub(super) fn write(out: &mut Vec<u8>, stream: StreamView<'_>) {
     stream.groups().for_each(|group| write_group(out, group, has_active_times));
 }
 
-/// Returns whether the stream can have the form of Redis 7.0 without losing anything or being misread there.
-fn suits_redis_7_0(stream: StreamView<'_>, entries: &[StreamEntry<'_>]) -> bool {
+/// Writes a stream that has the consumer groups of `stream`, and has never had an entry.
+pub(super) fn write_groups_only(out: &mut PayloadWriter, stream: StreamView<'_>) {
+    out.push(types::STREAM_WITH_ACTIVE_TIMES);
+    // The numbers of nodes and entries, three ids, and the number of entries ever added.
+    out.extend([0; 9]);
+    write_number(out, stream.groups_len() as u64);
+    stream.groups().for_each(|group| write_group(out, group, true));
+}
+
+/// Returns whether the stream can have the form of Redis 7.0 without being misread there, or losing more than the dialect allows.
+fn suits_redis_7_0(
+    stream: StreamView<'_>,
+    entries: &[StreamEntry<'_>],
+    dialect: RdbDialect,
+) -> bool {
     // That form has one time for each consumer, which later versions take for both of theirs.
     let mut consumers = stream.groups().flat_map(StreamGroup::consumers);
     let mut strings =
         entries.iter().flat_map(|entry| entry.fields).flat_map(|(name, value)| [name, value]);
-    consumers.all(|consumer| consumer.active() == Some(consumer.seen()))
+    (dialect == RdbDialect::Redis7 || consumers.all(|it| it.active() == Some(it.seen())))
         && !strings.any(|string| AMBIGUOUS_LENGTHS.contains(&string.len()))
 }
 
@@ -50,7 +73,7 @@ fn write_whole_id(out: &mut Vec<u8>, id: StreamId) {
 }
 
 /// Writes entries that follow each other. Each has its own names of fields, so the node has none.
-fn write_node(out: &mut Vec<u8>, entries: &[StreamEntry<'_>]) {
+fn write_node(out: &mut PayloadWriter, entries: &[StreamEntry<'_>]) {
     let Some(base) = entries.first().map(|entry| entry.id) else { return };
     let mut pack = Listpack::new();
     // Entries, deleted ones, names, and the end of the names.
@@ -73,7 +96,7 @@ fn write_node(out: &mut Vec<u8>, entries: &[StreamEntry<'_>]) {
     write_string(out, &pack.finish());
 }
 
-fn write_group(out: &mut Vec<u8>, group: &StreamGroup, has_active_times: bool) {
+fn write_group(out: &mut PayloadWriter, group: &StreamGroup, has_active_times: bool) {
     write_string(out, group.name());
     write_id(out, group.last_id());
     write_number(out, group.entries_read().unwrap_or(u64::MAX));

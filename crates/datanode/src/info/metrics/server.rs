@@ -19,6 +19,9 @@ pub(super) const SERVER: &[MetricRow] = &[
     MetricRow::fixed("server_name", "annulet"),
     MetricRow::fixed("annulet_version", env!("CARGO_PKG_VERSION")),
     MetricRow::text("redis_mode", |it| it.mode.name().to_owned()),
+    MetricRow::text("annulet_keyspace", |it| {
+        if it.mode.first_db().is_unsharded() { "unsharded" } else { "sharded" }.to_owned()
+    }),
     MetricRow::text("os", |_| process::operating_system()),
     MetricRow::gauge("arch_bits", |_| usize::BITS.into()),
     MetricRow::fixed("multiplexing_api", "epoll"),

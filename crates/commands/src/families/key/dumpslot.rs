@@ -1,0 +1,54 @@
+//! DUMPSLOT key cursor
+//!
+//! Returns the next cursor and a chunk of the keys that lie in the slot of `key`, in all databases of this port's keyspace; on the
+//! unsharded port that is the selected database. Begin with the cursor 0, and end when it is 0 again. The chunks together show the
+//! moment of the first call. `annulet backup` decodes them; their format may change with annulet's version.
+//!
+//! > DUMPSLOT greeting 0
+//! 1) "0"
+//! 2) ""
+//! > DUMPSLOT greeting 7
+//! (error) TRYAGAIN The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. Begin again with cursor 0
+
+use annulet_store::DumpLost;
+
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "dumpslot",
+    summary: "The keys of a slot at one moment, some with each call; for `annulet backup`.",
+    since: "7.2.0",
+    group: Group::Generic,
+    arity: Arity::Exactly(3),
+    keys: Keys::At(1),
+    flags: Flags::READ
+        .and(Flags::KEYSPACE)
+        .and(Flags::DANGEROUS)
+        .and(Flags::NO_SCRIPT)
+        .and(Flags::NO_MULTI),
+    run: Run::Keys(run),
+};
+
+/// The old values that all dumps of a node keep may take this part of `maxmemory`, or [`SAVED_BYTES_MAX`] if that is more.
+const MAXMEMORY_SHARE: u64 = 8;
+const SAVED_BYTES_MAX: u64 = 128 * 1024 * 1024;
+
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let cursor = str::from_utf8(args.at(2)).ok().and_then(|text| text.parse().ok());
+    let cursor = cursor.ok_or(Error::NotAnInteger)?;
+    if cx.nested().is_ok() {
+        return Err(Error::Other("ERR DUMPSLOT cannot run in a script or transaction".to_owned()));
+    }
+    let (now, kind, mut chunk) = (cx.now(), cx.db().kind(), Vec::new());
+    let bytes_max = SAVED_BYTES_MAX.max(cx.maxmemory() / MAXMEMORY_SHARE);
+    let next = cx.slot_of(args.at(1)).dump_chunk(now, kind, cursor, bytes_max, &mut chunk);
+    let next = next.map_err(|DumpLost| Error::TryAgain {
+        reason: "The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. \
+                 Begin again with cursor 0"
+            .to_owned(),
+    })?;
+    reply.array(2);
+    reply.bulk(next.to_string().as_bytes());
+    reply.bulk(&chunk);
+    Ok(())
+}

@@ -1,0 +1,360 @@
+//! Reads an RDB file of Redis, Valkey or annulet, one key at a time.
+//!
+//! ```text
+//! file = [magic and version, 9 bytes][record]...[255][CRC-64 of all before, or 0]
+//! key  = [deadline, idle time or frequency]...[type u8][key][value]
+//! ```
+//!
+//! The reader only finds the end of each value, and returns its bytes as a payload for RESTORE.
+
+use std::fmt;
+use std::io::{BufRead, Read};
+
+use crc::{Digest, Table};
+
+use super::read::FIRST_OF_VALKEY;
+use super::reader::PayloadReader;
+use super::size_limit::SizeLimit;
+use super::{CHECKSUM, opcodes, types};
+
+/// The characters of the name of a module's type.
+const MODULE_NAME_CHARACTERS: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const MODULE_VALUE: u8 = 7;
+
+/// Returns a key or another name for a message: its first 200 bytes, with escapes for those that are not printable ASCII.
+pub fn printable(name: &[u8]) -> String {
+    match name.split_at_checked(200) {
+        Some((start, [_, ..])) => format!("{}...", start.escape_ascii()),
+        Some(_) | None => name.escape_ascii().to_string(),
+    }
+}
+
+/// A record of an RDB file.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RdbRecord {
+    /// A key with its value.
+    Key(RdbKey),
+    /// A fact about the file, such as `redis-ver`.
+    Auxiliary {
+        /// The name of the fact.
+        name: Vec<u8>,
+        /// Its value as text.
+        value: Vec<u8>,
+    },
+    /// A library of functions, or data of a module.
+    Unsupported {
+        /// What it is, for people.
+        description: String,
+        /// Whether it is the value of a key.
+        is_key: bool,
+    },
+}
+
+/// A key of an RDB file.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RdbKey {
+    /// The number of its database.
+    pub db: u64,
+    /// The key.
+    pub key: Vec<u8>,
+    /// The deadline in milliseconds since 1970.
+    pub expires_at: Option<i64>,
+    /// The value as DUMP returns it. It has not been decoded, and may be invalid.
+    pub payload: Vec<u8>,
+}
+
+/// Why the rest of an RDB file cannot be read.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RdbError {
+    /// The position in the file, in bytes.
+    pub offset: u64,
+    /// What is wrong, for people.
+    pub reason: String,
+}
+
+impl fmt::Display for RdbError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (at byte {})", self.reason, self.offset)
+    }
+}
+
+impl std::error::Error for RdbError {}
+
+/// Reads the records of an RDB file. Keeps one record in memory.
+pub struct RdbReader<R> {
+    input: R,
+    /// The bytes that have been read and not yet added to the checksum.
+    bytes: Vec<u8>,
+    /// The number of bytes in the checksum.
+    summed: u64,
+    checksum: Digest<'static, u64, Table<16>>,
+    version: u16,
+    db: u64,
+}
+
+type Step<T = ()> = Result<T, RdbError>;
+
+impl<R: BufRead> RdbReader<R> {
+    /// Reads the header of a file.
+    ///
+    /// # Errors
+    /// When the input is not an RDB file.
+    pub fn new(input: R) -> Result<Self, RdbError> {
+        let checksum = CHECKSUM.digest();
+        let mut reader = Self { input, bytes: Vec::new(), summed: 0, checksum, version: 0, db: 0 };
+        let header: [u8; 9] = reader.array()?;
+        let version = |magic: &[u8]| str::from_utf8(header.strip_prefix(magic)?).ok()?.parse().ok();
+        let version = version(b"REDIS")
+            .filter(|version| *version < FIRST_OF_VALKEY)
+            .or_else(|| version(b"VALKEY").filter(|version| *version >= FIRST_OF_VALKEY));
+        reader.version = version.ok_or_else(|| reader.error("it is not an RDB file"))?;
+        Ok(reader)
+    }
+
+    /// Returns how many bytes have been read.
+    pub fn position(&self) -> u64 {
+        self.summed + self.bytes.len() as u64
+    }
+
+    /// Returns the next record, or `None` once after the last one, when the checksum has been verified.
+    ///
+    /// # Errors
+    /// When the input fails, is damaged or incomplete, or has a record whose length is not known.
+    pub fn next_record(&mut self) -> Result<Option<RdbRecord>, RdbError> {
+        let mut expires_at = None;
+        loop {
+            self.take_bytes();
+            let unsupported =
+                |description| Ok(Some(RdbRecord::Unsupported { description, is_key: false }));
+            match self.byte()? {
+                opcodes::END => return self.finish().map(|()| None),
+                opcodes::SELECT => self.db = self.number()?,
+                opcodes::DEADLINE => expires_at = Some(i64::from_le_bytes(self.array()?)),
+                opcodes::DEADLINE_IN_SECONDS => {
+                    expires_at = Some(i64::from(i32::from_le_bytes(self.array()?)) * 1000);
+                }
+                opcodes::TABLE_SIZES => self.numbers(2)?,
+                opcodes::SLOT_SIZES => self.numbers(3)?,
+                opcodes::IDLE_TIME => self.numbers(1)?,
+                opcodes::FREQUENCY => self.read(1)?,
+                opcodes::AUXILIARY => {
+                    let (name, value) = (self.text()?, self.text()?);
+                    return Ok(Some(RdbRecord::Auxiliary { name, value }));
+                }
+                opcodes::FUNCTIONS => {
+                    let code = self.text()?;
+                    let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                    return unsupported(format!(
+                        "the library of functions '{}'",
+                        printable(header)
+                    ));
+                }
+                opcodes::MODULE_DATA => {
+                    return unsupported(format!("data of the module '{}'", self.module_value()?));
+                }
+                opcode @ opcodes::FIRST.. => {
+                    let reason = format!(
+                        "record type {opcode} is not supported: metadata of a module, a running slot migration, or a newer format"
+                    );
+                    return Err(self.error(&reason));
+                }
+                kind => return self.key(kind, expires_at).map(Some),
+            }
+        }
+    }
+
+    fn key(&mut self, kind: u8, expires_at: Option<i64>) -> Step<RdbRecord> {
+        let (key, db) = (self.text()?, self.db);
+        let name = || format!("the key '{}' of database {db}", printable(&key));
+        let named =
+            |error: RdbError| RdbError { reason: format!("{}: {}", name(), error.reason), ..error };
+        self.take_bytes();
+        if kind == MODULE_VALUE {
+            let module = self.module_value().map_err(named)?;
+            let description = format!("{}: its type '{module}' belongs to a module", name());
+            return Ok(RdbRecord::Unsupported { description, is_key: true });
+        }
+        self.value(kind).map_err(named)?;
+        let mut payload = self.take_bytes();
+        payload.reserve_exact(1 + super::FOOTER_BYTES);
+        payload.insert(0, kind);
+        payload.extend(self.version.to_le_bytes());
+        payload.extend(CHECKSUM.checksum(&payload).to_le_bytes());
+        Ok(RdbRecord::Key(RdbKey { db, key, expires_at, payload }))
+    }
+
+    /// Reads past a value of the types that [`read`](super::read) knows.
+    fn value(&mut self, kind: u8) -> Step {
+        let is_of_valkey = self.version >= FIRST_OF_VALKEY;
+        match kind {
+            types::STRING | 9..=13 | 16 | 17 | 20 => self.strings(1),
+            types::LIST | types::SET | 14 => self.repeat(|it| it.strings(1)),
+            3 => self.repeat(|it| {
+                it.strings(1)?;
+                let length = it.byte()?;
+                it.read(if length < 253 { length.into() } else { 0 })
+            }),
+            types::HASH => self.repeat(|it| it.strings(2)),
+            types::SORTED_SET => self.repeat(|it| it.strings(1).and_then(|()| it.read(8))),
+            15 => self.stream(1),
+            18 => self.repeat(|it| it.numbers(1).and_then(|()| it.strings(1))),
+            types::STREAM => self.stream(2),
+            types::STREAM_WITH_ACTIVE_TIMES => self.stream(3),
+            types::VALKEY_HASH_WITH_DEADLINES if is_of_valkey => {
+                self.repeat(|it| it.strings(2).and_then(|()| it.read(8)))
+            }
+            types::HASH_WITH_DEADLINES if !is_of_valkey => {
+                self.read(8)?;
+                self.repeat(|it| it.numbers(1).and_then(|()| it.strings(2)))
+            }
+            25 if !is_of_valkey => self.read(8).and_then(|()| self.strings(1)),
+            26 if !is_of_valkey => self.stream(4),
+            27 if !is_of_valkey => self.stream(5),
+            _ => Err(self.error(&format!(
+                "its type {kind} is not known, and cannot be skipped; delete the key at the source"
+            ))),
+        }
+    }
+
+    /// Reads past a stream in one of the forms of [`stream_read::read`](super::stream_read::read).
+    fn stream(&mut self, form: u8) -> Step {
+        self.repeat(|it| it.strings(2))?;
+        self.numbers(if form >= 2 { 8 } else { 3 })?;
+        self.repeat(|group| {
+            group.strings(1)?;
+            group.numbers(if form >= 2 { 3 } else { 2 })?;
+            group.repeat(|pending| pending.read(24).and_then(|()| pending.numbers(1)))?;
+            group.repeat(|consumer| {
+                consumer.strings(1)?;
+                consumer.read(if form >= 3 { 16 } else { 8 })?;
+                consumer.repeat(|id| id.read(16))
+            })?;
+            if form >= 5 { group.repeat(|id| id.read(16)) } else { Ok(()) }
+        })?;
+        if form >= 4 {
+            self.numbers(2)?;
+            self.repeat(|producer| {
+                producer.strings(1)?;
+                producer.repeat(|request| request.strings(1).and_then(|()| request.numbers(2)))
+            })?;
+            self.numbers(2)?;
+        }
+        Ok(())
+    }
+
+    /// Reads past what a module has written, and returns the name of its type.
+    fn module_value(&mut self) -> Step<String> {
+        // Nine characters of six bits, and a version of ten.
+        let id = self.number()?;
+        let character = |at: u64| MODULE_NAME_CHARACTERS[(id >> (58 - 6 * at)) as usize & 63];
+        loop {
+            self.take_bytes();
+            match self.number()? {
+                0 => return Ok((0..9).map(character).map(char::from).collect()),
+                1 | 2 => self.numbers(1)?,
+                3 => self.read(4)?,
+                4 => self.read(8)?,
+                5 => self.strings(1)?,
+                _ => return Err(self.damaged()),
+            }
+        }
+    }
+
+    /// Verifies the checksum, and that nothing follows it.
+    fn finish(&mut self) -> Step {
+        self.take_bytes();
+        let expected = self.checksum.clone().finalize();
+        // A server with `rdbchecksum no` writes 0.
+        if self.version >= 5 && ![0, expected].contains(&u64::from_le_bytes(self.array()?)) {
+            return Err(self.error("the file is damaged: its checksum is wrong"));
+        }
+        match self.input.fill_buf().map(<[u8]>::is_empty) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(self.error("more data follows the end, as in an append-only file")),
+            Err(error) => Err(self.error(&error.to_string())),
+        }
+    }
+
+    /// Reads a count, and calls `element` that many times.
+    fn repeat(&mut self, element: impl Fn(&mut Self) -> Step) -> Step {
+        (0..self.number()?).try_for_each(|_| element(self))
+    }
+
+    /// Reads a string and decodes it.
+    fn text(&mut self) -> Step<Vec<u8>> {
+        let start = self.bytes.len();
+        self.strings(1)?;
+        let encoded = &self.bytes[start..];
+        let text = PayloadReader::new(encoded).string(&SizeLimit::new(encoded, 0));
+        text.map(|text| text.into_owned()).ok_or_else(|| self.damaged())
+    }
+
+    fn strings(&mut self, count: usize) -> Step {
+        for _ in 0..count {
+            let length = match self.byte()? {
+                0xc0 => 1,
+                0xc1 => 2,
+                0xc2 => 4,
+                0xc3 => (self.number()?, self.number()?).0,
+                first => self.number_from(first)?,
+            };
+            self.read(length)?;
+        }
+        Ok(())
+    }
+
+    fn numbers(&mut self, count: usize) -> Step {
+        (0..count).try_for_each(|_| self.number().map(drop))
+    }
+
+    fn number(&mut self) -> Step<u64> {
+        let first = self.byte()?;
+        self.number_from(first)
+    }
+
+    /// Reads the rest of the number that begins with the last byte read.
+    fn number_from(&mut self, first: u8) -> Step<u64> {
+        let start = self.bytes.len() - 1;
+        self.read(match first {
+            0x40..0x80 => 1,
+            0x80 => 4,
+            0x81 => 8,
+            _ => 0,
+        })?;
+        PayloadReader::new(&self.bytes[start..]).number().ok_or_else(|| self.damaged())
+    }
+
+    fn byte(&mut self) -> Step<u8> {
+        self.array().map(|[byte]| byte)
+    }
+
+    fn array<const N: usize>(&mut self) -> Step<[u8; N]> {
+        self.read(N as u64)?;
+        self.bytes.last_chunk().copied().ok_or_else(|| self.damaged())
+    }
+
+    /// Appends bytes of the input to `bytes`. Reserves no memory for bytes that the input does not have.
+    fn read(&mut self, count: u64) -> Step {
+        match self.input.by_ref().take(count).read_to_end(&mut self.bytes) {
+            Ok(read) if read as u64 == count => Ok(()),
+            Ok(_) => Err(self.error("the file is incomplete or damaged: it ends too early")),
+            Err(error) => Err(self.error(&error.to_string())),
+        }
+    }
+
+    /// Returns the bytes read since the last call, and adds them to the checksum.
+    fn take_bytes(&mut self) -> Vec<u8> {
+        self.checksum.update(&self.bytes);
+        self.summed += self.bytes.len() as u64;
+        std::mem::take(&mut self.bytes)
+    }
+
+    fn damaged(&self) -> RdbError {
+        self.error("the file is damaged")
+    }
+
+    fn error(&self, reason: &str) -> RdbError {
+        RdbError { offset: self.position(), reason: reason.to_owned() }
+    }
+}

@@ -1,0 +1,127 @@
+//! Encodes the parts of an RDB file.
+
+use std::io::{self, BufRead};
+
+use annulet_store::{UnixMillis, Value};
+
+use super::write::{PayloadWriter, write_number, write_string, write_value};
+use super::{CHECKSUM, opcodes, types};
+
+/// The server that has to load a file. annulet loads the files of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RdbDialect {
+    /// Redis 7.4 and later. Earlier versions and Valkey load the file unless it has a type that they lack.
+    #[default]
+    Redis,
+    /// Redis 7.0: consumers of streams lose the time of their last successful read, and hash fields cannot have deadlines.
+    Redis7,
+    /// Valkey 9. Redis loads the file unless hash fields have deadlines.
+    Valkey,
+}
+
+/// Encodes keys for an RDB file, and finds the lowest version that has all their types. A copy is a checkpoint.
+#[derive(Clone, Copy, Debug)]
+pub struct RdbEncoder {
+    dialect: RdbDialect,
+    version: u16,
+    /// The database of the previous key.
+    db: Option<u8>,
+}
+
+impl RdbEncoder {
+    /// The last byte of a file before its [checksum](Self::checksum).
+    pub const END: u8 = opcodes::END;
+
+    /// Creates the encoder of a new file.
+    pub fn new(dialect: RdbDialect) -> Self {
+        Self { dialect, version: 9, db: None }
+    }
+
+    /// Returns the first nine bytes of a file with the keys so far.
+    pub fn header(&self) -> String {
+        match self.version {
+            version @ super::read::FIRST_OF_VALKEY.. => format!("VALKEY{version:03}"),
+            version => format!("REDIS{version:04}"),
+        }
+    }
+
+    /// Returns the servers that load a file with the keys so far, for people.
+    pub fn readers(&self) -> &'static str {
+        match self.version {
+            ..=10 => "Redis 7.0 and later, Valkey",
+            11 => "Redis 7.2 and later, Valkey",
+            12 => "Redis 7.4 and later",
+            _ => "Valkey 9 and later",
+        }
+    }
+
+    /// Returns the record of a fact about the file. Servers ignore names that they do not know.
+    pub fn auxiliary(name: &str, value: &str) -> Vec<u8> {
+        let mut out = PayloadWriter::new(usize::MAX);
+        out.push(opcodes::AUXILIARY);
+        write_string(&mut out, name.as_bytes());
+        write_string(&mut out, value.as_bytes());
+        out.bytes
+    }
+
+    /// Returns the records of a key.
+    ///
+    /// # Errors
+    /// The reason, when the dialect cannot hold the value.
+    pub fn key(
+        &mut self,
+        db: u8,
+        key: &[u8],
+        expires_at: Option<UnixMillis>,
+        value: Value<'_>,
+    ) -> Result<Vec<u8>, &'static str> {
+        let mut out = PayloadWriter::new(usize::MAX);
+        if self.db != Some(db) {
+            out.push(opcodes::SELECT);
+            write_number(&mut out, db.into());
+        }
+        if let Some(deadline) = expires_at {
+            out.push(opcodes::DEADLINE);
+            out.extend(deadline.0.to_le_bytes());
+        }
+        let start = out.len();
+        // Expired fields are written too, so that no hash is empty. The server that loads them drops them.
+        write_value(&mut out, value, UnixMillis(0), self.dialect);
+        let version = match (out[start], self.dialect) {
+            (types::STREAM_WITH_ACTIVE_TIMES, RdbDialect::Redis7) => {
+                return Err("Redis 7.0 misreads the length of one of its strings");
+            }
+            (types::HASH_WITH_DEADLINES, RdbDialect::Redis7) => {
+                return Err("Redis 7.0 has no expiry times for hash fields");
+            }
+            (types::STREAM, _) => 10,
+            (types::STREAM_WITH_ACTIVE_TIMES, _) => 11,
+            (types::HASH_WITH_DEADLINES, _) => 12,
+            (types::VALKEY_HASH_WITH_DEADLINES, _) => super::read::FIRST_OF_VALKEY,
+            _ => 9,
+        };
+        (self.version, self.db) = (self.version.max(version), Some(db));
+        // The key stands between the type and the value.
+        let mut name = PayloadWriter::new(usize::MAX);
+        write_string(&mut name, key);
+        out.splice(start + 1..start + 1, name.bytes);
+        Ok(out.bytes)
+    }
+
+    /// Returns the last eight bytes of a file, given all before them.
+    ///
+    /// # Errors
+    /// Those of the input.
+    pub fn checksum(mut input: impl BufRead) -> io::Result<[u8; 8]> {
+        let mut digest = CHECKSUM.digest();
+        loop {
+            let bytes = input.fill_buf()?;
+            if bytes.is_empty() {
+                return Ok(digest.finalize().to_le_bytes());
+            }
+            digest.update(bytes);
+            let length = bytes.len();
+            input.consume(length);
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! Dumps the entries of a slot as they were at one moment, in chunks, while clients still write.
+//!
+//! A cursor goes through the scan positions. Before the first write to a key that the cursor has not reached, the dump clones its
+//! entry and sends the clone next. A slot has one dump at a time, which is independent of its export.
+//!
+//! ```text
+//! chunks = entry...     a chunk ends after any piece
+//! entry  = [database u8][deadline u64, 0 for none][key][type u8][piece]...[0]
+//! piece  = [length, LEB128][bytes], as is key: a part of a string, or an edit of a collection
+//! ```
+
+use std::borrow::Cow;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::entry::{Entry, Value};
+use crate::log::CorruptEffects;
+use crate::primitives::varint::{ByteReader, put_bytes, put_deadline};
+use crate::primitives::{ClockShift, Db, DbKind, UnixMillis};
+use crate::slot::Entries;
+use crate::slot::undo::WriteKind;
+use crate::table::DetachedEntries;
+use crate::table::scan_position::SCAN_POSITIONS;
+use crate::value::{AnyCollection, Type};
+
+/// A chunk ends when it has this many bytes.
+const CHUNK_BYTES_MAX: usize = 128 * 1024;
+/// A chunk ends after this many blocks of scan positions, which may hold only keys of the other keyspace.
+const CHUNK_BLOCKS_MAX: usize = 128;
+/// Entries up to this many bytes are written with their whole block, which has some dozens.
+const SMALL_ENTRY_BYTES_MAX: u64 = 4096;
+/// The length of the pieces of a large value in bytes.
+const PIECE_BYTES: usize = 32 * 1024;
+/// A dump that has not been continued for this long is dropped, in milliseconds.
+const IDLE_MS_MAX: u64 = 30_000;
+/// The memory that counts for the clone of a large collection that is edited: it shares all pages but the changed ones.
+const SHARED_CLONE_BYTES: u64 = 64 * 1024;
+/// The memory of a changed key in the set, besides its bytes.
+const CHANGED_KEY_BYTES: u64 = 64;
+
+/// The dump cannot be continued, and has to start again: the slot has migrated or was flushed, another dump has begun, the dump was
+/// idle for 30 s, or it has exceeded its memory limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DumpLost;
+
+/// The state of the dump of one slot.
+pub(crate) struct SlotDump {
+    kind: DbKind,
+    began_at: UnixMillis,
+    continued_at: UnixMillis,
+    /// The token that the next call must give. It changes with each chunk, so a repeated call cannot skip one.
+    token: u64,
+    /// Scan position of the next entry to send.
+    cursor: u64,
+    /// The keys from the cursor on that have changed, by scan position. The cursor skips them.
+    changed: BTreeSet<(u64, Db, Box<[u8]>)>,
+    /// Clones that are sent before the cursor goes on, each with the bytes that count for it.
+    queue: VecDeque<(Entry, u64)>,
+    /// Where the value of the first clone continues, if it is sent in part.
+    sent: Option<u64>,
+    memory: DumpMemory,
+}
+
+/// The memory of one dump, as a part of that of all dumps of the keyspace.
+struct DumpMemory {
+    bytes: u64,
+    total: Arc<AtomicU64>,
+    total_max: u64,
+}
+
+impl DumpMemory {
+    /// Counts bytes. Returns whether all dumps are still within the limit.
+    fn add(&mut self, bytes: u64) -> bool {
+        self.bytes += bytes;
+        self.total.fetch_add(bytes, Relaxed) + bytes <= self.total_max
+    }
+
+    fn subtract(&mut self, bytes: u64) {
+        self.bytes -= bytes;
+        self.total.fetch_sub(bytes, Relaxed);
+    }
+}
+
+impl Drop for DumpMemory {
+    fn drop(&mut self) {
+        self.subtract(self.bytes);
+    }
+}
+
+impl Entries<'_> {
+    /// Appends the next chunk of a dump of all databases of one kind to `out`, for a [`DumpDecoder`]. `token` is 0 to begin,
+    /// then the result of the previous call; the result is 0 after the last chunk. A new dump is dropped when all dumps of the
+    /// keyspace take more than `bytes_max`.
+    ///
+    /// # Errors
+    /// [`DumpLost`] when `token` is not that of the slot's dump.
+    pub fn dump_chunk(
+        &mut self,
+        now: UnixMillis,
+        kind: DbKind,
+        token: u64,
+        bytes_max: u64,
+        out: &mut Vec<u8>,
+    ) -> Result<u64, DumpLost> {
+        debug_assert!(!self.metadata.has_undo(), "uncommitted writes must not be sent");
+        let mut dump = match token {
+            0 => Box::new(SlotDump {
+                kind,
+                began_at: now,
+                continued_at: now,
+                token,
+                cursor: 0,
+                changed: BTreeSet::new(),
+                queue: VecDeque::new(),
+                sent: None,
+                memory: DumpMemory {
+                    bytes: 0,
+                    total: Arc::clone(&self.shared.dump_bytes),
+                    total_max: bytes_max,
+                },
+            }),
+            _ if self.metadata.dump().is_some_and(|it| (it.token, it.kind) == (token, kind)) => {
+                self.metadata.take_dump().ok_or(DumpLost)?
+            }
+            _ => return Err(DumpLost),
+        };
+        let (end, mut blocks) = (out.len() + CHUNK_BYTES_MAX, 0);
+        while out.len() < end && blocks < CHUNK_BLOCKS_MAX {
+            if let Some((entry, _)) = dump.queue.front() {
+                dump.sent = write_piece(entry, dump.sent, out);
+                if let Some((entry, bytes)) = dump.queue.pop_front_if(|_| dump.sent.is_none()) {
+                    dump.memory.subtract(bytes);
+                    self.discard(Some(entry));
+                }
+            } else if dump.cursor < SCAN_POSITIONS && !self.is_empty() {
+                self.dump_block(&mut dump, out);
+                blocks += 1;
+            } else {
+                return Ok(0);
+            }
+        }
+        let token = self.random(now).max(1);
+        (dump.token, dump.continued_at) = (token, now);
+        self.stop_dump();
+        self.metadata.set_dump(dump);
+        Ok(token)
+    }
+
+    /// Writes the small entries of the cursor's block, and queues the large ones.
+    fn dump_block(&self, dump: &mut SlotDump, out: &mut Vec<u8>) {
+        dump.cursor = self.block(dump.cursor, |position, _, entry| {
+            if entry.db().kind() != dump.kind
+                || entry.is_expired(dump.began_at)
+                || !dump.changed.is_empty()
+                    && dump.changed.contains(&(position, entry.db(), entry.key().into()))
+            {
+                return;
+            }
+            if entry.allocated_bytes() > SMALL_ENTRY_BYTES_MAX {
+                return dump.queue.push_back((entry.clone(), 0));
+            }
+            let mut sent = write_piece(entry, None, out);
+            while sent.is_some() {
+                sent = write_piece(entry, sent, out);
+            }
+        });
+        while dump.changed.first().is_some_and(|(position, ..)| *position < dump.cursor)
+            && let Some((_, _, key)) = dump.changed.pop_first()
+        {
+            dump.memory.subtract(CHANGED_KEY_BYTES + key.len() as u64);
+        }
+    }
+
+    /// Keeps the entry of `key` for the dump, before a write. The entry is in the table unless it has just been `removed`.
+    #[cold]
+    pub(super) fn save_for_dump(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        removed: Option<&Entry>,
+        write: &WriteKind,
+    ) {
+        let position = self.position_of(db, key);
+        let index = self.find(db, key);
+        let current = removed.or_else(|| self.tables.get(index?));
+        let Some(dump) = self.metadata.dump_mut() else { return };
+        if db.kind() != dump.kind
+            || position < dump.cursor
+            || !dump.changed.insert((position, db, key.into()))
+        {
+            return;
+        }
+        let mut bytes = 0;
+        if let Some(entry) = current.filter(|entry| !entry.is_expired(dump.began_at)) {
+            let is_shared = *write == WriteKind::Modify && matches!(entry.value(), Value::Large(_));
+            // One huge value alone must not make every dump fail.
+            let bytes_max = if is_shared { SHARED_CLONE_BYTES } else { dump.memory.total_max / 4 };
+            bytes = entry.allocated_bytes().min(bytes_max);
+            dump.queue.push_back((entry.clone(), bytes));
+        }
+        if !dump.memory.add(bytes + CHANGED_KEY_BYTES + key.len() as u64) {
+            self.stop_dump();
+        }
+    }
+
+    /// Drops the slot's dump if its client has not continued it for 30 s.
+    pub(crate) fn stop_idle_dump(&mut self, now: UnixMillis) {
+        if self.metadata.dump().is_some_and(|it| now.0.abs_diff(it.continued_at.0) > IDLE_MS_MAX) {
+            self.stop_dump();
+        }
+    }
+
+    /// Drops the slot's dump, if it has one.
+    pub(super) fn stop_dump(&mut self) {
+        if let Some(dump) = self.metadata.take_dump() {
+            self.discard_all(DetachedEntries::of(dump.queue.into_iter().map(|it| it.0).collect()));
+        }
+    }
+}
+
+/// Appends the piece of an entry that begins at `from`, or its header and first piece. Returns where the next piece begins.
+fn write_piece(entry: &Entry, from: Option<u64>, out: &mut Vec<u8>) -> Option<u64> {
+    if from.is_none() {
+        out.push(entry.db().code());
+        put_deadline(out, entry.expires_at().unwrap_or(UnixMillis(0)));
+        put_bytes(out, entry.key());
+        out.push(entry.value().type_of() as u8);
+    }
+    let (from, mut edit) = (from.unwrap_or(0), Vec::new());
+    let members = match entry.value() {
+        Value::Large(members) => Some(Cow::Borrowed(members)),
+        value => value.collection().map(Cow::Owned),
+    };
+    let (piece, next) = match members {
+        Some(members) => {
+            let next = members.export_from(from, PIECE_BYTES, &mut edit);
+            (&edit[..], next)
+        }
+        None => {
+            let (string, start) = (entry.string(), from as usize);
+            let end = string.len().min(start + PIECE_BYTES);
+            (&string[start..end], (end < string.len()).then_some(end as u64))
+        }
+    };
+    if !piece.is_empty() {
+        put_bytes(out, piece);
+    }
+    if next.is_none() {
+        out.push(0);
+    }
+    next
+}
+
+/// An entry of a dump.
+pub struct DumpedEntry {
+    /// The database of the key.
+    pub db: Db,
+    /// The key.
+    pub key: Vec<u8>,
+    /// The deadline, `None` if the key does not expire.
+    pub expires_at: Option<UnixMillis>,
+    of: Type,
+    /// A string, or what [`AnyCollection::decode`] reads.
+    bytes: Vec<u8>,
+    collection: Option<AnyCollection>,
+}
+
+impl DumpedEntry {
+    /// Returns the value.
+    pub fn value(&self) -> Value<'_> {
+        self.collection.as_ref().map_or(Value::String(&self.bytes), Value::Large)
+    }
+}
+
+/// Decodes the chunks of one dump, in their order. Keeps the entry that a chunk has left incomplete.
+#[derive(Default)]
+pub struct DumpDecoder {
+    partial: Option<DumpedEntry>,
+}
+
+impl DumpDecoder {
+    /// Returns the entries that end in a chunk.
+    ///
+    /// # Errors
+    /// When the bytes are not a chunk, or the last chunk ends within an entry.
+    pub fn decode(
+        &mut self,
+        chunk: &[u8],
+        is_last: bool,
+    ) -> Result<Vec<DumpedEntry>, CorruptEffects> {
+        let (mut reader, mut entries) = (ByteReader(chunk), Vec::new());
+        while !reader.is_empty() || is_last && self.partial.is_some() {
+            let offset = chunk.len() - reader.0.len();
+            self.read_piece(&mut reader, &mut entries).ok_or(CorruptEffects { offset })?;
+        }
+        Ok(entries)
+    }
+
+    fn read_piece(
+        &mut self,
+        reader: &mut ByteReader<'_>,
+        done: &mut Vec<DumpedEntry>,
+    ) -> Option<()> {
+        let mut entry = match self.partial.take() {
+            Some(entry) => entry,
+            None => {
+                let db = Db::of_code(reader.byte()?)?;
+                let expires_at = Some(reader.deadline()?).filter(|deadline| deadline.0 > 0);
+                let (key, of) = (reader.bytes()?.to_vec(), Type::of(reader.byte()?)?);
+                let bytes = if of == Type::String { Vec::new() } else { vec![of as u8] };
+                DumpedEntry { db, key, expires_at, of, bytes, collection: None }
+            }
+        };
+        match (reader.bytes()?, entry.of) {
+            ([], of) => {
+                if of != Type::String {
+                    let edits = std::mem::take(&mut entry.bytes);
+                    entry.collection = Some(AnyCollection::decode(&edits, ClockShift::NONE)?);
+                }
+                done.push(entry);
+                return Some(());
+            }
+            (piece, Type::String) => entry.bytes.extend_from_slice(piece),
+            (piece, _) => put_bytes(&mut entry.bytes, piece),
+        }
+        self.partial = Some(entry);
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

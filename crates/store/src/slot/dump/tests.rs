@@ -1,0 +1,129 @@
+//! A dump shows the moment at which it began, whatever is written meanwhile.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::keyspace::Keyspace;
+use crate::value::{ByteStrings, List, ListEdit};
+
+const NOW: UnixMillis = UnixMillis(1_000);
+const DB: Db = Db::unsharded(0).unwrap();
+const KEYS: u64 = 5_000;
+
+/// The deadline and the elements of each key.
+type Content = BTreeMap<Vec<u8>, (Option<UnixMillis>, Vec<Vec<u8>>)>;
+
+fn elements(value: Value<'_>) -> Vec<Vec<u8>> {
+    match value.view::<List>() {
+        Some(list) => list.iter().map(<[u8]>::to_vec).collect(),
+        None => vec![value.as_string().unwrap().to_vec()],
+    }
+}
+
+fn content(entries: &Entries<'_>) -> Content {
+    let mut content = Content::new();
+    entries.for_each(NOW, DB, |key, entry| {
+        content.insert(key.to_vec(), (entry.expires_at(), elements(entry.value())));
+    });
+    content
+}
+
+/// Makes the write that `draw` selects.
+fn write(entries: &mut Entries<'_>, draw: u64) {
+    let (key, list) = (format!("key:{}", draw / 16 % KEYS), format!("list:{}", draw / 16 % 40));
+    let (key, list, value) = (key.as_bytes(), list.as_bytes(), [draw as u8; 300]);
+    match draw % 16 {
+        0 => _ = entries.remove(NOW, DB, key),
+        1 => _ = entries.append(NOW, DB, key, b"more"),
+        2 => _ = entries.write_at(NOW, DB, key, 2, b"x"),
+        3 => _ = entries.set_expiry(NOW, DB, key, UnixMillis(2_000 + draw % 100)),
+        4 => _ = entries.clear_expiry(NOW, DB, key),
+        5 if draw.is_multiple_of(25) => entries.put(NOW, DB, key, &value.repeat(400), None),
+        6 => entries.put(NOW, DB, key, b"", None),
+        7..10 => {
+            let edit = ListEdit::PushBack(ByteStrings::Given(&[&value[..]; 4]));
+            entries.edit::<List>(NOW, DB, list).unwrap().apply(edit);
+        }
+        10 => {
+            let mut list = entries.edit::<List>(NOW, DB, list).unwrap();
+            let count = list.view().len().min(2);
+            list.apply(ListEdit::Remove { position: 0, count });
+        }
+        _ => entries.put(NOW, DB, key, &value, None),
+    }
+}
+
+fn with_entries(seed: u64, test: impl FnOnce(&mut Entries<'_>)) {
+    let keyspace = Keyspace::new(seed, |_| ());
+    let mut guard = keyspace.lock(DB.slot().unwrap());
+    let mut entries = guard.entries();
+    for _ in 0..4 * KEYS {
+        let draw = entries.random(NOW);
+        write(&mut entries, draw);
+    }
+    test(&mut entries);
+    assert_eq!(entries.shared.dump_bytes.load(Relaxed), 0);
+}
+
+fn chunk(entries: &mut Entries<'_>, token: u64) -> Result<u64, DumpLost> {
+    entries.dump_chunk(NOW, DbKind::Unsharded, token, 100_000, &mut Vec::new())
+}
+
+#[test]
+fn a_dump_has_each_entry_once_and_as_it_was_at_the_beginning() {
+    for seed in 0..4 {
+        with_entries(seed, |entries| {
+            let (expected, mut dumped) = (content(entries), Content::new());
+            let (mut decoder, mut token) = (DumpDecoder::default(), 0);
+            for round in 0.. {
+                let mut out = Vec::new();
+                token = entries.dump_chunk(NOW, DB.kind(), token, u64::MAX, &mut out).unwrap();
+                assert!(out.len() < 2 * CHUNK_BYTES_MAX);
+                for entry in decoder.decode(&out, token == 0).unwrap() {
+                    let state = (entry.expires_at, elements(entry.value()));
+                    assert!(dumped.insert(entry.key, state).is_none());
+                }
+                if token == 0 {
+                    assert!(round > 20);
+                    break;
+                }
+                if round % 3 == 0 {
+                    entries.begin_undo();
+                }
+                for _ in 0..100 {
+                    let draw = entries.random(NOW);
+                    write(entries, draw);
+                }
+                entries.rollback(NOW);
+                if seed == 0 && round == 10 {
+                    // The table shrinks.
+                    for key in content(entries).keys() {
+                        entries.remove(NOW, DB, key);
+                    }
+                }
+            }
+            assert!(dumped == expected);
+        });
+    }
+}
+
+#[test]
+fn a_dump_that_cannot_be_complete_is_lost() {
+    let causes: [fn(&mut Entries<'_>, u64); 6] = [
+        |entries, token| _ = chunk(entries, token),
+        |entries, _| _ = chunk(entries, 0),
+        |entries, _| entries.stop_idle_dump(UnixMillis(NOW.0 + IDLE_MS_MAX + 1)),
+        |entries, _| (0..KEYS).for_each(|number| write(entries, number * 16 + 15)),
+        |entries, _| drop(entries.detach()),
+        |entries, _| _ = entries.apply(&[], ClockShift::NONE),
+    ];
+    for cause in causes {
+        with_entries(1, |entries| {
+            let token = chunk(entries, 0).unwrap();
+            entries.stop_idle_dump(UnixMillis(NOW.0 + IDLE_MS_MAX));
+            let token = chunk(entries, token).unwrap();
+            cause(entries, token);
+            assert_eq!(chunk(entries, token), Err(DumpLost));
+        });
+    }
+}
