@@ -7,6 +7,8 @@ use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode};
 use annulet_net::settings::SettingsTable;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 
+use crate::transfer::args::{BackupArgs, ImportArgs, RestoreArgs};
+
 /// An elastic cache cluster that speaks the Redis protocol.
 #[derive(Debug, Parser)]
 #[command(name = "annulet", version, disable_help_subcommand = true, max_term_width = 100)]
@@ -43,6 +45,12 @@ pub(crate) enum Command {
     Rebalance(RebalanceArgs),
     /// Print every change of the topology as it happens
     Watch(AdminArgs),
+    /// Write all keys to RDB files, one for each keyspace
+    Backup(BackupArgs),
+    /// Load RDB files of annulet, Redis or Valkey
+    Restore(RestoreArgs),
+    /// Copy a running Redis, Valkey or Redis Cluster, and follow its writes until Ctrl-C
+    Import(ImportArgs),
     /// Print a script that completes commands and options in your shell
     #[command(
         after_help = "bash: annulet completions bash > ~/.local/share/bash-completion/completions/annulet\n\
@@ -270,7 +278,7 @@ fn node_weight(text: &str) -> Result<(String, u32), String> {
 }
 
 /// Checks that the text is `host:port`.
-fn host_port(text: &str) -> Result<String, String> {
+pub(crate) fn host_port(text: &str) -> Result<String, String> {
     match text.rsplit_once(':') {
         Some((host, port))
             if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) =>

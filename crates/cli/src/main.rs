@@ -10,6 +10,7 @@ mod logging;
 mod output;
 mod secret;
 mod signals;
+mod transfer;
 
 use std::future::Future;
 use std::io::Write;
@@ -51,6 +52,9 @@ fn run(command: Command) -> CliResult {
         Command::Drain(args) => on_runtime(commands::drain::run(&args)),
         Command::Rebalance(args) => on_runtime(commands::rebalance::run(&args)),
         Command::Watch(args) => on_runtime(commands::watch::run(&args)),
+        Command::Backup(args) => on_runtime(commands::backup::run(&args)),
+        Command::Restore(args) => on_runtime(commands::restore::run(&args)),
+        Command::Import(args) => on_runtime(commands::import::run(&args)),
         Command::Completions(args) => commands::completions::run(&args),
     }
 }

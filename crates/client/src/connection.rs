@@ -85,6 +85,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.exchange(args, |_| false).await
     }
 
+    /// Sends requests together, and returns their replies in order. An error reply is a [`Value::Error`]. The timeout counts for
+    /// all together. Not for connections with subscriptions.
+    ///
+    /// # Errors
+    /// See [`CallError`]; the connection is then unusable, and any of the requests may have run.
+    pub async fn pipeline<A: AsRef<[u8]>>(
+        &mut self,
+        requests: &[Vec<A>],
+    ) -> Result<Vec<Value>, CallError> {
+        if !std::mem::take(&mut self.usable) {
+            return Err(CallError::Unusable);
+        }
+        for args in requests {
+            write_request(&mut self.output, args.iter().map(AsRef::as_ref));
+        }
+        // A server may stop reading until its replies are read.
+        let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
+        let send = async {
+            writer.write_all_buf(&mut self.output).await?;
+            Ok::<_, CallError>(writer.flush().await?)
+        };
+        let receive = async {
+            let mut replies = Vec::with_capacity(requests.len());
+            while replies.len() < requests.len() {
+                replies.push(read_value(&mut reader, &mut self.decoder, &mut self.input).await?);
+            }
+            Ok(replies)
+        };
+        let both =
+            tokio::time::timeout(self.call_timeout, async { tokio::try_join!(send, receive) });
+        let ((), replies) = both.await.map_err(|_| CallError::TimedOut(self.call_timeout))??;
+        self.usable = true;
+        Ok(replies)
+    }
+
     /// Subscribes to `channel`; its messages come from [`Self::next_push`].
     ///
     /// # Errors
@@ -188,14 +223,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     async fn read_value(&mut self) -> Result<Value, CallError> {
-        loop {
-            match self.decoder.decode(&mut self.input)? {
-                DecodeResult::Reply(value) => return Ok(value),
-                DecodeResult::Incomplete { missing_bytes_min } => {
-                    self.input.reserve(missing_bytes_min.clamp(READ_BYTES, READ_AHEAD_BYTES_MAX));
-                    if self.stream.read_buf(&mut self.input).await? == 0 {
-                        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-                    }
+        read_value(&mut self.stream, &mut self.decoder, &mut self.input).await
+    }
+}
+
+/// Reads from `stream` until `input` holds a reply, and takes it out.
+async fn read_value(
+    stream: &mut (impl AsyncRead + Unpin),
+    decoder: &mut ReplyDecoder,
+    input: &mut BytesMut,
+) -> Result<Value, CallError> {
+    loop {
+        match decoder.decode(input)? {
+            DecodeResult::Reply(value) => return Ok(value),
+            DecodeResult::Incomplete { missing_bytes_min } => {
+                input.reserve(missing_bytes_min.clamp(READ_BYTES, READ_AHEAD_BYTES_MAX));
+                if stream.read_buf(input).await? == 0 {
+                    return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
                 }
             }
         }

@@ -1,0 +1,257 @@
+//! `annulet backup`: writes each keyspace to an RDB file, slot by slot, with DUMPSLOT.
+
+use std::io::{self, BufReader, BufWriter, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use annulet_client::Value;
+use annulet_commands::{RdbDialect, RdbEncoder, printable};
+use annulet_net::{clock, random};
+use annulet_ring::{SLOT_COUNT, Slot};
+use annulet_store::{DATABASES, DumpDecoder};
+use tempfile::NamedTempFile;
+
+use crate::error::{CliError, CliResult};
+use crate::output::{self, ProgressReporter, count, size};
+use crate::transfer::args::{BackupArgs, KeyspaceName, ServerKind};
+use crate::transfer::target::Target;
+use crate::transfer::{BACKUP_ID_FACT, KEYSPACE_FACT, StopRequest, unsharded_file};
+
+/// The number of slots whose first chunks are requested together.
+const PIPELINE_SLOTS: usize = 32;
+/// How often the dump of one slot is begun.
+const ATTEMPTS_MAX: u32 = 8;
+/// The pause before the second attempt. It doubles with each further one.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) async fn run(args: &BackupArgs) -> CliResult {
+    let (stop, mut files) = (StopRequest::listen()?, Vec::new());
+    let (paths, id) = match args.keyspace {
+        Some(keyspace) => (vec![(keyspace, args.file.clone())], None),
+        None => {
+            let second = (KeyspaceName::Unsharded, unsharded_file(&args.file));
+            (vec![(KeyspaceName::Sharded, args.file.clone()), second], Some(random::u64()))
+        }
+    };
+    // What is wrong with the second keyspace or file shows before the first is written.
+    for (keyspace, path) in paths {
+        Target::connect(&args.node, keyspace).await.map_err(|error| match files.len() {
+            0 => error,
+            _ => CliError::Failed(format!("{error}, or leave it out with --keyspace sharded")),
+        })?;
+        files.push(BackupFile::create(path, keyspace, args.server, id)?);
+    }
+    for file in &mut files {
+        let written = async {
+            file.write_keyspace(&mut Target::connect(&args.node, file.keyspace).await?, &stop)
+                .await?;
+            file.finish().map_err(|error| cannot_write(&file.path, &error))
+        };
+        written
+            .await
+            .map_err(|error| CliError::Failed(format!("{error}\nNo file was written.")))?;
+    }
+    let lines = files.into_iter().map(BackupFile::persist).collect::<CliResult<Vec<_>>>()?;
+    output::print(&lines.join("\n"))
+}
+
+/// A file that is being written, under a temporary name. Dropping it removes the file.
+struct BackupFile {
+    path: PathBuf,
+    keyspace: KeyspaceName,
+    output: BufWriter<NamedTempFile>,
+    written: Written,
+}
+
+/// What a file has so far. A copy is a checkpoint.
+#[derive(Clone, Copy)]
+struct Written {
+    encoder: RdbEncoder,
+    bytes: u64,
+    keys: u64,
+}
+
+/// Shows the progress of one keyspace.
+struct BackupProgress<'a> {
+    reporter: ProgressReporter,
+    /// The number of keys at the start.
+    total_keys: u64,
+    stop: &'a StopRequest,
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> CliError {
+    CliError::Failed(format!("cannot write {}: {error}", path.display()))
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn dump_request(key: &[u8], cursor: &[u8]) -> Vec<Vec<u8>> {
+    vec![b"DUMPSLOT".to_vec(), key.to_vec(), cursor.to_vec()]
+}
+
+/// Returns a key of each slot, in the order of the slots.
+fn key_of_each_slot() -> Vec<Vec<u8>> {
+    let (mut keys, mut missing) = (vec![Vec::new(); SLOT_COUNT], SLOT_COUNT);
+    for key in (0_u32..).map(|number| number.to_string().into_bytes()) {
+        let known = &mut keys[Slot::of_key(&key).index()];
+        if known.is_empty() {
+            (*known, missing) = (key, missing - 1);
+        }
+        if missing == 0 {
+            break;
+        }
+    }
+    keys
+}
+
+impl BackupFile {
+    /// Begins a file. `id` is the same for both files of a backup.
+    fn create(
+        path: PathBuf,
+        keyspace: KeyspaceName,
+        server: ServerKind,
+        id: Option<u64>,
+    ) -> CliResult<Self> {
+        if path.metadata().is_ok_and(|existing| !existing.is_file()) {
+            return Err(CliError::Usage(format!("{} is not a regular file", path.display())));
+        }
+        let file =
+            tempfile::Builder::new().prefix(".annulet-backup-").tempfile_in(folder_of(&path));
+        let output =
+            BufWriter::with_capacity(256 * 1024, file.map_err(|it| cannot_write(&path, &it))?);
+        let encoder = RdbEncoder::new(match server {
+            ServerKind::Redis => RdbDialect::Redis,
+            ServerKind::Redis7 => RdbDialect::Redis7,
+            ServerKind::Valkey => RdbDialect::Valkey,
+        });
+        let mut file =
+            Self { path, keyspace, output, written: Written { encoder, bytes: 0, keys: 0 } };
+        file.append(encoder.header().as_bytes())?;
+        file.append(&RdbEncoder::auxiliary("ctime", &(clock::unix_millis() / 1000).to_string()))?;
+        file.append(&RdbEncoder::auxiliary(KEYSPACE_FACT, &keyspace.to_string()))?;
+        if let Some(id) = id {
+            file.append(&RdbEncoder::auxiliary(BACKUP_ID_FACT, &format!("{id:016x}")))?;
+        }
+        Ok(file)
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> CliResult {
+        self.written.bytes += bytes.len() as u64;
+        self.output.write_all(bytes).map_err(|error| cannot_write(&self.path, &error))
+    }
+
+    async fn write_keyspace(&mut self, target: &mut Target, stop: &StopRequest) -> CliResult {
+        let total_keys = target.key_counts().await?.iter().sum();
+        let mut progress = BackupProgress { reporter: ProgressReporter::new(), total_keys, stop };
+        // One dump has all sharded databases of its slot. An unsharded database is one slot.
+        let (dbs, keys) = match self.keyspace {
+            KeyspaceName::Sharded => (1, key_of_each_slot()),
+            KeyspaceName::Unsharded => (DATABASES, vec![b"any".to_vec()]),
+        };
+        for db in 0..dbs {
+            target.select(db);
+            target.send_queue().await?;
+            for keys in keys.chunks(PIPELINE_SLOTS) {
+                let requests = Vec::from_iter(keys.iter().map(|key| dump_request(key, b"0")));
+                for (key, reply) in keys.iter().zip(target.pipeline(&requests).await?) {
+                    self.write_slot(target, (db, key), reply, &mut progress).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the slot of `key`, given the first reply. A dump that fails is taken out of the file, and begun again.
+    async fn write_slot(
+        &mut self,
+        target: &mut Target,
+        (db, key): (u8, &[u8]),
+        mut reply: Value,
+        progress: &mut BackupProgress<'_>,
+    ) -> CliResult {
+        let (checkpoint, mut decoder, mut attempts) = (self.written, DumpDecoder::default(), 1);
+        let keyspace = self.keyspace;
+        let failed = |reason: &dyn std::fmt::Display| {
+            CliError::Failed(match keyspace {
+                KeyspaceName::Sharded => {
+                    format!("cannot read slot {}: {reason}", Slot::of_key(key))
+                }
+                KeyspaceName::Unsharded => format!("cannot read unsharded database {db}: {reason}"),
+            })
+        };
+        loop {
+            progress.stop.check()?;
+            let cursor: &[u8] = match (&reply, reply.as_elements()) {
+                (_, Some([Value::Bulk(cursor), Value::Bulk(chunk)])) => {
+                    let is_last = **cursor == *b"0";
+                    let entries = decoder.decode(chunk, is_last).map_err(|_| {
+                        failed(&"the reply is malformed; use the version of annulet that the nodes run")
+                    })?;
+                    for entry in entries {
+                        let (db, encoder) = (entry.db.number(), &mut self.written.encoder);
+                        let records = encoder.key(db, &entry.key, entry.expires_at, entry.value());
+                        self.append(&records.map_err(|reason| {
+                            let key = printable(&entry.key);
+                            CliError::Failed(format!(
+                                "cannot write the key '{key}' of database {db}: {reason}"
+                            ))
+                        })?)?;
+                        self.written.keys += 1;
+                    }
+                    let Written { keys, bytes, .. } = self.written;
+                    let text = format!("{keyspace}: {}, {}", count(keys, "key"), size(bytes));
+                    progress.reporter.show(keys, progress.total_keys, &text);
+                    if is_last {
+                        return Ok(());
+                    }
+                    cursor
+                }
+                (Value::Error(error), _) if attempts == ATTEMPTS_MAX || error.code == "ERR" => {
+                    return Err(failed(error));
+                }
+                (Value::Error(_), _) => {
+                    tokio::time::sleep(FIRST_PAUSE * (1 << (attempts - 1))).await;
+                    (self.written, decoder, attempts) =
+                        (checkpoint, DumpDecoder::default(), attempts + 1);
+                    let position = self.output.seek(SeekFrom::Start(checkpoint.bytes));
+                    position.map_err(|error| cannot_write(&self.path, &error))?;
+                    b"0"
+                }
+                _ => return Err(failed(&"unexpected reply")),
+            };
+            reply =
+                target.pipeline(&[dump_request(key, cursor)]).await?.pop().unwrap_or(Value::Null);
+        }
+    }
+
+    /// Writes the final version and the checksum, and syncs the file.
+    fn finish(&mut self) -> io::Result<()> {
+        self.output.write_all(&[RdbEncoder::END])?;
+        self.output.flush()?;
+        let (mut file, length) = (self.output.get_ref().as_file(), self.written.bytes + 1);
+        // An attempt that has failed may have written further.
+        file.set_len(length)?;
+        file.write_all_at(self.written.encoder.header().as_bytes(), 0)?;
+        file.rewind()?;
+        let checksum = RdbEncoder::checksum(BufReader::with_capacity(256 * 1024, file))?;
+        self.written.bytes = length + checksum.len() as u64;
+        file.write_all_at(&checksum, length)?;
+        file.sync_all()
+    }
+
+    /// Gives a finished file its name. Returns a line that describes it.
+    fn persist(self) -> CliResult<String> {
+        let Self { path, keyspace, output, written } = self;
+        let persist = || {
+            output.into_inner()?.persist(&path)?;
+            std::fs::File::open(folder_of(&path))?.sync_all()
+        };
+        persist().map_err(|error| cannot_write(&path, &error))?;
+        let (keys, readers) = (count(written.keys, "key"), written.encoder.readers());
+        let (path, size) = (path.display(), size(written.bytes));
+        Ok(format!("{path}: {keys} of the {keyspace} port, {size}; for annulet, {readers}"))
+    }
+}

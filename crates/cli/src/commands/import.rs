@@ -1,0 +1,362 @@
+//! `annulet import`: copies a running Redis, Valkey or Redis Cluster, and follows its writes until Ctrl-C.
+//!
+//! After the snapshots it works in rounds. A round asks each source for its offset and its numbers of keys, and runs the spooled
+//! commands up to exactly that offset. So the copy is that of a known moment after each round, and the numbers must be equal.
+
+use std::io::{BufReader, Read};
+use std::time::Duration;
+
+use annulet_client::{CallError, Connection};
+use annulet_commands::{CommandWords, RestorePlan};
+use annulet_net::clock;
+use tokio::sync::watch;
+
+use crate::error::{CliError, CliResult};
+use crate::output::{self, ProgressReporter, count, size};
+use crate::transfer::args::ImportArgs;
+use crate::transfer::load::{self, CheckedFile, LoadedKeys, RdbFile};
+use crate::transfer::replica::{self, ReplicaState};
+use crate::transfer::source::{Source, SourceState};
+use crate::transfer::spool::Spool;
+use crate::transfer::target::{KeyCounts, Target, describe};
+use crate::transfer::{StopRequest, deadlines};
+
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
+const POLL_PAUSE: Duration = Duration::from_millis(5);
+/// How often the numbers of keys are compared, in milliseconds.
+const CHECK_INTERVAL_MS: u64 = 5000;
+/// How often the last round is tried while a source cannot be reached.
+const LAST_ROUNDS_MAX: u32 = 10;
+/// The lag is shown after this many commands.
+const PROGRESS_COMMANDS: u64 = 4096;
+
+/// One source and the task that receives its data.
+struct Upstream {
+    source: Source,
+    state: watch::Sender<ReplicaState>,
+    spool: BufReader<Spool>,
+    /// For questions; `None` after a failure.
+    connection: Option<Connection>,
+    /// The database that the stream has selected.
+    db: u64,
+}
+
+/// An import whose snapshots have been checked.
+struct Import<'a> {
+    args: &'a ImportArgs,
+    stop: &'a StopRequest,
+    upstreams: Vec<Upstream>,
+    target: Target,
+    skipped: CheckedFile,
+    progress: ProgressReporter,
+    /// The moment of the sources that the copy shows at least, in boot milliseconds.
+    copied_at: u64,
+    commands: u64,
+}
+
+pub(crate) async fn run(args: &ImportArgs) -> CliResult {
+    let source = Source::parse(&args.url, args.source_password.as_deref())?;
+    let (stop, node, keyspace) = (&StopRequest::listen()?, &args.load.node, args.keyspace);
+    let mut target = Target::connect(node, keyspace).await?;
+    if !args.load.flush {
+        target.check_empty().await?;
+    }
+    let (copied_at, mut upstreams) = (clock::boot_millis(), Vec::new());
+    for source in source.primaries().await? {
+        upstreams.push(Upstream::start(source).await?);
+    }
+    let snapshots = download(&mut upstreams, stop).await?;
+    let skipped = load::check_all(&snapshots, args.load.skip_unsupported, stop)?;
+    if skipped.lacks_keys {
+        output::announce("Keys are skipped, so evictions during the import will not be noticed.");
+    }
+    // A new connection, since the download may take longer than the node's `timeout`.
+    let (target, progress) = (Target::connect(node, keyspace).await?, ProgressReporter::new());
+    let mut import =
+        Import { args, stop, upstreams, target, skipped, progress, copied_at, commands: 0 };
+    let keys = import.copy(snapshots).await;
+    let Import { target, skipped, progress, .. } = import;
+    drop(progress);
+    let keys = count(deadlines::resume(node, keyspace, keys).await?, "key");
+    let skipped = load::skipped_note(skipped.unsupported);
+    output::print(&format!("imported {keys} to the {keyspace} port {}{skipped}", target.address))
+}
+
+/// Waits until all snapshots have arrived.
+async fn download(upstreams: &mut [Upstream], stop: &StopRequest) -> CliResult<Vec<RdbFile>> {
+    let (mut progress, mut snapshots) = (ProgressReporter::new(), Vec::new());
+    while snapshots.len() < upstreams.len() {
+        stop.check()?;
+        let (mut done, mut total) = (0, 0);
+        for upstream in &mut *upstreams {
+            upstream.check_link()?;
+            let mut snapshot = None;
+            upstream.state.send_modify(|state| {
+                (done, total) = (done + state.downloaded_bytes, total + state.snapshot_bytes);
+                snapshot = state.snapshot.take();
+            });
+            if let Some(file) = snapshot {
+                let snapshot = RdbFile { name: upstream.source.address.clone(), file };
+                let db = snapshot.facts()?.get("repl-stream-db").and_then(|db| db.parse().ok());
+                upstream.db = db.unwrap_or(0);
+                snapshots.push(snapshot);
+            }
+        }
+        let sources = count(upstreams.len() as u64, "server");
+        progress.show(done, total, &format!("downloading from {sources}: {}", size(done)));
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+    Ok(snapshots)
+}
+
+impl Upstream {
+    async fn start(source: Source) -> CliResult<Self> {
+        let stream = source.connect().await.map_err(|error| source.failed(&error))?;
+        let mut connection = Connection::over(stream);
+        source.check_slots(&mut connection).await?;
+        let (state, spool) = (watch::Sender::default(), Spool::default());
+        tokio::spawn(replica::run(source.clone(), spool.clone(), state.clone()));
+        let spool = BufReader::with_capacity(64 * 1024, spool);
+        Ok(Self { source, state, spool, connection: None, db: 0 })
+    }
+
+    /// Fails if the link has ended for good.
+    fn check_link(&self) -> CliResult {
+        let Some(reason) = &self.state.borrow().failure else { return Ok(()) };
+        Err(CliError::Failed(format!("cannot follow {}: {reason}", self.source.address)))
+    }
+
+    /// Asks for the state of the source. The error says why it is not known.
+    async fn probe(&mut self) -> Result<SourceState, String> {
+        let asked = async {
+            let mut connection = match self.connection.take() {
+                Some(connection) => connection,
+                None => Connection::over(self.source.connect().await?),
+            };
+            let state = SourceState::of(&mut connection).await?;
+            self.connection = Some(connection);
+            Ok::<_, CallError>(state)
+        };
+        let state = asked.await.map_err(|error| error.to_string())?;
+        let link = self.state.borrow();
+        match &link.outage {
+            Some(reason) => Err(reason.clone()),
+            None if state.replication_id != link.replication_id || state.offset < link.applied => {
+                Err("it has another replication stream".to_owned())
+            }
+            None => Ok(state),
+        }
+    }
+}
+
+impl Import<'_> {
+    /// Loads the snapshots, and follows the sources until the user stops it. Returns the number of keys.
+    async fn copy(&mut self, snapshots: Vec<RdbFile>) -> CliResult<u64> {
+        if self.args.load.flush {
+            self.target.call(0, "FLUSHALL").await?;
+        }
+        let mut loaded = LoadedKeys::default();
+        for snapshot in snapshots {
+            snapshot.load(&mut self.target, i64::MIN, &mut loaded, self.stop).await?;
+        }
+        self.target.check_counts(&loaded.counts).await?;
+        if !self.args.once {
+            output::announce(
+                "Following. To switch over: stop the application, press Ctrl-C, wait for the last line.",
+            );
+        }
+        let (mut checked_at, mut last_rounds) = (clock::boot_millis(), 0);
+        loop {
+            // Read before the sources are asked, so that the last round has every write from before the signal.
+            let (is_last, began) =
+                (self.args.once || self.stop.is_requested(), clock::boot_millis());
+            last_rounds += u32::from(is_last);
+            match self.round().await? {
+                Ok(counts) => {
+                    self.copied_at = began;
+                    self.show_lag("");
+                    if is_last || began >= checked_at + CHECK_INTERVAL_MS {
+                        self.verify(&counts).await?;
+                        checked_at = clock::boot_millis();
+                    }
+                    if is_last {
+                        return Ok(self.target.key_counts().await?.iter().sum());
+                    }
+                }
+                Err(outage) if last_rounds == LAST_ROUNDS_MAX => {
+                    let lag = self.lag();
+                    return Err(CliError::Failed(format!(
+                        "{outage}; its writes of the last {lag} may be missing"
+                    )));
+                }
+                Err(outage) => self.show_lag(&format!("; {outage}; trying again")),
+            }
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// Brings the copy to the present state of each source, and returns their numbers of keys. The inner error is an outage, after
+    /// which another round may succeed.
+    async fn round(&mut self) -> CliResult<Result<KeyCounts, String>> {
+        let mut counts = KeyCounts::default();
+        for index in 0..self.upstreams.len() {
+            let upstream = &mut self.upstreams[index];
+            upstream.check_link()?;
+            let address = upstream.source.address.clone();
+            let outage = |reason: &str| Ok(Err(format!("no link to {address}: {reason}")));
+            let state = match upstream.probe().await {
+                Ok(state) => state,
+                Err(reason) => return outage(&reason),
+            };
+            let link = upstream.state.clone();
+            while link.borrow().received < state.offset {
+                self.upstreams[index].check_link()?;
+                if let Some(reason) = &link.borrow().outage {
+                    return outage(reason);
+                }
+                self.show_lag("");
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+            self.apply(index, state.offset).await?;
+            counts.iter_mut().zip(state.counts).for_each(|(sum, count)| *sum += count);
+        }
+        Ok(Ok(counts))
+    }
+
+    async fn verify(&mut self, counts: &KeyCounts) -> CliResult {
+        for upstream in &mut self.upstreams {
+            if let Some(connection) = &mut upstream.connection {
+                upstream.source.check_slots(connection).await?;
+            }
+        }
+        if self.skipped.lacks_keys { Ok(()) } else { self.target.check_counts(counts).await }
+    }
+
+    /// Runs the spooled commands of one source up to `end`.
+    async fn apply(&mut self, index: usize, end: u64) -> CliResult {
+        let mut left = end - self.upstreams[index].state.borrow().applied;
+        while left > 0 {
+            let upstream = &mut self.upstreams[index];
+            let mut input = upstream.spool.by_ref().take(left);
+            let words = replica::read_command(&mut input).map_err(|error| {
+                CliError::Failed(format!(
+                    "cannot read the commands of {}: {error}",
+                    upstream.source.address
+                ))
+            })?;
+            left = input.limit();
+            if self.replay(index, words).await? {
+                self.commands += 1;
+                if self.commands.is_multiple_of(PROGRESS_COMMANDS) {
+                    self.acknowledge(index, end - left).await?;
+                    self.show_lag("");
+                }
+            }
+        }
+        self.acknowledge(index, end).await
+    }
+
+    /// Waits until the queued commands have run, and lets the source know.
+    async fn acknowledge(&mut self, index: usize, offset: u64) -> CliResult {
+        self.target.send_queue().await?;
+        self.upstreams[index].state.send_modify(|state| state.applied = offset);
+        Ok(())
+    }
+
+    /// Queues what one command of a source does. Returns whether it is a write.
+    async fn replay(&mut self, index: usize, mut words: Vec<Vec<u8>>) -> CliResult<bool> {
+        let (is_one_of_many, upstream) = (self.upstreams.len() > 1, &mut self.upstreams[index]);
+        let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
+        let (address, shown) = (&upstream.source.address, describe(&words));
+        let refused = |reason: &str| {
+            CliError::Failed(format!("cannot import `{shown}` of {address}: {reason}"))
+        };
+        let db = match &*name {
+            // Rounds end between transactions, and no client uses the copy before its last round.
+            b"" | b"PING" | b"REPLCONF" | b"MULTI" | b"EXEC" | b"PUBLISH" | b"SPUBLISH" => {
+                return Ok(false);
+            }
+            b"SELECT" => {
+                let db = words.get(1).and_then(|db| str::from_utf8(db).ok()?.parse().ok());
+                upstream.db = db.ok_or_else(|| refused("no number"))?;
+                return Ok(false);
+            }
+            b"FLUSHALL" | b"FLUSHDB" if is_one_of_many => {
+                return Err(refused("it would also delete the keys of the other primaries"));
+            }
+            b"RESTORE-ASKING" => {
+                return Err(refused("the cluster must not reshard during an import"));
+            }
+            b"FLUSHALL" => Ok(0),
+            b"FUNCTION" => Err("annulet has no functions"),
+            _ if name.contains(&b'.') => {
+                self.skipped.lacks_keys = true;
+                Err("it belongs to a module")
+            }
+            _ => load::database(upstream.db),
+        };
+        let db = match db {
+            Ok(db) => db,
+            Err(reason) if self.args.load.skip_unsupported => {
+                self.skipped.unsupported += 1;
+                let description = format!("`{shown}` in database {}: {reason}", upstream.db);
+                load::name_unsupported(&self.progress, address, &description);
+                return Ok(false);
+            }
+            Err(reason) => {
+                return Err(refused(&format!("{reason}; --skip-unsupported leaves it out")));
+            }
+        };
+        if name == b"RESTORE" && words.len() > 3 {
+            // Its payload may be large, or hold the deadlines of fields.
+            let plan = RestorePlan::new(std::mem::take(&mut words[3]));
+            let plan = plan.map_err(|error| refused(&error.to_string()))?;
+            for mut part in plan.commands(&words[1], restore_deadline(&words)) {
+                deadlines::suspend(&mut part).map_err(refused)?;
+                self.target.push(db, part).await?;
+            }
+            return Ok(true);
+        }
+        if name == b"XADD" || name == b"XTRIM" {
+            drop_trim_limit(&mut words);
+        }
+        let mut words: CommandWords<'_> = words.into_iter().map(Into::into).collect();
+        deadlines::suspend(&mut words).map_err(refused)?;
+        self.target.push(db, words).await.map(|()| true)
+    }
+
+    /// Returns by how much the copy is behind at most, as text.
+    fn lag(&self) -> String {
+        format!("{:.1} s", (clock::boot_millis() - self.copied_at) as f64 / 1000.0)
+    }
+
+    fn show_lag(&mut self, note: &str) {
+        let states = self.upstreams.iter().map(|upstream| upstream.state.borrow());
+        let waiting: u64 = states.map(|state| state.received - state.applied).sum();
+        let (lag, writes) = (self.lag(), count(self.commands, "write"));
+        let text = format!("lag {lag}, {} waiting; {writes} followed{note}", size(waiting));
+        // The bar is half full while a MiB is waiting.
+        self.progress.show(1 << 20, (1 << 20) + waiting, &text);
+    }
+}
+
+/// Returns the deadline of a RESTORE in milliseconds since 1970.
+fn restore_deadline(words: &[Vec<u8>]) -> Option<i64> {
+    let millis: i64 = str::from_utf8(words.get(2)?).ok()?.parse().ok().filter(|it| *it > 0)?;
+    let is_absolute = words.iter().skip(4).any(|word| word.eq_ignore_ascii_case(b"ABSTTL"));
+    Some(if is_absolute { millis } else { millis.saturating_add_unsigned(clock::unix_millis()) })
+}
+
+/// Removes the option LIMIT of XADD or XTRIM. A source replaces `~` by the exact threshold, with which only a replica takes LIMIT.
+fn drop_trim_limit(words: &mut Vec<Vec<u8>>) {
+    let mut at = 2;
+    while let Some(word) = words.get(at) {
+        at += match &*word.to_ascii_uppercase() {
+            b"NOMKSTREAM" => 1,
+            b"MAXLEN" | b"MINID" if words.get(at + 1).is_some_and(|sign| sign == b"=") => 3,
+            b"MAXLEN" | b"MINID" => 2,
+            b"LIMIT" if at + 1 < words.len() => return drop(words.drain(at..at + 2)),
+            _ => return,
+        };
+    }
+}

@@ -1,0 +1,122 @@
+//! Suspends expiry while keys are loaded, by moving each deadline into [`SUSPENDED_DEADLINES`].
+//!
+//! Only the source may decide that a key has expired: its PERSIST may still be on the way when the deadline passes here.
+
+use annulet_commands::{CommandWords, SUSPENDED_DEADLINES};
+use annulet_store::DATABASES;
+
+use super::args::{KeyspaceName, NodeArgs};
+use super::target::Target;
+use crate::error::{CliError, CliResult};
+
+const SHIFT_MS: i64 = SUSPENDED_DEADLINES.start as i64;
+/// Deadlines from this one on, in the year 2286, are not suspended.
+const SUSPENDABLE_MS_MAX: i64 = (SUSPENDED_DEADLINES.end - SUSPENDED_DEADLINES.start) as i64;
+
+/// Returns the suspended form of a deadline or time to live in milliseconds.
+///
+/// # Errors
+/// The reason, for a deadline that would be taken for a suspended one. Those of hash fields must also keep their order, for the
+/// options GT and LT.
+pub(crate) fn suspended(millis: i64, is_of_field: bool) -> Result<i64, &'static str> {
+    match millis {
+        ..SUSPENDABLE_MS_MAX => Ok(millis.max(1) + SHIFT_MS),
+        _ if millis >= SHIFT_MS + SUSPENDABLE_MS_MAX => Ok(millis),
+        _ if is_of_field => Err("a field expires between the years 2286 and 4188"),
+        SUSPENDABLE_MS_MAX..SHIFT_MS => Ok(millis),
+        _ => Err("it expires between the years 3871 and 4188"),
+    }
+}
+
+/// Suspends the deadline in a command that has succeeded at the source, if it has one.
+///
+/// # Errors
+/// The reason, if the deadline is not a number or cannot be suspended.
+pub(crate) fn suspend(words: &mut CommandWords<'_>) -> Result<(), &'static str> {
+    let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
+    let option = |first: usize| {
+        let options = words.iter().enumerate().skip(first);
+        let mut options = options.take_while(|(_, word)| !word.eq_ignore_ascii_case(b"FIELDS"));
+        options.find_map(|(at, word)| match &*word.to_ascii_uppercase() {
+            b"EX" | b"EXAT" => Some((at + 1, 1000)),
+            b"PX" | b"PXAT" => Some((at + 1, 1)),
+            _ => None,
+        })
+    };
+    let found = match &*name {
+        b"SET" => option(3),
+        b"GETEX" | b"HSETEX" | b"HGETEX" => option(2),
+        b"SETEX" | b"EXPIRE" | b"EXPIREAT" | b"HEXPIRE" | b"HEXPIREAT" => Some((2, 1000)),
+        b"PSETEX" | b"PEXPIRE" | b"PEXPIREAT" | b"HPEXPIRE" | b"HPEXPIREAT" => Some((2, 1)),
+        b"RESTORE" if words.get(2).is_some_and(|millis| **millis != *b"0") => Some((2, 1)),
+        _ => None,
+    };
+    let Some((at, unit_ms)) = found else { return Ok(()) };
+    let number = words.get(at).and_then(|word| str::from_utf8(word).ok()?.parse::<i64>().ok());
+    let millis = number.and_then(|it| it.checked_mul(unit_ms)).ok_or("its time is not a number")?;
+    let millis = suspended(millis, name.starts_with(b"H"))?;
+    words[at] = (millis / unit_ms).to_string().into_bytes().into();
+    if name.starts_with(b"EXPIRE") || name.starts_with(b"PEXPIRE") {
+        // The source has checked the condition.
+        words.truncate(3);
+    }
+    Ok(())
+}
+
+/// Resumes expiry after keys have been written, whatever the outcome. A failure then says what state the keyspace is in.
+pub(crate) async fn resume<T>(
+    node: &NodeArgs,
+    keyspace: KeyspaceName,
+    outcome: CliResult<T>,
+) -> CliResult<T> {
+    let resumed = async {
+        // The connection of the writes may have failed.
+        let mut target = Target::connect(node, keyspace).await?;
+        for db in 0..DATABASES {
+            target.call(db, "RESUMEEXPIRY").await?;
+        }
+        Ok::<_, CliError>(())
+    };
+    let resumed = resumed.await.map_err(|error| {
+        format!("keys do not expire until you run RESUMEEXPIRY in each database of the {keyspace} port: {error}")
+    });
+    match (outcome, resumed) {
+        (Ok(result), Ok(())) => Ok(result),
+        (Ok(_), Err(problem)) => {
+            Err(CliError::Failed(format!("all keys are copied, but {problem}")))
+        }
+        (Err(error), resumed) => Err(CliError::Failed(format!(
+            "{error}\nThe {keyspace} keyspace may have an incomplete copy. To start again, add --flush.{}",
+            resumed.err().map(|problem| format!("\nIts {problem}")).unwrap_or_default()
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rewritten(line: &str) -> Result<String, &'static str> {
+        let mut words: CommandWords<'_> = line.split(' ').map(|it| it.as_bytes().into()).collect();
+        suspend(&mut words).map(|()| String::from_utf8(words.join(&b' ')).unwrap())
+    }
+
+    #[test]
+    fn only_deadlines_are_changed() {
+        for (line, expected) in [
+            ("SET ex px pxat 5", "SET ex px pxat 60000000000005"),
+            ("set k v NX EX 5", "set k v NX EX 60000000005"),
+            ("SET k ex KEEPTTL", "SET k ex KEEPTTL"),
+            ("PEXPIREAT k 5 GT", "PEXPIREAT k 60000000000005"),
+            ("PEXPIREAT k 33000000000000 GT", "PEXPIREAT k 33000000000000"),
+            ("HPEXPIREAT k 5 GT FIELDS 1 f", "HPEXPIREAT k 60000000000005 GT FIELDS 1 f"),
+            ("HSETEX k FIELDS 1 ex 5", "HSETEX k FIELDS 1 ex 5"),
+            ("RESTORE k 0 payload", "RESTORE k 0 payload"),
+        ] {
+            assert_eq!(rewritten(line).as_deref(), Ok(expected));
+        }
+        for line in ["PEXPIREAT k 60000000000005", "HPEXPIREAT k 33000000000000", "SET k v EX"] {
+            assert!(rewritten(line).is_err(), "{line}");
+        }
+    }
+}

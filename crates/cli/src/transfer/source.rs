@@ -1,0 +1,175 @@
+//! The servers from which `import` copies: their addresses, and what they say about themselves.
+
+use std::io;
+use std::time::Duration;
+
+use annulet_client::{CallError, Connection, Value};
+use annulet_net::tcp::{self, TcpStream};
+use percent_encoding::percent_decode_str;
+
+use super::target::{CONNECT_TIMEOUT, KeyCounts};
+use super::{info_field, info_fields};
+use crate::error::{CliError, CliResult};
+
+/// How long a source may be silent. It pings its replicas every ten seconds.
+pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// One server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Source {
+    pub(crate) address: String,
+    /// The arguments of AUTH; empty without a password.
+    credentials: Vec<Vec<u8>>,
+    /// The slots of a primary of a cluster, as CLUSTER NODES lists them.
+    slots: Option<String>,
+}
+
+/// The state of a source at one moment, which is never within a transaction.
+pub(crate) struct SourceState {
+    pub(crate) replication_id: String,
+    /// The length of its replication stream in bytes.
+    pub(crate) offset: u64,
+    pub(crate) counts: KeyCounts,
+}
+
+impl Source {
+    /// Reads `redis://USER:PASSWORD@HOST:PORT`. `password` counts if the URL has none.
+    pub(crate) fn parse(url: &str, password: Option<&str>) -> CliResult<Self> {
+        // The URL is not repeated, since it may hold a password.
+        let wrong = |reason: &str| CliError::Usage(format!("wrong URL: {reason}"));
+        let rest = match url.split_once("://") {
+            Some(("redis" | "valkey", rest)) => rest,
+            Some(("rediss" | "valkeys", _)) => {
+                return Err(wrong("TLS is not supported; use a tunnel such as stunnel"));
+            }
+            _ => return Err(wrong("expected redis://HOST:PORT")),
+        };
+        let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let host = host.strip_suffix('/').unwrap_or(host);
+        if host.is_empty() || host.contains(['/', '?']) {
+            return Err(wrong("it must end with HOST:PORT; all databases are imported"));
+        }
+        let has_port = host.contains(':') && !host.ends_with(']');
+        let address = if has_port { host.to_owned() } else { format!("{host}:6379") };
+        // As in redis-cli, a single word is the password, unless another one is given.
+        let (user, password) = match (login.split_once(':'), password) {
+            (Some((user, password)), _) => (user, percent_decode_str(password).collect()),
+            (None, Some(password)) => (login, password.as_bytes().to_vec()),
+            (None, None) => ("", percent_decode_str(login).collect()),
+        };
+        let credentials = [percent_decode_str(user).collect(), password];
+        let credentials =
+            credentials.into_iter().filter(|word: &Vec<u8>| !word.is_empty()).collect();
+        Ok(Self { address, credentials, slots: None })
+    }
+
+    /// Opens a connection and authenticates it.
+    pub(crate) async fn connect(&self) -> Result<TcpStream, CallError> {
+        let mut stream = tcp::connect(&self.address, CONNECT_TIMEOUT).await?;
+        if !self.credentials.is_empty() {
+            let auth = [&[b"AUTH".to_vec()], &self.credentials[..]].concat();
+            Connection::over(&mut stream).with_call_timeout(SOURCE_TIMEOUT).call(&auth).await?;
+        }
+        Ok(stream)
+    }
+
+    /// Returns this server, or all primaries with slots if it belongs to a cluster.
+    pub(crate) async fn primaries(self) -> CliResult<Vec<Self>> {
+        let mut connection = Connection::over(self.connect().await.map_err(|it| self.failed(&it))?);
+        let info = connection.call(&["INFO"]).await.map_err(|error| self.failed(&error))?;
+        if info_field(&info, "cluster_enabled") != Some("1") {
+            return Ok(vec![self]);
+        }
+        let nodes = connection.call(&["CLUSTER", "NODES"]).await.map_err(|it| self.failed(&it))?;
+        let own_host = self.address.rsplit_once(':').unwrap_or_default().0;
+        let mut primaries = Vec::new();
+        for (address, _, slots) in cluster_nodes(&nodes).filter(|node| !node.2.is_empty()) {
+            let address = match address.rsplit_once(':').unwrap_or_default() {
+                ("", port) => format!("{own_host}:{port}"),
+                (host, port) if host.contains(':') => format!("[{host}]:{port}"),
+                _ => address.to_owned(),
+            };
+            primaries.push(Self { address, slots: Some(slots), ..self.clone() });
+        }
+        if primaries.is_empty() {
+            return Err(CliError::Failed(format!("the cluster of {} has no slots", self.address)));
+        }
+        Ok(primaries)
+    }
+
+    /// Fails if a primary of a cluster has other slots than at the start, or is moving some. The streams of two primaries have
+    /// no common order, so a key that moves between them could be lost.
+    pub(crate) async fn check_slots(&self, connection: &mut Connection) -> CliResult {
+        let Some(slots) = &self.slots else { return Ok(()) };
+        let nodes = connection.call(&["CLUSTER", "NODES"]).await.map_err(|it| self.failed(&it))?;
+        let own = cluster_nodes(&nodes).find(|(_, flags, _)| flags.contains("myself"));
+        if own.is_some_and(|own| own.2 == *slots && !slots.contains('[')) {
+            return Ok(());
+        }
+        Err(CliError::Failed(format!(
+            "the slots of {} have changed: the cluster must not reshard or fail over during an import",
+            self.address
+        )))
+    }
+
+    pub(crate) fn failed(&self, error: &CallError) -> CliError {
+        let advice = match error {
+            CallError::Server(error) if error.code == "NOAUTH" => "; set ANNULET_SOURCE_PASSWORD",
+            _ => "",
+        };
+        CliError::Failed(format!("cannot use the source {}: {error}{advice}", self.address))
+    }
+}
+
+impl SourceState {
+    /// Asks a source for its state.
+    pub(crate) async fn of(connection: &mut Connection) -> Result<Self, CallError> {
+        let info = connection.call(&["INFO"]).await?;
+        let mut counts = KeyCounts::default();
+        for (name, value) in info_fields(&info) {
+            if let Some(db) = name.strip_prefix("db").and_then(|db| db.parse::<usize>().ok())
+                && let Some(keys) = value.split(',').find_map(|part| part.strip_prefix("keys="))
+                && let Some(count) = counts.get_mut(db)
+            {
+                *count = keys.parse().map_err(io::Error::other)?;
+            }
+        }
+        let field = |name| {
+            info_field(&info, name).ok_or_else(|| io::Error::other(format!("INFO has no {name}")))
+        };
+        let offset = field("master_repl_offset")?.parse().map_err(io::Error::other)?;
+        Ok(Self { replication_id: field("master_replid")?.to_owned(), offset, counts })
+    }
+}
+
+/// Returns the address, the flags and the slots of each line of CLUSTER NODES.
+fn cluster_nodes(reply: &Value) -> impl Iterator<Item = (&str, &str, String)> {
+    reply.as_str().unwrap_or_default().lines().filter_map(|line| {
+        let words: Vec<&str> = line.split(' ').collect();
+        Some((words.get(1)?.split('@').next()?, *words.get(2)?, words.get(8..)?.join(" ")))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_have_optional_users_passwords_and_ports() {
+        for (url, password, expected) in [
+            ("redis://host", None, "host:6379 "),
+            ("redis://[::1]/", Some("p"), "[::1]:6379 p"),
+            ("redis://p@host:1", None, "host:1 p"),
+            ("redis://u@host:1", Some("p"), "host:1 u,p"),
+            ("redis://:a%40b@host:1", Some("p"), "host:1 a@b"),
+            ("valkey://u:a:@/b@host:1", None, "host:1 u,a:@/b"),
+        ] {
+            let source = Source::parse(url, password).unwrap();
+            let credentials = String::from_utf8(source.credentials.join(&b',')).unwrap();
+            assert_eq!(format!("{} {credentials}", source.address), expected);
+        }
+        for url in ["host:1", "rediss://host", "redis://host/2", "redis://"] {
+            assert!(Source::parse(url, None).is_err(), "{url}");
+        }
+    }
+}
