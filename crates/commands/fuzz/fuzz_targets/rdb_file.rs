@@ -1,0 +1,22 @@
+//! Reads the input as an RDB file, as `annulet restore` does. Each key must take no more bytes than the file has for it.
+
+#![no_main]
+
+use annulet_commands::{RdbReader, RdbRecord, RestorePlan};
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    let Ok(mut reader) = RdbReader::new(input) else { return };
+    let mut before = reader.position();
+    while let Ok(Some(record)) = reader.next_record() {
+        let length = reader.position() - std::mem::replace(&mut before, reader.position());
+        let RdbRecord::Key(key) = record else { continue };
+        // A payload has ten bytes of version and checksum, and no key.
+        assert!((key.payload.len() as u64) < length + 10);
+        if let Ok(plan) = RestorePlan::new(key.payload)
+            && plan.check().is_ok()
+        {
+            plan.field_deadlines().for_each(drop);
+            assert!(plan.commands(&key.key, key.expires_at).all(|words| words[1] == key.key));
+        }
+    }
+});

@@ -1,0 +1,345 @@
+"""What scripts/rdb checks. Each scenario gets a `Setup` with an empty cluster, and may return figures as text."""
+import random
+import re
+import signal
+
+from .. import Failed, resp, wait_until
+from ..processes import free_port
+from ..servers import UNSHARDED_OFFSET, Cluster, free_node_ports, start_redis
+from . import data
+
+PATIENCE_S = 600
+MIB = 1024 * 1024
+
+
+class Setup:
+    """A cluster of two nodes, a folder, and the means to start one kind of real server."""
+
+    def __init__(self, processes, annulet, server, program, scale):
+        self.processes, self.binary, self.server, self.program, self.scale = processes, annulet, server, program, scale
+        self.cluster, self.folder = Cluster(processes, annulet, 2), processes.folder()
+        self.ports = {"sharded": self.cluster.port, "unsharded": self.cluster.port + UNSHARDED_OFFSET}
+
+    def connect(self, keyspace="sharded"):
+        return resp.Connection(self.ports[keyspace])
+
+    def clear(self):
+        for keyspace in self.ports:
+            self.connect(keyspace).query("FLUSHALL")
+
+    def redis(self, *arguments):
+        """A connection to a new server, which has its `process`, its `url` and the path `rdb`."""
+        process = start_redis(self.processes, self.program, "--repl-diskless-sync-delay", 0, "--hz", 500, *arguments)
+        connection = resp.Connection(process.port)
+        process.wait_for("load its file", lambda: b"LOADING" not in connection.call("PING"))
+        connection.process, connection.url = process, f"redis://127.0.0.1:{process.port}"
+        connection.rdb = process.log.parent / "dump.rdb"
+        return connection
+
+    def start(self, *words, env=None):
+        return self.processes.start([self.binary, *words, "--node", f"127.0.0.1:{self.ports['sharded']}"], cwd=self.folder, env=env)
+
+    def run(self, *words, fails_with=(), env=None):
+        return ended(self.start(*words, env=env), *fails_with)
+
+    def follow(self, *words, env=None):
+        """Starts an import, and waits until it follows its sources."""
+        process = self.start("import", *words, env=env)
+        process.wait_for("follow its source", lambda: "lag " in process.output(), PATIENCE_S)
+        return process
+
+
+def ended(process, *errors):
+    """The output of a process that succeeds, or fails and prints all `errors`. Notes its `peak_bytes`."""
+    process.peak_bytes = 0
+
+    def has_exited():
+        process.peak_bytes = max(process.peak_bytes, process.resident_bytes(peak=True))
+        return process.has_exited()
+
+    process.wait_for("end", has_exited, PATIENCE_S)
+    if process.returncode != bool(errors) or not all(error in process.output() for error in errors):
+        raise Failed(f"{' '.join(process.args)} exited with {process.returncode}, expected {errors or 0}:\n{process.tail()}")
+    return process.output()
+
+
+def finish(process, *errors):
+    process.send_signal(signal.SIGINT)
+    return ended(process, *errors)
+
+
+def until(what, condition):
+    if not wait_until(condition, PATIENCE_S):
+        raise Failed(f"timeout: {what}")
+
+
+def expect(actual, expected):
+    if actual != expected:
+        raise Failed(f"expected {str(expected)[:500]}, got {str(actual)[:500]}")
+
+
+def restore_and_backup(setup):
+    """A file of the server is restored to both keyspaces. Their backup is loaded by the server, and by annulet."""
+    source = setup.redis("--list-compress-depth", 1, "--maxmemory-policy", "allkeys-lfu")
+    data.fill(source, setup.server, setup.scale)
+    source.query("SAVE")
+    setup.run("restore", source.rdb)
+    source.pipeline([["SET", "only unsharded", 1], ["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"], ["SAVE"]])
+    setup.run("restore", source.rdb, "--keyspace", "unsharded")
+    expected = {"unsharded": data.content([source.port])}
+    source.query("DEL", "only unsharded")
+    expected["sharded"] = data.content([source.port])
+    keys = data.assert_equal([source.port], setup.ports["sharded"])
+    setup.run("backup", "dump.rdb", "--for", setup.server)
+    setup.run("restore", "dump.rdb", "--flush")
+    for keyspace, name in [("sharded", "dump.rdb"), ("unsharded", "dump.unsharded.rdb")]:
+        loaded = setup.redis("--dir", setup.folder, "--dbfilename", name, "--sanitize-dump-payload", "yes")
+        data.assert_equal([loaded.port], setup.ports[keyspace])
+        expect(data.content([loaded.port]) == expected[keyspace], True)
+    if setup.server != "redis7":
+        setup.run("backup", "old.rdb", "--for", "redis7", fails_with=["'fields:", "No file was written"])
+    expect(sorted(path.name for path in setup.folder.iterdir()), ["dump.rdb", "dump.unsharded.rdb"])
+    expect((setup.folder / "dump.rdb").stat().st_mode & 0o777, 0o600)
+    if setup.server != "redis7":
+        # Without deadlines of fields, both servers load the usual file.
+        target = setup.connect("unsharded")
+        for db in data.DATABASES:
+            target.query("SELECT", db)
+            target.query("DEL", *target.query("KEYS", "fields:*"))
+        setup.run("backup", "plain.rdb", "--keyspace", "unsharded")
+        data.assert_equal([setup.redis("--dir", setup.folder, "--dbfilename", "plain.rdb").port], target.port)
+    return f"{keys} keys"
+
+
+def live_import(setup):
+    """An import under load survives broken links, with both forms of the snapshot, and with a password."""
+    figures = []
+    for keyspace, is_diskless in [("sharded", "yes"), ("unsharded", "no")]:
+        source, draw = setup.redis("--repl-diskless-sync", is_diskless, "--repl-backlog-size", "50mb"), random.Random(keyspace)
+        data.fill(source, setup.server, setup.scale)
+        source.query("ACL", "SETUSER", "copy", "on", ">p@ss", "+psync", "+replconf", "+info")
+        with data.writing([source.port], lambda: data.random_writes(draw, setup.server, False)) as sent:
+            until("writes", lambda: sum(sent) > 1000)
+            process = setup.follow(source.url.replace("//", "//copy:p%40ss@"), "--keyspace", keyspace)
+            for links in [1, 2]:
+                goal = sum(sent) + setup.scale * 2
+                process.wait_for("keep up", lambda: sum(sent) > goal, PATIENCE_S)
+                source.query("CLIENT", "KILL", "USER", "copy")
+                process.wait_for("reconnect", lambda: source.info()["sync_partial_ok"] == str(links))
+        lags = re.findall(r"lag ([\d.]+) s", finish(process))
+        keys = data.assert_equal([source.port], setup.ports[keyspace], is_exact=False)
+        figures.append(f"{keyspace}: {keys} keys after {sum(sent)} commands, lag at most {max(map(float, lags))} s")
+    return "; ".join(figures)
+
+
+def late_persist(setup):
+    """A key whose PERSIST arrives after its deadline survives. Other keys expire again after the import."""
+    source, target = setup.redis(), setup.connect()
+    source.query("CONFIG", "SET", "requirepass", "sesame")
+    setup.run("import", source.url, fails_with=["NOAUTH", "ANNULET_SOURCE_PASSWORD"])
+    process = setup.follow(source.url, env={"ANNULET_SOURCE_PASSWORD": "sesame"})
+    source.pipeline([["SET", "flushed", 1], ["FLUSHALL"], ["SET", "far", 1, "PXAT", data.FAR_MS]])
+    process.send_signal(signal.SIGSTOP)
+    source.query("EVAL", "redis.call('set', 'kept', 1, 'px', 200) redis.call('set', 'gone', 1, 'px', 200) redis.call('persist', 'kept')", 0)
+    until("the deadline passes", lambda: source.query("EXISTS", "gone") == 0)
+    process.send_signal(signal.SIGCONT)
+    finish(process)
+    expect(target.pipeline([["PEXPIRETIME", key] for key in ["kept", "gone", "far", "flushed"]]), [-1, -2, data.FAR_MS, -2])
+
+
+def cluster_import(setup):
+    """All primaries of a Redis Cluster are followed, and their files restored together. Resharding stops an import."""
+    nodes = [setup.redis("--cluster-enabled", "yes") for _ in range(3)]
+    for epoch, (node, slots) in enumerate(zip(nodes, [(0, 4999), (5000, 9999), (10000, 16383)]), 1):
+        node.pipeline([["CLUSTER", "SET-CONFIG-EPOCH", epoch], ["CLUSTER", "ADDSLOTSRANGE", *slots]])
+    for node in nodes:
+        node.pipeline([["CLUSTER", "MEET", "127.0.0.1", other.port] for other in nodes])
+    until("the cluster forms", lambda: all(b"cluster_state:ok" in node.query("CLUSTER", "INFO") for node in nodes))
+    ports, draw, commands = [node.port for node in nodes], random.Random(1), list(data.values(setup.server, 16))
+    for node in nodes:
+        node.query("ACL", "SETUSER", "copy", "on", ">pass", "+psync", "+replconf", "+info", "+cluster|nodes")
+        # The others answer -MOVED.
+        for command in commands:
+            node.call(*command)
+    with data.writing(ports, lambda: data.random_writes(draw, setup.server, True)) as sent:
+        process = setup.follow(nodes[1].url.replace("//", "//copy:pass@"))
+        goal = sum(sent) + setup.scale * 2
+        process.wait_for("keep up", lambda: sum(sent) > goal, PATIENCE_S)
+    finish(process)
+    keys = data.assert_equal(ports, setup.ports["sharded"], is_exact=False)
+    for node in nodes:
+        node.query("SAVE")
+    setup.run("restore", *(node.rdb for node in nodes), "--keyspace", "unsharded")
+    data.assert_equal(ports, setup.ports["unsharded"])
+    process = setup.follow(nodes[0].url, "--flush")
+    nodes[0].query("CLUSTER", "SETSLOT", 1, "MIGRATING", nodes[1].query("CLUSTER", "MYID"))
+    finish(process, "must not reshard")
+    return f"{keys} keys"
+
+
+def refusals(setup):
+    """What cannot be loaded is named before anything changes."""
+    source, target = setup.redis("--databases", 20), setup.connect()
+    source.pipeline([["SET", "plain", 1], ["SET", "soon", 1, "PX", 1], ["SAVE"]])
+    target.query("SET", "old", 1)
+    setup.run("restore", source.rdb, fails_with=["has 1 key", "--flush"])
+    setup.run("import", source.url, fails_with=["has 1 key", "--flush"])
+    whole = source.rdb.read_bytes()
+    for content, error in [(whole[:-9], "ends too early"), (whole.replace(b"plain", b"plane"), "checksum"), (b"x" * 20, "not an RDB"),
+                           (whole + b"*1\r\n", "append-only")]:
+        (setup.folder / "bad.rdb").write_bytes(content)
+        setup.run("restore", "bad.rdb", "--flush", fails_with=[error])
+    setup.run("restore", source.rdb, "--flush", "--keyspace", "unsharded", "--unsharded-node", f"127.0.0.1:{source.port}",
+              fails_with=["another port or server"])
+    named = ["name=library", "'high' of database 17", "'ambiguous'"]
+    source.pipeline([["FUNCTION", "LOAD", "#!lua name=library\nredis.register_function('f', function() end)"],
+                     ["SET", "ambiguous", 1, "PXAT", 65 * 10**12], ["SELECT", 17], ["SET", "high", 1], ["SELECT", 0]])
+    if setup.server == "redis":
+        named += ["'vectors' of database 0: its type 'vectorset'", "'released'"]
+        source.pipeline([["VADD", "vectors", "VALUES", 2, 1, 2, "v"], ["XADD", "released", "1-1", "f", "v"],
+                         ["XGROUP", "CREATE", "released", "g", 0], ["XREADGROUP", "GROUP", "g", "c", "STREAMS", "released", ">"],
+                         ["XNACK", "released", "g", "FAIL", "IDS", 1, "1-1"]])
+    source.query("SAVE")
+    setup.run("restore", source.rdb, "--flush", fails_with=[*named, "--skip-unsupported"])
+    setup.run("import", source.url, "--flush", fails_with=[*named, "--skip-unsupported"])
+    expect(target.query("KEYS", "*"), [b"old"])
+    output = setup.run("import", source.url, "--flush", "--skip-unsupported", "--once")
+    expect([name for name in named if name not in output], [])
+    expect(target.query("KEYS", "*"), [b"plain"])
+    if setup.server == "redis":
+        source.pipeline([["ARSET", "array", 0, "v"], ["SAVE"]])
+        setup.run("restore", source.rdb, "--flush", "--skip-unsupported", fails_with=["'array'", "cannot be skipped"])
+    password, port = {"ANNULET_DATANODE__REQUIREPASS": "sesame"}, free_node_ports()[0]
+    setup.processes.start([setup.binary, "dev", "--nodes", 1, "--port", port], port, env=password)
+    setup.ports["sharded"] = port
+    setup.run("backup", "a.rdb", fails_with=["needs a password"])
+    setup.run("backup", "a.rdb", "--keyspace", "unsharded", env=password)
+
+
+def failed_imports(setup):
+    """An import that cannot go on says why, and lets keys expire again."""
+    source, target = setup.redis("--repl-backlog-size", "16kb"), setup.connect()
+    source.pipeline([["SET", "a", 1, "PXAT", data.FAR_MS], ["SET", "b", 1]])
+    for command, errors in [(["COPY", "b", "c"], ["`COPY b ...`", "--keyspace unsharded"]), (["SWAPDB", 1, 2], ["`SWAPDB 1 ...`"]),
+                            (["FUNCTION", "FLUSH"], ["no functions"])]:
+        process = setup.follow(source.url, "--flush")
+        source.query(*command)
+        ended(process, *errors, "incomplete copy")
+        expect(target.query("PEXPIRETIME", "a"), data.FAR_MS)
+    process = setup.follow(source.url, "--flush")
+    target.query("DEL", "b")
+    finish(process, "should have 3 keys and has 2")
+    process = setup.follow(source.url, "--flush")
+    process.send_signal(signal.SIGSTOP)
+    source.pipeline([["CLIENT", "KILL", "TYPE", "replica"], *[["SET", "b", "x" * 20_000]] * 50])
+    until("the backlog is trimmed", lambda: int(source.info()["repl_backlog_histlen"]) < 500_000)
+    process.send_signal(signal.SIGCONT)
+    ended(process, "repl-backlog-size")
+    process = setup.follow(source.url, "--flush")
+    setup.processes.stop(source.process)
+    finish(process, "may be missing")
+
+
+def full_target(setup):
+    """A cluster that evicts or refuses keys fails the restore."""
+    source, noise = setup.redis(), random.Random(1).randbytes
+    source.pipeline([*(["SET", number, noise(50_000)] for number in range(900)), ["SAVE"]])
+    nodes = [resp.Connection(port) for port in setup.cluster.nodes]
+    for node in nodes:
+        node.query("CONFIG", "SET", "maxmemory", "16mb")
+    setup.run("restore", source.rdb, fails_with=["evicted", "incomplete copy"])
+    setup.clear()
+    setup.run("restore", source.rdb, "--keyspace", "unsharded", fails_with=["OOM", "raise maxmemory"])
+    for node in nodes:
+        node.query("CONFIG", "SET", "maxmemory", 0)
+
+
+def consistent_backup(setup):
+    """Jobs that move between keys are in a backup once, also while slots migrate. A failed backup leaves no file."""
+    jobs, lists, draw = setup.scale * 4, 500, random.Random(1)
+    for keyspace in setup.ports:
+        setup.connect(keyspace).pipeline([["RPUSH", f"{{q}}{job % lists}", f"{job:0300}"] for job in range(jobs)])
+
+    def moves():
+        keys = [[f"{{q}}{draw.randrange(lists * 2)}" for _ in "ab"] for _ in range(20)]
+        return [["LMOVE", *pair, "LEFT", "RIGHT"] for pair in keys[1:]] + [["RENAMENX", *keys[0]]]
+
+    # The weights send all slots that can move from one node to the other, and back.
+    one, other = (f"127.0.0.1:{port}" for port in setup.cluster.nodes)
+    rounds = 1 + setup.scale // 10_000
+    with data.writing(setup.ports.values(), moves):
+        for number in range(rounds):
+            weights = [f"{one}={[1, 1000][number % 2]}", f"{other}={[1000, 1][number % 2]}"]
+            process = setup.start("backup", f"{number}.rdb")
+            setup.cluster.admin("rebalance", "--weight", weights[0], "--weight", weights[1])
+            ended(process)
+        # Another client takes the dump over until the backup has had to begin it again.
+        process, thief = setup.start("backup", "stolen.rdb", "--keyspace", "unsharded"), setup.connect("unsharded")
+        retries = thief.info("errorstats").get("errorstat_TRYAGAIN")
+        while thief.info("errorstats").get("errorstat_TRYAGAIN") == retries and not process.has_exited():
+            thief.query("DUMPSLOT", "any", 0)
+        ended(process)
+        retries = thief.info("errorstats").get("errorstat_TRYAGAIN")
+    for name in ["stolen.rdb"] + [f"{number}{suffix}.rdb" for number in range(rounds) for suffix in ["", ".unsharded"]]:
+        loaded = setup.redis("--dir", setup.folder, "--dbfilename", name)
+        found = loaded.pipeline([["LRANGE", key, 0, -1] for key in loaded.query("KEYS", "*")])
+        expect(sorted(int(job) for jobs in found for job in jobs), list(range(jobs)))
+    before = {path: path.read_bytes() for path in setup.folder.iterdir()}
+    setup.run("backup", "0.rdb", "--unsharded-node", f"127.0.0.1:{free_port()}", fails_with=["--keyspace sharded"])
+    # A stopped server keeps the backup from ending before the signal.
+    port = free_node_ports()[0]
+    stopped = setup.processes.start([setup.binary, "dev", "--nodes", 1, "--port", port], port + UNSHARDED_OFFSET)
+    stopped.send_signal(signal.SIGSTOP)
+    process = setup.start("backup", "0.rdb", "--unsharded-node", f"127.0.0.1:{stopped.port}")
+    process.wait_for("begin its files", lambda: len(list(setup.folder.iterdir())) > len(before))
+    process.send_signal(signal.SIGINT)
+    stopped.send_signal(signal.SIGCONT)
+    ended(process, "interrupted", "No file was written")
+    expect({path: path.read_bytes() for path in setup.folder.iterdir()} == before, True)
+    (setup.folder / "0.unsharded.rdb").unlink()
+    setup.run("restore", "0.rdb", "--flush", fails_with=["0.unsharded.rdb", "--keyspace sharded"])
+    setup.run("backup", "0.unsharded.rdb", "--keyspace", "unsharded")
+    setup.run("restore", "0.rdb", "--flush", fails_with=["not of the same backup"])
+    return f"{jobs} jobs, {rounds} backups, dumps begun again: {retries}"
+
+
+def failover_during_backup(setup):
+    """With a replica, a backup is complete although the node that is not asked dies."""
+    setup.connect().query("CONFIG", "SET", "replicas", 1)
+    setup.cluster.settle()
+    source = setup.redis("--enable-debug-command", "yes")
+    for db in range(4):
+        source.pipeline([["SELECT", db], ["DEBUG", "POPULATE", 50_000, "key", 200]])
+    source.query("SAVE")
+    setup.run("restore", source.rdb, "--keyspace", "unsharded")
+    process = setup.start("backup", "dump.rdb", "--keyspace", "unsharded")
+    process.wait_for("write", lambda: any(path.stat().st_size for path in setup.folder.iterdir()))
+    setup.processes.stop(list(setup.cluster.nodes.values())[1])
+    ended(process)
+    loaded = setup.redis("--dir", setup.folder, "--enable-debug-command", "yes")
+    expect(loaded.query("DEBUG", "DIGEST"), source.query("DEBUG", "DIGEST"))
+
+
+def large_data(setup):
+    """Memory does not grow with the number of keys, and a value may be longer than any request."""
+    source, noise, figures = setup.redis("--rdbcompression", "no", "--enable-debug-command", "yes"), random.Random(1).randbytes, []
+    source.pipeline([["DEBUG", "POPULATE", 1_000_000, "key", 300], ["SAVE"]])
+    for words in [["restore", source.rdb], ["import", source.url, "--once", "--keyspace", "unsharded"], ["backup", "dump.rdb"]]:
+        process = setup.start(*words)
+        ended(process)
+        figures.append(f"{words[0]} {process.peak_bytes // MIB} MiB")
+        expect(process.peak_bytes < 64 * MIB, True)
+    source.query("FLUSHALL")
+    for _ in range(600):
+        source.query("RPUSH", "huge", noise(MIB))
+    source.query("SAVE")
+    setup.clear()
+    setup.run("restore", source.rdb)
+    setup.run("backup", "dump.rdb")
+    loaded = setup.redis("--dir", setup.folder, "--enable-debug-command", "yes")
+    expect(loaded.query("DEBUG", "DIGEST"), source.query("DEBUG", "DIGEST"))
+    return "peak memory with 300 MiB of keys: " + ", ".join(figures)
+
+
+SHORT = [restore_and_backup, live_import, late_persist, refusals, consistent_backup]
+ALL = [*SHORT, failed_imports, full_target, cluster_import, failover_during_backup, large_data]
