@@ -22,7 +22,7 @@ use annulet_ring::Slot;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-pub(crate) use self::log_queue::{DiskFault, LogQueue};
+pub(crate) use self::log_queue::{DiskFault, LentLog, LogQueue};
 use super::node::Node;
 
 /// The data directory of a node, and what its tasks share.

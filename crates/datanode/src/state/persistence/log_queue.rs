@@ -1,5 +1,8 @@
 //! The records on their way to the log file, and how far they have come.
 //!
+//! A task that waits for its record first yields, so that the other connections of its worker append theirs. Then it writes all of them
+//! itself if the log writer has lent the file, and else wakes that. Two switches of threads would cost a request more than the write.
+//!
 //! Invariants
 //! - The records of a slot enter the queue under the slot's lock, and so in order.
 //! - `synced <= appended` and `acknowledged <= appended`; all three only rise.
@@ -8,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 
-use annulet_disk::Record;
+use annulet_disk::{LogWriter, Record};
+use annulet_net::clock;
 use annulet_resp::Error;
 use annulet_ring::{Epoch, Slot};
 use annulet_store::ChangeRecord;
@@ -19,6 +23,9 @@ use crate::config::fsync_policy::FsyncPolicy;
 
 /// Bytes that are not durable, above which writes wait. The log writer keeps them in memory.
 const UNSYNCED_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
+/// Pending bytes from which the log writer is woken although no task waits, and no worker writes them itself.
+const PENDING_BYTES_MAX: usize = 256 * 1024;
 
 /// Why writes are refused with `-MISCONF`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +53,8 @@ impl DiskFault {
 #[derive(Debug)]
 pub(crate) struct LogQueue {
     pending: Mutex<PendingRecords>,
+    /// The file, while the log writer waits.
+    lent: Mutex<Option<LentLog>>,
     /// The position after the latest record. Written under the lock of `pending`.
     appended: AtomicU64,
     /// The position up to which replies may be sent.
@@ -78,6 +87,17 @@ pub(crate) struct LogQueue {
     progress: Notify,
 }
 
+/// The log file, and how far other threads may write and acknowledge records without the log writer.
+#[derive(Debug)]
+pub(crate) struct LentLog {
+    pub(crate) log: LogWriter,
+    /// In boot milliseconds.
+    pub(crate) until_ms: u64,
+    pub(crate) until_position: u64,
+    /// Takes turns with the buffer of the pending records.
+    pub(crate) buffer: Vec<u8>,
+}
+
 /// Whole records: the bytes of `shared`, and then `bytes`.
 #[derive(Debug, Default)]
 struct PendingRecords {
@@ -92,6 +112,7 @@ impl Default for LogQueue {
         let by_slot = || Slot::all().map(|_| AtomicU64::new(0)).collect();
         Self {
             pending: Mutex::default(),
+            lent: Mutex::default(),
             appended: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
             synced: AtomicU64::new(0),
@@ -129,7 +150,7 @@ impl LogQueue {
     /// `shared` is the buffer of the record's effects, if they are too long to copy.
     fn push(&self, record: Record<'_>, shared: Option<&Arc<Vec<u8>>>) {
         let mut pending = self.pending.lock();
-        let (start, was_empty) = (pending.bytes.len(), pending.bytes.is_empty());
+        let start = pending.bytes.len();
         let body = record.encode_header(&mut pending.bytes);
         let position =
             self.appended.load(Relaxed) + (pending.bytes.len() - start + body.len()) as u64;
@@ -142,13 +163,60 @@ impl LogQueue {
         }
         pending.changes += u64::from(matches!(record, Record::Changes { .. }));
         self.appended.store(position, SeqCst);
+        let is_due = shared.is_some()
+            || start < PENDING_BYTES_MAX && pending.bytes.len() >= PENDING_BYTES_MAX;
         drop(pending);
         if let Some(slot) = record.slot() {
             self.slot_positions[slot.index()].store(position, Relaxed);
         }
-        if was_empty {
+        if is_due {
             self.wake.notify_one();
         }
+    }
+
+    /// Gets the records before `position` on their way to the file: writes them now if that is quick, or else wakes the log writer.
+    /// Returns false if another thread is writing and `may_wait`; then nothing was done.
+    pub(crate) fn flush_to(&self, position: u64, may_wait: bool) -> bool {
+        let is_written = match self.lent.try_lock() {
+            Some(mut lent) => lent.as_mut().is_some_and(|lent| self.write_pending(lent)),
+            None if may_wait => return false,
+            None => false,
+        };
+        if !is_written || !self.has_acknowledged(position) {
+            self.wake.notify_one();
+        }
+        true
+    }
+
+    /// Writes and acknowledges all pending records, if the terms of the loan allow it. Wakes no task: each that waits has woken the
+    /// log writer, which does.
+    fn write_pending(&self, lent: &mut LentLog) -> bool {
+        if clock::boot_millis() >= lent.until_ms
+            || self.policy() == FsyncPolicy::Always
+            || self.is_closing()
+        {
+            return false;
+        }
+        {
+            let mut pending = self.pending.lock();
+            if !pending.shared.is_empty()
+                || pending.bytes.len() >= PENDING_BYTES_MAX
+                || self.position() > lent.until_position
+            {
+                return false;
+            }
+            lent.buffer.clear();
+            std::mem::swap(&mut pending.bytes, &mut lent.buffer);
+        }
+        if !lent.buffer.is_empty() {
+            lent.log.append(Vec::new(), &lent.buffer);
+        }
+        // After an error the log writer tries again, and reports it.
+        let is_written = lent.log.write().is_ok();
+        if is_written {
+            self.acknowledged.fetch_max(lent.log.position(), SeqCst);
+        }
+        is_written
     }
 
     /// Returns the term of this node's copy of a slot; `None` if it has no complete one.
@@ -261,6 +329,9 @@ impl LogQueue {
     /// Waits until all records so far are as durable as the policy requires for a reply. Cancel safe.
     pub(crate) async fn until_acknowledged(&self) -> Result<(), DiskFault> {
         let position = self.position();
+        if !self.has_acknowledged(position) {
+            self.flush_to(position, false);
+        }
         self.until(|| self.has_acknowledged(position)).await
     }
 
@@ -309,6 +380,16 @@ impl LogQueue {
         [&self.appended, &self.acknowledged, &self.synced]
             .iter()
             .for_each(|it| it.store(position, SeqCst));
+    }
+
+    /// Lends the file to the threads that wait for it.
+    pub(crate) fn lend(&self, lent: LentLog) {
+        *self.lent.lock() = Some(lent);
+    }
+
+    /// Takes the file back, when a write to it has ended.
+    pub(crate) fn reclaim(&self) -> Option<LentLog> {
+        self.lent.lock().take()
     }
 
     /// Takes the pending records: they are the result, and then `bytes`, whose buffer takes the next ones.

@@ -13,6 +13,9 @@ use annulet_ring::Slot;
 use super::{Replication, ReplicationStream};
 use crate::state::persistence::DiskFault;
 
+/// How often a task yields while another thread writes the log, before it leaves its records to the log writer.
+const YIELDS_MAX: u8 = 3;
+
 /// The acknowledgements that a reply waits for. The default is none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ReplyBarrier {
@@ -50,10 +53,12 @@ pub(super) struct GateWaiters {
 }
 
 /// For which barrier and in which round a task has asked to be woken, so that it does not ask again each time that it is polled.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct GateRegistration {
     barrier: ReplyBarrier,
     round: u64,
+    /// How often the task has yielded before a write of the log.
+    yields: u8,
 }
 
 impl ReplyBarrier {
@@ -66,6 +71,10 @@ impl ReplyBarrier {
 
     pub(super) fn with_log(self, position: u64) -> Self {
         Self { log: position, ..self }
+    }
+
+    pub(super) fn log_position(&self) -> u64 {
+        self.log
     }
 
     /// Returns whether there is nothing to wait for.
@@ -190,13 +199,32 @@ impl Replication {
         registration: &mut GateRegistration,
         context: &Context<'_>,
     ) -> Poll<Result<(), NotAcknowledged>> {
+        if let Some(log) = &self.log {
+            if log.has_acknowledged(barrier.log) {
+                registration.yields = 0;
+                if barrier.streams == 0 {
+                    return Poll::Ready(Ok(()));
+                }
+            } else if registration.barrier.log < barrier.log {
+                // The other tasks of this thread run first, and their records share the write.
+                if registration.yields == 0
+                    || !log.flush_to(barrier.log, registration.yields < YIELDS_MAX)
+                {
+                    registration.yields += 1;
+                    context.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                registration.yields = 0;
+            }
+        }
         // Checked under the lock that `wake_waiters` takes after each change, so that none is missed.
         let mut waiters = self.waiters.lock();
         let outcome = self.check(barrier);
         // A barrier may be pending again after its task was woken, for example if a replica has resumed meanwhile.
-        let wanted = GateRegistration { barrier, round: waiters.round };
-        if outcome.is_pending() && *registration != wanted {
-            *registration = wanted;
+        if outcome.is_pending()
+            && (registration.barrier, registration.round) != (barrier, waiters.round)
+        {
+            (registration.barrier, registration.round) = (barrier, waiters.round);
             waiters.waiting.push(GateWaiter { barrier, waker: context.waker().clone() });
         }
         outcome

@@ -176,6 +176,10 @@ impl Node {
         queue.groups.push(MessageGroup { barrier, slots, messages, bytes, _pending: pending });
         held.bytes.fetch_add(bytes, SeqCst);
         drop(queue);
+        // No reply may wait for their records, and only the log writer releases them.
+        self.log()
+            .filter(|log| !log.has_acknowledged(barrier.log_position()))
+            .inspect(|log| log.wake.notify_one());
         // An acknowledgement from now on finds the messages.
         if self.replication.check(barrier).is_ready() {
             self.release_messages();

@@ -1,6 +1,7 @@
 //! Writes the queued records to the log, syncs it as the policy says, and releases the replies that wait for either.
 //!
-//! All records that arrive during one write or sync share the next one (group commit).
+//! All records that arrive during one write or sync share the next one (group commit). While all is well and `fsync` is not
+//! `always`, workers write small batches themselves: see [`LentLog`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -15,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::config::fsync_policy::FsyncPolicy;
 use crate::state::node::Node;
-use crate::state::persistence::{DiskFault, LogQueue};
+use crate::state::persistence::{DiskFault, LentLog, LogQueue};
 
 /// How often the writer looks at the clock, and tries again after an error.
 const TICK: Duration = Duration::from_millis(100);
@@ -25,6 +26,10 @@ const SYNC_DELAY_MS: u64 = 900;
 const UNSYNCED_MS_MAX: u64 = 1_800;
 /// Bytes after which a sync begins with any policy, since they are kept in memory until then.
 const SYNC_AFTER_BYTES: u64 = 8 * 1024 * 1024;
+/// For how long after a step, or after the start of a sync that is still under way, other threads may write, in milliseconds.
+const LOAN_MS: u64 = 150;
+/// Bytes that other threads may write between two steps. Less than is preallocated.
+const LOAN_BYTES: u64 = 1024 * 1024;
 /// Largest buffer that is kept for the next records, in bytes.
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
 
@@ -37,49 +42,79 @@ struct BackgroundSync {
     outcome: JoinHandle<Result<(), DiskError>>,
     /// When its oldest record was written, in boot milliseconds.
     since_ms: u64,
+    started_ms: u64,
+}
+
+/// Why the writer has woken.
+enum Wakeup {
+    Synced(Result<(), DiskError>),
+    Tick,
+    Rotation(Rotation),
+    Records,
+}
+
+/// The syncs that are due or under way.
+#[derive(Default)]
+struct SyncState {
+    background: Option<BackgroundSync>,
+    /// The position up to which a sync has begun.
+    begun: u64,
+    /// When the oldest record after `begun` was written at the earliest, in boot milliseconds.
+    unsynced_since_ms: u64,
 }
 
 struct Writer<'a> {
     node: &'a Node,
     queue: &'a LogQueue,
-    log: LogWriter,
-    buffer: Vec<u8>,
-    background: Option<BackgroundSync>,
-    /// When the oldest record was written that no sync covers, in boot milliseconds.
-    unsynced_since_ms: Option<u64>,
+    log: &'a mut LogWriter,
+    buffer: &'a mut Vec<u8>,
+    syncs: &'a mut SyncState,
 }
 
 /// Writes the log until the node stops.
 pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Receiver<Rotation>) {
     let (Some(queue), mut stop) = (node.log(), node.stop.subscribe()) else { return };
-    let mut writer = Writer {
-        node: &node,
-        queue,
-        log,
-        buffer: Vec::new(),
+    let mut syncs = SyncState {
+        begun: log.position(),
+        unsynced_since_ms: clock::boot_millis(),
         background: None,
-        unsynced_since_ms: None,
     };
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    queue.lend(LentLog { log, until_ms: 0, until_position: 0, buffer: Vec::new() });
     let work = async {
         loop {
-            let mut outcome = tokio::select! {
+            let wakeup = tokio::select! {
                 biased;
-                outcome = writer.finish_background_sync(), if writer.background.is_some() => outcome,
-                _ = ticks.tick() => {
-                    writer.log.attest_sync();
-                    Ok(())
-                }
-                Some(rotation) = rotations.recv() => writer.rotate(rotation).await,
-                () = queue.wake.notified() => Ok(()),
+                Some(outcome) = syncs.background_outcome() => Wakeup::Synced(outcome),
+                _ = ticks.tick() => Wakeup::Tick,
+                Some(rotation) = rotations.recv() => Wakeup::Rotation(rotation),
+                () = queue.wake.notified() => Wakeup::Records,
             };
-            if outcome.is_ok() {
-                outcome = writer.step().await;
-            }
-            if let Err(error) = outcome {
+            let Some(LentLog { mut log, mut buffer, .. }) = queue.reclaim() else { return };
+            let mut writer = Writer {
+                node: &node,
+                queue,
+                log: &mut log,
+                buffer: &mut buffer,
+                syncs: &mut syncs,
+            };
+            let mut outcome = writer.step(wakeup).await;
+            while let Err(error) = outcome {
                 writer.recover(error).await;
+                outcome = writer.step(Wakeup::Records).await;
             }
+            // A disk that takes long to sync may take long to write, and must not hold up a worker.
+            let started_ms =
+                syncs.background.as_ref().map_or_else(clock::boot_millis, |it| it.started_ms);
+            let is_healthy = queue.fault().is_none() && queue.has_acknowledged(log.position());
+            let until_ms = if is_healthy { started_ms + LOAN_MS } else { 0 };
+            queue.lend(LentLog {
+                until_position: log.position() + LOAN_BYTES,
+                log,
+                until_ms,
+                buffer,
+            });
         }
     };
     tokio::select! {
@@ -89,18 +124,37 @@ pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Re
     }
 }
 
+impl SyncState {
+    /// Waits for the sync on another thread; `None` if there is none. Cancel safe. Its outcome must be [taken](Writer::finish_sync).
+    async fn background_outcome(&mut self) -> Option<Result<(), DiskError>> {
+        match (&mut self.background.as_mut()?.outcome).await {
+            Ok(outcome) => Some(outcome),
+            // The process is ending.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
 impl Writer<'_> {
     /// Writes the queued records, begins a sync if one is due, and reports the progress.
-    async fn step(&mut self) -> Result<(), DiskError> {
+    async fn step(&mut self, wakeup: Wakeup) -> Result<(), DiskError> {
+        match wakeup {
+            Wakeup::Synced(outcome) => self.finish_sync(outcome)?,
+            Wakeup::Tick => self.log.attest_sync(),
+            Wakeup::Rotation(answer) => {
+                self.flush().await?;
+                // A file that cannot be created fails only the snapshot that asks for it.
+                let _ = answer.send(self.log.rotate().map_err(|error| error.to_string()));
+            }
+            Wakeup::Records => {}
+        }
         let is_closing = self.queue.is_closing();
         let policy = if is_closing { FsyncPolicy::Always } else { self.queue.policy() };
-        let shared = self.queue.take(&mut self.buffer);
-        let now_ms = clock::boot_millis();
+        let (now_ms, shared) = (clock::boot_millis(), self.queue.take(self.buffer));
         if !shared.is_empty() || !self.buffer.is_empty() {
-            self.log.append(shared, &self.buffer);
-            self.unsynced_since_ms.get_or_insert(now_ms);
+            self.log.append(shared, self.buffer);
             if self.buffer.capacity() > KEPT_BYTES_MAX {
-                self.buffer = Vec::new();
+                *self.buffer = Vec::new();
             }
         }
         self.log.write()?;
@@ -115,21 +169,24 @@ impl Writer<'_> {
             self.log.write()?;
             self.queue.closing_steps.fetch_add(1, SeqCst);
         }
-        if let Some(since_ms) = self.unsynced_since_ms.filter(|_| self.background.is_none())
+        let since_ms = self.syncs.unsynced_since_ms;
+        if self.syncs.background.is_none()
+            && self.syncs.begun < self.log.position()
             && (policy == FsyncPolicy::EverySecond && now_ms >= since_ms + SYNC_DELAY_MS
                 || self.log.position() - self.log.synced() >= SYNC_AFTER_BYTES
                 || self.queue.is_sync_requested_after(self.log.synced()))
         {
             let sync = self.log.begin_sync();
             let job = sync.clone();
-            self.background = Some(BackgroundSync {
-                sync,
-                outcome: task::spawn_on_disk(move || job.run()),
-                since_ms,
-            });
-            self.unsynced_since_ms = None;
+            let outcome = task::spawn_on_disk(move || job.run());
+            self.syncs.background =
+                Some(BackgroundSync { sync, outcome, since_ms, started_ms: now_ms });
+            self.syncs.begun = self.log.position();
         }
-        let oldest_ms = self.background.as_ref().map(|it| it.since_ms).or(self.unsynced_since_ms);
+        if self.syncs.begun == self.log.position() {
+            self.syncs.unsynced_since_ms = now_ms;
+        }
+        let oldest_ms = self.syncs.background.as_ref().map(|it| it.since_ms);
         let is_late = policy == FsyncPolicy::EverySecond
             && oldest_ms.is_some_and(|it| now_ms >= it + UNSYNCED_MS_MAX);
         let acknowledged = if is_late { self.log.synced() } else { self.log.position() };
@@ -139,32 +196,22 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Waits for the sync on another thread, if there is one. Cancel safe.
-    async fn finish_background_sync(&mut self) -> Result<(), DiskError> {
-        let Some(background) = &mut self.background else { return Ok(()) };
-        let Ok(outcome) = (&mut background.outcome).await else {
-            // The process is ending.
-            return std::future::pending().await;
-        };
+    /// Takes the outcome of the sync on another thread.
+    fn finish_sync(&mut self, outcome: Result<(), DiskError>) -> Result<(), DiskError> {
+        let Some(background) = self.syncs.background.take() else { return Ok(()) };
         self.queue.syncs.fetch_add(1, Relaxed);
-        let outcome = self.log.finish_sync(&background.sync, outcome);
-        self.background = None;
-        outcome
+        self.log.finish_sync(&background.sync, outcome)
     }
 
     /// Writes and syncs everything that was taken from the queue.
     async fn flush(&mut self) -> Result<(), DiskError> {
-        self.finish_background_sync().await?;
+        if let Some(outcome) = self.syncs.background_outcome().await {
+            self.finish_sync(outcome)?;
+        }
         task::on_disk(|| self.log.flush()).await?;
         self.queue.syncs.fetch_add(1, Relaxed);
-        self.unsynced_since_ms = None;
-        Ok(())
-    }
-
-    /// Continues in a new file. A file that cannot be created fails only the snapshot that asks for it.
-    async fn rotate(&mut self, answer: Rotation) -> Result<(), DiskError> {
-        self.flush().await?;
-        let _ = answer.send(self.log.rotate().map_err(|error| error.to_string()));
+        (self.syncs.begun, self.syncs.unsynced_since_ms) =
+            (self.log.position(), clock::boot_millis());
         Ok(())
     }
 
@@ -174,8 +221,7 @@ impl Writer<'_> {
             self.report(self.log.synced(), Some((DiskFault::Failed, error)));
             tokio::time::sleep(TICK).await;
             match self.flush().await {
-                // The next step ends the fault.
-                Ok(()) => return self.queue.wake.notify_one(),
+                Ok(()) => return,
                 Err(next) => error = next,
             }
         }
