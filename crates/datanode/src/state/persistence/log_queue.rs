@@ -73,8 +73,8 @@ pub(crate) struct LogQueue {
     fault: AtomicU8,
     /// The error behind `fault`.
     error: Mutex<Option<String>>,
-    /// Whether writes wait so that a snapshot can end.
-    is_paused: AtomicBool,
+    /// The position from which writes wait, so that a snapshot can end.
+    pause_position: AtomicU64,
     /// Whether the node is about to stop, so that writes wait.
     is_closing: AtomicBool,
     /// How often the log writer has marked the end of the log as durable since then.
@@ -122,7 +122,7 @@ impl Default for LogQueue {
             policy: AtomicU8::new(FsyncPolicy::default() as u8),
             fault: AtomicU8::new(0),
             error: Mutex::default(),
-            is_paused: AtomicBool::new(false),
+            pause_position: AtomicU64::new(u64::MAX),
             is_closing: AtomicBool::new(false),
             closing_steps: AtomicU64::new(0),
             syncs: AtomicU64::new(0),
@@ -290,17 +290,18 @@ impl LogQueue {
     #[inline]
     pub(crate) fn has_backpressure(&self) -> bool {
         self.unsynced_bytes() >= UNSYNCED_BYTES_MAX
-            || self.is_paused.load(SeqCst)
+            || self.position() >= self.pause_position.load(SeqCst)
             || self.is_closing()
     }
 
-    /// Starts or ends a pause of all writes. Returns whether that is a change.
-    pub(crate) fn set_paused(&self, is_paused: bool) -> bool {
-        let has_changed = self.is_paused.swap(is_paused, SeqCst) != is_paused;
-        if has_changed {
+    /// Makes writes wait from `position` on: 0 is now, and `u64::MAX` never. Returns whether some may have waited and can go on.
+    pub(crate) fn pause_at(&self, position: u64) -> bool {
+        let before = self.pause_position.swap(position, SeqCst);
+        let has_ended = (before..position).contains(&self.position());
+        if has_ended {
             self.progress.notify_waiters();
         }
-        has_changed
+        has_ended
     }
 
     pub(crate) fn policy(&self) -> FsyncPolicy {

@@ -45,6 +45,8 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
                 true => persistence.snapshots.lock().usage,
                 false => measure(persistence),
             };
+            // Fast writers must not fill a small disk before the next check.
+            pause_writes_at(&node, space_limit(position, usage));
             let bytes_min = node.current_config.lock().compaction_min_size;
             if needs_compaction(usage, bytes_min) && clock::boot_millis() >= retry_ms {
                 persistence.request_snapshot();
@@ -77,6 +79,11 @@ fn needs_compaction(usage: DiskUsage, bytes_min: u64) -> bool {
         || usage.log_bytes > LOG_BYTES_MIN.max(usage.available_bytes / 3)
 }
 
+/// Returns the position at which the log, which ends at `position` now, has taken a quarter of the free space.
+fn space_limit(position: u64, usage: DiskUsage) -> u64 {
+    position.saturating_add(LOG_BYTES_MIN.max(usage.available_bytes / 4))
+}
+
 /// Writes one snapshot and keeps its status. Returns whether it has succeeded.
 async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) -> bool {
     let (started_ms, changes) = (clock::boot_millis(), persistence.log.changes());
@@ -92,8 +99,8 @@ async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) 
         pause_at: u64::MAX,
     };
     let outcome = snapshot.write_all(rotator).await;
-    snapshot.pause_writes(false);
     let (usage, duration_ms) = (measure(persistence), clock::boot_millis() - started_ms);
+    pause_writes_at(node, space_limit(persistence.log.position(), usage));
     let mut status = persistence.snapshots.lock();
     match &outcome {
         Ok(()) => {
@@ -167,8 +174,7 @@ impl Snapshot<'_> {
             () = log.until_failed() => return Err(LOG_FAILED.to_owned()),
             start = rotator.rotate() => start?,
         };
-        self.pause_at =
-            log.position().saturating_add(measure(self.persistence).available_bytes / 4);
+        self.pause_at = space_limit(log.position(), measure(self.persistence));
         for index in 0..SNAPSHOT_FILES {
             let mut file = SnapshotWriter::create(directory, index).map_err(|it| it.to_string())?;
             for slot in slots_of_snapshot(index) {
@@ -204,16 +210,20 @@ impl Snapshot<'_> {
                     .map_or(SlotStep::Wait, |mut guard| self.read_slot(&mut guard, export_id))
             });
             task::preemption_point();
-            let is_tight = self.persistence.log.position() >= self.pause_at;
             has_overflowed |= matches!(step, SlotStep::Overflowed);
-            // Never while waiting: a migration or a script of one slot must not hold up the others.
-            self.pause_writes(match step {
-                SlotStep::Done | SlotStep::Overflowed => is_tight,
-                SlotStep::More { backlog_bytes } => {
-                    is_tight || has_overflowed || backlog_bytes >= EXPORT_BACKLOG_BYTES_MAX
-                }
-                SlotStep::Wait => false,
-            });
+            pause_writes_at(
+                node,
+                match step {
+                    SlotStep::More { backlog_bytes }
+                        if has_overflowed || backlog_bytes >= EXPORT_BACKLOG_BYTES_MAX =>
+                    {
+                        0
+                    }
+                    SlotStep::More { .. } | SlotStep::Done | SlotStep::Overflowed => self.pause_at,
+                    // A migration or a script of one slot must not hold up the others.
+                    SlotStep::Wait => u64::MAX,
+                },
+            );
             if self.records.len() >= CHUNK_BYTES {
                 self.write_records(file).await?;
             }
@@ -285,7 +295,7 @@ impl Snapshot<'_> {
             }
         };
         while export_id.is_some() && self.node.lock(slot).map(stop).is_none() {
-            self.pause_writes(false);
+            pause_writes_at(self.node, u64::MAX);
             tokio::time::sleep(SLOT_POLL_INTERVAL).await;
         }
     }
@@ -295,10 +305,11 @@ impl Snapshot<'_> {
         self.records.clear();
         Ok(())
     }
+}
 
-    fn pause_writes(&self, is_paused: bool) {
-        if self.persistence.log.set_paused(is_paused) && !is_paused {
-            self.node.changed();
-        }
+/// Makes all writes wait while the log is at `position` or beyond.
+fn pause_writes_at(node: &Node, position: u64) {
+    if node.log().is_some_and(|log| log.pause_at(position)) {
+        node.changed();
     }
 }
