@@ -44,7 +44,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -56,7 +56,14 @@ impl Mutant {
         Self::M12,
         Self::M13,
         Self::M14,
+        Self::M17,
+        Self::M18,
     ];
+
+    /// Whether the mutant matters only to nodes with a data directory.
+    pub fn needs_data_dir(self) -> bool {
+        matches!(self, Self::M17 | Self::M18)
+    }
 }
 
 #[cfg(any(test, annulet_sim))]

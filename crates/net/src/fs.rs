@@ -2,9 +2,17 @@
 //!
 //! Nothing is durable until it is synced: the content of a file by [`File::sync`], its name by [`sync_directory`].
 
+#[cfg(not(annulet_sim))]
 mod real;
+#[cfg(annulet_sim)]
+pub mod sim;
 
-pub use self::real::{
+#[cfg(not(annulet_sim))]
+use self::real as system;
+#[cfg(annulet_sim)]
+use self::sim as system;
+
+pub use self::system::{
     DirectoryLock, File, available_bytes, create_directory, list, lock_directory, remove, rename,
     sync_directory,
 };

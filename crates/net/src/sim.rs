@@ -103,6 +103,7 @@ pub fn begin(seed: u64) {
     HOSTS.with_borrow_mut(HashMap::clear);
     DRIFTING.with_borrow_mut(BTreeMap::clear);
     PAUSED.with_borrow_mut(BTreeMap::clear);
+    crate::fs::sim::remove_disks();
     OUTSIDE.set(Random::new(seed, u64::MAX));
     NOW.set(Duration::ZERO);
 }
@@ -217,7 +218,7 @@ pub(crate) fn unix_micros() -> u64 {
 
 pub(crate) fn disk_latency() -> Duration {
     let micros = DISK_MICROS_MIN + random_u64() % (DISK_MICROS_MAX - DISK_MICROS_MIN);
-    Duration::from_micros(micros)
+    Duration::from_micros(micros) + crate::fs::sim::added_latency()
 }
 
 fn with_pause<T>(use_it: impl FnOnce(&mut Pause) -> T) -> Option<T> {

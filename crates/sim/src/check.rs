@@ -4,6 +4,7 @@ mod append;
 mod commit;
 mod counter;
 mod data_loss;
+mod durability;
 mod expire;
 mod freeze;
 mod linearizability;
@@ -25,6 +26,7 @@ use crate::world::SimCluster;
 pub(crate) use append::check as check_appends;
 pub(crate) use counter::check as check_counters;
 pub(crate) use data_loss::{ExcusedLosses, check as check_resets};
+pub(crate) use durability::{DurabilityChecker, check_start_error, note_outage};
 pub(crate) use expire::check as check_times_to_live;
 pub(crate) use linearizability::check as check_registers;
 pub(crate) use objects::check as check_objects;
@@ -108,9 +110,17 @@ pub(crate) fn list(writes: &[ExecutedWrite]) -> String {
 impl Checkers {
     /// Checks everything that has happened in one step of the simulation.
     pub(crate) fn step(&mut self, world: &SimCluster, now: Duration) {
+        let mut durability = world.durability.borrow_mut();
         for ran in sim_hooks::take_executed() {
+            durability.ran(&ran);
             self.ownership.ran(world, &ran, &mut self.violations);
             self.note(&ran);
+        }
+        for copy in sim_hooks::take_restored() {
+            durability.restored(&copy, &mut self.violations);
+        }
+        if world.persistence.is_some() {
+            durability.observe(world, now);
         }
         for said in sim_hooks::take_migration_reports() {
             self.commits.record(said);

@@ -43,6 +43,9 @@ struct Args {
     /// sync or async; by default the seed chooses.
     #[arg(long)]
     replication: Option<ReplicationMode>,
+    /// Whether the DataNodes have data directories; by default the seed chooses, and with --mutants the mutant.
+    #[arg(long, value_name = "true|false")]
+    data_dirs: Option<bool>,
     /// Print a line for each seed, not only for those with violations.
     #[arg(long)]
     verbose: bool,
@@ -64,10 +67,13 @@ pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
     let chosen: Vec<Mutant> = args.mutants.concat();
     let faults: Vec<FaultKind> = args.faults.iter().flatten().copied().collect();
-    let options = RunOptions { faults, replicas: args.replicas, replication: args.replication };
+    let Args { replicas, replication, data_dirs, .. } = args;
+    let mut options = RunOptions { faults, replicas, replication, data_dirs };
     let outcome = match args.seed {
         Some(seed) => {
-            mutant::choose(chosen.first().copied());
+            let mutant = chosen.first().copied();
+            mutant::choose(mutant);
+            options.data_dirs = data_dirs.or(mutant.map(Mutant::needs_data_dir));
             one(seed, &options, (!args.report).then_some(&args.trace))
         }
         None => {
@@ -159,6 +165,7 @@ fn all(seeds: &SeedRunner, verbose: bool) -> io::Result<bool> {
         .options
         .faults
         .iter()
+        .filter(|kind| !kind.needs_data_dir() || seeds.options.data_dirs != Some(false))
         .filter(|kind| !has_fired(kind))
         .map(|kind| kind.name())
         .collect();

@@ -35,6 +35,8 @@ pub(crate) struct DiskContent {
     pub(crate) resets: Vec<SlotReset>,
     /// The slot and the time of each promotion of a replica.
     pub(crate) failovers: Vec<(Slot, Duration)>,
+    /// The promotions among `failovers` in which the former owner got the slot back from its disk.
+    pub(crate) restarts: BTreeSet<(Slot, Duration)>,
     /// Commits that no checker has read yet.
     pub(crate) commits: Vec<Commit>,
     /// Number of slots that changed their owner by a commit.
@@ -134,9 +136,9 @@ impl DiskContent {
         attempts.len() + failovers.filter(|it| *it > epoch).collect::<BTreeSet<_>>().len()
     }
 
-    /// Replaces the content by an earlier state.
-    pub(crate) fn restore_backup(&mut self, copy: DurableState) {
-        self.stored = Some(copy);
+    /// Replaces the content by an earlier state, or by nothing.
+    pub(crate) fn restore_backup(&mut self, copy: Option<DurableState>) {
+        self.stored = copy;
         self.restores += 1;
     }
 
@@ -179,6 +181,10 @@ impl DiskContent {
         };
         if after.failover > last.map_or(Epoch::default(), |it| it.failover) {
             self.failovers.push((slot, sim::elapsed()));
+            let former = history.values().rev().find_map(|it| it.owner.as_ref());
+            if former.zip(after.owner.as_ref()).is_some_and(|(old, new)| old.id == new.id) {
+                self.restarts.insert((slot, sim::elapsed()));
+            }
         }
         // The record of a reset may be replaced before it is stored, so `began` can be below the epoch.
         let is_reset = after.began == after.epoch || last.is_some_and(|it| after.began > it.life);

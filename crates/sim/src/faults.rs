@@ -2,18 +2,21 @@
 
 mod kind;
 mod migrations;
+mod outage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulet_cluster::coordinator::DurableState;
 use annulet_datanode::sim_hooks::NodeInspector;
+use annulet_net::fs::sim::{Breakpoint, DiskFaults, with_disk};
 use annulet_net::sim::{self, Random};
 use turmoil::Sim;
 
 pub use kind::FaultKind;
 use migrations::ActiveMigrations;
 pub(crate) use migrations::MigrationStage;
+use outage::PendingOutage;
 
 use crate::plan::NODES_MAX;
 use crate::world::{NAMENODE_HOST, Process, SimCluster, TICK, node_host, node_name};
@@ -39,6 +42,8 @@ pub(crate) enum FaultTarget {
     Source,
     /// A node that is receiving slots.
     Target,
+    /// The node of the latest fault that needs a data directory.
+    Previous,
 }
 
 /// A planned fault: it begins at the first such moment after `at`.
@@ -52,6 +57,8 @@ pub(crate) struct Fault {
     pub(crate) to_namenode: bool,
     /// The fault's duration; random if `None`.
     pub(crate) lasts: Option<Duration>,
+    /// For an outage: the point between two operations on the node's disk at which it happens.
+    pub(crate) breakpoint: Option<Breakpoint>,
     /// The fault that follows this one, with a time counted from it.
     pub(crate) then: Option<Box<Fault>>,
 }
@@ -60,7 +67,16 @@ impl Fault {
     /// Creates a fault of random duration that affects any node at the time `at`.
     pub(crate) fn new(at: Duration, kind: FaultKind) -> Self {
         let (stage, victim) = (MigrationStage::Any, FaultTarget::Any);
-        Self { at, stage, kind, victim, to_namenode: false, lasts: None, then: None }
+        Self {
+            at,
+            stage,
+            kind,
+            victim,
+            to_namenode: false,
+            lasts: None,
+            breakpoint: None,
+            then: None,
+        }
     }
 }
 
@@ -71,6 +87,7 @@ enum FaultRepair {
     Start { name: String },
     Resume { host: u32 },
     Disk,
+    DataDisk { host: u32 },
 }
 
 /// The faults of a run.
@@ -78,6 +95,9 @@ pub(crate) struct FaultInjector {
     random: Random,
     to_come: Vec<Fault>,
     repairs: Vec<(Duration, FaultRepair)>,
+    outages: Vec<PendingOutage>,
+    /// The node of the latest outage or fault of a disk.
+    previous_node: Option<usize>,
     busy: BTreeSet<(String, String)>,
     latency_max: Duration,
     /// Earlier states of the NameNode's disk.
@@ -93,6 +113,8 @@ impl FaultInjector {
             random: Random::new(seed, FAULT_STREAM),
             to_come,
             repairs: Vec::new(),
+            outages: Vec::new(),
+            previous_node: None,
             busy: BTreeSet::new(),
             latency_max,
             copies: Vec::new(),
@@ -143,6 +165,7 @@ impl FaultInjector {
     /// Ends all faults, and causes no more.
     pub(crate) fn end(&mut self, sim: &mut Sim<'_>, world: &SimCluster) {
         self.to_come.clear();
+        self.cancel_outages();
         for (at, _) in &mut self.repairs {
             *at = Duration::ZERO;
         }
@@ -158,15 +181,16 @@ impl FaultInjector {
         fault: &Fault,
     ) -> bool {
         let Fault { kind, victim, to_namenode, lasts, .. } = *fault;
+        let previous = self.previous_node;
         let victims = match victim {
+            FaultTarget::Previous if previous.is_some() => previous.as_slice(),
             FaultTarget::Source if !migrations.sources.is_empty() => &migrations.sources,
             FaultTarget::Target if !migrations.targets.is_empty() => &migrations.targets,
             _ => nodes,
         };
         let node = victims[self.random.below(victims.len() as u64) as usize];
-        let last = if self.random.percent(50) { SHORT_MS_MAX } else { LONG_MS_MAX };
-        let chance = Duration::from_millis(1 + self.random.below(last));
-        let until = sim.elapsed() + lasts.unwrap_or(chance);
+        let lasts = lasts.unwrap_or(self.random_duration());
+        let until = sim.elapsed() + lasts;
         tracing::warn!(kind = kind.name(), node = node_name(node), ?until, "a fault");
         match kind {
             FaultKind::Delay | FaultKind::Hold | FaultKind::Cut | FaultKind::OneWayCut => {
@@ -194,7 +218,25 @@ impl FaultInjector {
                 self.drift();
                 true
             }
-            FaultKind::Crash => self.crash(sim, world, node_host(node), &node_name(node), until),
+            FaultKind::Crash if world.persistence.is_none() => {
+                self.crash(sim, world, node_host(node), &node_name(node), until)
+            }
+            FaultKind::Crash
+            | FaultKind::PowerLoss
+            | FaultKind::ClusterCrash
+            | FaultKind::ClusterPowerLoss => {
+                self.schedule_outage(sim.elapsed(), fault, node, lasts)
+            }
+            FaultKind::DataDiskFull | FaultKind::DiskError | FaultKind::SlowDisk => {
+                self.begin_disk_fault(kind, node, until)
+            }
+            FaultKind::LostStore => {
+                let has_crashed = self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until);
+                if has_crashed {
+                    world.disk.content().restore_backup(None);
+                }
+                has_crashed
+            }
             FaultKind::NameNodeCrash => self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until),
             FaultKind::StaleStore => self.restore_backup(sim, world, until),
             FaultKind::DiskFull => {
@@ -212,6 +254,12 @@ impl FaultInjector {
                 true
             }
         }
+    }
+
+    /// Returns the duration of a fault, which is short in half of the cases.
+    fn random_duration(&mut self) -> Duration {
+        let ms_max = if self.random.percent(50) { SHORT_MS_MAX } else { LONG_MS_MAX };
+        Duration::from_millis(1 + self.random.below(ms_max))
     }
 
     /// Pauses the process of a DataNode, if it runs.
@@ -248,7 +296,7 @@ impl FaultInjector {
         }
         let (generation, version) = (copy.generation.0, copy.version);
         tracing::warn!(generation, version, "the store is restored from a backup");
-        world.disk.content().restore_backup(copy);
+        world.disk.content().restore_backup(Some(copy));
         true
     }
 
@@ -300,15 +348,7 @@ impl FaultInjector {
             FaultKind::Cut => sim.partition(a, b),
             FaultKind::OneWayCut => sim.partition_oneway(a, b),
             FaultKind::Hold | FaultKind::Stop => sim.hold(a, b),
-            FaultKind::Crash
-            | FaultKind::NameNodeCrash
-            | FaultKind::StaleStore
-            | FaultKind::DiskFull
-            | FaultKind::Pause
-            | FaultKind::Drift
-            | FaultKind::Clock => {
-                return false;
-            }
+            _ => return false,
         }
         self.busy.insert(pair);
         self.repairs.push((until, FaultRepair::Link { ends, how }));
@@ -333,20 +373,15 @@ impl FaultInjector {
                         }
                         FaultKind::Cut => sim.repair(a, b),
                         FaultKind::OneWayCut => sim.repair_oneway(a, b),
-                        FaultKind::Hold
-                        | FaultKind::Stop
-                        | FaultKind::Crash
-                        | FaultKind::NameNodeCrash
-                        | FaultKind::StaleStore
-                        | FaultKind::DiskFull
-                        | FaultKind::Pause
-                        | FaultKind::Drift
-                        | FaultKind::Clock => sim.release(a, b),
+                        _ => sim.release(a, b),
                     }
                 }
                 FaultRepair::Start { name } => sim.bounce(name.as_str()),
                 FaultRepair::Resume { host } => sim::resume(host),
                 FaultRepair::Disk => world.disk.content().full = false,
+                FaultRepair::DataDisk { host } => {
+                    with_disk(host, |disk| disk.faults = DiskFaults::default());
+                }
             }
         }
     }

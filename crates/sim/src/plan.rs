@@ -1,10 +1,13 @@
 //! Derives the plan of a run from its seed: network latency, replicas, joins and drains, and faults.
 
+mod persistence;
+
 use std::time::Duration;
 
 use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy};
 use annulet_net::sim::Random;
 
+pub(crate) use self::persistence::PersistencePlan;
 use crate::faults::{Fault, FaultKind, FaultTarget, MigrationStage};
 
 /// The stream of random numbers for the plan.
@@ -84,6 +87,8 @@ pub struct RunOptions {
     pub replicas: Option<usize>,
     /// The replication mode; `None`: the seed chooses it.
     pub replication: Option<ReplicationMode>,
+    /// Whether the DataNodes have data directories; `None`: the seed chooses.
+    pub data_dirs: Option<bool>,
 }
 
 /// The plan of a run. Times count from the moment at which the clients begin.
@@ -95,6 +100,8 @@ pub(crate) struct RunPlan {
     pub(crate) latency_max: Duration,
     /// The NameNode's options for replicas.
     pub(crate) replication: ReplicationPolicy,
+    /// How the DataNodes use their data directories; `None`: they have none.
+    pub(crate) persistence: Option<PersistencePlan>,
     /// Whether the only event is one crash of a settled cluster with synchronous replicas.
     pub(crate) is_single_crash: bool,
     /// Joins, and the requests of an administrator.
@@ -123,7 +130,15 @@ pub(crate) enum ClusterChange {
 impl RunPlan {
     /// Creates the plan of a seed.
     pub(crate) fn new(seed: u64, options: &RunOptions) -> Self {
-        let mut plan = Self::without_replicas(seed, &options.faults);
+        let mut plan = Self::without_persistence(seed, options);
+        plan.add_persistence(seed, options);
+        plan
+    }
+
+    /// Creates the part of the plan that does not depend on data directories.
+    fn without_persistence(seed: u64, options: &RunOptions) -> Self {
+        let kinds = options.faults.iter().copied().filter(|kind| !kind.needs_data_dir());
+        let mut plan = Self::without_replicas(seed, &kinds.collect::<Vec<_>>());
         let mut random = Random::new(seed, REPLICATION_STREAM);
         let replicas = options.replicas.unwrap_or([0, 0, 1, 1, 2][random.below(5) as usize]);
         let mode = options.replication.unwrap_or(match random.percent(ASYNC_PERCENT) {
@@ -213,6 +228,7 @@ impl RunPlan {
             initial_nodes,
             latency_max,
             replication,
+            persistence: None,
             is_single_crash,
             changes,
             faults,
@@ -245,6 +261,7 @@ impl RunPlan {
                 victim: victims[random.below(victims.len() as u64) as usize],
                 to_namenode: random.percent(30),
                 lasts: None,
+                breakpoint: None,
                 then: None,
             });
         }
@@ -254,7 +271,7 @@ impl RunPlan {
             let at = Duration::from_millis(random.below(last_change.as_millis() as u64));
             let [first, second] = race.map(|(stage, kind, victim, millis)| {
                 let lasts = Some(Duration::from_millis(1 + random.below(millis)));
-                Fault { at, stage, kind, victim, to_namenode: true, lasts, then: None }
+                Fault { stage, victim, to_namenode: true, lasts, ..Fault::new(at, kind) }
             });
             if kinds.contains(&first.kind) && kinds.contains(&second.kind) {
                 let then = Some(Box::new(Fault { at: RACE_GAP, ..second }));

@@ -19,7 +19,7 @@ pub struct Report {
     pub acknowledged: usize,
     /// Number of slots that changed their owner by a commit.
     pub migrations: u64,
-    /// The number of replicas and their mode, as text.
+    /// The number of replicas, their mode and the fsync policy, as text.
     pub replication: String,
     /// Number of promotions of a slot's replica.
     pub failovers: usize,

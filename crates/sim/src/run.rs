@@ -104,7 +104,7 @@ impl Simulation<'_> {
             .tcp_capacity(TCP_SEGMENTS_MAX)
             .enable_random_order()
             .build();
-        let world = SimCluster::new(seed, plan.initial_nodes, plan.replication);
+        let world = SimCluster::new(seed, &plan);
         let faults = FaultInjector::new(seed, plan.faults.clone(), plan.latency_max);
         Self {
             sim,
@@ -143,6 +143,9 @@ impl Simulation<'_> {
         self.client(workload::expire);
         self.client(workload::scan_stable_keys);
         self.client(workload::use_objects);
+        if let Some(plan) = self.plan.persistence {
+            self.client(move |world, host| workload::request_snapshots(world, host, plan));
+        }
         self.work();
         self.settle();
         self.world.settled.set(Some(self.sim.elapsed()));
@@ -237,6 +240,7 @@ impl Simulation<'_> {
         let now = self.sim.elapsed();
         sim::set_now(now);
         self.checks.step(&self.world, now);
+        self.faults.begin_outages(&mut self.sim, &self.world, &self.nodes);
         self.supervise();
         self.checks.violations.is_empty()
     }
@@ -256,6 +260,12 @@ impl Simulation<'_> {
             let name = node.map_or_else(|| "n".to_owned(), node_name);
             self.sim.crash(name.as_str());
             if !reason.starts_with(LEFT) {
+                if self.world.persistence.is_some()
+                    && node.is_some()
+                    && let Some(violation) = check::check_start_error(host, &reason)
+                {
+                    self.checks.violated(violation);
+                }
                 self.restarts.push((now + RESTART_PAUSE, name));
             }
         }
@@ -351,7 +361,7 @@ impl Simulation<'_> {
         values.take()
     }
 
-    /// Describes the replicas of the plan.
+    /// Describes the replicas and the data directories of the plan.
     fn replication_summary(&self) -> String {
         let ReplicationPolicy { replicas, mode } = self.plan.replication;
         let change = self.plan.changes.iter().find_map(|(_, change)| match change {
@@ -360,7 +370,12 @@ impl Simulation<'_> {
                 None
             }
         });
-        format!("{replicas}{} {mode} replicas", change.unwrap_or_default())
+        let fsync = match self.plan.persistence {
+            Some(plan) if plan.syncs_always => ", fsync always",
+            Some(_) => ", fsync everysec",
+            None => "",
+        };
+        format!("{replicas}{} {mode} replicas{fsync}", change.unwrap_or_default())
     }
 
     fn report(&mut self) -> Report {

@@ -83,6 +83,9 @@ impl SeedRunner {
         if let Some(mode) = self.options.replication {
             command.args(["--replication", &mode.to_string()]);
         }
+        if let Some(data_dirs) = self.options.data_dirs {
+            command.args(["--data-dirs", &data_dirs.to_string()]);
+        }
         if let Some(mutant) = self.mutant {
             command.args(["--mutants", &format!("{mutant:?}")]);
         }

@@ -7,6 +7,7 @@ mod expire;
 mod fill;
 mod objects;
 mod recording_client;
+mod snapshots;
 mod stable_keys;
 
 use std::rc::Rc;
@@ -24,6 +25,7 @@ pub(crate) use expire::{EXPIRING_PREFIX, expire, millis_of};
 pub(crate) use fill::fill;
 pub(crate) use objects::{read_objects, use_objects};
 use recording_client::RecordingClient;
+pub(crate) use snapshots::request_snapshots;
 pub(crate) use stable_keys::{STABLE_PREFIX, scan_stable_keys};
 
 /// Number of keys to which words are appended; with few slots they cover all of them.

@@ -10,14 +10,16 @@ use annulet_cluster::replication::ReplicationPolicy;
 use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::NameNode;
+use annulet_net::fs::sim::with_disk;
 use annulet_net::sim::{self, Random};
 use annulet_ring::NodeRef;
 use tokio::task::LocalSet;
 
-use crate::check;
+use crate::check::{self, DurabilityChecker};
 use crate::disk::Disk;
 use crate::history::History;
 use crate::object::ObjectHistory;
+use crate::plan::{PersistencePlan, RunPlan};
 use crate::raw_client::{RawClient, RawReply};
 
 /// The length of a simulation step.
@@ -54,6 +56,9 @@ pub(crate) struct SimCluster {
     pub(crate) client_errors: RefCell<Vec<ClientError>>,
     /// The NameNode's options for replicas.
     pub(crate) replication: ReplicationPolicy,
+    /// How the DataNodes use their data directories; `None`: they have none.
+    pub(crate) persistence: Option<PersistencePlan>,
+    pub(crate) durability: RefCell<DurabilityChecker>,
     pub(crate) processes: RefCell<BTreeMap<u32, Process>>,
     /// Number of nodes of the new cluster.
     pub(crate) initial_nodes: usize,
@@ -102,7 +107,8 @@ pub(crate) struct Process {
 }
 
 impl SimCluster {
-    pub(crate) fn new(seed: u64, initial_nodes: usize, replication: ReplicationPolicy) -> Rc<Self> {
+    pub(crate) fn new(seed: u64, plan: &RunPlan) -> Rc<Self> {
+        let RunPlan { initial_nodes, replication, persistence, .. } = *plan;
         Rc::new(Self {
             seed,
             disk: Disk::new(replication),
@@ -113,6 +119,8 @@ impl SimCluster {
             forgotten: RefCell::default(),
             client_errors: RefCell::default(),
             replication,
+            persistence,
+            durability: RefCell::default(),
             processes: RefCell::default(),
             initial_nodes,
             stop: Cell::new(false),
@@ -130,6 +138,7 @@ impl SimCluster {
         let process = processes.entry(host).or_default();
         *process = Process { boot: process.boot + 1, runs: true, ..Process::default() };
         sim::boot(self.seed, host, process.boot, self.skew_ms(host));
+        with_disk(host, |disk| disk.restart());
         tracing::info!(host, boot = process.boot, "a process starts");
     }
 
@@ -228,13 +237,18 @@ async fn serve(
     world: &Rc<SimCluster>,
     index: usize,
 ) -> Result<String, annulet_datanode::StartError> {
-    let config = Config {
+    let mut config = Config {
         listen: "0.0.0.0:7001".to_owned(),
         announce: Some(node_name(index)),
         namenode: NAMENODE.to_owned(),
         protected_mode: false,
         ..Config::default()
     };
+    if let Some(plan) = world.persistence {
+        config.data_dir = Some("data".into());
+        config.fsync = if plan.syncs_always { "always" } else { "everysec" }.to_owned();
+        config.compaction_min_size = plan.compaction_min_size;
+    }
     let node = DataNode::start(config, Workers::start(WORKERS)?)?;
     world.change(node_host(index), |process| process.inspector = Some(node.inspector()));
     tokio::task::spawn_local(check::watch_leases(Rc::clone(world), node.inspector()));

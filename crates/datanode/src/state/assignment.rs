@@ -73,6 +73,8 @@ impl Node {
             SlotState::None | SlotState::Importing { .. } | SlotState::Restored { .. }
         );
         let (slot, was_owner) = (guard.slot(), is_owner(guard.companion()));
+        #[cfg(annulet_sim)]
+        super::sim_hooks::assigning(guard, decision);
         let dropped = self.step_slot(guard, SlotEvent::Config(decision), effects);
         if effects.is_empty() {
             return None;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::migration::ImportReceipt;
-use annulet_cluster::slot::Slot as SlotRole;
+use annulet_cluster::slot::{Assignment, Role, Slot as SlotRole, SlotState};
 use annulet_net::sim;
 use annulet_resp::Args;
 use annulet_ring::{Epoch, NodeRef, Slot};
@@ -20,6 +20,7 @@ use super::stats;
 thread_local! {
     static RAN: RefCell<Vec<ExecutedCommand>> = const { RefCell::new(Vec::new()) };
     static SAID: RefCell<Vec<MigrationReport>> = const { RefCell::new(Vec::new()) };
+    static RESTORED: RefCell<Vec<RestoredCopy>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A command that a node let run on one of its slots.
@@ -124,6 +125,52 @@ pub struct SlotContent {
     pub digest: u64,
 }
 
+/// A copy that a node has loaded from disk, at the moment of its promotion.
+#[derive(Debug, Clone, Copy)]
+pub struct RestoredCopy {
+    /// Virtual time.
+    pub at: Duration,
+    /// Number of the simulated host.
+    pub host: u32,
+    /// The slot.
+    pub slot: Slot,
+    /// The epoch of the promotion.
+    pub epoch: Epoch,
+    /// What was loaded.
+    pub content: SlotContent,
+}
+
+/// Takes the copies from disk that this thread's nodes have been promoted with since the last call.
+pub fn take_restored() -> Vec<RestoredCopy> {
+    RESTORED.take()
+}
+
+/// Notes a decision that is about to be applied to a locked slot, if it promotes a copy from disk.
+pub(crate) fn assigning(guard: &mut SlotGuard<'_, SlotRole>, decision: Assignment) {
+    let role = guard.companion();
+    if matches!(role.state(), SlotState::Restored { .. })
+        && decision.role == Role::Owner
+        && decision.epoch > role.epoch()
+    {
+        let (at, host, slot, epoch) = (sim::elapsed(), sim::host(), guard.slot(), decision.epoch);
+        let copy = RestoredCopy { at, host, slot, epoch, content: summarize(guard) };
+        RESTORED.with_borrow_mut(|all| all.push(copy));
+    }
+}
+
+fn summarize(guard: &mut SlotGuard<'_, SlotRole>) -> SlotContent {
+    let (entries, mut digest) = (guard.entries(), 0_u64);
+    for db in Db::all().filter(|&db| entries.len(db) > 0) {
+        entries.for_each(UnixMillis(0), db, |key, entry| {
+            let mut hasher = DefaultHasher::new();
+            (db.code(), key, entry.expires_at().is_some()).hash(&mut hasher);
+            hash_value(entry.value(), &mut hasher);
+            digest = digest.wrapping_add(hasher.finish());
+        });
+    }
+    SlotContent { sequence: entries.sequence(), entries: entries.total_len(), digest }
+}
+
 /// Hashes a value. A stream is hashed by its entries and counters, since the bytes of its pages depend on its history.
 fn hash_value(value: Value<'_>, hasher: &mut DefaultHasher) {
     if let Some(stream) = value.view::<Stream>() {
@@ -185,17 +232,7 @@ impl NodeInspector {
     /// Returns a summary of this node's copy of a slot; `None` when its process has ended.
     pub fn content(&self, slot: Slot) -> Option<SlotContent> {
         let node = self.0.upgrade()?;
-        let mut guard = node.keyspace().lock(slot);
-        let (entries, mut digest) = (guard.entries(), 0_u64);
-        for db in Db::all().filter(|&db| entries.len(db) > 0) {
-            entries.for_each(UnixMillis(0), db, |key, entry| {
-                let mut hasher = DefaultHasher::new();
-                (db.code(), key, entry.expires_at().is_some()).hash(&mut hasher);
-                hash_value(entry.value(), &mut hasher);
-                digest = digest.wrapping_add(hasher.finish());
-            });
-        }
-        Some(SlotContent { sequence: entries.sequence(), entries: entries.total_len(), digest })
+        Some(summarize(&mut node.keyspace().lock(slot)))
     }
 
     /// Returns the epoch at which this node serves a slot; `None` if it does not serve it.

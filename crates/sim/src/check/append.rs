@@ -103,7 +103,14 @@ impl<'a> Key<'a> {
         // A failover may undo a write, which then runs again at the new owner. The value shows if both have counted.
         let may_be_undone =
             |ran: &ExecutedWrite| self.world.disk.content().ends_by_failover(ran.slot, ran.epoch);
-        if ran.windows(2).any(|pair| pair[0].epoch == pair[1].epoch || !may_be_undone(&pair[0])) {
+        // A copy from disk has no deduplication records, so nothing is retried against it.
+        let is_retry = |pair: &[ExecutedWrite]| {
+            let (first, second) = (pair[0].epoch, pair[1].epoch);
+            first != second
+                && may_be_undone(&pair[0])
+                && !self.world.durability.borrow().is_restored_between(self.slot, first, second)
+        };
+        if !ran.windows(2).all(is_retry) {
             checks.violated(format!(
                 "I22: {word:?} of {} ran {} times: {}",
                 self.name,
@@ -113,9 +120,10 @@ impl<'a> Key<'a> {
         }
         let in_this_life =
             ran.iter().any(|ran| !self.excused.covers_write(self.world, ran.slot, ran.epoch));
-        let is_acknowledged = matches!(op.ended, Some((_, Outcome::Done(_))));
-        let is_protected = is_acknowledged && !self.excused.is_rolled_back(self.slot);
-        let must_survive = in_this_life && (is_protected || !ran.iter().all(may_be_undone));
+        let is_protected = matches!(op.ended, Some((at, Outcome::Done(_))) if !self.excused.may_undo(self.slot, op.invoked, at));
+        let may_be_missing =
+            |ran: &ExecutedWrite| self.excused.precedes_promotion(self.world, ran.slot, ran.epoch);
+        let must_survive = in_this_life && (is_protected || !ran.iter().all(may_be_missing));
         let found = self.ends.get(word).copied();
         match (&op.ended, found) {
             (_, Some(_)) if !in_this_life => checks.violated(format!(

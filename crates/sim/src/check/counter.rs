@@ -42,11 +42,14 @@ fn check_sum(
     let slot = Slot::of_key(key.as_bytes());
     let mut ran = checks.counted.get(key).cloned().unwrap_or_default();
     ran.retain(|&epoch| !excused.covers_write(world, slot, epoch));
-    let certain =
-        ran.iter().filter(|&&it| !world.disk.content().ends_by_failover(slot, it)).count();
-    let acknowledged = ops.iter().filter(|op| matches!(op.ended, Some((_, Outcome::Done(_)))));
+    let certain = ran.iter().filter(|&&it| !excused.precedes_promotion(world, slot, it)).count();
+    let acknowledged = ops.iter().filter(|op| matches!(op.ended, Some((at, Outcome::Done(_))) if !excused.may_undo(slot, op.invoked, at)));
     let refused = ops.iter().filter(|op| matches!(op.ended, Some((_, Outcome::Refused(_)))));
-    let least = if excused.covers(slot) { certain } else { certain.max(acknowledged.count()) };
+    let least = if excused.covers_all_writes(world, slot) {
+        certain
+    } else {
+        certain.max(acknowledged.count())
+    };
     // An INCR that was retried after a failover has run twice, and may count once.
     let most = ran.len().min(ops.len() - refused.count());
     let Some(found) = values.get(key) else {

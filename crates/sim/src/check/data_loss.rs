@@ -1,5 +1,5 @@
 //! I5: a slot becomes empty only when its last copy is lost. Joins and drains lose nothing, and neither does a failover in
-//! sync mode.
+//! sync mode. With data directories no slot becomes empty, and only a power loss with `everysec` takes acknowledged writes.
 //!
 //! This is the one place that decides which data loss is excused; all other checkers ask [`ExcusedLosses`].
 
@@ -10,16 +10,18 @@ use annulet_cluster::replication::ReplicationMode;
 use annulet_ring::{Epoch, NodeRef, Slot};
 
 use super::Checkers;
+use super::durability::Rollback;
 use crate::disk::SlotReset;
 use crate::world::{SimCluster, host_name};
 
 /// Whether a slot was allowed to become empty. Without replicas it was, if a fault has affected its owner. With replicas,
-/// every node with a copy must have crashed, or been given up by `FORGET`.
+/// every node with a copy must have crashed, or been given up by `FORGET`. With data directories it never was.
 fn is_excused(world: &SimCluster, reset: &SlotReset) -> bool {
     let has_crashed =
         |node: &NodeRef| world.crashed.borrow().get(node).is_some_and(|at| *at <= reset.at);
     let is_forgotten = |node: &NodeRef| world.forgotten.borrow().contains(&host_name(node));
     match reset.holders.as_slice() {
+        _ if world.persistence.is_some() => false,
         [owner] if reset.replicas == 0 => world.hit.borrow().contains(&host_name(owner)),
         holders => holders.iter().all(|node| has_crashed(node) || is_forgotten(node)),
     }
@@ -32,6 +34,8 @@ pub(crate) struct ExcusedLosses {
     first: BTreeMap<Slot, Duration>,
     /// The slots that may have returned to an earlier state, by a failover in async mode.
     rolled_back: BTreeSet<Slot>,
+    /// The promotions of copies from disk that lack their last writes.
+    restored: Vec<Rollback>,
 }
 
 impl ExcusedLosses {
@@ -39,13 +43,16 @@ impl ExcusedLosses {
     pub(crate) fn new(world: &SimCluster) -> Self {
         let content = world.disk.content();
         let is_async = world.replication.mode == ReplicationMode::Async;
-        let rollbacks = content.failovers.iter().copied().filter(|_| is_async);
+        let is_restart = |it: &_| world.persistence.is_some() && content.restarts.contains(it);
+        let rollbacks = content.failovers.iter().copied().filter(|it| is_async && !is_restart(it));
+        let restored = world.durability.borrow().rollbacks.clone();
         let resets = content.resets.iter().filter(|it| is_excused(world, it));
         let mut first = BTreeMap::new();
-        for (slot, at) in resets.map(|it| (it.slot, it.at)).chain(rollbacks.clone()) {
+        let losses = resets.map(|it| (it.slot, it.at)).chain(rollbacks.clone());
+        for (slot, at) in losses.chain(restored.iter().map(|it| (it.slot, it.at))) {
             first.entry(slot).and_modify(|first| *first = at.min(*first)).or_insert(at);
         }
-        Self { first, rolled_back: rollbacks.map(|(slot, _)| slot).collect() }
+        Self { first, rolled_back: rollbacks.map(|(slot, _)| slot).collect(), restored }
     }
 
     /// Returns the time of the first excused loss of a slot.
@@ -58,9 +65,28 @@ impl ExcusedLosses {
         self.first.contains_key(&slot)
     }
 
-    /// Whether a failover may have undone acknowledged writes of a slot, so that removed data is there again.
+    /// Whether a failover or a restart may have undone acknowledged writes of a slot, so that removed data is there again.
     pub(crate) fn is_rolled_back(&self, slot: Slot) -> bool {
         self.rolled_back.contains(&slot)
+            || self.restored.iter().any(|it| it.slot == slot && it.lost_since < Duration::MAX)
+    }
+
+    /// Whether a failover or a restart may have undone a write to a slot that was sent and acknowledged at these times.
+    pub(crate) fn may_undo(&self, slot: Slot, invoked: Duration, acknowledged: Duration) -> bool {
+        let undoes = |it: &Rollback| invoked <= it.at && it.lost_since <= acknowledged;
+        self.rolled_back.contains(&slot)
+            || self.restored.iter().any(|it| it.slot == slot && undoes(it))
+    }
+
+    /// Whether a write that ran at an epoch of a slot may be missing in a copy that was promoted later.
+    pub(crate) fn precedes_promotion(&self, world: &SimCluster, slot: Slot, epoch: Epoch) -> bool {
+        world.disk.content().ends_by_failover(slot, epoch)
+            || self.restored.iter().any(|it| it.slot == slot && epoch < it.epoch)
+    }
+
+    /// Whether a slot has become empty, or had a failover in async mode, so that writes of any age may be lost.
+    pub(crate) fn covers_all_writes(&self, world: &SimCluster, slot: Slot) -> bool {
+        self.rolled_back.contains(&slot) || world.persistence.is_none() && self.covers(slot)
     }
 
     /// Whether a write that ran at an epoch of a slot was removed when the slot became empty.

@@ -16,6 +16,10 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
     if !processes.get(&NAMENODE_HOST).is_some_and(|process| process.ready) {
         return false;
     }
+    // A node with a data directory has its ports open while it answers `-LOADING`.
+    if world.persistence.is_some() && processes.values().any(|it| it.runs && !it.ready) {
+        return false;
+    }
     let content = world.disk.content();
     let Some(stored) = &content.stored else { return false };
     let running = processes.values().filter_map(|process| process.inspector.as_ref()?.me());

@@ -1,6 +1,6 @@
 //! The kinds of faults.
 
-/// The kinds of faults.
+/// The kinds of faults. Those from `PowerLoss` on need data directories.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     /// A link becomes slow.
@@ -16,7 +16,7 @@ pub enum FaultKind {
     Cut,
     /// Data on a link is lost in one direction.
     OneWayCut,
-    /// A DataNode dies and returns empty.
+    /// A DataNode dies and returns: empty, or with its data directory.
     Crash,
     /// The NameNode dies and returns with its store.
     NameNodeCrash,
@@ -28,11 +28,25 @@ pub enum FaultKind {
     Clock,
     /// The boot clock of every host runs up to 1 % too fast or too slowly from now on.
     Drift,
+    /// The host of a DataNode loses power, and with it any part of what was not synced.
+    PowerLoss,
+    /// All or several processes die at once, often the NameNode too, and return in any order.
+    ClusterCrash,
+    /// All or several hosts lose power at once, often that of the NameNode too, and return in any order.
+    ClusterPowerLoss,
+    /// The disk of a DataNode is full for a while.
+    DataDiskFull,
+    /// Writes or syncs on the disk of a DataNode fail for a while.
+    DiskError,
+    /// The disk of a DataNode is slow for a while.
+    SlowDisk,
+    /// The NameNode dies and returns without its store.
+    LostStore,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 19] = [
         Self::Delay,
         Self::Hold,
         Self::Stop,
@@ -45,7 +59,24 @@ impl FaultKind {
         Self::DiskFull,
         Self::Clock,
         Self::Drift,
+        Self::PowerLoss,
+        Self::ClusterCrash,
+        Self::ClusterPowerLoss,
+        Self::DataDiskFull,
+        Self::DiskError,
+        Self::SlowDisk,
+        Self::LostStore,
     ];
+
+    /// Whether the fault occurs only in runs with data directories.
+    pub fn needs_data_dir(self) -> bool {
+        self >= Self::PowerLoss
+    }
+
+    /// Whether the fault ends the processes of DataNodes.
+    pub(crate) fn is_outage(self) -> bool {
+        matches!(self, Self::Crash | Self::PowerLoss | Self::ClusterCrash | Self::ClusterPowerLoss)
+    }
 
     /// Returns the fault's name in reports and on the command line.
     pub fn name(self) -> &'static str {
@@ -62,6 +93,13 @@ impl FaultKind {
             Self::DiskFull => "disk-full",
             Self::Clock => "clock",
             Self::Drift => "drift",
+            Self::PowerLoss => "power-loss",
+            Self::ClusterCrash => "cluster-crash",
+            Self::ClusterPowerLoss => "cluster-power-loss",
+            Self::DataDiskFull => "data-disk-full",
+            Self::DiskError => "disk-error",
+            Self::SlowDisk => "slow-disk",
+            Self::LostStore => "lost-store",
         }
     }
 }

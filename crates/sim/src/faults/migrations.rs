@@ -68,7 +68,10 @@ impl ActiveMigrations {
                         takes = true;
                         return;
                     }
-                    SlotState::Owner | SlotState::None | SlotState::Replica { .. } => return,
+                    SlotState::Owner
+                    | SlotState::None
+                    | SlotState::Replica { .. }
+                    | SlotState::Restored { .. } => return,
                 };
                 gives |= !matches!(role.state(), SlotState::Importing { .. });
                 migrations.stages.insert(stage);

@@ -6,7 +6,9 @@ use super::{Command, Object};
 use crate::raw_client::RawReply;
 
 /// The error codes that promise that a command did not run.
-const REFUSALS: [&str; 3] = ["TRYAGAIN", "CLUSTERDOWN", "MOVED"];
+const REFUSALS: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "MISCONF"];
+/// The reasons for `-EXECABORT` that faults cause. The workload checks the errors of queued commands.
+const ABORT_REASONS: [&str; 3] = ["MISCONF", "LOADING", "previous errors"];
 
 /// The outcome of an operation as its client knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +28,7 @@ impl Completion {
         match text.split(' ').next().unwrap_or_default() {
             "INDETERMINATE" => Self::Unknown,
             code if REFUSALS.contains(&code) => Self::Refused,
+            "EXECABORT" if ABORT_REASONS.iter().any(|it| text.contains(it)) => Self::Refused,
             _ => Self::Replied(reply),
         }
     }

@@ -121,7 +121,10 @@ impl Connections {
             // SELECT, MULTI and queued commands.
             for request in &requests[..requests.len() - 1] {
                 let reply = connection.receive().await?;
-                if !matches!(reply, RawReply::Simple(_)) {
+                // A queued command that is refused aborts its transaction.
+                let is_loading = matches!(&reply, RawReply::Error(it) if it.starts_with("LOADING"))
+                    && !matches!(request[0].as_str(), "SELECT" | "MULTI");
+                if !matches!(reply, RawReply::Simple(_)) && !is_loading {
                     world.report_violation(format!("I18: {request:?} is answered {reply}"));
                 }
             }

@@ -1,0 +1,150 @@
+//! Kills and power losses of nodes with data directories, and the faults of their disks.
+
+use std::time::Duration;
+
+use annulet_net::fs::sim::{Breakpoint, DiskFaults, with_disk};
+use turmoil::Sim;
+
+use super::{Fault, FaultInjector, FaultKind, FaultRepair, NAMENODE_NAME, hosts};
+use crate::check;
+use crate::world::{NAMENODE_HOST, SimCluster, node_host, node_name};
+
+/// How long an outage waits for its breakpoint.
+const BREAKPOINT_WAIT: Duration = Duration::from_millis(1_000);
+/// The largest delay of an outage without a breakpoint, in milliseconds: enough for the commit of a migration.
+const DELAY_MS_MAX: u64 = 40;
+/// The largest latency that a slow disk adds before and after each operation, in milliseconds.
+const SLOW_DISK_MS_MAX: u64 = 800;
+
+/// A kill or power loss that is about to happen: when a node reaches its breakpoint, or else at a deadline.
+#[derive(Debug)]
+pub(super) struct PendingOutage {
+    kind: FaultKind,
+    /// The node with the breakpoint.
+    node: usize,
+    deadline: Duration,
+    /// How long that node stays down.
+    lasts: Duration,
+}
+
+impl FaultInjector {
+    /// Schedules the outage of a node, or of several with it. False if one is pending for that node.
+    pub(super) fn schedule_outage(
+        &mut self,
+        now: Duration,
+        fault: &Fault,
+        node: usize,
+        lasts: Duration,
+    ) -> bool {
+        if self.outages.iter().any(|outage| outage.node == node) {
+            return false;
+        }
+        let delay = match fault.breakpoint {
+            Some(_) => BREAKPOINT_WAIT,
+            None if self.random.percent(50) => Duration::ZERO,
+            None => Duration::from_millis(self.random.below(DELAY_MS_MAX)),
+        };
+        set_breakpoint(node, fault.breakpoint);
+        self.outages.push(PendingOutage { kind: fault.kind, node, deadline: now + delay, lasts });
+        self.previous_node = Some(node);
+        true
+    }
+
+    /// Drops the pending outages.
+    pub(super) fn cancel_outages(&mut self) {
+        self.outages.drain(..).for_each(|outage| set_breakpoint(outage.node, None));
+    }
+
+    /// Carries out the outages that are due. Must be called after each step, since a process may have halted in it.
+    pub(crate) fn begin_outages(&mut self, sim: &mut Sim<'_>, world: &SimCluster, nodes: &[usize]) {
+        let now = sim.elapsed();
+        let is_due = |outage: &mut PendingOutage| {
+            let host = node_host(outage.node);
+            let runs = world.processes.borrow().get(&host).is_some_and(|process| process.runs);
+            outage.deadline <= now || runs && with_disk(host, |disk| disk.is_halted())
+        };
+        for outage in self.outages.extract_if(.., is_due).collect::<Vec<_>>() {
+            let PendingOutage { kind, node, lasts, .. } = outage;
+            set_breakpoint(node, None);
+            let is_power_loss = matches!(kind, FaultKind::PowerLoss | FaultKind::ClusterPowerLoss);
+            self.stop_node(sim, world, nodes, node, is_power_loss, now + lasts);
+            if !matches!(kind, FaultKind::ClusterCrash | FaultKind::ClusterPowerLoss) {
+                continue;
+            }
+            // All hosts or about half of them, which return in any order.
+            let percent = if self.random.percent(70) { 100 } else { 50 };
+            for &other in nodes.iter().filter(|&&other| other != node) {
+                if self.random.percent(percent) {
+                    let until = now + self.random_duration();
+                    self.stop_node(sim, world, nodes, other, is_power_loss, until);
+                }
+            }
+            if self.random.percent(70) {
+                let until = now + self.random_duration();
+                self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until);
+            }
+        }
+    }
+
+    /// Kills a DataNode if it runs. A power loss also affects the files of one that does not.
+    fn stop_node(
+        &mut self,
+        sim: &mut Sim<'_>,
+        world: &SimCluster,
+        nodes: &[usize],
+        node: usize,
+        is_power_loss: bool,
+        until: Duration,
+    ) {
+        let (host, name) = (node_host(node), node_name(node));
+        tracing::warn!(node = name, is_power_loss, ?until, "an outage");
+        // A host without power does not close its connections.
+        if is_power_loss && self.random.percent(30) {
+            for other in hosts(nodes).into_iter().filter(|other| *other != name) {
+                self.begin_link(sim, world, (name.clone(), other), FaultKind::Cut, until);
+            }
+        }
+        check::note_outage(world, host, is_power_loss, sim.elapsed());
+        with_disk(host, |disk| disk.halt());
+        self.crash(sim, world, host, &name, until);
+        if is_power_loss {
+            with_disk(host, |disk| disk.lose_power());
+        }
+    }
+
+    /// Makes the disk of a DataNode full, faulty or slow. False if it has a fault already.
+    pub(super) fn begin_disk_fault(
+        &mut self,
+        kind: FaultKind,
+        node: usize,
+        until: Duration,
+    ) -> bool {
+        let host = node_host(node);
+        let (present, used_bytes) = with_disk(host, |disk| (disk.faults, disk.used_bytes()));
+        if present != DiskFaults::default() {
+            return false;
+        }
+        let choice = self.random.below(4) as usize;
+        let faults = if kind == FaultKind::DataDiskFull {
+            // With a capacity of 0, another program takes all space that becomes free.
+            let capacities = [0, 0, used_bytes, used_bytes + self.random.below(100_000)];
+            DiskFaults { capacity_bytes: Some(capacities[choice]), ..present }
+        } else if kind == FaultKind::DiskError {
+            let (write_error_percent, sync_error_percent) =
+                [(100, 0), (0, 100), (0, 30), (10, 10)][choice];
+            DiskFaults { write_error_percent, sync_error_percent, ..present }
+        } else {
+            let added_latency = Duration::from_millis(1 + self.random.below(SLOW_DISK_MS_MAX));
+            DiskFaults { added_latency, ..present }
+        };
+        tracing::warn!(node = node_name(node), ?faults, ?until, "a disk");
+        with_disk(host, |disk| disk.faults = faults);
+        self.previous_node = Some(node);
+        self.repairs.push((until, FaultRepair::DataDisk { host }));
+        true
+    }
+}
+
+fn set_breakpoint(node: usize, breakpoint: Option<Breakpoint>) {
+    with_disk(node_host(node), |disk| disk.breakpoint = breakpoint);
+}
