@@ -268,6 +268,7 @@ impl Coordinator {
             self.start_migrations(now_ms);
         }
         self.apply_pending_settings();
+        self.discard_removed_replicas();
         self.finish(effects);
     }
 

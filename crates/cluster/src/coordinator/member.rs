@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_ring::{NodeRef, Slot};
+use annulet_ring::{NodeRef, Slot, SlotSet};
 
 use super::{
     LinkId, PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, SILENCE_MS, StoredMember,
@@ -40,6 +40,8 @@ pub(super) struct Member {
     pub(super) restored: BTreeMap<Slot, CopyVersion>,
     /// When the node reported them.
     pub(super) restored_ms: u64,
+    /// The slots in which its copy from disk was kept as a replica. The owner may not have attached it yet.
+    pub(super) restored_replicas: SlotSet,
 }
 
 impl Member {
@@ -62,6 +64,7 @@ impl Member {
             empty_at_version: None,
             restored: BTreeMap::new(),
             restored_ms: 0,
+            restored_replicas: SlotSet::new(),
         }
     }
 

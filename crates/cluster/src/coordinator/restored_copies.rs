@@ -140,6 +140,28 @@ impl Coordinator {
         }
     }
 
+    /// Has the restored replicas discarded that this step has removed. A node keeps one that no owner has attached until it is told.
+    pub(super) fn discard_removed_replicas(&mut self) {
+        if !self.output.is_topology_change() {
+            return;
+        }
+        let mut discarded = Vec::new();
+        for member in self.members.values_mut().filter(|it| !it.restored_replicas.is_empty()) {
+            let is_removed = |&slot: &Slot| {
+                member.restored_replicas.contains(slot)
+                    && self.slots.get(slot).holders().all(|it| it != member.node())
+            };
+            let mut slots: SlotSet = self.output.changed_slots().filter(is_removed).collect();
+            member.restored_replicas.difference_with(&slots);
+            // A copy that was reported again is kept like any stale one.
+            slots = slots.iter().filter(|slot| !member.restored.contains_key(slot)).collect();
+            discarded.extend(member.link.filter(|_| !slots.is_empty()).map(|link| (link, slots)));
+        }
+        for (link, slots) in discarded {
+            self.send(link, ToNode::Discard { slots });
+        }
+    }
+
     /// Returns the holders of a slot's newest in-sync copies, if these are from disk and the slot waits for no other one.
     fn newest_copies(&self, now_ms: u64, slot: Slot) -> Option<Vec<NodeRef>> {
         let record = self.slots.get(slot);
@@ -173,8 +195,12 @@ impl Coordinator {
 
     /// Makes the first of equal restored copies the owner of a slot, and the others its only replicas.
     fn promote_restored(&mut self, slot: Slot, copies: Vec<NodeRef>) {
-        for node in &copies {
-            self.members.get_mut(&node.id).and_then(|member| member.restored.remove(&slot));
+        for (index, node) in copies.iter().enumerate() {
+            let Some(member) = self.members.get_mut(&node.id) else { continue };
+            member.restored.remove(&slot);
+            if index > 0 {
+                member.restored_replicas.insert(slot);
+            }
         }
         let Some(owner) = copies.first().cloned() else { return };
         self.decide(slot, SlotRecord { replicas: copies, ..self.slots.get(slot).clone() });

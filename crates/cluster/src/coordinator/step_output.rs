@@ -30,6 +30,11 @@ pub(super) struct StepOutput {
 }
 
 impl StepOutput {
+    /// Returns the slots about which the step has decided so far.
+    pub(super) fn changed_slots(&self) -> impl Iterator<Item = Slot> {
+        self.before.keys().copied()
+    }
+
     /// Whether the step leads to a new topology version.
     pub(super) fn is_topology_change(&self) -> bool {
         self.members_changed

@@ -92,6 +92,20 @@ fn equal_copies_keep_their_roles_and_else_the_highest_version_wins() {
 }
 
 #[test]
+fn a_restored_replica_that_is_removed_is_discarded() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+    world.hold_after(0);
+    start(&mut world, "a", a);
+    start(&mut world, "b", b);
+    world.run(500);
+    let slots = world.shared("a", "b");
+    assert!(!slots.is_empty() && discarded(&world, "b") == 0);
+    world.remove_replica("a", "b", &slots);
+    assert_eq!(discarded(&world, "b"), slots.len());
+}
+
+#[test]
 fn a_copy_in_memory_wins_over_one_from_disk() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
     world.hold_after(0);
