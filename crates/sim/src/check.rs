@@ -117,7 +117,7 @@ impl Checkers {
             self.note(&ran);
         }
         for copy in sim_hooks::take_restored() {
-            durability.restored(&copy, &mut self.violations);
+            durability.restored(world, &copy, &mut self.violations);
         }
         if world.persistence.is_some() {
             durability.observe(world, now);

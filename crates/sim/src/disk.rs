@@ -109,6 +109,12 @@ impl DiskContent {
         next.is_some_and(|(_, it)| it.failover > epoch)
     }
 
+    /// Returns the owner and the in-sync replicas of a slot just before an epoch.
+    pub(crate) fn holders_before(&self, slot: Slot, epoch: Epoch) -> Vec<NodeRef> {
+        let last = self.decided.get(&slot).and_then(|all| all.range(..epoch).next_back());
+        last.iter().flat_map(|(_, it)| it.owner.iter().chain(&it.replicas)).cloned().collect()
+    }
+
     /// Returns the life of a slot to which an epoch belongs.
     pub(crate) fn life(&self, slot: Slot, epoch: Epoch) -> Option<Epoch> {
         self.decided.get(&slot)?.get(&epoch).map(|decided| decided.life)

@@ -231,7 +231,10 @@ impl FaultInjector {
                 self.begin_disk_fault(kind, node, until)
             }
             FaultKind::LostStore => {
-                let has_crashed = self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until);
+                // A node that has not joined yet would start another cluster with the empty NameNode.
+                let has_joined = |&node: &usize| world.joined.borrow().contains(&node_host(node));
+                let has_crashed = nodes.iter().all(has_joined)
+                    && self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until);
                 if has_crashed {
                     world.disk.content().restore_backup(None);
                 }

@@ -23,6 +23,8 @@ pub struct Report {
     pub replication: String,
     /// Number of promotions of a slot's replica.
     pub failovers: usize,
+    /// Number of those promotions that took a copy from disk.
+    pub restored: usize,
     /// Number of slots that became empty.
     pub resets: usize,
     /// Number of faults by kind.
@@ -64,6 +66,7 @@ pub struct Summary {
     requests: usize,
     migrations: u64,
     failovers: usize,
+    restored: usize,
 }
 
 impl Summary {
@@ -77,14 +80,15 @@ impl Summary {
         self.requests += report.requests;
         self.migrations += report.migrations;
         self.failovers += report.failovers;
+        self.restored += report.restored;
     }
 
     /// Returns one line about all runs, which took `took`.
     pub fn line(&self, took: Duration) -> String {
-        let Self { ran, failed, requests, migrations, failovers, .. } = self;
+        let Self { ran, failed, requests, migrations, failovers, restored, .. } = self;
         let a_minute = *ran as f64 / took.as_secs_f64() * 60.0;
         format!(
-            "{ran} seeds, {failed} with violations; {a_minute:.0} seeds a minute; {requests} requests, {migrations} slots migrated, {failovers} failed over"
+            "{ran} seeds, {failed} with violations; {a_minute:.0} seeds a minute; {requests} requests, {migrations} slots migrated, {failovers} failed over, {restored} of them to a disk"
         )
     }
 }

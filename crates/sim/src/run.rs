@@ -297,8 +297,10 @@ impl Simulation<'_> {
         changes.sort_by_key(|(at, _)| *at);
         let mut changes = changes.into_iter().peekable();
         while self.sim.elapsed() - started < self.plan.work {
-            while let Some((_, change)) =
-                changes.next_if(|(at, _)| *at <= self.sim.elapsed() - started)
+            // A NameNode without its store has to meet a node with data before a new one.
+            while !self.is_store_lost()
+                && let Some((_, change)) =
+                    changes.next_if(|(at, _)| *at <= self.sim.elapsed() - started)
             {
                 self.change(change);
             }
@@ -310,6 +312,13 @@ impl Simulation<'_> {
         }
         self.faults.end(&mut self.sim, &self.world);
         tracing::info!("all faults have ended");
+    }
+
+    /// Whether the NameNode has lost its store, and has not learned the cluster from a node yet.
+    fn is_store_lost(&self) -> bool {
+        let content = self.world.disk.content();
+        self.world.persistence.is_some()
+            && content.stored.as_ref().is_none_or(|it| it.members.is_empty())
     }
 
     fn change(&mut self, change: ClusterChange) {
@@ -397,6 +406,7 @@ impl Simulation<'_> {
             migrations: content.migrations,
             replication: self.replication_summary(),
             failovers: content.failovers.len(),
+            restored: self.world.durability.borrow().restored_count(),
             resets: content.resets.len(),
             faults: self
                 .faults

@@ -19,7 +19,7 @@ use crate::check::{self, DurabilityChecker};
 use crate::disk::Disk;
 use crate::history::History;
 use crate::object::ObjectHistory;
-use crate::plan::{PersistencePlan, RunPlan};
+use crate::plan::{NODES_MAX, PersistencePlan, RunPlan};
 use crate::raw_client::{RawClient, RawReply};
 
 /// The length of a simulation step.
@@ -48,6 +48,8 @@ pub(crate) struct SimCluster {
     pub(crate) objects: RefCell<ObjectHistory>,
     /// Names of the hosts that a fault has affected, so that their nodes may be dead or seem so.
     pub(crate) hit: RefCell<BTreeSet<String>>,
+    /// The hosts whose DataNodes have ever opened their ports.
+    pub(crate) joined: RefCell<BTreeSet<u32>>,
     /// The DataNodes whose processes a fault has killed, with the time.
     pub(crate) crashed: RefCell<BTreeMap<NodeRef, Duration>>,
     /// The hosts of the nodes for which the NameNode has or may have accepted `FORGET`.
@@ -115,6 +117,7 @@ impl SimCluster {
             history: RefCell::default(),
             objects: RefCell::default(),
             hit: RefCell::default(),
+            joined: RefCell::default(),
             crashed: RefCell::default(),
             forgotten: RefCell::default(),
             client_errors: RefCell::default(),
@@ -190,6 +193,11 @@ pub(crate) fn host_name(node: &NodeRef) -> String {
     node.id.to_string().split(':').next().unwrap_or_default().to_owned()
 }
 
+/// Returns the number of a node's host.
+pub(crate) fn host_number(node: &NodeRef) -> Option<u32> {
+    (0..NODES_MAX).find(|&index| node_name(index) == host_name(node)).map(node_host)
+}
+
 /// Returns the number of the host of DataNode `index`.
 pub(crate) fn node_host(index: usize) -> u32 {
     NODE_HOST_FIRST + index as u32
@@ -253,6 +261,7 @@ async fn serve(
     world.change(node_host(index), |process| process.inspector = Some(node.inspector()));
     tokio::task::spawn_local(check::watch_leases(Rc::clone(world), node.inspector()));
     node.opened().await?;
+    world.joined.borrow_mut().insert(node_host(index));
     world.change(node_host(index), |process| process.ready = true);
     Ok(format!("{LEFT}{}", node.finished().await))
 }

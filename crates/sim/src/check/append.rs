@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::Slot;
 
+use super::durability::UNSYNCED_MAX;
 use super::{Checkers, ExcusedLosses, ExecutedWrite, list};
 use crate::history::{Op, Outcome, Reply};
 use crate::workload::is_list;
@@ -29,6 +30,7 @@ pub(crate) fn check(
         let mut key = Key::new(key, value, world, excused);
         key.check_unknown_words(checks, &ops);
         key.check_order(checks, &ops);
+        key.check_loss_window(checks, &ops);
         for op in ops {
             key.check(checks, op);
         }
@@ -91,6 +93,31 @@ impl<'a> Key<'a> {
             {
                 checks.violated(format!(
                     "I18: {} holds {word:?} in front of {before:?}, which was sent before it",
+                    self.name
+                ));
+            }
+        }
+    }
+
+    /// R20: the acknowledged words that one power loss takes span two seconds at most, even on a slow disk.
+    fn check_loss_window(&self, checks: &mut Checkers, ops: &[&Op]) {
+        if self.excused.covers_all_writes(self.world, self.slot) {
+            return;
+        }
+        // By rollback: the first acknowledgement of a word that it has lost.
+        let mut first_lost = BTreeMap::new();
+        for op in ops.iter().filter(|op| !self.ends.contains_key(op.value.as_str())) {
+            let Some((acknowledged, Outcome::Done(_))) = op.ended else { continue };
+            let last_run = checks.written.get(&op.value).and_then(|all| all.last());
+            let Some(rollback) =
+                last_run.and_then(|it| self.excused.next_rollback(it.slot, it.epoch))
+            else {
+                continue;
+            };
+            let first = *first_lost.entry(rollback).or_insert(acknowledged);
+            if op.invoked > first + UNSYNCED_MAX {
+                checks.violated(format!(
+                    "R20: {} has lost the words that were acknowledged from {first:?} to {acknowledged:?}",
                     self.name
                 ));
             }

@@ -81,7 +81,16 @@ impl ExcusedLosses {
     /// Whether a write that ran at an epoch of a slot may be missing in a copy that was promoted later.
     pub(crate) fn precedes_promotion(&self, world: &SimCluster, slot: Slot, epoch: Epoch) -> bool {
         world.disk.content().ends_by_failover(slot, epoch)
-            || self.restored.iter().any(|it| it.slot == slot && epoch < it.epoch)
+            || self.next_rollback(slot, epoch).is_some()
+    }
+
+    /// Returns the epoch of the first promotion after `epoch` of a copy from disk that lacks writes.
+    pub(crate) fn next_rollback(&self, slot: Slot, epoch: Epoch) -> Option<Epoch> {
+        self.restored
+            .iter()
+            .filter(|it| it.slot == slot && epoch < it.epoch)
+            .map(|it| it.epoch)
+            .min()
     }
 
     /// Whether a slot has become empty, or had a failover in async mode, so that writes of any age may be lost.

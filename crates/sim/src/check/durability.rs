@@ -4,17 +4,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use annulet_cluster::replication::ReplicationMode;
 use annulet_cluster::slot::SlotState;
 use annulet_datanode::sim_hooks::{ExecutedCommand, RestoredCopy, SlotContent};
 use annulet_net::fs::sim::{DiskFaults, with_disk};
 use annulet_net::sim;
-use annulet_ring::{Epoch, Slot};
+use annulet_ring::{Epoch, NodeRef, Slot};
 
 use super::Violations;
-use crate::world::SimCluster;
+use crate::world::{SimCluster, host_number};
 
 /// With `everysec`: the longest time for which an acknowledged write is not durable on a healthy host.
-const UNSYNCED_MAX: Duration = Duration::from_secs(2);
+pub(super) const UNSYNCED_MAX: Duration = Duration::from_secs(2);
+/// How long a copy from disk waits for the other in-sync copies, by the fastest clock.
+const RESTORE_WAIT: Duration = Duration::from_millis(9_900);
 
 /// What the data directories of a run may have lost.
 #[derive(Debug, Default)]
@@ -87,6 +90,11 @@ pub(crate) fn check_start_error(host: u32, reason: &str) -> Option<String> {
 }
 
 impl DurabilityChecker {
+    /// Returns the number of promotions of copies from disk.
+    pub(crate) fn restored_count(&self) -> usize {
+        self.restores.len()
+    }
+
     /// Whether a copy of a slot from disk was promoted after the first epoch, and not after the second.
     pub(super) fn is_restored_between(&self, slot: Slot, first: Epoch, second: Epoch) -> bool {
         self.restores
@@ -116,7 +124,12 @@ impl DurabilityChecker {
     }
 
     /// Checks a copy from disk that was promoted, and records whether an outage has cost it writes.
-    pub(super) fn restored(&mut self, copy: &RestoredCopy, violations: &mut Violations) {
+    pub(super) fn restored(
+        &mut self,
+        world: &SimCluster,
+        copy: &RestoredCopy,
+        violations: &mut Violations,
+    ) {
         let RestoredCopy { at, host, slot, epoch, content } = *copy;
         self.restores.push((slot, epoch));
         let state = self.hosts.entry(host).or_default();
@@ -132,10 +145,26 @@ impl DurabilityChecker {
         let missing =
             writes.filter(|(ran, sequence, _)| *ran < epoch && *sequence > content.sequence);
         let Some(first_missing) = missing.map(|(_, _, at)| *at).min() else { return };
-        let outages = state.outages.iter().filter(|outage| outage.at >= first_missing);
-        if let Some(lost_since) = outages.map(|outage| outage.lost_since).min() {
-            tracing::debug!(%slot, %epoch, ?lost_since, "a copy from disk lacks writes");
-            self.rollbacks.push(Rollback { slot, epoch, at, lost_since });
-        }
+        let Some(outage) = self.worst_outage(host, first_missing) else { return };
+        // An in-sync copy that has kept its power has all acknowledged writes, and wins if it returns in time.
+        let has_lost_power = |node: &NodeRef| {
+            let outage = host_number(node).and_then(|it| self.worst_outage(it, first_missing));
+            outage.is_some_and(|it| it.lost_since < Duration::MAX)
+        };
+        let content = world.disk.content();
+        let promoted = content.decided.get(&slot).and_then(|all| all.get(&epoch));
+        let holders = content.holders_before(slot, promoted.map_or(epoch, |it| it.failover));
+        let is_best_copy = world.replication.mode == ReplicationMode::Async
+            || holders.iter().all(has_lost_power)
+            || at >= outage.at + RESTORE_WAIT;
+        let lost_since = if is_best_copy { outage.lost_since } else { Duration::MAX };
+        tracing::debug!(%slot, %epoch, ?lost_since, "a copy from disk lacks writes");
+        self.rollbacks.push(Rollback { slot, epoch, at, lost_since });
+    }
+
+    /// Returns the outage of a host since a time that may lose the oldest writes.
+    fn worst_outage(&self, host: u32, since: Duration) -> Option<LossyOutage> {
+        let outages = self.hosts.get(&host)?.outages.iter().filter(|it| it.at >= since);
+        outages.copied().min_by_key(|it| it.lost_since)
     }
 }

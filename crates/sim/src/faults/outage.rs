@@ -97,7 +97,8 @@ impl FaultInjector {
         until: Duration,
     ) {
         let (host, name) = (node_host(node), node_name(node));
-        tracing::warn!(node = name, is_power_loss, ?until, "an outage");
+        let is_at_breakpoint = with_disk(host, |disk| disk.is_halted());
+        tracing::warn!(node = name, is_power_loss, is_at_breakpoint, ?until, "an outage");
         // A host without power does not close its connections.
         if is_power_loss && self.random.percent(30) {
             for other in hosts(nodes).into_iter().filter(|other| *other != name) {
