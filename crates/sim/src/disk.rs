@@ -194,9 +194,12 @@ impl DiskContent {
         }
         // The record of a reset may be replaced before it is stored, so `began` can be below the epoch.
         let is_reset = after.began == after.epoch || last.is_some_and(|it| after.began > it.life);
+        // A NameNode with a stale store repeats a commit, whose owner may have restarted since.
+        let is_repeated =
+            after.owner.is_none() && history.values().any(|it| it.attempt == after.attempt);
         history.insert(after.epoch, decision);
         match after.attempt {
-            Some(attempt) if after.attempt != before.attempt => {
+            Some(attempt) if after.attempt != before.attempt && !is_repeated => {
                 self.migrations += 1;
                 self.commits.push(Commit { slot, attempt, owner: after.owner.clone() });
             }

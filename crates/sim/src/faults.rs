@@ -157,7 +157,9 @@ impl FaultInjector {
 
     /// Returns the largest delay of a message, except those that were held or lost.
     pub(crate) fn delay_max(&self) -> Duration {
-        let is_delayed = self.fired.keys().any(|(kind, _)| *kind == FaultKind::Delay);
+        // A stream whose replica could not write resumes with its backlog, in frames that take several round trips.
+        let delays = [FaultKind::Delay, FaultKind::DiskError, FaultKind::DataDiskFull];
+        let is_delayed = self.fired.keys().any(|(kind, _)| delays.contains(kind));
         let slow = if is_delayed { DELAY_MS_MIN + DELAY_MS_MORE } else { 0 };
         self.latency_max.max(Duration::from_millis(slow)) + 2 * TICK
     }

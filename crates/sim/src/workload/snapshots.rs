@@ -1,6 +1,7 @@
 //! Makes some slots too large for one chunk of a snapshot, and requests snapshots.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use annulet_net::sim::Random;
 
@@ -12,6 +13,8 @@ use crate::world::SimCluster;
 /// Number and bytes of the values in a large slot: three chunks of a snapshot.
 const LARGE_SLOT_VALUES: u64 = 30;
 const VALUE_BYTES: usize = 10_000;
+/// Timeout for sending a request: a long one fills its connection, which a host that has crashed never empties.
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fills the slots of some keys to which other clients append, and then sends BGSAVE until the run stops.
 pub(crate) async fn request_snapshots(
@@ -42,7 +45,7 @@ async fn send(world: &SimCluster, random: &mut Random, request: Vec<String>) {
     let node = &nodes[random.below(nodes.len() as u64) as usize];
     if !world.stop.get()
         && let Ok(mut wire) = RawClient::connect(&format!("{node}:7001")).await
-        && wire.send(&[request]).await.is_ok()
+        && let Ok(Ok(())) = tokio::time::timeout(SEND_TIMEOUT, wire.send(&[request])).await
     {
         let answer = wire.receive().await;
         tracing::debug!(node, ?answer, "a request for snapshots");
