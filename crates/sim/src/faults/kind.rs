@@ -38,7 +38,7 @@ pub enum FaultKind {
     DataDiskFull,
     /// Writes or syncs on the disk of a DataNode fail for a while.
     DiskError,
-    /// The disk of a DataNode is slow for a while.
+    /// The disk of a DataNode is slow or stalls for a while.
     SlowDisk,
     /// The NameNode dies and returns without its store.
     LostStore,

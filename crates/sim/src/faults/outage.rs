@@ -134,6 +134,8 @@ impl FaultInjector {
             let (write_error_percent, sync_error_percent) =
                 [(100, 0), (0, 100), (0, 30), (10, 10)][choice];
             DiskFaults { write_error_percent, sync_error_percent, ..present }
+        } else if choice < 2 {
+            DiskFaults { stalled_until: until, ..present }
         } else {
             let added_latency = Duration::from_millis(1 + self.random.below(SLOW_DISK_MS_MAX));
             DiskFaults { added_latency, ..present }

@@ -19,6 +19,8 @@ const FOLLOWED_PERCENT: u64 = 45;
 /// Percentage of outages that last longer than a copy from disk waits for the others.
 const LONG_OUTAGE_PERCENT: u64 = 3;
 const LONG_OUTAGE: Duration = Duration::from_secs(15);
+/// The shortest time for which a disk is slow: after it, replies have to wait even with `everysec`.
+const SLOW_DISK_MIN: Duration = Duration::from_secs(3);
 /// How long clients work after the last planned outage has ended, at least.
 const WORK_AFTER_OUTAGE: Duration = Duration::from_millis(1_000);
 /// The largest filler of a slot in bytes, since each snapshot copies it.
@@ -90,6 +92,8 @@ impl RunPlan {
                     Duration::from_millis(1 + random.below(ms_max))
                 }
             };
+            let lasts =
+                if fault.kind == FaultKind::SlowDisk { lasts + SLOW_DISK_MIN } else { lasts };
             fault.lasts = Some(lasts);
             if random.percent(FOLLOWED_PERCENT) {
                 let next = following_outage(&mut random, fault.kind, lasts);
@@ -109,7 +113,8 @@ fn outage(random: &mut Random, at: Duration) -> Fault {
     if random.percent(50) {
         // The commit of a snapshot file, a rotation or the removal of a log file, or any write.
         let suffix = pick(random, &[Some(".snapshot"), Some(".log"), Some("snapshot.tmp"), None]);
-        let breakpoint = Some(Breakpoint { suffix, operations: random.below(6) });
+        let operations_max = pick(random, &[4, 16]);
+        let breakpoint = Some(Breakpoint { suffix, operations: random.below(operations_max) });
         return Fault { breakpoint, ..fault };
     }
     let stages = [
@@ -128,7 +133,8 @@ fn following_outage(random: &mut Random, first: FaultKind, lasts: Duration) -> F
     let fault =
         Fault { victim: FaultTarget::Previous, ..Fault::new(lasts, pick(random, &OUTAGES)) };
     if !first.is_outage() {
-        let at = Duration::from_millis(random.below(lasts.as_millis() as u64 + 300));
+        let at =
+            lasts / 2 + Duration::from_millis(random.below(lasts.as_millis() as u64 / 2 + 300));
         return Fault { at, ..fault };
     }
     match random.below(3) {

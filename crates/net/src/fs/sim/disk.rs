@@ -44,6 +44,8 @@ pub struct DiskFaults {
     pub sync_error_percent: u64,
     /// Time that is added before and after [work on the disk](crate::task::on_disk).
     pub added_latency: Duration,
+    /// The virtual time until which such work waits.
+    pub stalled_until: Duration,
 }
 
 /// A point between two operations on the disk, at which the process [halts](SimDisk::halt).
@@ -78,7 +80,8 @@ pub fn with_disk<T>(host: u32, use_it: impl FnOnce(&mut SimDisk) -> T) -> T {
 
 /// Returns the time that a fault adds to work on the disk of the running host.
 pub(crate) fn added_latency() -> Duration {
-    with_disk(sim::host(), |disk| disk.faults.added_latency)
+    let faults = with_disk(sim::host(), |disk| disk.faults);
+    faults.added_latency + faults.stalled_until.saturating_sub(sim::elapsed())
 }
 
 /// Removes all disks before a new run on this thread.
