@@ -26,11 +26,11 @@ impl Coordinator {
         later.next().map(|(slot, epoch)| format!("knows slot {slot} at epoch {epoch}"))
     }
 
-    /// Adopts members of a later version than that of the store, so that they are waited for and probed. Members that
+    /// Adopts the members of a report that is ahead of the store and of earlier reports, so that they are waited for and probed. Members that
     /// are missing there stay: they answer, or fail their health checks.
     pub(super) fn adopt_members(&mut self, now_ms: u64, registration: &Registration) {
         let Registration { version, members, .. } = registration;
-        if *version <= self.version.max(self.recovery.members_version) {
+        if *version <= self.recovery.members_version {
             return;
         }
         self.recovery.members_version = *version;

@@ -162,7 +162,8 @@ impl Coordinator {
         link: LinkId,
         registration: &Registration,
     ) -> bool {
-        if let Some(sign) = self.stale_store_evidence(registration)
+        let evidence = self.stale_store_evidence(registration);
+        if let Some(sign) = &evidence
             && !self.is_store_stale()
         {
             self.recovery.lost_ms = Some(now_ms);
@@ -183,7 +184,10 @@ impl Coordinator {
             self.identity.generation = Generation(above);
             self.persist(Decision::Generation(self.identity.generation));
         }
-        self.adopt_members(now_ms, registration);
+        // This NameNode may have issued the same versions again before it knew, for nodes that joined.
+        if evidence.is_some() || registration.version > self.version {
+            self.adopt_members(now_ms, registration);
+        }
         let is_welcome = self.is_known_process(now_ms, registration);
         if is_welcome {
             self.merge_report(registration);

@@ -187,6 +187,21 @@ fn an_older_directory_does_not_replace_the_copies_of_a_replica_that_is_down() {
 }
 
 #[test]
+fn a_stale_store_learns_of_a_restart_although_it_has_issued_the_same_versions() {
+    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+    let (backup, slots, disk) = (world.stored.clone(), world.owned("a"), stop(&mut world, "a", 5));
+    start(&mut world, "a", disk);
+    world.settle();
+    let (a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
+    world.stored = DurableState { version: a.view.version(), ..backup };
+    world.restart_name_node();
+    start(&mut world, "a", a);
+    start(&mut world, "b", b);
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert!(world.owned("a") == slots && world.emptied().is_empty());
+}
+
+#[test]
 fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() {
     for returns in [true, false] {
         let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
