@@ -36,12 +36,14 @@ const OUTAGES: [FaultKind; 6] = [
     FaultKind::ClusterPowerLoss,
 ];
 /// The other kinds of faults of a run with data directories.
-const DISK_FAULTS: [FaultKind; 6] = [
+const DISK_FAULTS: [FaultKind; 8] = [
     FaultKind::DataDiskFull,
     FaultKind::DataDiskFull,
     FaultKind::DiskError,
     FaultKind::DiskError,
     FaultKind::SlowDisk,
+    FaultKind::SlowDisk,
+    FaultKind::StaleStore,
     FaultKind::LostStore,
 ];
 
