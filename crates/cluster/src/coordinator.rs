@@ -194,6 +194,8 @@ pub struct Coordinator {
     survivors_until_ms: Option<u64>,
     /// When the copies that members have loaded from disk are looked at next.
     restored_check_ms: u64,
+    /// When the synced positions of the members may be stored next.
+    positions_due_ms: u64,
     last_tick_ms: u64,
     output: StepOutput,
 }
@@ -231,6 +233,7 @@ impl Coordinator {
             pending_settings: Vec::new(),
             survivors_until_ms: None,
             restored_check_ms: 0,
+            positions_due_ms: 0,
             last_tick_ms: now_ms,
             output: StepOutput::default(),
         };
@@ -277,6 +280,7 @@ impl Coordinator {
         self.probe_takeovers(now_ms);
         self.promote_returned_replicas();
         self.resume_trimming();
+        self.store_synced_positions(now_ms);
         self.log_overdue_migrations(now_ms);
     }
 

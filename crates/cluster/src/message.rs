@@ -104,6 +104,8 @@ pub struct DiskReport {
     pub incarnations: Vec<Incarnation>,
     /// The copies that the node has loaded, and that it has neither served, attached to an owner nor discarded since.
     pub copies: BTreeMap<Slot, CopyVersion>,
+    /// The position at which the loaded log ends; `None` if its tail was torn, and once the node has written to it.
+    pub log_position: Option<u64>,
     /// Whether the operator agrees that this directory replaces a newer one of the same node.
     pub accepts_data_loss: bool,
 }
@@ -131,10 +133,15 @@ impl From<CopyVersion> for (Epoch, u64) {
 }
 
 impl Registration {
-    /// Returns whether the node has the data directory that the process `predecessor` had, and not an older copy of it.
-    pub fn succeeds(&self, predecessor: &NodeRef) -> bool {
+    /// Returns whether the node has the data directory that the process `predecessor` had, and no copy from before its start.
+    pub fn has_directory_of(&self, predecessor: &NodeRef) -> bool {
         self.node.id == predecessor.id
             && self.disk.as_ref().is_some_and(|disk| disk.incarnations.contains(&predecessor.inc))
+    }
+
+    /// Returns whether the operator agrees that the node's data directory replaces a newer one.
+    pub fn accepts_data_loss(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.accepts_data_loss)
     }
 
     /// Returns all epochs that the registration contains.
@@ -300,6 +307,11 @@ pub struct Load {
     /// Why the node cannot write to its data directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_error: Option<String>,
+    /// The position up to which the node's log is durable.
+    pub synced_position: u64,
+    /// Whether the node has a log and `fsync always`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub syncs_always: bool,
 }
 
 /// The memory of the keys that a node cannot evict. Slots are placed by it.

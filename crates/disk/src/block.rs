@@ -149,7 +149,7 @@ impl BlockReader {
 
     /// Returns whether a header in the rest of the file proves that records from the present position on were durable. If none does,
     /// an invalid block here is a torn write: a power loss may keep any of the blocks that were not synced.
-    pub(crate) fn is_rest_synced(&mut self) -> io::Result<bool> {
+    pub(crate) fn has_later_sync_marker(&mut self) -> io::Result<bool> {
         let (seed, position) = (self.seed, self.position);
         for offset in (self.offset..self.file_bytes).step_by(READ_BYTES as usize) {
             let bytes = self.read(offset, READ_BYTES + HEADER_BYTES as u64)?;

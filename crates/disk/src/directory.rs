@@ -1,6 +1,8 @@
 //! The directory itself: its lock, the names of its files, and the identity file.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_net::fs::{self, DirectoryLock, File};
 use annulet_net::random;
@@ -61,6 +63,8 @@ pub struct DataDirectory {
     path: PathBuf,
     pub(crate) checksum_seed: u32,
     identity: Option<Identity>,
+    /// Whether a [`LogWriter`](crate::LogWriter) was opened.
+    pub(crate) has_log_writer: AtomicBool,
     _lock: DirectoryLock,
 }
 
@@ -75,7 +79,13 @@ impl DataDirectory {
             fs::lock_directory(path).map_err(DiskError::io(path, "lock the data directory"))?;
         let _lock = lock.ok_or_else(|| DiskError::InUse { path: path.to_owned() })?;
         let checksum_seed = random::u64() as u32;
-        let mut directory = Self { path: path.to_owned(), checksum_seed, identity: None, _lock };
+        let mut directory = Self {
+            path: path.to_owned(),
+            checksum_seed,
+            identity: None,
+            has_log_writer: AtomicBool::new(false),
+            _lock,
+        };
         let identity_path = path.join(IDENTITY);
         if directory.names()?.iter().any(|name| name == IDENTITY) {
             let IdentityFile { checksum_seed, identity } = read_identity(&identity_path)?;
@@ -116,6 +126,7 @@ impl DataDirectory {
         let mut written = write();
         // A node has to start on a full disk too. The log has allocated space that it does not use.
         if written.is_err()
+            && !self.has_log_writer.load(SeqCst)
             && let Some(&newest) = self.logs()?.last()
         {
             written = File::open_writable(&self.log_path(newest))

@@ -187,7 +187,7 @@ impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
                 NextBlock::End => break None,
                 NextBlock::Invalid(reason) => {
                     if !is_newest
-                        || reader.is_rest_synced().map_err(DiskError::io(&path, "read"))?
+                        || reader.has_later_sync_marker().map_err(DiskError::io(&path, "read"))?
                     {
                         return Err(damaged(reason));
                     }

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_net::fs::{self, File};
 
@@ -30,7 +31,7 @@ pub struct LogWriter {
     /// The position up to which the log is durable.
     synced: u64,
     /// The highest durable position that a block header names.
-    attested: u64,
+    marked_synced: u64,
     /// The bytes of the file from `synced_offset` on.
     unsynced: VecDeque<Arc<Vec<u8>>>,
     synced_offset: u64,
@@ -72,6 +73,7 @@ impl LogWriter {
     /// # Errors
     /// When the file cannot be written.
     pub fn open(directory: Arc<DataDirectory>, end: &LogEnd) -> Result<Self, DiskError> {
+        directory.has_log_writer.store(true, SeqCst);
         let path = directory.log_path(end.start);
         let open = || {
             let file =
@@ -88,7 +90,7 @@ impl LogWriter {
             start: end.start,
             position: end.position,
             synced: end.start,
-            attested: end.start,
+            marked_synced: end.start,
             unsynced: VecDeque::from([Arc::new(rest)]),
             synced_offset: end.synced_offset,
             written_parts: 0,
@@ -123,7 +125,7 @@ impl LogWriter {
             parts.clone(),
         );
         self.position += parts.map(|part| part.len() as u64).sum::<u64>();
-        self.attested = self.synced;
+        self.marked_synced = self.synced;
         if shared.is_empty() {
             self.unsynced.push_back(Arc::new([&header, last].concat()));
         } else {
@@ -135,8 +137,8 @@ impl LogWriter {
 
     /// Appends an empty block if no header names the durable position yet. Without it, damage to the last blocks would pass for a
     /// torn write.
-    pub fn attest_sync(&mut self) {
-        if self.attested < self.synced {
+    pub fn append_sync_marker(&mut self) {
+        if self.marked_synced < self.synced {
             self.append(Vec::new(), &[]);
         }
     }
@@ -221,7 +223,8 @@ impl LogWriter {
             let file = File::create(&path).map_err(DiskError::io(&path, "create"))?;
             // Only releases the preallocated space.
             let _ = self.file.truncate(self.written_offset);
-            (self.file, self.start, self.attested) = (Arc::new(file), self.position, self.position);
+            (self.file, self.start, self.marked_synced) =
+                (Arc::new(file), self.position, self.position);
             (self.synced_offset, self.written_offset, self.allocated_offset) = (0, 0, 0);
             self.is_name_synced = false;
         }

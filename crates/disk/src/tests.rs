@@ -54,7 +54,7 @@ impl Fixture {
 
     fn sync(&mut self) {
         self.log.flush().unwrap();
-        self.log.attest_sync();
+        self.log.append_sync_marker();
         self.log.write().unwrap();
     }
 

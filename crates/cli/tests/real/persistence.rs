@@ -342,3 +342,30 @@ fn with_fsync_always_a_write_is_synced_before_its_reply() {
         assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
     }
 }
+
+#[test]
+fn a_node_that_stops_lets_its_async_replicas_catch_up() {
+    let mut cluster = Cluster::start_with(
+        2,
+        &[
+            DATA_DIRS,
+            ONE_REPLICA,
+            ("ANNULET_NAMENODE__REPLICATION", "async"),
+            ("ANNULET_DATANODE__REPLICA_TIMEOUT_MS", "20000"),
+        ],
+    );
+    let ([a, b], keys) = (cluster.ports().try_into().expect("two nodes"), key_of_each(&cluster));
+    // So that the replica is not declared dead.
+    cluster.namenode().kill();
+    cluster.node(b).pause();
+    // More than the sockets hold.
+    assert_eq!(run(a, &format!("SETRANGE {} 12000000 x", keys[&a])), Value::Integer(12_000_001));
+    cluster.node(a).signal(Signal::TERM);
+    wait::until("the node has closed its port", WITHIN, || Client::try_connect(a).is_err());
+    cluster.node(b).signal(Signal::CONT);
+    assert!(cluster.take_node(a).wait_for_exit(WITHIN).success());
+    cluster.restart_namenode();
+    wait::until("the replica has the write", WITHIN, || {
+        run(b, &format!("STRLEN {}", keys[&a])) == Value::Integer(12_000_001)
+    });
+}

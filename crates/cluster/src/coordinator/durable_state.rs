@@ -47,6 +47,9 @@ pub struct StoredMember {
     pub info: MemberInfo,
     /// Whether the node stays a member without slots after a drain.
     pub stay: bool,
+    /// A position up to which the node has synced its log.
+    #[serde(default)]
+    pub synced_position: u64,
 }
 
 /// An incarnation that may not become a member again.

@@ -155,13 +155,13 @@ impl Coordinator {
         self.then(Effect::AdminReply { request, answer: AdminReply::Forget(answer) });
     }
 
-    /// Gives a member up for an administrator. Returns the number of slots that start empty.
+    /// Gives a member up for an administrator. Returns the number of slots of which it had the last in-sync copy.
     pub(super) fn forget(&mut self, id: &NodeId) -> usize {
         self.declare_dead(id, "forgotten by an administrator", true)
     }
 
     /// Declares a member dead. The slots of which it had the last in-sync copy are reassigned at once: to a stale copy if there is one
-    /// and `accepts_stale`, else empty. Its migrations are void, and a rebalance is planned. Returns the number of empty slots.
+    /// and `accepts_stale`, else empty. Its migrations are void, and a rebalance is planned. Returns the number of those slots.
     fn declare_dead(&mut self, id: &NodeId, reason: &str, accepts_stale: bool) -> usize {
         let Some(member) = self.members.remove(id) else { return 0 };
         let node = member.node().clone();
@@ -172,10 +172,12 @@ impl Coordinator {
         self.remove_member(&node, true);
         self.abort_migrations_of(&node);
         let mut lost = self.release_copies(&node);
+        let last_copies = lost.len();
         if accepts_stale {
-            self.promote_stale_copies(&mut lost);
+            self.promote_stale_copies(&mut lost, None);
         }
         let text = match lost.len() {
+            0 if last_copies > 0 => format!("{node}: dead: {reason}"),
             0 => format!("{node}: dead: {reason}; no slot is lost"),
             slots => format!(
                 "{node}: dead: {reason}; its {slots} slots are reassigned empty; their keys are lost"
@@ -185,6 +187,6 @@ impl Coordinator {
         self.set_ring(without_crashed(&self.ring, id));
         self.assign(&lost);
         self.replan();
-        lost.len()
+        last_copies
     }
 }

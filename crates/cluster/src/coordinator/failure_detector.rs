@@ -41,6 +41,7 @@ impl Coordinator {
     ) {
         if let Some(member) = self.members.get_mut(&node.id) {
             member.acknowledged = version;
+            member.synced_position = member.synced_position.max(load.synced_position);
             member.load = load;
             member.health_check = None;
             member.absence_noted = false;

@@ -36,6 +36,9 @@ pub(super) struct Member {
     pub(super) slots_at_last_heartbeat: usize,
     /// The topology version at which a node that drains had no slots any more.
     pub(super) empty_at_version: Option<u64>,
+    /// The position up to which the node is known to have synced its log, and the one that is stored.
+    pub(super) synced_position: u64,
+    pub(super) stored_position: u64,
     /// The copies that the node has loaded from disk, about which nothing is decided yet.
     pub(super) restored: BTreeMap<Slot, CopyVersion>,
     /// When the node reported them.
@@ -62,6 +65,8 @@ impl Member {
             failure_checked_ms: None,
             slots_at_last_heartbeat: 0,
             empty_at_version: None,
+            synced_position: stored.synced_position,
+            stored_position: stored.synced_position,
             restored: BTreeMap::new(),
             restored_ms: 0,
             restored_replicas: SlotSet::new(),

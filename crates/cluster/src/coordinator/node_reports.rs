@@ -58,7 +58,7 @@ impl Coordinator {
             }
         }
         self.put_member(info, false);
-        let stored = StoredMember { info: info.clone(), stay: false };
+        let stored = StoredMember { info: info.clone(), stay: false, synced_position: 0 };
         self.members.insert(info.node.id.clone(), Member::new(stored, trusted_until_ms));
     }
 
@@ -67,7 +67,7 @@ impl Coordinator {
         let Registration { node, addresses, version, .. } = registration;
         let Some(member) = self.members.get(&node.id) else { return *version > 0 };
         // A successor replaces the member when decisions are allowed again.
-        if member.node() == node || registration.succeeds(member.node()) {
+        if member.node() == node || registration.has_directory_of(member.node()) {
             return true;
         }
         if member.info.is_persistent || member.info.addresses.peer != addresses.peer {

@@ -169,7 +169,7 @@ impl Coordinator {
         let info = member_info(registration);
         self.put_member(&info, false);
         self.log_info(format!("{}: joins at {}", info.node, info.addresses.client));
-        let member = Member::new(StoredMember { info, stay: false }, now_ms);
+        let member = Member::new(StoredMember { info, stay: false, synced_position: 0 }, now_ms);
         self.members.insert(registration.node.id.clone(), member);
         self.attach(now_ms, link, registration);
         self.replan();
@@ -305,7 +305,7 @@ impl Coordinator {
             };
             if self.members.get(&id).is_none_or(|member| *member.node() != old) {
                 self.register(now_ms, link, registration);
-            } else if let Some(reason) = self.data_loss_reason(&old, &registration) {
+            } else if let Some(reason) = self.data_loss_reason(&registration) {
                 self.refuse(link, &registration.node, Refusal::DataLoss, reason);
             } else {
                 self.replace(now_ms, link, &registration);
@@ -324,8 +324,11 @@ impl Coordinator {
         }
         self.remove_member(&old, true);
         self.abort_migrations_of(&old);
-        let inherited = self.inherit_copies(&old, registration);
-        let slots = self.release_copies(&old);
+        let inherited = self.inherit_copies(&member, registration);
+        let mut slots = self.release_copies(&old);
+        if registration.accepts_data_loss() {
+            self.promote_stale_copies(&mut slots, Some(registration));
+        }
         for slot in slots.iter() {
             self.assign_empty(slot, Some(registration.node.clone()));
         }

@@ -3,13 +3,13 @@
 //! A new process with the data directory of a member takes that member's place among the in-sync replicas. Then, for each slot:
 //! - If a node has kept the slot in memory, that node serves it, and the copies from disk are discarded.
 //! - Else the in-sync copy with the highest version is promoted, since each may have lost the end of its log. Equal ones stay replicas.
-//! - A copy that is not in sync is *stale*. It is kept while the slot waits, and only `annulet forget` promotes it.
+//! - A copy that is not in sync is *stale*. It is kept while the slot waits, and only `annulet forget` or `--accept-data-loss` promotes it.
 
 use std::collections::BTreeMap;
 
 use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
-use super::{Coordinator, Member, SlotRecord};
+use super::{Coordinator, Decision, Member, SlotRecord, StoredMember};
 use crate::message::{CopyVersion, Registration, ToNode};
 use crate::replication::ReplicationMode;
 
@@ -19,36 +19,42 @@ pub(super) const RESTORE_WAIT_MS: u64 = 10_000;
 /// How often undecided copies are looked at, in milliseconds.
 const RECHECK_MS: u64 = 50;
 
-/// Returns whether a new process has on its disk what `old` had of a slot.
-fn inherits(registration: &Registration, old: &NodeRef, slot: Slot, record: &SlotRecord) -> bool {
-    registration.disk.as_ref().is_some_and(|disk| {
-        (registration.succeeds(old) || disk.accepts_data_loss)
-            && disk.copies.get(&slot).is_some_and(|it| it.term >= record.began)
-    })
+/// How often the synced positions of the members are stored, in milliseconds.
+const STORE_POSITIONS_MS: u64 = 5_000;
+
+/// Returns whether a new process has the data directory of a member, with all that the member is known to have synced.
+fn has_current_directory(registration: &Registration, old: &Member) -> bool {
+    let position = registration.disk.as_ref().and_then(|disk| disk.log_position);
+    registration.has_directory_of(old.node()) && position.is_none_or(|it| it >= old.synced_position)
+}
+
+/// Returns the version of the copy that a new process has of a slot, unless that is from before the slot last became empty.
+fn reported_copy(
+    registration: &Registration,
+    slot: Slot,
+    record: &SlotRecord,
+) -> Option<CopyVersion> {
+    registration.disk.as_ref()?.copies.get(&slot).copied().filter(|it| it.term >= record.began)
 }
 
 impl Coordinator {
-    /// Returns why a new process must not replace `old`: the data directory of `old` has the last copy of slots, and this is not it.
-    pub(super) fn data_loss_reason(
-        &self,
-        old: &NodeRef,
-        registration: &Registration,
-    ) -> Option<String> {
-        let is_accepted = registration.disk.as_ref().is_some_and(|disk| disk.accepts_data_loss);
-        if is_accepted || !self.members.get(&old.id)?.info.is_persistent {
+    /// Returns why a new process must not replace the member with its id: that one's data directory has the last copy of slots, and this
+    /// is not it.
+    pub(super) fn data_loss_reason(&self, registration: &Registration) -> Option<String> {
+        let (id, old) = (&registration.node.id, self.members.get(&registration.node.id)?);
+        if registration.accepts_data_loss() || !old.info.is_persistent {
             return None;
         }
+        let is_current = has_current_directory(registration, old);
         let is_lost = |&slot: &Slot| {
             let record = self.slots.get(slot);
-            // A slot that began empty at `old` may not have reached its disk.
-            let may_be_empty = registration.succeeds(old)
-                && record.attempt.is_none()
-                && record.failover == Epoch::default();
-            record.holders().eq([old])
-                && !inherits(registration, old, slot, record)
-                && !may_be_empty
+            // A slot that began empty at the member may not have reached its disk.
+            let may_be_empty = record.attempt.is_none() && record.failover == Epoch::default();
+            record.holders().eq([old.node()])
+                && !(is_current
+                    && (may_be_empty || reported_copy(registration, slot, record).is_some()))
         };
-        let (slots, id) = (Slot::all().filter(is_lost).count(), &old.id);
+        let slots = Slot::all().filter(is_lost).count();
         let (found, advice) = match registration.disk {
             None => ("no data directory", format!("run \"annulet forget {id}\" to discard them")),
             Some(_) => (
@@ -63,27 +69,44 @@ impl Coordinator {
         })
     }
 
-    /// Makes a new process an in-sync replica in place of `old`, in the slots that it has on its disk. Returns their number.
-    pub(super) fn inherit_copies(&mut self, old: &NodeRef, registration: &Registration) -> usize {
-        let mut inherited = self.slots.slots_where(|record| record.holders().any(|it| it == old));
-        inherited = inherited
-            .iter()
-            .filter(|&slot| inherits(registration, old, slot, self.slots.get(slot)))
-            .collect();
+    /// Makes a new process an in-sync replica in place of `old`, in the slots that it has on that one's disk. Returns their number.
+    pub(super) fn inherit_copies(&mut self, old: &Member, registration: &Registration) -> usize {
+        if !has_current_directory(registration, old) {
+            return 0;
+        }
+        let (old, new) = (old.node(), &registration.node);
+        let is_inherited = |&slot: &Slot| {
+            let record = self.slots.get(slot);
+            record.holders().any(|it| it == old)
+                && reported_copy(registration, slot, record).is_some()
+        };
+        let inherited: SlotSet = Slot::all().filter(is_inherited).collect();
         self.abort_where(|batch| batch.slots.intersects(&inherited));
         for slot in inherited.iter() {
             let mut record = self.slots.get(slot).clone();
-            record.replicas.retain(|replica| replica != old);
-            // Among equal copies the first is promoted, so a slot keeps its owner.
-            let index = if record.owner.take_if(|owner| owner == old).is_some() {
-                0
-            } else {
-                record.replicas.len()
-            };
-            record.replicas.insert(index, registration.node.clone());
+            // The former owner stays the first of the holders.
+            record.replicas.splice(..0, record.owner.take_if(|owner| owner == old));
+            record.replicas.iter_mut().filter(|it| *it == old).for_each(|it| it.clone_from(new));
             self.decide(slot, record);
         }
         inherited.len()
+    }
+
+    /// Stores how far the members have synced their logs, now and then. That exposes a copy of a directory that was made while its node ran.
+    pub(super) fn store_synced_positions(&mut self, now_ms: u64) {
+        let is_ahead = |member: &Member| member.synced_position > member.stored_position;
+        if now_ms < self.positions_due_ms || !self.members.values().any(is_ahead) {
+            return;
+        }
+        self.positions_due_ms = now_ms + STORE_POSITIONS_MS;
+        let mut decisions = Vec::new();
+        for member in self.members.values_mut().filter(|it| is_ahead(it)) {
+            member.stored_position = member.synced_position;
+            let (info, stay, synced_position) =
+                (member.info.clone(), member.stay, member.synced_position);
+            decisions.push(Decision::MemberPut(StoredMember { info, stay, synced_position }));
+        }
+        decisions.into_iter().for_each(|decision| self.persist(decision));
     }
 
     /// Decides about the restored copies for which that is possible now.
@@ -173,13 +196,16 @@ impl Coordinator {
                     copies.push((version, node));
                     since_ms = since_ms.min(member.restored_ms);
                 }
-                _ if member.failure_checked_ms.is_some() => is_complete = false,
+                _ if member.failure_checked_ms.is_some() || self.is_lost(&node.id) => {
+                    is_complete = false
+                }
                 // It has the slot in memory, or may have.
                 Some(_) | None => return None,
             }
         }
-        // In async mode only the owner has every acknowledged write.
-        let may_lag = record.owner.is_some() && self.replication().mode == ReplicationMode::Async;
+        // In async mode only the former owner has every acknowledged write.
+        let has_owner = copies.first().map(|(_, node)| *node) == record.holders().next();
+        let may_lag = !has_owner && self.replication().mode == ReplicationMode::Async;
         if !is_complete && (may_lag || now_ms < since_ms + RESTORE_WAIT_MS) {
             return None;
         }
@@ -207,21 +233,18 @@ impl Coordinator {
         self.promote(slot, owner);
     }
 
-    /// Promotes the newest stale copy in each of the `lost` slots that has one, and takes those out of the set.
-    pub(super) fn promote_stale_copies(&mut self, lost: &mut SlotSet) {
+    /// Promotes the newest stale copy in each of the `lost` slots that has one, and takes those out of the set. The copies of a `new`
+    /// process, which is about to become a member, count too.
+    pub(super) fn promote_stale_copies(&mut self, lost: &mut SlotSet, new: Option<&Registration>) {
         let before = lost.len();
         for slot in lost.clone().iter() {
-            let began = self.slots.get(slot).began;
-            let version = |member: &Member| -> Option<CopyVersion> {
-                member
-                    .restored
-                    .get(&slot)
-                    .copied()
-                    .filter(|it| it.term >= began && member.can_migrate())
-            };
-            if let Some((_, node)) =
-                self.members.values().filter_map(|it| Some((version(it)?, it.node()))).max()
-            {
+            let record = self.slots.get(slot);
+            let members = self.members.values().filter(|member| member.can_migrate());
+            let of_members = members
+                .filter_map(|it| Some((*it.restored.get(&slot)?, it.node())))
+                .filter(|(it, _)| it.term >= record.began);
+            let of_new = new.and_then(|new| Some((reported_copy(new, slot, record)?, &new.node)));
+            if let Some((_, node)) = of_members.chain(of_new).max() {
                 self.promote_restored(slot, vec![node.clone()]);
                 lost.remove(slot);
             }
@@ -234,9 +257,11 @@ impl Coordinator {
         }
     }
 
-    /// Returns warnings about members that cannot write to their disks, or have none while others do.
+    /// Returns warnings about members that cannot write to their disks, or keep their keys less durably than others do.
     pub(super) fn disk_warnings(&self) -> Vec<String> {
         let has_disks = self.members.values().any(|member| member.info.is_persistent);
+        let has_always = self.slots.has_replicas()
+            && self.members.values().any(|member| member.load.syncs_always);
         let warning = |(id, member): (&NodeId, &Member)| match &member.load.disk_error {
             Some(error) => {
                 Some(format!("{id} refuses writes with -MISCONF: {}", error.escape_debug()))
@@ -244,6 +269,11 @@ impl Coordinator {
             None if has_disks && !member.info.is_persistent => Some(format!(
                 "{id} has no --data-dir, unlike other nodes: its keys do not survive a restart"
             )),
+            None if has_always && !member.load.syncs_always && member.acknowledged > 0 => {
+                Some(format!(
+                    "{id} does not have fsync always, unlike other nodes: its replicas may lose their writes in a power loss"
+                ))
+            }
             None => None,
         };
         self.members.iter().filter_map(warning).collect()

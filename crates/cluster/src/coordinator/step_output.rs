@@ -89,7 +89,13 @@ impl Coordinator {
     /// Stores and publishes the present data of a member.
     pub(super) fn put_member(&mut self, info: &MemberInfo, stay: bool) {
         self.output.members_changed = true;
-        self.persist(Decision::MemberPut(StoredMember { info: info.clone(), stay }));
+        let member = self.members.get(&info.node.id).filter(|member| *member.node() == info.node);
+        let synced_position = member.map_or(0, |member| member.stored_position);
+        self.persist(Decision::MemberPut(StoredMember {
+            info: info.clone(),
+            stay,
+            synced_position,
+        }));
     }
 
     /// Stores and publishes the present settings of the cluster.

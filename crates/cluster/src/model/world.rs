@@ -109,7 +109,7 @@ impl ModelCluster {
                 domain: FailureDomain::default(),
                 pid: 1,
             };
-            (node(n).id, StoredMember { info, stay: false })
+            (node(n).id, StoredMember { info, stay: false, synced_position: 0 })
         });
         let mut stored = DurableState {
             cluster_id: Self::cluster_id(),

@@ -20,7 +20,7 @@ pub(super) fn call(
     cx: &mut Context<'_>,
     spec: &Spec,
     args: Args<'_>,
-    is_recorded: bool,
+    has_change_records: bool,
     reply: &mut Reply<'_>,
 ) -> Outcome {
     cx.nested()?.check()?;
@@ -51,7 +51,7 @@ pub(super) fn call(
             supervisor.record_error(reply.since(start));
         }
     }
-    if is_recorded {
+    if has_change_records {
         supervisor.record(spec, args, Some(began), reply.since(start));
     }
     cx.nested()?.check_not_aborted()

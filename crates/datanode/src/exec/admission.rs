@@ -114,8 +114,8 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             Err(UNAVAILABLE)
         }
         Access::Run
-            if guard.is_recorded()
-                && let Err(refusal) = check_followers(node, call, guard) =>
+            if guard.has_change_records()
+                && let Err(refusal) = check_log_and_replicas(node, call, guard) =>
         {
             Err(refusal)
         }
@@ -129,7 +129,11 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
 
 /// Checks whether the log and the replicas of a locked slot allow the command now.
 #[inline(never)]
-fn check_followers(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), Refusal> {
+fn check_log_and_replicas(
+    node: &Node,
+    call: &Call<'_>,
+    guard: &SlotLock<'_>,
+) -> Result<(), Refusal> {
     let is_write = call.spec.is_write();
     if let Some(log) = node.log().filter(|_| is_write) {
         match log.fault() {

@@ -136,7 +136,7 @@ impl<'n> LockedSlots<'_, 'n> {
             if guard.has_garbage() || guard.entries().collects_changes() {
                 defer_work_of(guard, self.invocation);
             }
-            if guard.is_recorded() {
+            if guard.has_change_records() {
                 if guard.is_replicated() {
                     self.invocation.mark_messages_pending();
                 }

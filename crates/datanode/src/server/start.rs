@@ -274,7 +274,8 @@ impl DataNode {
         self.node.persistence.is_some()
     }
 
-    /// Prepares a node with a data directory for the end of its process, without a drain: closes the clients and syncs the log.
+    /// Prepares a node with a data directory for the end of its process, without a drain: closes the clients, syncs the log, and lets the
+    /// replicas catch up.
     ///
     /// # Errors
     /// When the log cannot be synced, with the reason.
@@ -287,7 +288,17 @@ impl DataNode {
         let Some(log) = self.node.log().filter(|_| has_started && !*self.node.stop.borrow()) else {
             return Ok(());
         };
-        log.close().await.map_err(|_| log.error().unwrap_or_default())?;
+        let synced = log.close().await;
+        // The replicas take over, and in async mode they may lack acknowledged writes. No write begins any more.
+        let replication = &self.node.replication;
+        let caught_up = replication.wait_for_acks(replication.barrier_for_all());
+        let timeout = Duration::from_millis(self.node.config.replica_timeout_ms);
+        if tokio::time::timeout(timeout, caught_up).await != Ok(Ok(()))
+            && !replication.is_synchronous()
+        {
+            tracing::warn!("a replica lacks the last writes; they are lost if it takes over");
+        }
+        synced.map_err(|_| log.error().unwrap_or_default())?;
         // Other nodes get the answers that have waited for the sync.
         tokio::time::sleep(LAST_ANSWERS_DELAY).await;
         Ok(())

@@ -38,8 +38,9 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             let owner = view.owner(slots[0]);
             // Two slots have a change record each: a failover or a crash must not keep the deletion and lose the copy.
             let has_disks = view.members().iter().any(|member| member.is_persistent);
-            let is_recorded = slots.len() > 1 && (view.replication().replicas > 0 || has_disks);
-            if is_recorded || slots.iter().any(|slot| view.owner(*slot) != owner) {
+            let has_change_records =
+                slots.len() > 1 && (view.replication().replicas > 0 || has_disks);
+            if has_change_records || slots.iter().any(|slot| view.owner(*slot) != owner) {
                 return run_across_nodes(shared, command, out).await;
             }
             let reason = match forward::route(shared, &view, slots[0]) {

@@ -226,7 +226,9 @@ impl Node {
         self.replication.is_promoting.store(!is_complete, SeqCst);
         if count > 0 || is_complete {
             self.changed();
-            tracing::info!("promoted: this node serves {count} slots of which it was a replica");
+            tracing::info!(
+                "promoted: this node serves {count} slots that it had as a replica or on its disk"
+            );
         }
         if is_complete { Ok(()) } else { Err(u64::MAX) }
     }

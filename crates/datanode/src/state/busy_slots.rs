@@ -214,7 +214,7 @@ impl BusySlots {
         self.find(slot, |it| it.call.is_awaited.store(true, Relaxed)).is_some()
     }
 
-    /// Notes that a migration waits for the slot. Returns for how many milliseconds the slot has been busy.
+    /// Notes that a migration or a snapshot waits for the slot. Returns for how many milliseconds the slot has been busy.
     pub(crate) fn await_for_migration(&self, slot: Slot) -> u64 {
         let note = |it: &mut Checkout| {
             it.call.delays_migration.store(true, Relaxed);

@@ -95,7 +95,7 @@ impl Node {
             if guard.is_replicated() {
                 pending = self.mark_pending(&messages);
             }
-            if guard.is_recorded() {
+            if guard.has_change_records() {
                 barrier = self.replication.reply_barrier(guard, false, false);
             }
             self.publish_after(barrier, std::iter::once(guard.slot()), messages, pending);

@@ -313,7 +313,7 @@ impl Node {
     /// Waits until what has just been read of a slot may be shown to a client. Locks the slot.
     pub(crate) async fn confirm_read(&self, slot: Slot) -> Result<(), NotAcknowledged> {
         // Also while the slot is busy.
-        let guard = Some(self.keyspace().lock(slot)).filter(SlotLock::is_recorded);
+        let guard = Some(self.keyspace().lock(slot)).filter(SlotLock::has_change_records);
         let barrier =
             guard.map(|mut guard| self.replication.reply_barrier(&mut guard, false, false));
         self.replication.wait_for_acks(barrier.unwrap_or_default()).await

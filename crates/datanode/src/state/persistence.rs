@@ -22,7 +22,7 @@ use annulet_ring::Slot;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-pub(crate) use self::log_queue::{DiskFault, LentLog, LogQueue};
+pub(crate) use self::log_queue::{DiskFault, InlineWriter, LogQueue};
 use super::node::Node;
 
 /// The data directory of a node, and what its tasks share.
@@ -50,7 +50,7 @@ pub(crate) struct SnapshotStatus {
     pub(crate) ended: u64,
     pub(crate) succeeded: u64,
     /// The number of snapshots that have succeeded.
-    pub(crate) successes: u64,
+    pub(crate) success_count: u64,
     /// When the latest one started, in boot milliseconds.
     pub(crate) started_ms: u64,
     /// How long the latest one that has ended took, in milliseconds.
@@ -179,14 +179,21 @@ impl Node {
     }
 
     /// Returns the [latest known view](Self::latest_known_view) when it has all configurations that are in the log.
-    pub(crate) fn settled_view(&self) -> Arc<View> {
+    pub(crate) fn view_after_pending_config(&self) -> Arc<View> {
         let _not_during_one = self.configuring.lock();
         self.latest_known_view()
     }
 
     /// Returns what the NameNode has to know of the data directory, if there is one. Locks each slot.
     pub(crate) fn disk_report(&self) -> Option<DiskReport> {
-        let identity = self.persistence.as_ref()?.identity.lock().clone()?;
+        let persistence = self.persistence.as_ref()?;
+        let identity = persistence.identity.lock().clone()?;
+        let log_position = persistence
+            .log_end
+            .lock()
+            .as_ref()
+            .filter(|end| end.torn_tail.is_none())
+            .map(|end| end.position);
         let copy = |slot| {
             let mut guard = self.keyspace().lock(slot);
             let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
@@ -200,6 +207,7 @@ impl Node {
                 .flat_map(|_| Slot::all())
                 .filter_map(copy)
                 .collect(),
+            log_position,
             accepts_data_loss: self.config.accept_data_loss,
         })
     }

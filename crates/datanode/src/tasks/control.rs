@@ -24,6 +24,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::drain::shutdown;
 use super::migration::source::{self, MigrationOrder};
 use super::persistence;
+use crate::config::fsync_policy::FsyncPolicy;
 use crate::state::lifecycle::{ControlLinkState, DrainState};
 use crate::state::node::Node;
 use crate::state::persistence::LogQueue;
@@ -383,6 +384,8 @@ impl ControlLink<'_> {
             replication_lag_bytes: node.replication.lag_bytes(),
             replicates_synchronously: node.replication.is_synchronous(),
             disk_error: node.log().and_then(LogQueue::error),
+            synced_position: node.log().map_or(0, LogQueue::synced),
+            syncs_always: node.log().is_some_and(|log| log.policy() == FsyncPolicy::Always),
             unreachable: node.unreachable.ids(),
             is_full: unsharded_db_sizes::is_full(node, &databases),
             databases,

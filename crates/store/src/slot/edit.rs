@@ -155,7 +155,7 @@ impl<T: Collection> CollectionEditor<'_, '_, T> {
     /// Makes a change of another node, which only the change record and an export see.
     pub(super) fn apply_received(&mut self, edit: T::Edit<'_>) {
         self.apply_unrecorded(edit);
-        if self.entries.is_exporting() || self.entries.metadata.is_recorded() {
+        if self.entries.is_exporting() || self.entries.metadata.has_change_records() {
             // Encoded anew, with the times of this node's clock.
             let mut bytes = Vec::new();
             T::encode(edit, &mut bytes);
@@ -185,7 +185,7 @@ impl Entries<'_> {
             return;
         }
         let mut bytes = Vec::new();
-        if self.is_exporting() || self.metadata.is_recorded() {
+        if self.is_exporting() || self.metadata.has_change_records() {
             T::encode(edit, &mut bytes);
         }
         self.record(Effect::Edit { db, key, of: T::TYPE, edit: &bytes });

@@ -167,9 +167,9 @@ impl<'a, S> SlotGuard<'a, S> {
 
     /// Returns whether the slot is [replicated](Self::set_replicated) or [persistent](Self::set_persistent).
     #[inline]
-    pub fn is_recorded(&self) -> bool {
+    pub fn has_change_records(&self) -> bool {
         // SAFETY: the slot's lock is held by `rows`, and `&self` excludes mutable references to the cell.
-        unsafe { &*self.slot_data.parts.get() }.metadata.is_recorded()
+        unsafe { &*self.slot_data.parts.get() }.metadata.has_change_records()
     }
 
     /// Returns the entries of the slot, which must not be checked out.

@@ -219,7 +219,7 @@ impl SlotMetadata {
 
     /// Returns whether the slot's changes form change records.
     #[inline]
-    pub(crate) fn is_recorded(&self) -> bool {
+    pub(crate) fn has_change_records(&self) -> bool {
         self.observers & RECORDED != 0
     }
 

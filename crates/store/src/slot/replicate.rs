@@ -29,7 +29,7 @@ impl Entries<'_> {
     pub(super) fn open_record(&mut self) -> Option<&mut Vec<u8>> {
         let open = || SPARE.take().unwrap_or_default();
         self.metadata
-            .is_recorded()
+            .has_change_records()
             .then(|| &mut self.output.record.get_or_insert_with(open).effects)
     }
 
@@ -98,7 +98,7 @@ impl<S> SlotGuard<'_, S> {
             (None, None) => &[],
         };
         if let Some(sink) = entries.shared.sink.as_ref()
-            && entries.metadata.is_recorded()
+            && entries.metadata.has_change_records()
             && !(effects.is_empty() && annotation.is_empty())
         {
             let (slot, sequence) = (entries.slot, entries.sequence());

@@ -141,7 +141,7 @@ fn a_stale_copy_is_kept_and_only_an_administrator_promotes_it() {
     start(&mut world, "a", stale);
     world.run(2 * RESTORE_WAIT_MS);
     assert_eq!((world.owned("a").len(), discarded(&world, "a")), (0, 0));
-    assert_eq!(forget(&mut world, "b"), Ok(0));
+    assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT));
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
     assert!(world.emptied().is_empty() && world.has_note("stale copies"));
 }
@@ -226,4 +226,70 @@ fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() 
         );
         assert_eq!(world.emptied().len(), if returns { 0 } else { SLOT_COUNT - slots.len() });
     }
+}
+
+#[test]
+fn consent_to_a_loss_does_not_make_an_older_directory_win_over_other_copies() {
+    for is_in_sync in [true, false] {
+        let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+        let (mut older, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+        start(&mut world, "a", older.clone());
+        start(&mut world, "b", b);
+        world.settle();
+        world.hold_after(0);
+        let b = stop(&mut world, "b", 8);
+        world.run(if is_in_sync { 0 } else { 1000 });
+        stop(&mut world, "a", 9);
+        older.report.accepts_data_loss = true;
+        let mut starts = [("a", older), ("b", b)];
+        // A stale copy has to be there when the consent is given.
+        starts.rotate_left(usize::from(!is_in_sync));
+        for (name, disk) in starts {
+            start(&mut world, name, disk);
+            world.run(2 * RESTORE_WAIT_MS);
+        }
+        assert_eq!(world.owned("b").len(), SLOT_COUNT);
+    }
+}
+
+#[test]
+fn in_async_mode_a_slot_also_waits_for_an_owner_that_has_failed_again_before_its_promotion() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Async);
+    let slots = world.owned("a");
+    let (mut a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 5));
+    for _ in 0..2 {
+        start(&mut world, "a", a);
+        world.run(500);
+        a = stop(&mut world, "a", 9);
+    }
+    start(&mut world, "b", b);
+    world.run(2 * RESTORE_WAIT_MS);
+    assert!(!world.owned("b").intersects(&slots));
+}
+
+#[test]
+fn a_copy_that_was_made_while_the_node_ran_is_refused_also_by_a_restarted_name_node() {
+    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+    let load = Load { synced_position: 1000, ..Load::default() };
+    world.send("a", ToNameNode::Heartbeat { sequence: 1, version: 1, load });
+    world.run(TICK_MS);
+    let mut disk = stop(&mut world, "a", 5);
+    world.restart_name_node();
+    for (position, refusal) in [(999, Some(Refusal::DataLoss)), (1000, None)] {
+        disk.report.log_position = Some(position);
+        start(&mut world, "a", disk.clone());
+        world.run(500);
+        assert_eq!(world.process("a").refusal(), refusal);
+    }
+    assert_eq!(world.owned("a").len(), SLOT_COUNT);
+}
+
+#[test]
+fn a_restored_copy_is_promoted_although_most_machines_stay_silent() {
+    let mut world = persistent(&["a", "b", "c"], 2, ReplicationMode::Sync);
+    let [a, ..] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
+    ["b", "c"].into_iter().for_each(|name| world.process(name).mute = true);
+    start(&mut world, "a", a);
+    world.run(RESTORE_WAIT_MS + 1000);
+    assert_eq!(world.owned("a").len(), SLOT_COUNT);
 }

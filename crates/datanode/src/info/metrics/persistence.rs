@@ -39,7 +39,7 @@ pub(super) const PERSISTENCE: &[MetricRow] = &[
     MetricRow::text("rdb_last_bgsave_status", last_snapshot_status),
     MetricRow::difference("rdb_last_bgsave_time_sec", last_snapshot_seconds),
     MetricRow::difference("rdb_current_bgsave_time_sec", current_snapshot_seconds),
-    MetricRow::gauge("rdb_saves", |it| status(it).successes),
+    MetricRow::gauge("rdb_saves", |it| status(it).success_count),
     MetricRow::gauge("aof_enabled", |it| it.node.persistence.is_some().into())
         .exported("redis_aof_enabled", "Whether the node has a data directory"),
     MetricRow::gauge("aof_rewrite_in_progress", |it| status(it).is_in_progress().into()),
@@ -49,7 +49,7 @@ pub(super) const PERSISTENCE: &[MetricRow] = &[
     MetricRow::difference("aof_last_rewrite_time_sec", last_snapshot_seconds),
     MetricRow::difference("aof_current_rewrite_time_sec", current_snapshot_seconds),
     MetricRow::text("aof_last_bgrewrite_status", last_snapshot_status),
-    MetricRow::gauge("aof_rewrites", |it| status(it).successes),
+    MetricRow::gauge("aof_rewrites", |it| status(it).success_count),
     MetricRow::text("aof_last_write_status", |it| ok_or_err(has_fault(it))),
     MetricRow::gauge("aof_current_size", |it| {
         status(it).usage.log_bytes + status(it).usage.snapshot_bytes

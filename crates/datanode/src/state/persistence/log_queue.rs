@@ -1,7 +1,8 @@
 //! The records on their way to the log file, and how far they have come.
 //!
-//! A task that waits for its record first yields, so that the other connections of its worker append theirs. Then it writes all of them
-//! itself if the log writer has lent the file, and else wakes that. Two switches of threads would cost a request more than the write.
+//! A worker whose reply waits for the log first yields, so that its other connections append their records. If the disk is healthy, it
+//! then writes the batch itself with the [`InlineWriter`], since two thread switches cost more than the write. Otherwise it wakes the
+//! log's thread.
 //!
 //! Invariants
 //! - The records of a slot enter the queue under the slot's lock, and so in order.
@@ -54,7 +55,7 @@ impl DiskFault {
 pub(crate) struct LogQueue {
     pending: Mutex<PendingRecords>,
     /// The file, while the log writer waits.
-    lent: Mutex<Option<LentLog>>,
+    inline: Mutex<Option<InlineWriter>>,
     /// The position after the latest record. Written under the lock of `pending`.
     appended: AtomicU64,
     /// The position up to which replies may be sent.
@@ -78,7 +79,7 @@ pub(crate) struct LogQueue {
     /// Whether the node is about to stop, so that writes wait.
     is_closing: AtomicBool,
     /// How often the log writer has marked the end of the log as durable since then.
-    pub(crate) closing_steps: AtomicU64,
+    pub(crate) final_sync_count: AtomicU64,
     /// The number of syncs so far.
     pub(crate) syncs: AtomicU64,
     /// Wakes the log writer.
@@ -89,12 +90,12 @@ pub(crate) struct LogQueue {
 
 /// The log file, and how far other threads may write and acknowledge records without the log writer.
 #[derive(Debug)]
-pub(crate) struct LentLog {
+pub(crate) struct InlineWriter {
     pub(crate) log: LogWriter,
     /// In boot milliseconds.
     pub(crate) until_ms: u64,
     pub(crate) until_position: u64,
-    /// Takes turns with the buffer of the pending records.
+    /// The second half of the double buffer for pending records.
     pub(crate) buffer: Vec<u8>,
 }
 
@@ -112,7 +113,7 @@ impl Default for LogQueue {
         let by_slot = || Slot::all().map(|_| AtomicU64::new(0)).collect();
         Self {
             pending: Mutex::default(),
-            lent: Mutex::default(),
+            inline: Mutex::default(),
             appended: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
             synced: AtomicU64::new(0),
@@ -124,7 +125,7 @@ impl Default for LogQueue {
             error: Mutex::default(),
             pause_position: AtomicU64::new(u64::MAX),
             is_closing: AtomicBool::new(false),
-            closing_steps: AtomicU64::new(0),
+            final_sync_count: AtomicU64::new(0),
             syncs: AtomicU64::new(0),
             wake: Notify::new(),
             progress: Notify::new(),
@@ -177,8 +178,8 @@ impl LogQueue {
     /// Gets the records before `position` on their way to the file: writes them now if that is quick, or else wakes the log writer.
     /// Returns false if another thread is writing and `may_wait`; then nothing was done.
     pub(crate) fn flush_to(&self, position: u64, may_wait: bool) -> bool {
-        let is_written = match self.lent.try_lock() {
-            Some(mut lent) => lent.as_mut().is_some_and(|lent| self.write_pending(lent)),
+        let is_written = match self.inline.try_lock() {
+            Some(mut inline) => inline.as_mut().is_some_and(|inline| self.write_pending(inline)),
             None if may_wait => return false,
             None => false,
         };
@@ -188,10 +189,10 @@ impl LogQueue {
         true
     }
 
-    /// Writes and acknowledges all pending records, if the terms of the loan allow it. Wakes no task: each that waits has woken the
+    /// Writes and acknowledges all pending records, within the limits of the inline writer. Wakes no task: each that waits has woken the
     /// log writer, which does.
-    fn write_pending(&self, lent: &mut LentLog) -> bool {
-        if clock::boot_millis() >= lent.until_ms
+    fn write_pending(&self, inline: &mut InlineWriter) -> bool {
+        if clock::boot_millis() >= inline.until_ms
             || self.policy() == FsyncPolicy::Always
             || self.is_closing()
         {
@@ -201,20 +202,20 @@ impl LogQueue {
             let mut pending = self.pending.lock();
             if !pending.shared.is_empty()
                 || pending.bytes.len() >= PENDING_BYTES_MAX
-                || self.position() > lent.until_position
+                || self.position() > inline.until_position
             {
                 return false;
             }
-            lent.buffer.clear();
-            std::mem::swap(&mut pending.bytes, &mut lent.buffer);
+            inline.buffer.clear();
+            std::mem::swap(&mut pending.bytes, &mut inline.buffer);
         }
-        if !lent.buffer.is_empty() {
-            lent.log.append(Vec::new(), &lent.buffer);
+        if !inline.buffer.is_empty() {
+            inline.log.append(Vec::new(), &inline.buffer);
         }
         // After an error the log writer tries again, and reports it.
-        let is_written = lent.log.write().is_ok();
+        let is_written = inline.log.write().is_ok();
         if is_written {
-            self.acknowledged.fetch_max(lent.log.position(), SeqCst);
+            self.acknowledged.fetch_max(inline.log.position(), SeqCst);
         }
         is_written
     }
@@ -249,6 +250,11 @@ impl LogQueue {
     /// Returns the number of change records since the process started.
     pub(crate) fn changes(&self) -> u64 {
         self.pending.lock().changes
+    }
+
+    /// Returns the position up to which the log is durable.
+    pub(crate) fn synced(&self) -> u64 {
+        self.synced.load(SeqCst)
     }
 
     /// Returns the bytes that are not durable.
@@ -364,9 +370,9 @@ impl LogQueue {
     pub(crate) async fn close(&self) -> Result<(), DiskFault> {
         self.is_closing.store(true, SeqCst);
         self.sync().await?;
-        let steps = self.closing_steps.load(SeqCst);
+        let steps = self.final_sync_count.load(SeqCst);
         self.wake.notify_one();
-        self.until(|| self.closing_steps.load(SeqCst) > steps).await
+        self.until(|| self.final_sync_count.load(SeqCst) > steps).await
     }
 
     pub(crate) fn is_closing(&self) -> bool {
@@ -383,14 +389,14 @@ impl LogQueue {
             .for_each(|it| it.store(position, SeqCst));
     }
 
-    /// Lends the file to the threads that wait for it.
-    pub(crate) fn lend(&self, lent: LentLog) {
-        *self.lent.lock() = Some(lent);
+    /// Lets other threads write inline.
+    pub(crate) fn allow_inline_writes(&self, inline: InlineWriter) {
+        *self.inline.lock() = Some(inline);
     }
 
-    /// Takes the file back, when a write to it has ended.
-    pub(crate) fn reclaim(&self) -> Option<LentLog> {
-        self.lent.lock().take()
+    /// Ends inline writes, after one that is under way, and returns the file.
+    pub(crate) fn end_inline_writes(&self) -> Option<InlineWriter> {
+        self.inline.lock().take()
     }
 
     /// Takes the pending records: they are the result, and then `bytes`, whose buffer takes the next ones.

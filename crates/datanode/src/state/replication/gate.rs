@@ -112,7 +112,7 @@ impl NotAcknowledged {
 
 impl Replication {
     /// Returns a barrier for all records so far.
-    pub(super) fn barrier_for_all(&self) -> ReplyBarrier {
+    pub(crate) fn barrier_for_all(&self) -> ReplyBarrier {
         let streams = self.streams.load().iter().fold(0, |bits, stream| bits | stream.bit);
         ReplyBarrier::new(self.position.load(SeqCst), streams)
     }

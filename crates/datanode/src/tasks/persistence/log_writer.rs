@@ -1,7 +1,7 @@
 //! Writes the queued records to the log, syncs it as the policy says, and releases the replies that wait for either.
 //!
 //! All records that arrive during one write or sync share the next one (group commit). While all is well and `fsync` is not
-//! `always`, workers write small batches themselves: see [`LentLog`].
+//! `always`, workers write small batches themselves: see [`InlineWriter`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -16,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::config::fsync_policy::FsyncPolicy;
 use crate::state::node::Node;
-use crate::state::persistence::{DiskFault, LentLog, LogQueue};
+use crate::state::persistence::{DiskFault, InlineWriter, LogQueue};
 
 /// How often the writer looks at the clock, and tries again after an error.
 const TICK: Duration = Duration::from_millis(100);
@@ -27,9 +27,9 @@ const UNSYNCED_MS_MAX: u64 = 1_800;
 /// Bytes after which a sync begins with any policy, since they are kept in memory until then.
 const SYNC_AFTER_BYTES: u64 = 8 * 1024 * 1024;
 /// For how long after a step, or after the start of a sync that is still under way, other threads may write, in milliseconds.
-const LOAN_MS: u64 = 150;
+const INLINE_WINDOW_MS: u64 = 150;
 /// Bytes that other threads may write between two steps. Less than is preallocated.
-const LOAN_BYTES: u64 = 1024 * 1024;
+const INLINE_BYTES_MAX: u64 = 1024 * 1024;
 /// Largest buffer that is kept for the next records, in bytes.
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
 
@@ -81,7 +81,12 @@ pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Re
     };
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    queue.lend(LentLog { log, until_ms: 0, until_position: 0, buffer: Vec::new() });
+    queue.allow_inline_writes(InlineWriter {
+        log,
+        until_ms: 0,
+        until_position: 0,
+        buffer: Vec::new(),
+    });
     let work = async {
         loop {
             let wakeup = tokio::select! {
@@ -91,7 +96,9 @@ pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Re
                 Some(rotation) = rotations.recv() => Wakeup::Rotation(rotation),
                 () = queue.wake.notified() => Wakeup::Records,
             };
-            let Some(LentLog { mut log, mut buffer, .. }) = queue.reclaim() else { return };
+            let Some(InlineWriter { mut log, mut buffer, .. }) = queue.end_inline_writes() else {
+                return;
+            };
             let mut writer = Writer {
                 node: &node,
                 queue,
@@ -108,9 +115,9 @@ pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Re
             let started_ms =
                 syncs.background.as_ref().map_or_else(clock::boot_millis, |it| it.started_ms);
             let is_healthy = queue.fault().is_none() && queue.has_acknowledged(log.position());
-            let until_ms = if is_healthy { started_ms + LOAN_MS } else { 0 };
-            queue.lend(LentLog {
-                until_position: log.position() + LOAN_BYTES,
+            let until_ms = if is_healthy { started_ms + INLINE_WINDOW_MS } else { 0 };
+            queue.allow_inline_writes(InlineWriter {
+                until_position: log.position() + INLINE_BYTES_MAX,
                 log,
                 until_ms,
                 buffer,
@@ -140,7 +147,7 @@ impl Writer<'_> {
     async fn step(&mut self, wakeup: Wakeup) -> Result<(), DiskError> {
         match wakeup {
             Wakeup::Synced(outcome) => self.finish_sync(outcome)?,
-            Wakeup::Tick => self.log.attest_sync(),
+            Wakeup::Tick => self.log.append_sync_marker(),
             Wakeup::Rotation(answer) => {
                 self.flush().await?;
                 // A file that cannot be created fails only the snapshot that asks for it.
@@ -165,9 +172,9 @@ impl Writer<'_> {
             self.flush().await?;
         }
         if is_closing {
-            self.log.attest_sync();
+            self.log.append_sync_marker();
             self.log.write()?;
-            self.queue.closing_steps.fetch_add(1, SeqCst);
+            self.queue.final_sync_count.fetch_add(1, SeqCst);
         }
         let since_ms = self.syncs.unsynced_since_ms;
         if self.syncs.background.is_none()
@@ -231,7 +238,7 @@ impl Writer<'_> {
         match (self.queue.fault(), &fault) {
             (before, Some((fault, error))) if before != Some(*fault) => {
                 tracing::error!(
-                    "{error}. Writes are refused with -MISCONF until that is mended; reads go on"
+                    "{error}. Writes are refused with -MISCONF until the disk works again; reads go on"
                 );
             }
             (Some(_), None) => tracing::info!("the log can be written again; writes resume"),

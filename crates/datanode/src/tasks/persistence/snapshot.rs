@@ -24,6 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MS: u64 = 2_000;
 /// How often a slot that is busy or migrates is tried.
 const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Tries of one slot after which the wait is logged: ten seconds or more.
+const POLLS_UNTIL_WARNING: u64 = 2_000;
 /// Bytes that are encoded under one lock, and written at a time.
 const CHUNK_BYTES: usize = 128 * 1024;
 /// Bytes of log below which a nearly full disk is no reason for a compaction.
@@ -108,7 +110,7 @@ async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) 
                 "wrote a snapshot of {} MB in {duration_ms} ms, and removed the log before it",
                 usage.snapshot_bytes / 1_000_000
             );
-            (status.succeeded, status.successes) = (status.started, status.successes + 1);
+            (status.succeeded, status.success_count) = (status.started, status.success_count + 1);
             (status.saved_at_s, status.saved_changes) = (clock::unix_millis() / 1000, changes);
         }
         Err(error) if status.has_last_failed() => {
@@ -156,7 +158,7 @@ struct LogRotator {
 
 impl LogRotator {
     /// Returns the position at which the file begins.
-    async fn rotate(&mut self) -> Result<u64, String> {
+    async fn rotate_once(&mut self) -> Result<u64, String> {
         if let Some(start) = self.start {
             return Ok(start);
         }
@@ -172,7 +174,7 @@ impl Snapshot<'_> {
         let start = tokio::select! {
             biased;
             () = log.until_failed() => return Err(LOG_FAILED.to_owned()),
-            start = rotator.rotate() => start?,
+            start = rotator.rotate_once() => start?,
         };
         self.pause_at = space_limit(log.position(), measure(self.persistence));
         for index in 0..SNAPSHOT_FILES {
@@ -185,8 +187,10 @@ impl Snapshot<'_> {
             }
             if index == 0 {
                 // After the checkpoints, so that every later topology is in a log file that is loaded.
-                Record::Topology(self.node.settled_view().to_config().encode().as_bytes())
-                    .encode(&mut self.records);
+                Record::Topology(
+                    self.node.view_after_pending_config().to_config().encode().as_bytes(),
+                )
+                .encode(&mut self.records);
             }
             self.write_records(&mut file).await?;
             log.sync().await.map_err(|_| LOG_FAILED)?;
@@ -202,7 +206,7 @@ impl Snapshot<'_> {
         export_id: &mut Option<u64>,
         file: &mut SnapshotWriter<'_>,
     ) -> Result<(), String> {
-        let mut has_overflowed = false;
+        let (mut has_overflowed, mut polls) = (false, 0_u64);
         loop {
             let node = self.node;
             let step = measured(&node.stats, || {
@@ -230,7 +234,15 @@ impl Snapshot<'_> {
             match step {
                 SlotStep::Done => return Ok(()),
                 SlotStep::More { .. } | SlotStep::Overflowed => {}
-                SlotStep::Wait => tokio::time::sleep(SLOT_POLL_INTERVAL).await,
+                SlotStep::Wait => {
+                    // Slow commands then leave a gap, as they do for a migration.
+                    node.busy.await_for_migration(slot);
+                    polls += 1;
+                    if polls == POLLS_UNTIL_WARNING {
+                        tracing::warn!(%slot, "the snapshot waits for a slot that is busy or migrates; the log grows meanwhile");
+                    }
+                    tokio::time::sleep(SLOT_POLL_INTERVAL).await;
+                }
             }
         }
     }

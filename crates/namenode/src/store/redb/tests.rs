@@ -24,7 +24,7 @@ fn member(id: &str) -> StoredMember {
         weight: 3,
         pid: 9,
     };
-    StoredMember { info, stay: true }
+    StoredMember { info, stay: true, synced_position: 7 }
 }
 
 fn slots(text: &str, expected: u64, epoch: u64, owner: Option<&str>) -> Decision {

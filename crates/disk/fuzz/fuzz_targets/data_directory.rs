@@ -21,7 +21,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let file = if kind & 1 == 0 {
         log.append(Vec::new(), records);
         log.flush().unwrap();
-        log.attest_sync();
+        log.append_sync_marker();
         log.write().unwrap();
         path.join(format!("{:020}.log", 0))
     } else {
