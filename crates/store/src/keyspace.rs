@@ -96,10 +96,15 @@ impl<S> Keyspace<S> {
         self.shared.heat(kind).track_frequency(is_on);
     }
 
+    /// Returns how many keys of one kind have been evicted. A key counts before any command can miss it.
+    pub fn evicted_keys(&self, kind: DbKind) -> u64 {
+        self.shared.evicted_keys[kind as usize].load(Ordering::Relaxed)
+    }
+
     /// Drops the [dumps](crate::Entries::dump_chunk) that their clients have abandoned. Locks each slot if there is any dump.
     pub fn stop_idle_dumps(&self, now: UnixMillis) {
         // Each dump holds a reference to the counter.
-        if Arc::strong_count(&self.shared.dump_bytes) > 1 {
+        if Arc::strong_count(&self.shared.dump_usage) > 1 {
             for mut guard in Slot::all().map(|slot| self.lock(slot)) {
                 if !guard.is_checked_out() {
                     guard.entries().stop_idle_dump(now);

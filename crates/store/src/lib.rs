@@ -33,5 +33,5 @@ pub use slot::{
     ChangeKind, CollectionEditor, Entries, ExportProgress, KeyChange, OwnedEntries, ScanStep,
     SlotGuard, WatchToken, WrongType,
 };
-pub use slot::{DumpDecoder, DumpLost, DumpedEntry};
+pub use slot::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use table::DetachedEntries;

@@ -37,7 +37,7 @@ mod undo;
 mod watch;
 
 pub use checkout::OwnedEntries;
-pub use dump::{DumpDecoder, DumpLost, DumpedEntry};
+pub use dump::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use edit::{CollectionEditor, WrongType};
 pub use entries::Entries;
 pub use export::ExportProgress;

@@ -122,6 +122,8 @@ impl Node {
         let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
         self.channels.set_members(&me, &members);
         let former = before.members().iter().map(|member| &member.node);
+        let departed = former.clone().filter(|node| !members.contains(node)).count();
+        stats::add(&self.stats.departed_members, departed as u64);
         self.replication.grants.lock().fence_departed(former, &members);
         self.replication.set_policy(view.replication());
         let mut effects = Vec::new();

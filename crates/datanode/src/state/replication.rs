@@ -211,6 +211,11 @@ impl Replication {
         self.loss_version.fetch_max(version, SeqCst);
     }
 
+    /// Returns the latest topology version in which a slot may have lost acknowledged writes; 0 if there is none.
+    pub(crate) fn loss_version(&self) -> u64 {
+        self.loss_version.load(SeqCst)
+    }
+
     /// Returns whether a write that was acknowledged after topology `version` may be lost.
     pub(crate) fn may_have_lost_writes_since(&self, version: u64) -> bool {
         self.loss_version.load(SeqCst) > version

@@ -54,6 +54,8 @@ pub(crate) struct Stats {
     pub(crate) watching_clients: AtomicU64,
     /// Number of keys that clients watch. A key counts once for each client.
     pub(crate) watched_keys: AtomicU64,
+    /// Number of members that have left the cluster or died, as far as this node has seen them.
+    pub(crate) departed_members: AtomicU64,
     pub(crate) slots_sent: AtomicU64,
     pub(crate) slots_received: AtomicU64,
     pub(crate) keys_sent: AtomicU64,

@@ -1,5 +1,7 @@
 //! Eviction: visits the slots in turn and removes the least valuable of the entries that it looks at.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 
 use crate::entry::Entry;
@@ -210,6 +212,8 @@ impl Evictor {
         };
         if !self.found.is_empty() {
             self.slots_without_eviction = 0;
+            slot.shared.evicted_keys[self.kind as usize]
+                .fetch_add(self.found.len() as u64, Relaxed);
             for index in self.found.drain(..) {
                 let Some(entry) = slot.take(index) else { continue };
                 slot.record(Effect::Delete { db: entry.db(), key: entry.key() });

@@ -12,14 +12,13 @@
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::entry::{Entry, Value};
 use crate::log::CorruptEffects;
 use crate::primitives::varint::{ByteReader, put_bytes, put_deadline};
 use crate::primitives::{ClockShift, Db, DbKind, UnixMillis};
 use crate::slot::Entries;
-use crate::slot::undo::WriteKind;
 use crate::table::DetachedEntries;
 use crate::table::scan_position::SCAN_POSITIONS;
 use crate::value::{AnyCollection, Type};
@@ -34,15 +33,13 @@ const SMALL_ENTRY_BYTES_MAX: u64 = 4096;
 const PIECE_BYTES: usize = 32 * 1024;
 /// A dump that has not been continued for this long is dropped, in milliseconds.
 const IDLE_MS_MAX: u64 = 30_000;
-/// The memory that counts for the clone of a large collection that is edited: it shares all pages but the changed ones.
-const SHARED_CLONE_BYTES: u64 = 64 * 1024;
 /// The memory of a changed key in the set, besides its bytes.
 const CHANGED_KEY_BYTES: u64 = 64;
 
 /// The dump cannot be continued, and has to start again: the slot has migrated or was flushed, another dump has begun, the dump was
 /// idle for 30 s, or it has exceeded its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DumpLost;
+pub struct DumpAborted;
 
 /// The state of the dump of one slot.
 pub(crate) struct SlotDump {
@@ -55,17 +52,37 @@ pub(crate) struct SlotDump {
     cursor: u64,
     /// The keys from the cursor on that have changed, by scan position. The cursor skips them.
     changed: BTreeSet<(u64, Db, Box<[u8]>)>,
-    /// Clones that are sent before the cursor goes on, each with the bytes that count for it.
-    queue: VecDeque<(Entry, u64)>,
+    /// Clones that are sent before the cursor goes on: first those of the cursor's last block, then those of changed keys.
+    queue: VecDeque<HeldEntry>,
     /// Where the value of the first clone continues, if it is sent in part.
     sent: Option<u64>,
     memory: DumpMemory,
 }
 
+/// The clone of an entry that a dump has yet to send.
+struct HeldEntry {
+    entry: Entry,
+    /// Whether the cursor has queued it, and not a write.
+    is_of_block: bool,
+    /// Its bytes that count towards the limit.
+    counted_bytes: u64,
+    /// Whether it is the one entry of the keyspace that may exceed the limit.
+    is_exempt: bool,
+}
+
+/// The memory of all dumps of a keyspace.
+#[derive(Debug, Default)]
+pub(crate) struct DumpUsage {
+    bytes: AtomicU64,
+    /// Whether a dump holds an exempt entry. One huge value alone must not make every dump fail.
+    has_exempt: AtomicBool,
+}
+
 /// The memory of one dump, as a part of that of all dumps of the keyspace.
 struct DumpMemory {
     bytes: u64,
-    total: Arc<AtomicU64>,
+    has_exempt: bool,
+    total: Arc<DumpUsage>,
     total_max: u64,
 }
 
@@ -73,18 +90,56 @@ impl DumpMemory {
     /// Counts bytes. Returns whether all dumps are still within the limit.
     fn add(&mut self, bytes: u64) -> bool {
         self.bytes += bytes;
-        self.total.fetch_add(bytes, Relaxed) + bytes <= self.total_max
+        self.total.bytes.fetch_add(bytes, Relaxed) + bytes <= self.total_max
     }
 
     fn subtract(&mut self, bytes: u64) {
         self.bytes -= bytes;
-        self.total.fetch_sub(bytes, Relaxed);
+        self.total.bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    /// Raises the bytes that count for a clone to `bytes`, or exempts it if they take more than half of what the limit has left.
+    /// Returns false if they exceed the limit.
+    fn count(&mut self, held: &mut HeldEntry, bytes: u64) -> bool {
+        let added = bytes.saturating_sub(held.counted_bytes);
+        if added == 0 || held.is_exempt {
+            return true;
+        }
+        let free = self.total_max.saturating_sub(self.total.bytes.load(Relaxed));
+        if added > free / 2 && !self.total.has_exempt.swap(true, Relaxed) {
+            (self.has_exempt, held.is_exempt) = (true, true);
+            return true;
+        }
+        held.counted_bytes = bytes;
+        self.add(added)
+    }
+
+    fn release(&mut self, held: &HeldEntry) {
+        self.subtract(held.counted_bytes);
+        if held.is_exempt {
+            self.has_exempt = false;
+            self.total.has_exempt.store(false, Relaxed);
+        }
     }
 }
 
 impl Drop for DumpMemory {
     fn drop(&mut self) {
         self.subtract(self.bytes);
+        if self.has_exempt {
+            self.total.has_exempt.store(false, Relaxed);
+        }
+    }
+}
+
+impl SlotDump {
+    /// Queues a clone of an entry, of which `bytes` count. Returns false if they exceed the limit.
+    fn hold(&mut self, entry: &Entry, is_of_block: bool, bytes: u64) -> bool {
+        let mut held =
+            HeldEntry { entry: entry.clone(), is_of_block, counted_bytes: 0, is_exempt: false };
+        let fits = self.memory.count(&mut held, bytes);
+        self.queue.push_back(held);
+        fits
     }
 }
 
@@ -94,7 +149,7 @@ impl Entries<'_> {
     /// keyspace take more than `bytes_max`.
     ///
     /// # Errors
-    /// [`DumpLost`] when `token` is not that of the slot's dump.
+    /// [`DumpAborted`] when `token` is not that of the slot's dump, or the dump exceeds the limit.
     pub fn dump_chunk(
         &mut self,
         now: UnixMillis,
@@ -102,7 +157,7 @@ impl Entries<'_> {
         token: u64,
         bytes_max: u64,
         out: &mut Vec<u8>,
-    ) -> Result<u64, DumpLost> {
+    ) -> Result<u64, DumpAborted> {
         debug_assert!(!self.metadata.has_undo(), "uncommitted writes must not be sent");
         let mut dump = match token {
             0 => Box::new(SlotDump {
@@ -116,25 +171,29 @@ impl Entries<'_> {
                 sent: None,
                 memory: DumpMemory {
                     bytes: 0,
-                    total: Arc::clone(&self.shared.dump_bytes),
+                    has_exempt: false,
+                    total: Arc::clone(&self.shared.dump_usage),
                     total_max: bytes_max,
                 },
             }),
             _ if self.metadata.dump().is_some_and(|it| (it.token, it.kind) == (token, kind)) => {
-                self.metadata.take_dump().ok_or(DumpLost)?
+                self.metadata.take_dump().ok_or(DumpAborted)?
             }
-            _ => return Err(DumpLost),
+            _ => return Err(DumpAborted),
         };
         let (end, mut blocks) = (out.len() + CHUNK_BYTES_MAX, 0);
         while out.len() < end && blocks < CHUNK_BLOCKS_MAX {
-            if let Some((entry, _)) = dump.queue.front() {
-                dump.sent = write_piece(entry, dump.sent, out);
-                if let Some((entry, bytes)) = dump.queue.pop_front_if(|_| dump.sent.is_none()) {
-                    dump.memory.subtract(bytes);
-                    self.discard(Some(entry));
+            if let Some(held) = dump.queue.front() {
+                dump.sent = write_piece(&held.entry, dump.sent, out);
+                if let Some(held) = dump.queue.pop_front_if(|_| dump.sent.is_none()) {
+                    dump.memory.release(&held);
+                    self.discard(Some(held.entry));
                 }
             } else if dump.cursor < SCAN_POSITIONS && !self.is_empty() {
-                self.dump_block(&mut dump, out);
+                if !self.dump_block(&mut dump, out) {
+                    // Its clones share their values with the table, so they are quick to free.
+                    return Err(DumpAborted);
+                }
                 blocks += 1;
             } else {
                 return Ok(0);
@@ -147,8 +206,9 @@ impl Entries<'_> {
         Ok(token)
     }
 
-    /// Writes the small entries of the cursor's block, and queues the large ones.
-    fn dump_block(&self, dump: &mut SlotDump, out: &mut Vec<u8>) {
+    /// Writes the small entries of the cursor's block, and queues the large ones. Returns false if those exceed the limit.
+    fn dump_block(&self, dump: &mut SlotDump, out: &mut Vec<u8>) -> bool {
+        let mut fits = true;
         dump.cursor = self.block(dump.cursor, |position, _, entry| {
             if entry.db().kind() != dump.kind
                 || entry.is_expired(dump.began_at)
@@ -158,7 +218,10 @@ impl Entries<'_> {
                 return;
             }
             if entry.allocated_bytes() > SMALL_ENTRY_BYTES_MAX {
-                return dump.queue.push_back((entry.clone(), 0));
+                // The clone copies the key, and shares a large value until the key is written.
+                fits = fits
+                    && dump.hold(entry, true, SMALL_ENTRY_BYTES_MAX + entry.key().len() as u64);
+                return;
             }
             let mut sent = write_piece(entry, None, out);
             while sent.is_some() {
@@ -170,36 +233,35 @@ impl Entries<'_> {
         {
             dump.memory.subtract(CHANGED_KEY_BYTES + key.len() as u64);
         }
+        fits
     }
 
     /// Keeps the entry of `key` for the dump, before a write. The entry is in the table unless it has just been `removed`.
+    ///
+    /// Its whole size counts from now on, since a single edit such as LTRIM can leave the clone as the only owner of all pages.
     #[cold]
-    pub(super) fn save_for_dump(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        removed: Option<&Entry>,
-        write: &WriteKind,
-    ) {
+    pub(super) fn save_for_dump(&mut self, db: Db, key: &[u8], removed: Option<&Entry>) {
         let position = self.position_of(db, key);
         let index = self.find(db, key);
         let current = removed.or_else(|| self.tables.get(index?));
         let Some(dump) = self.metadata.dump_mut() else { return };
-        if db.kind() != dump.kind
-            || position < dump.cursor
-            || !dump.changed.insert((position, db, key.into()))
-        {
+        if db.kind() != dump.kind {
             return;
         }
-        let mut bytes = 0;
-        if let Some(entry) = current.filter(|entry| !entry.is_expired(dump.began_at)) {
-            let is_shared = *write == WriteKind::Modify && matches!(entry.value(), Value::Large(_));
-            // One huge value alone must not make every dump fail.
-            let bytes_max = if is_shared { SHARED_CLONE_BYTES } else { dump.memory.total_max / 4 };
-            bytes = entry.allocated_bytes().min(bytes_max);
-            dump.queue.push_back((entry.clone(), bytes));
-        }
-        if !dump.memory.add(bytes + CHANGED_KEY_BYTES + key.len() as u64) {
+        let fits = if position < dump.cursor {
+            let mut block = dump.queue.iter_mut().take_while(|held| held.is_of_block);
+            block.find(|held| held.entry.db() == db && held.entry.key() == key).is_none_or(|held| {
+                let bytes = held.entry.allocated_bytes();
+                dump.memory.count(held, bytes)
+            })
+        } else if dump.changed.insert((position, db, key.into())) {
+            let entry = current.filter(|entry| !entry.is_expired(dump.began_at));
+            dump.memory.add(CHANGED_KEY_BYTES + key.len() as u64)
+                && entry.is_none_or(|entry| dump.hold(entry, false, entry.allocated_bytes()))
+        } else {
+            true
+        };
+        if !fits {
             self.stop_dump();
         }
     }
@@ -214,7 +276,9 @@ impl Entries<'_> {
     /// Drops the slot's dump, if it has one.
     pub(super) fn stop_dump(&mut self) {
         if let Some(dump) = self.metadata.take_dump() {
-            self.discard_all(DetachedEntries::of(dump.queue.into_iter().map(|it| it.0).collect()));
+            self.discard_all(DetachedEntries::of(
+                dump.queue.into_iter().map(|it| it.entry).collect(),
+            ));
         }
     }
 }
@@ -260,7 +324,7 @@ pub struct DumpedEntry {
     pub key: Vec<u8>,
     /// The deadline, `None` if the key does not expire.
     pub expires_at: Option<UnixMillis>,
-    of: Type,
+    value_type: Type,
     /// A string, or what [`AnyCollection::decode`] reads.
     bytes: Vec<u8>,
     collection: Option<AnyCollection>,
@@ -307,14 +371,15 @@ impl DumpDecoder {
             None => {
                 let db = Db::of_code(reader.byte()?)?;
                 let expires_at = Some(reader.deadline()?).filter(|deadline| deadline.0 > 0);
-                let (key, of) = (reader.bytes()?.to_vec(), Type::of(reader.byte()?)?);
-                let bytes = if of == Type::String { Vec::new() } else { vec![of as u8] };
-                DumpedEntry { db, key, expires_at, of, bytes, collection: None }
+                let (key, value_type) = (reader.bytes()?.to_vec(), Type::of(reader.byte()?)?);
+                let bytes =
+                    if value_type == Type::String { Vec::new() } else { vec![value_type as u8] };
+                DumpedEntry { db, key, expires_at, value_type, bytes, collection: None }
             }
         };
-        match (reader.bytes()?, entry.of) {
-            ([], of) => {
-                if of != Type::String {
+        match (reader.bytes()?, entry.value_type) {
+            ([], value_type) => {
+                if value_type != Type::String {
                     let edits = std::mem::take(&mut entry.bytes);
                     entry.collection = Some(AnyCollection::decode(&edits, ClockShift::NONE)?);
                 }

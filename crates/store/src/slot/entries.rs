@@ -386,7 +386,7 @@ impl Entries<'_> {
         let entry = self.tables.take(index)?;
         self.metadata.subtract(&entry);
         if self.metadata.has_dump() {
-            self.save_for_dump(entry.db(), entry.key(), Some(&entry), &WriteKind::Remove);
+            self.save_for_dump(entry.db(), entry.key(), Some(&entry));
         }
         if self.metadata.has_undo() {
             self.save(entry.db(), entry.key(), Some(&entry), WriteKind::Remove);

@@ -7,6 +7,7 @@ use crate::log::ChangeSink;
 use crate::log::backlog::SlotLogBudget;
 use crate::primitives::DbKind;
 use crate::primitives::eviction_scorer::EvictionScorer;
+use crate::slot::dump::DumpUsage;
 
 /// Number of per-thread counters. With more threads, some share a counter.
 const PARTS: usize = 16;
@@ -28,8 +29,10 @@ pub(crate) struct SharedState {
     pub(crate) expires_promptly: AtomicBool,
     /// Number of checkouts and exports so far, which gives each its id.
     pub(crate) ids: AtomicU64,
-    /// The memory that the dumps of all slots take, in bytes.
-    pub(crate) dump_bytes: Arc<AtomicU64>,
+    /// The memory that the dumps of all slots take.
+    pub(crate) dump_usage: Arc<DumpUsage>,
+    /// Number of evicted keys, by their [`DbKind`].
+    pub(crate) evicted_keys: [AtomicU64; 2],
     /// Number of random numbers drawn so far.
     pub(crate) draws: AtomicU64,
 }

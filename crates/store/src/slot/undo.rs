@@ -277,7 +277,7 @@ impl Entries<'_> {
     #[inline]
     pub(super) fn save_key(&mut self, db: Db, key: &[u8], write: WriteKind) {
         if self.metadata.has_dump() {
-            self.save_for_dump(db, key, None, &write);
+            self.save_for_dump(db, key, None);
         }
         if self.metadata.has_undo() {
             self.save(db, key, None, write);

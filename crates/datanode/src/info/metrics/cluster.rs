@@ -2,6 +2,8 @@
 
 use annulet_cluster::message::MemberState;
 use annulet_commands::Mode;
+use annulet_ring::Slot;
+use annulet_store::DbKind;
 
 use super::{MetricRow, MetricsSnapshot};
 use crate::state::lifecycle::ControlLinkState;
@@ -26,6 +28,21 @@ pub(super) const ANNULET: &[MetricRow] = &[
         .exported("annulet_topology_version", "Version of the topology that the node knows"),
     MetricRow::gauge("annulet_members", |it| it.node.view().members().len() as u64)
         .exported("annulet_members", "Members of the cluster that the node knows"),
+    // `annulet backup`, `restore` and `import` compare the next six rows. None is a counter, which CONFIG RESETSTAT would reset.
+    MetricRow::text("annulet_member_addresses", |it| {
+        let view = it.node.view();
+        let members = view.members().iter();
+        Vec::from_iter(members.map(|it| format!("{}@{}", it.node.inc, it.addresses.client)))
+            .join(",")
+    }),
+    MetricRow::gauge("annulet_departed_members", |it| get(&it.node.stats.departed_members)),
+    MetricRow::gauge("annulet_slot_reset_epoch_sum", |it| {
+        let view = it.node.view();
+        Slot::all().fold(0, |sum, slot| view.began(slot).0.wrapping_add(sum))
+    }),
+    MetricRow::gauge("annulet_write_loss_version", |it| it.node.replication.loss_version()),
+    MetricRow::gauge("annulet_sharded_evicted_keys", |it| evicted_keys(it, DbKind::Sharded)),
+    MetricRow::gauge("annulet_unsharded_evicted_keys", |it| evicted_keys(it, DbKind::Unsharded)),
     MetricRow::gauge("annulet_sharded_keys", |it| {
         it.slots().sharded.iter().map(|db| db.keys).sum()
     }),
@@ -134,6 +151,10 @@ pub(super) const ANNULET: &[MetricRow] = &[
 
 fn is_linked(snapshot: &MetricsSnapshot) -> bool {
     *snapshot.node.control_link.borrow() == ControlLinkState::Linked
+}
+
+fn evicted_keys(snapshot: &MetricsSnapshot, kind: DbKind) -> u64 {
+    if snapshot.has_joined() { snapshot.node.keyspace().evicted_keys(kind) } else { 0 }
 }
 
 fn migration_log_bytes(snapshot: &MetricsSnapshot) -> u64 {

@@ -62,11 +62,13 @@ fn with_entries(seed: u64, test: impl FnOnce(&mut Entries<'_>)) {
         write(&mut entries, draw);
     }
     test(&mut entries);
-    assert_eq!(entries.shared.dump_bytes.load(Relaxed), 0);
+    entries.stop_dump();
+    assert_eq!(entries.shared.dump_usage.bytes.load(Relaxed), 0);
+    assert!(!entries.shared.dump_usage.has_exempt.load(Relaxed));
 }
 
-fn chunk(entries: &mut Entries<'_>, token: u64) -> Result<u64, DumpLost> {
-    entries.dump_chunk(NOW, DbKind::Unsharded, token, 100_000, &mut Vec::new())
+fn chunk(entries: &mut Entries<'_>, token: u64) -> Result<u64, DumpAborted> {
+    entries.dump_chunk(NOW, DbKind::Unsharded, token, 300_000, &mut Vec::new())
 }
 
 #[test]
@@ -108,7 +110,7 @@ fn a_dump_has_each_entry_once_and_as_it_was_at_the_beginning() {
 }
 
 #[test]
-fn a_dump_that_cannot_be_complete_is_lost() {
+fn a_dump_that_cannot_be_complete_is_aborted() {
     let causes: [fn(&mut Entries<'_>, u64); 6] = [
         |entries, token| _ = chunk(entries, token),
         |entries, _| _ = chunk(entries, 0),
@@ -123,7 +125,36 @@ fn a_dump_that_cannot_be_complete_is_lost() {
             entries.stop_idle_dump(UnixMillis(NOW.0 + IDLE_MS_MAX));
             let token = chunk(entries, token).unwrap();
             cause(entries, token);
-            assert_eq!(chunk(entries, token), Err(DumpLost));
+            assert_eq!(chunk(entries, token), Err(DumpAborted));
         });
+    }
+}
+
+#[test]
+fn the_dumps_of_a_keyspace_keep_one_old_value_beyond_their_limit() {
+    fn push(entries: &mut Entries<'_>, db: Db, key: &[u8], count: usize) {
+        let elements = vec![&[0; 1000][..]; count];
+        let edit = ListEdit::PushBack(ByteStrings::Given(&elements));
+        entries.edit::<List>(NOW, db, key).unwrap().apply(edit);
+    }
+    let writes: [fn(&mut Entries<'_>, Db, &[u8]); 3] = [
+        |entries, db, key| _ = entries.remove(NOW, db, key),
+        |entries, db, key| entries.put(NOW, db, key, b"", None),
+        |entries, db, key| push(entries, db, key, 1),
+    ];
+    // The cursor is at the only key, or has yet to reach the keys after the first block.
+    for (write, keys) in writes.into_iter().flat_map(|write| [(write, 0), (write, KEYS)]) {
+        let keyspace = Keyspace::new(1, |_| ());
+        let survives = [0, 1, 2].map(|number| {
+            let db = Db::unsharded(number).unwrap();
+            let mut guard = keyspace.lock(db.slot().unwrap());
+            let entries = &mut guard.entries();
+            (0..keys).for_each(|key| entries.put(NOW, db, &key.to_le_bytes(), &[0; 1000], None));
+            push(entries, db, b"large", 1000);
+            let token = chunk(entries, 0).unwrap();
+            write(entries, db, b"large");
+            chunk(entries, token).is_ok()
+        });
+        assert_eq!(survives, [true, false, false]);
     }
 }
