@@ -42,7 +42,6 @@ pub use api::spec::{
 pub use dispatch::CommandTable;
 pub use dispatch::call::{check_in_transaction, run};
 pub use dispatch::table::{TABLE, find, number, resolve, unsupported_reason};
-pub use families::key::resumeexpiry::SUSPENDED_DEADLINES;
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
 pub use families::scripting::{
@@ -56,6 +55,6 @@ pub use families::transactions::{
 };
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{
-    CommandWords, RdbDialect, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord, RestorePlan,
-    printable,
+    CommandArgs, RdbDialect, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord, RestorePlan,
+    SUSPENDED_DEADLINES, has_idempotent_ids, printable,
 };

@@ -2,7 +2,7 @@
 //! servers themselves.
 
 use annulet_commands::{
-    RdbDialect, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord, RestorePlan,
+    RdbDialect, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids,
 };
 use annulet_store::value::{AnyCollection, Collection, Hash, HashEdit};
 use annulet_store::{UnixMillis, Value};
@@ -106,4 +106,25 @@ fn expiry_is_resumed_for_more_fields_than_one_step_takes() {
     }
     assert_eq!(server.text("RESUMEEXPIRY"), format!(":{}\r\n", fields.len()));
     assert_eq!(server.text("HPEXPIRETIME h FIELDS 1 7"), "*1\r\n:4102444800000\r\n");
+}
+
+#[test]
+fn a_suspended_deadline_is_not_written() {
+    let (mut hash, deadline) = (Hash::default(), Some(UnixMillis(64_102_444_800_000)));
+    hash.apply(HashEdit::Set { field: b"f", value: b"v", keeps_deadline: false });
+    hash.apply(HashEdit::SetDeadline { field: b"f", deadline });
+    let hash = AnyCollection::from(hash);
+    for (deadline, value) in [(deadline, Value::String(b"text")), (None, Value::Large(&hash))] {
+        let records = RdbEncoder::new(RdbDialect::Redis).key(0, b"k", deadline, value);
+        assert!(records.unwrap_err().contains("RESUMEEXPIRY"));
+    }
+}
+
+#[test]
+fn a_stream_with_idempotent_ids_is_recognized() {
+    // A stream of Redis 8.6 without entries and groups, and its producers.
+    let payload = |producers: &[u8]| [&[26][..], &[0; 12], producers, &[0; 12]].concat();
+    assert!(has_idempotent_ids(&payload(b"\x01\x08producer\x01\x07request\x01\x01")));
+    assert!(!has_idempotent_ids(&payload(b"\x01\x08producer\x00")));
+    assert!(!has_idempotent_ids(&payload(b"\x00")));
 }

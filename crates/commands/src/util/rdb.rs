@@ -19,13 +19,19 @@ mod stream_read;
 mod stream_write;
 mod write;
 
+use std::ops::Range;
+
 use crc::{CRC_64_REDIS, Crc, Table};
 
-pub use file_read::{RdbError, RdbKey, RdbReader, RdbRecord, printable};
+pub use file_read::{RdbError, RdbKey, RdbReader, RdbRecord, has_idempotent_ids, printable};
 pub use file_write::{RdbDialect, RdbEncoder};
 pub(crate) use read::{DecodedValue, read};
-pub use restore_plan::{CommandWords, RestorePlan};
+pub use restore_plan::{CommandArgs, RestorePlan};
 pub(crate) use write::write;
+
+/// The deadlines that count as suspended, in milliseconds since 1970: the years 3871 to 4188. Each stands for its distance from the
+/// start of the range, which ends below the highest deadline of a hash field.
+pub const SUSPENDED_DEADLINES: Range<u64> = 60_000_000_000_000..70_000_000_000_000;
 
 /// Version and checksum at the end of a payload.
 const FOOTER_BYTES: usize = 10;
@@ -35,20 +41,20 @@ static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS)
 mod opcodes {
     /// No type of a value has this number or a higher one.
     pub(super) const FIRST: u8 = 240;
-    pub(super) const SLOT_SIZES: u8 = 244;
-    pub(super) const FUNCTIONS: u8 = 245;
-    pub(super) const MODULE_DATA: u8 = 247;
-    pub(super) const IDLE_TIME: u8 = 248;
-    pub(super) const FREQUENCY: u8 = 249;
-    pub(super) const AUXILIARY: u8 = 250;
-    pub(super) const TABLE_SIZES: u8 = 251;
-    pub(super) const DEADLINE: u8 = 252;
-    pub(super) const DEADLINE_IN_SECONDS: u8 = 253;
-    pub(super) const SELECT: u8 = 254;
-    pub(super) const END: u8 = 255;
+    pub(super) const SLOT_INFO: u8 = 244;
+    pub(super) const FUNCTION2: u8 = 245;
+    pub(super) const MODULE_AUX: u8 = 247;
+    pub(super) const IDLE: u8 = 248;
+    pub(super) const FREQ: u8 = 249;
+    pub(super) const AUX: u8 = 250;
+    pub(super) const RESIZEDB: u8 = 251;
+    pub(super) const EXPIRETIME_MS: u8 = 252;
+    pub(super) const EXPIRETIME: u8 = 253;
+    pub(super) const SELECTDB: u8 = 254;
+    pub(super) const EOF: u8 = 255;
 }
 
-/// The types of values that we write.
+/// The types of values.
 mod types {
     pub(super) const STRING: u8 = 0;
     pub(super) const LIST: u8 = 1;
@@ -62,4 +68,22 @@ mod types {
     pub(super) const VALKEY_HASH_WITH_DEADLINES: u8 = 22;
     /// A hash whose fields have deadlines, as Redis writes it since 7.4.
     pub(super) const HASH_WITH_DEADLINES: u8 = 24;
+
+    // These are only read.
+    pub(super) const SORTED_SET_TEXT_SCORES: u8 = 3;
+    pub(super) const MODULE: u8 = 7;
+    pub(super) const HASH_ZIPMAP: u8 = 9;
+    pub(super) const LIST_ZIPLIST: u8 = 10;
+    pub(super) const SET_INTSET: u8 = 11;
+    pub(super) const SORTED_SET_ZIPLIST: u8 = 12;
+    pub(super) const HASH_ZIPLIST: u8 = 13;
+    pub(super) const LIST_QUICKLIST: u8 = 14;
+    pub(super) const STREAM_V1: u8 = 15;
+    pub(super) const HASH_LISTPACK: u8 = 16;
+    pub(super) const SORTED_SET_LISTPACK: u8 = 17;
+    pub(super) const LIST_QUICKLIST_2: u8 = 18;
+    pub(super) const SET_LISTPACK: u8 = 20;
+    pub(super) const HASH_LISTPACK_WITH_DEADLINES: u8 = 25;
+    pub(super) const STREAM_WITH_IDMP: u8 = 26;
+    pub(super) const STREAM_WITH_XNACK: u8 = 27;
 }

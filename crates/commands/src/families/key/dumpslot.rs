@@ -10,7 +10,7 @@
 //! > DUMPSLOT greeting 7
 //! (error) TRYAGAIN The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. Begin again with cursor 0
 
-use annulet_store::DumpLost;
+use annulet_store::DumpAborted;
 
 use crate::api::prelude::*;
 
@@ -29,9 +29,9 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Keys(run),
 };
 
-/// The old values that all dumps of a node keep may take this part of `maxmemory`, or [`SAVED_BYTES_MAX`] if that is more.
+/// The old values that all dumps of a node keep may take this part of `maxmemory`, or [`DUMP_LIMIT_BYTES_MIN`] if that is more.
 const MAXMEMORY_SHARE: u64 = 8;
-const SAVED_BYTES_MAX: u64 = 128 * 1024 * 1024;
+const DUMP_LIMIT_BYTES_MIN: u64 = 128 * 1024 * 1024;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let cursor = str::from_utf8(args.at(2)).ok().and_then(|text| text.parse().ok());
@@ -40,9 +40,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         return Err(Error::Other("ERR DUMPSLOT cannot run in a script or transaction".to_owned()));
     }
     let (now, kind, mut chunk) = (cx.now(), cx.db().kind(), Vec::new());
-    let bytes_max = SAVED_BYTES_MAX.max(cx.maxmemory() / MAXMEMORY_SHARE);
+    let bytes_max = DUMP_LIMIT_BYTES_MIN.max(cx.maxmemory() / MAXMEMORY_SHARE);
     let next = cx.slot_of(args.at(1)).dump_chunk(now, kind, cursor, bytes_max, &mut chunk);
-    let next = next.map_err(|DumpLost| Error::TryAgain {
+    let next = next.map_err(|DumpAborted| Error::TryAgain {
         reason: "The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. \
                  Begin again with cursor 0"
             .to_owned(),

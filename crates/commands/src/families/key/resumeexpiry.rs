@@ -19,11 +19,10 @@
 //! > RESUMEEXPIRY
 //! (integer) 0
 
-use std::ops::Range;
-
 use annulet_store::value::{Hash, HashEdit};
 
 use crate::api::prelude::*;
+use crate::util::rdb::SUSPENDED_DEADLINES;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "resumeexpiry",
@@ -36,12 +35,10 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
 };
 
-/// The deadlines that count as suspended, in milliseconds since 1970: the years 3871 to 4188. Each stands for its distance from the
-/// start of the range, which ends below the highest deadline of a hash field.
-pub const SUSPENDED_DEADLINES: Range<u64> = 60_000_000_000_000..70_000_000_000_000;
-
-/// The most hash fields that one call on a slot changes.
+/// A call on a slot ends when it has changed this many hash fields.
 const FIELDS_PER_CALL: usize = 16 * 1024;
+/// The most calls that one hash takes. Each reads the hash from its start, so a fixed number of fields would take quadratic time.
+const CALLS_PER_HASH_MAX: usize = 16;
 
 fn resumed(deadline: Option<UnixMillis>) -> Option<UnixMillis> {
     let deadline = deadline.filter(|it| SUSPENDED_DEADLINES.contains(&it.0))?;
@@ -52,15 +49,18 @@ fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -
     if cx.entries.len(cx.db) == 0 {
         return None;
     }
-    // Positions are returned one higher, so that the first one can be repeated.
+    // A call must not return 0, but has to repeat position 0 while hashes there have fields left. So positions are offset by one.
     cx.position = cx.position.saturating_sub(1);
     let (now, db, mut keys, mut room) = (cx.now, cx.db, Vec::new(), FIELDS_PER_CALL);
     let next = cx.walk(|key, entry| {
         let hash = entry.value().view::<Hash>().filter(|hash| hash.next_deadline().is_some());
+        let share = hash.map_or(0, |hash| hash.len().div_ceil(CALLS_PER_HASH_MAX));
+        let fields_max = if room == 0 { 0 } else { room.max(share) };
         let fields = hash.into_iter().flat_map(|hash| hash.iter(now));
         let fields = fields.filter_map(|it| Some((resumed(it.deadline)?, it.name.to_vec())));
-        let (fields, deadline) = (Vec::from_iter(fields.take(room)), resumed(entry.expires_at()));
-        room -= fields.len();
+        let (fields, deadline) =
+            (Vec::from_iter(fields.take(fields_max)), resumed(entry.expires_at()));
+        room = room.saturating_sub(fields.len());
         if deadline.is_some() || !fields.is_empty() {
             keys.push((key.to_vec(), deadline, fields));
         }

@@ -12,7 +12,7 @@ use std::io::{BufRead, Read};
 
 use crc::{Digest, Table};
 
-use super::read::FIRST_OF_VALKEY;
+use super::read::VALKEY_VERSION_MIN;
 use super::reader::PayloadReader;
 use super::size_limit::SizeLimit;
 use super::{CHECKSUM, opcodes, types};
@@ -20,7 +20,6 @@ use super::{CHECKSUM, opcodes, types};
 /// The characters of the name of a module's type.
 const MODULE_NAME_CHARACTERS: &[u8; 64] =
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-const MODULE_VALUE: u8 = 7;
 
 /// Returns a key or another name for a message: its first 200 bytes, with escapes for those that are not printable ASCII.
 pub fn printable(name: &[u8]) -> String {
@@ -35,9 +34,9 @@ pub fn printable(name: &[u8]) -> String {
 pub enum RdbRecord {
     /// A key with its value.
     Key(RdbKey),
-    /// A fact about the file, such as `redis-ver`.
+    /// An aux field, such as `redis-ver`.
     Auxiliary {
-        /// The name of the fact.
+        /// The name of the field.
         name: Vec<u8>,
         /// Its value as text.
         value: Vec<u8>,
@@ -62,6 +61,27 @@ pub struct RdbKey {
     pub expires_at: Option<i64>,
     /// The value as DUMP returns it. It has not been decoded, and may be invalid.
     pub payload: Vec<u8>,
+}
+
+impl RdbKey {
+    /// Returns a lower bound of the memory that the key takes on a node, in bytes.
+    pub fn memory_bytes_min(&self) -> u64 {
+        let encoded = self.payload.len().saturating_sub(2 * super::FOOTER_BYTES);
+        let value = match self.payload.first().copied() {
+            Some(types::STRING) => encoded,
+            // A file may repeat the names of fields with each entry.
+            Some(
+                types::STREAM_V1
+                | types::STREAM
+                | types::STREAM_WITH_ACTIVE_TIMES
+                | types::STREAM_WITH_IDMP
+                | types::STREAM_WITH_XNACK,
+            ) => 0,
+            // A file may need more bytes for lengths and scores than a node.
+            _ => encoded / 2,
+        };
+        (self.key.len() + value) as u64
+    }
 }
 
 /// Why the rest of an RDB file cannot be read.
@@ -91,6 +111,17 @@ pub struct RdbReader<R> {
     checksum: Digest<'static, u64, Table<16>>,
     version: u16,
     db: u64,
+    /// Whether a stream with ids of `XADD IDMP` has been read.
+    has_idempotent_ids: bool,
+}
+
+/// Returns whether a payload is a stream with ids of `XADD IDMP`, which RESTORE does not keep.
+pub fn has_idempotent_ids(payload: &[u8]) -> bool {
+    let [kind @ (types::STREAM_WITH_IDMP | types::STREAM_WITH_XNACK), value @ ..] = payload else {
+        return false;
+    };
+    let mut reader = RdbReader::over(value);
+    reader.value(*kind).is_ok() && reader.has_idempotent_ids
 }
 
 type Step<T = ()> = Result<T, RdbError>;
@@ -101,15 +132,19 @@ impl<R: BufRead> RdbReader<R> {
     /// # Errors
     /// When the input is not an RDB file.
     pub fn new(input: R) -> Result<Self, RdbError> {
-        let checksum = CHECKSUM.digest();
-        let mut reader = Self { input, bytes: Vec::new(), summed: 0, checksum, version: 0, db: 0 };
+        let mut reader = Self::over(input);
         let header: [u8; 9] = reader.array()?;
         let version = |magic: &[u8]| str::from_utf8(header.strip_prefix(magic)?).ok()?.parse().ok();
         let version = version(b"REDIS")
-            .filter(|version| *version < FIRST_OF_VALKEY)
-            .or_else(|| version(b"VALKEY").filter(|version| *version >= FIRST_OF_VALKEY));
+            .filter(|version| *version < VALKEY_VERSION_MIN)
+            .or_else(|| version(b"VALKEY").filter(|version| *version >= VALKEY_VERSION_MIN));
         reader.version = version.ok_or_else(|| reader.error("it is not an RDB file"))?;
         Ok(reader)
+    }
+
+    fn over(input: R) -> Self {
+        let (bytes, checksum) = (Vec::new(), CHECKSUM.digest());
+        Self { input, bytes, summed: 0, checksum, version: 0, db: 0, has_idempotent_ids: false }
     }
 
     /// Returns how many bytes have been read.
@@ -128,21 +163,21 @@ impl<R: BufRead> RdbReader<R> {
             let unsupported =
                 |description| Ok(Some(RdbRecord::Unsupported { description, is_key: false }));
             match self.byte()? {
-                opcodes::END => return self.finish().map(|()| None),
-                opcodes::SELECT => self.db = self.number()?,
-                opcodes::DEADLINE => expires_at = Some(i64::from_le_bytes(self.array()?)),
-                opcodes::DEADLINE_IN_SECONDS => {
+                opcodes::EOF => return self.finish().map(|()| None),
+                opcodes::SELECTDB => self.db = self.number()?,
+                opcodes::EXPIRETIME_MS => expires_at = Some(i64::from_le_bytes(self.array()?)),
+                opcodes::EXPIRETIME => {
                     expires_at = Some(i64::from(i32::from_le_bytes(self.array()?)) * 1000);
                 }
-                opcodes::TABLE_SIZES => self.numbers(2)?,
-                opcodes::SLOT_SIZES => self.numbers(3)?,
-                opcodes::IDLE_TIME => self.numbers(1)?,
-                opcodes::FREQUENCY => self.read(1)?,
-                opcodes::AUXILIARY => {
+                opcodes::RESIZEDB => self.numbers(2)?,
+                opcodes::SLOT_INFO => self.numbers(3)?,
+                opcodes::IDLE => self.numbers(1)?,
+                opcodes::FREQ => self.read(1)?,
+                opcodes::AUX => {
                     let (name, value) = (self.text()?, self.text()?);
                     return Ok(Some(RdbRecord::Auxiliary { name, value }));
                 }
-                opcodes::FUNCTIONS => {
+                opcodes::FUNCTION2 => {
                     let code = self.text()?;
                     let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
                     return unsupported(format!(
@@ -150,7 +185,7 @@ impl<R: BufRead> RdbReader<R> {
                         printable(header)
                     ));
                 }
-                opcodes::MODULE_DATA => {
+                opcodes::MODULE_AUX => {
                     return unsupported(format!("data of the module '{}'", self.module_value()?));
                 }
                 opcode @ opcodes::FIRST.. => {
@@ -170,7 +205,7 @@ impl<R: BufRead> RdbReader<R> {
         let named =
             |error: RdbError| RdbError { reason: format!("{}: {}", name(), error.reason), ..error };
         self.take_bytes();
-        if kind == MODULE_VALUE {
+        if kind == types::MODULE {
             let module = self.module_value().map_err(named)?;
             let description = format!("{}: its type '{module}' belongs to a module", name());
             return Ok(RdbRecord::Unsupported { description, is_key: true });
@@ -186,57 +221,70 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Reads past a value of the types that [`read`](super::read) knows.
     fn value(&mut self, kind: u8) -> Step {
-        let is_of_valkey = self.version >= FIRST_OF_VALKEY;
+        let is_valkey = self.version >= VALKEY_VERSION_MIN;
         match kind {
-            types::STRING | 9..=13 | 16 | 17 | 20 => self.strings(1),
-            types::LIST | types::SET | 14 => self.repeat(|it| it.strings(1)),
-            3 => self.repeat(|it| {
+            types::STRING
+            | types::HASH_ZIPMAP
+            | types::LIST_ZIPLIST
+            | types::SET_INTSET
+            | types::SORTED_SET_ZIPLIST
+            | types::HASH_ZIPLIST
+            | types::HASH_LISTPACK
+            | types::SORTED_SET_LISTPACK
+            | types::SET_LISTPACK => self.strings(1),
+            types::LIST | types::SET | types::LIST_QUICKLIST => self.repeat(|it| it.strings(1)),
+            types::SORTED_SET_TEXT_SCORES => self.repeat(|it| {
                 it.strings(1)?;
                 let length = it.byte()?;
                 it.read(if length < 253 { length.into() } else { 0 })
             }),
             types::HASH => self.repeat(|it| it.strings(2)),
             types::SORTED_SET => self.repeat(|it| it.strings(1).and_then(|()| it.read(8))),
-            15 => self.stream(1),
-            18 => self.repeat(|it| it.numbers(1).and_then(|()| it.strings(1))),
+            types::STREAM_V1 => self.stream(1),
+            types::LIST_QUICKLIST_2 => self.repeat(|it| it.numbers(1).and_then(|()| it.strings(1))),
             types::STREAM => self.stream(2),
             types::STREAM_WITH_ACTIVE_TIMES => self.stream(3),
-            types::VALKEY_HASH_WITH_DEADLINES if is_of_valkey => {
+            types::VALKEY_HASH_WITH_DEADLINES if is_valkey => {
                 self.repeat(|it| it.strings(2).and_then(|()| it.read(8)))
             }
-            types::HASH_WITH_DEADLINES if !is_of_valkey => {
+            types::HASH_WITH_DEADLINES if !is_valkey => {
                 self.read(8)?;
                 self.repeat(|it| it.numbers(1).and_then(|()| it.strings(2)))
             }
-            25 if !is_of_valkey => self.read(8).and_then(|()| self.strings(1)),
-            26 if !is_of_valkey => self.stream(4),
-            27 if !is_of_valkey => self.stream(5),
+            types::HASH_LISTPACK_WITH_DEADLINES if !is_valkey => {
+                self.read(8).and_then(|()| self.strings(1))
+            }
+            types::STREAM_WITH_IDMP if !is_valkey => self.stream(4),
+            types::STREAM_WITH_XNACK if !is_valkey => self.stream(5),
             _ => Err(self.error(&format!(
                 "its type {kind} is not known, and cannot be skipped; delete the key at the source"
             ))),
         }
     }
 
-    /// Reads past a stream in one of the forms of [`stream_read::read`](super::stream_read::read).
-    fn stream(&mut self, form: u8) -> Step {
+    /// Reads past a stream in one of the versions of [`stream_read::read`](super::stream_read::read).
+    fn stream(&mut self, version: u8) -> Step {
         self.repeat(|it| it.strings(2))?;
-        self.numbers(if form >= 2 { 8 } else { 3 })?;
+        self.numbers(if version >= 2 { 8 } else { 3 })?;
         self.repeat(|group| {
             group.strings(1)?;
-            group.numbers(if form >= 2 { 3 } else { 2 })?;
+            group.numbers(if version >= 2 { 3 } else { 2 })?;
             group.repeat(|pending| pending.read(24).and_then(|()| pending.numbers(1)))?;
             group.repeat(|consumer| {
                 consumer.strings(1)?;
-                consumer.read(if form >= 3 { 16 } else { 8 })?;
+                consumer.read(if version >= 3 { 16 } else { 8 })?;
                 consumer.repeat(|id| id.read(16))
             })?;
-            if form >= 5 { group.repeat(|id| id.read(16)) } else { Ok(()) }
+            if version >= 5 { group.repeat(|id| id.read(16)) } else { Ok(()) }
         })?;
-        if form >= 4 {
+        if version >= 4 {
             self.numbers(2)?;
             self.repeat(|producer| {
                 producer.strings(1)?;
-                producer.repeat(|request| request.strings(1).and_then(|()| request.numbers(2)))
+                producer.repeat(|request| {
+                    request.has_idempotent_ids = true;
+                    request.strings(1).and_then(|()| request.numbers(2))
+                })
             })?;
             self.numbers(2)?;
         }

@@ -2,10 +2,11 @@
 
 use std::io::{self, BufRead};
 
+use annulet_store::value::Hash;
 use annulet_store::{UnixMillis, Value};
 
 use super::write::{PayloadWriter, write_number, write_string, write_value};
-use super::{CHECKSUM, opcodes, types};
+use super::{CHECKSUM, SUSPENDED_DEADLINES, opcodes, types};
 
 /// The server that has to load a file. annulet loads the files of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub struct RdbEncoder {
 
 impl RdbEncoder {
     /// The last byte of a file before its [checksum](Self::checksum).
-    pub const END: u8 = opcodes::END;
+    pub const END: u8 = opcodes::EOF;
 
     /// Creates the encoder of a new file.
     pub fn new(dialect: RdbDialect) -> Self {
@@ -40,13 +41,13 @@ impl RdbEncoder {
     /// Returns the first nine bytes of a file with the keys so far.
     pub fn header(&self) -> String {
         match self.version {
-            version @ super::read::FIRST_OF_VALKEY.. => format!("VALKEY{version:03}"),
+            version @ super::read::VALKEY_VERSION_MIN.. => format!("VALKEY{version:03}"),
             version => format!("REDIS{version:04}"),
         }
     }
 
     /// Returns the servers that load a file with the keys so far, for people.
-    pub fn readers(&self) -> &'static str {
+    pub fn compatible_servers(&self) -> &'static str {
         match self.version {
             ..=10 => "Redis 7.0 and later, Valkey",
             11 => "Redis 7.2 and later, Valkey",
@@ -55,10 +56,10 @@ impl RdbEncoder {
         }
     }
 
-    /// Returns the record of a fact about the file. Servers ignore names that they do not know.
+    /// Returns the record of an aux field. Servers ignore names that they do not know.
     pub fn auxiliary(name: &str, value: &str) -> Vec<u8> {
         let mut out = PayloadWriter::new(usize::MAX);
-        out.push(opcodes::AUXILIARY);
+        out.push(opcodes::AUX);
         write_string(&mut out, name.as_bytes());
         write_string(&mut out, value.as_bytes());
         out.bytes
@@ -67,7 +68,7 @@ impl RdbEncoder {
     /// Returns the records of a key.
     ///
     /// # Errors
-    /// The reason, when the dialect cannot hold the value.
+    /// The reason, when the dialect cannot hold the value, or a deadline is suspended.
     pub fn key(
         &mut self,
         db: u8,
@@ -75,13 +76,21 @@ impl RdbEncoder {
         expires_at: Option<UnixMillis>,
         value: Value<'_>,
     ) -> Result<Vec<u8>, &'static str> {
+        let hash = value.view::<Hash>().filter(|hash| hash.next_deadline().is_some());
+        let fields = hash.into_iter().flat_map(|hash| hash.iter(UnixMillis(0)));
+        let mut deadlines = fields.filter_map(|field| field.deadline).chain(expires_at);
+        if deadlines.any(|deadline| SUSPENDED_DEADLINES.contains(&deadline.0)) {
+            return Err(
+                "its expiry is suspended (years 3871 to 4188); wait for the restore or import, or if that was killed, run RESUMEEXPIRY in each database",
+            );
+        }
         let mut out = PayloadWriter::new(usize::MAX);
         if self.db != Some(db) {
-            out.push(opcodes::SELECT);
+            out.push(opcodes::SELECTDB);
             write_number(&mut out, db.into());
         }
         if let Some(deadline) = expires_at {
-            out.push(opcodes::DEADLINE);
+            out.push(opcodes::EXPIRETIME_MS);
             out.extend(deadline.0.to_le_bytes());
         }
         let start = out.len();
@@ -97,7 +106,7 @@ impl RdbEncoder {
             (types::STREAM, _) => 10,
             (types::STREAM_WITH_ACTIVE_TIMES, _) => 11,
             (types::HASH_WITH_DEADLINES, _) => 12,
-            (types::VALKEY_HASH_WITH_DEADLINES, _) => super::read::FIRST_OF_VALKEY,
+            (types::VALKEY_HASH_WITH_DEADLINES, _) => super::read::VALKEY_VERSION_MIN,
             _ => 9,
         };
         (self.version, self.db) = (self.version.max(version), Some(db));

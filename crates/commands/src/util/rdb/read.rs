@@ -16,7 +16,7 @@ use super::{CHECKSUM, FOOTER_BYTES, stream_read, types};
 use crate::util::double;
 
 /// From this version on, the payload is one of Valkey, which has types of its own.
-pub(super) const FIRST_OF_VALKEY: u16 = 80;
+pub(super) const VALKEY_VERSION_MIN: u16 = 80;
 
 /// The value of a payload.
 pub(crate) enum DecodedValue {
@@ -39,7 +39,7 @@ pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<DecodedValue, Error
     let mut reader = PayloadReader::new(&payload[..end]);
     let limit = &SizeLimit::new(payload, maxmemory);
     let value =
-        value(limit, &mut reader, version >= FIRST_OF_VALKEY).filter(|_| reader.rest.is_empty());
+        value(limit, &mut reader, version >= VALKEY_VERSION_MIN).filter(|_| reader.rest.is_empty());
     value.ok_or_else(|| {
         limit.error().unwrap_or_else(|| Error::Other("ERR Bad data format".to_owned()))
     })
@@ -48,7 +48,7 @@ pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<DecodedValue, Error
 fn value(
     limit: &SizeLimit,
     reader: &mut PayloadReader<'_>,
-    is_of_valkey: bool,
+    is_valkey: bool,
 ) -> Option<DecodedValue> {
     let collection = match reader.byte()? {
         types::STRING => {
@@ -56,35 +56,39 @@ fn value(
         }
         types::LIST => list(limit, strings(limit, reader, 1)?)?,
         types::SET => set(limit, strings(limit, reader, 1)?)?,
-        3 => sorted_set(limit, reader, text_score)?,
+        types::SORTED_SET_TEXT_SCORES => sorted_set(limit, reader, text_score)?,
         types::HASH => hash(limit, strings(limit, reader, 2)?)?,
         types::SORTED_SET => {
             sorted_set(limit, reader, |reader| reader.array().map(f64::from_le_bytes))?
         }
-        10 => list(limit, ziplist(&reader.string(limit)?))?,
-        11 => set(limit, integers(&reader.string(limit)?)?)?,
-        12 => packed_sorted_set(limit, ziplist(&reader.string(limit)?))?,
-        13 => hash(limit, ziplist(&reader.string(limit)?))?,
-        14 => nodes(reader, |reader, list| push(limit, list, ziplist(&reader.string(limit)?)))?,
-        15 => stream_read::read(limit, reader, 1)?,
-        16 => hash(limit, listpack(&reader.string(limit)?))?,
-        17 => packed_sorted_set(limit, listpack(&reader.string(limit)?))?,
-        18 => nodes(reader, |reader, list| match (reader.number()?, reader.string(limit)?) {
-            // A large element has a node to itself.
-            (1, element) => push(limit, list, [Some(element)]),
-            (2, elements) => push(limit, list, listpack(&elements)),
-            _ => None,
-        })?,
+        types::LIST_ZIPLIST => list(limit, ziplist(&reader.string(limit)?))?,
+        types::SET_INTSET => set(limit, integers(&reader.string(limit)?)?)?,
+        types::SORTED_SET_ZIPLIST => packed_sorted_set(limit, ziplist(&reader.string(limit)?))?,
+        types::HASH_ZIPLIST => hash(limit, ziplist(&reader.string(limit)?))?,
+        types::LIST_QUICKLIST => {
+            nodes(reader, |reader, list| push(limit, list, ziplist(&reader.string(limit)?)))?
+        }
+        types::STREAM_V1 => stream_read::read(limit, reader, 1)?,
+        types::HASH_LISTPACK => hash(limit, listpack(&reader.string(limit)?))?,
+        types::SORTED_SET_LISTPACK => packed_sorted_set(limit, listpack(&reader.string(limit)?))?,
+        types::LIST_QUICKLIST_2 => {
+            nodes(reader, |reader, list| match (reader.number()?, reader.string(limit)?) {
+                // A large element has a node to itself.
+                (1, element) => push(limit, list, [Some(element)]),
+                (2, elements) => push(limit, list, listpack(&elements)),
+                _ => None,
+            })?
+        }
         types::STREAM => stream_read::read(limit, reader, 2)?,
-        20 => set(limit, listpack(&reader.string(limit)?))?,
+        types::SET_LISTPACK => set(limit, listpack(&reader.string(limit)?))?,
         types::STREAM_WITH_ACTIVE_TIMES => stream_read::read(limit, reader, 3)?,
-        types::VALKEY_HASH_WITH_DEADLINES if is_of_valkey => {
+        types::VALKEY_HASH_WITH_DEADLINES if is_valkey => {
             hash_with_deadlines(limit, reader, |reader| {
                 let (field, value) = (reader.string(limit)?, reader.string(limit)?);
                 Some((field, value, Some(reader.u64()?).filter(|deadline| *deadline != u64::MAX)))
             })?
         }
-        _ if is_of_valkey => return None,
+        _ if is_valkey => return None,
         types::HASH_WITH_DEADLINES => {
             let first = reader.u64()?;
             hash_with_deadlines(limit, reader, |reader| {
@@ -94,12 +98,12 @@ fn value(
                 Some((reader.string(limit)?, reader.string(limit)?, deadline))
             })?
         }
-        25 => {
+        types::HASH_LISTPACK_WITH_DEADLINES => {
             let _first_deadline = reader.u64()?;
             packed_hash_with_deadlines(limit, listpack(&reader.string(limit)?))?
         }
-        26 => stream_read::read(limit, reader, 4)?,
-        27 => stream_read::read(limit, reader, 5)?,
+        types::STREAM_WITH_IDMP => stream_read::read(limit, reader, 4)?,
+        types::STREAM_WITH_XNACK => stream_read::read(limit, reader, 5)?,
         _ => return None,
     };
     // Redis refuses collections without elements, too.

@@ -6,7 +6,7 @@ use annulet_resp::Error;
 use annulet_store::UnixMillis;
 use annulet_store::value::{AnyCollection, Collection, Stream, StreamId};
 
-use super::read::{DecodedValue, FIRST_OF_VALKEY, read};
+use super::read::{DecodedValue, VALKEY_VERSION_MIN, read};
 use super::{FOOTER_BYTES, types, write};
 
 /// The longest payload that is sent with one RESTORE, in bytes. A request must fit into the buffers of a small node.
@@ -16,8 +16,8 @@ const PART_BYTES_MAX: usize = 256 * 1024;
 const PART_ARGUMENTS_MAX: usize = 2048;
 
 /// The arguments of a command, with its name.
-pub type CommandWords<'a> = Vec<Cow<'a, [u8]>>;
-type Commands<'a> = Box<dyn Iterator<Item = CommandWords<'a>> + 'a>;
+pub type CommandArgs<'a> = Vec<Cow<'a, [u8]>>;
+type Commands<'a> = Box<dyn Iterator<Item = CommandArgs<'a>> + 'a>;
 
 /// A value, ready to be sent to a server.
 pub struct RestorePlan(Plan);
@@ -36,9 +36,12 @@ impl RestorePlan {
         let version = payload.last_chunk::<FOOTER_BYTES>().map(|it| [it[0], it[1]]);
         let has_deadlines = match payload.first() {
             Some(&types::VALKEY_HASH_WITH_DEADLINES) => {
-                version.map(u16::from_le_bytes) >= Some(FIRST_OF_VALKEY)
+                version.map(u16::from_le_bytes) >= Some(VALKEY_VERSION_MIN)
             }
-            kind => matches!(kind, Some(&(types::HASH_WITH_DEADLINES | 25))),
+            kind => matches!(
+                kind,
+                Some(&(types::HASH_WITH_DEADLINES | types::HASH_LISTPACK_WITH_DEADLINES))
+            ),
         };
         if has_deadlines || payload.len() > PAYLOAD_BYTES_MAX {
             return read(&payload, u64::MAX).map(|value| Self(Plan::InParts(value)));
@@ -73,7 +76,7 @@ impl RestorePlan {
         &'a self,
         key: &'a [u8],
         expires_at: Option<i64>,
-    ) -> impl Iterator<Item = CommandWords<'a>> {
+    ) -> impl Iterator<Item = CommandArgs<'a>> {
         // For RESTORE, 0 means no deadline.
         let expires_at = expires_at.map(|deadline| deadline.max(1));
         let command = move |name, rest: Vec<_>| [vec![word(name), key.into()], rest].concat();

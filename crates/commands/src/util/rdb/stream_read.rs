@@ -22,11 +22,11 @@ const SAME_FIELDS: i64 = 2;
 /// The highest value of a counter.
 const COUNT_MAX: u64 = i64::MAX as u64;
 
-/// Reads a stream in the form that Redis 5 (1), 7.0 (2), 7.2 (3), 8.6 (4) or 8.8 (5) writes.
+/// Reads a stream in the version that Redis 5 (1), 7.0 (2), 7.2 (3), 8.6 (4) or 8.8 (5) writes.
 pub(super) fn read(
     limit: &SizeLimit,
     reader: &mut PayloadReader<'_>,
-    form: u8,
+    version: u8,
 ) -> Option<AnyCollection> {
     let mut stream = Stream::default();
     for _ in 0..reader.count()? {
@@ -36,7 +36,7 @@ pub(super) fn read(
     let mut entries_added = reader.number()?;
     let last_id = read_id(reader)?;
     let mut max_deleted_id = StreamId::MIN;
-    if form >= 2 {
+    if version >= 2 {
         let _first = read_id(reader)?;
         max_deleted_id = read_id(reader)?;
         entries_added = reader.number()?;
@@ -46,15 +46,16 @@ pub(super) fn read(
     let entries_added = entries_added.clamp(stream.view().len(), COUNT_MAX);
     stream.apply(StreamEdit::SetCounters { last_id, entries_added, max_deleted_id });
     for _ in 0..reader.count()? {
-        group(limit, &mut stream, reader, form)?;
+        group(limit, &mut stream, reader, version)?;
     }
-    if form >= 4 {
+    if version >= 4 {
         skip_producers(limit, reader)?;
     }
     Some(stream.into())
 }
 
 /// Skips what Redis keeps for the option IDMP of XADD, which we refuse: no command of ours could use it.
+/// `annulet restore` and `import` list such streams: see [`has_idempotent_ids`](super::has_idempotent_ids).
 fn skip_producers(limit: &SizeLimit, reader: &mut PayloadReader<'_>) -> Option<()> {
     let (_seconds, _ids_max) = (reader.number()?, reader.number()?);
     for _ in 0..reader.count()? {
@@ -134,10 +135,10 @@ fn group(
     limit: &SizeLimit,
     stream: &mut Stream,
     reader: &mut PayloadReader<'_>,
-    form: u8,
+    version: u8,
 ) -> Option<()> {
     let (group, last_id) = (reader.string(limit)?, read_id(reader)?);
-    let entries_read = if form >= 2 { reader.number()? } else { u64::MAX };
+    let entries_read = if version >= 2 { reader.number()? } else { u64::MAX };
     let entries_read = Some(entries_read).filter(|read| *read <= COUNT_MAX);
     add(limit, stream, StreamEdit::SetGroup { group: &group, last_id, entries_read })?;
     let mut pending = HashMap::new();
@@ -148,7 +149,7 @@ fn group(
     for _ in 0..reader.count()? {
         let (consumer, seen): (Cow<'_, [u8]>, _) =
             (reader.string(limit)?, UnixMillis(reader.u64()?));
-        let active = if form >= 3 { reader.u64()? } else { seen.0 };
+        let active = if version >= 3 { reader.u64()? } else { seen.0 };
         let active = Some(active).filter(|active| *active != u64::MAX).map(UnixMillis);
         let (group, consumer) = (&*group, &*consumer);
         add(limit, stream, StreamEdit::SetConsumer { group, consumer, seen, active })?;
@@ -158,6 +159,6 @@ fn group(
         limit.apply(stream, StreamEdit::Deliver { group, consumer, deliveries })?;
     }
     // We cannot store pending entries without a consumer, which XNACK leaves, and must not drop them.
-    let released = if form >= 5 { reader.number()? } else { 0 };
+    let released = if version >= 5 { reader.number()? } else { 0 };
     (released == 0 && pending.is_empty()).then_some(())
 }
