@@ -3,24 +3,27 @@
 pub(crate) mod args;
 pub(crate) mod deadlines;
 pub(crate) mod load;
+pub(crate) mod loss;
 pub(crate) mod replica;
+pub(crate) mod skipped_keys;
 pub(crate) mod source;
 pub(crate) mod spool;
 pub(crate) mod target;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use annulet_client::Value;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::{CliError, CliResult};
 use crate::signals::{HangupAction, StopSignals};
 
-/// The facts in a backup that name its keyspace, and the run of `annulet backup` that has written it.
-pub(crate) const KEYSPACE_FACT: &str = "annulet-keyspace";
-pub(crate) const BACKUP_ID_FACT: &str = "annulet-backup-id";
+/// The aux fields in a backup that name its keyspace, and the run of `annulet backup` that has written it.
+pub(crate) const KEYSPACE_AUX_FIELD: &str = "annulet-keyspace";
+pub(crate) const BACKUP_ID_AUX_FIELD: &str = "annulet-backup-id";
 
 /// Returns the file for the unsharded keyspace of a backup: `dump.unsharded.rdb` for `dump.rdb`.
 pub(crate) fn unsharded_file(file: &Path) -> PathBuf {
@@ -37,30 +40,62 @@ pub(crate) fn info_field<'a>(reply: &'a Value, name: &str) -> Option<&'a str> {
     info_fields(reply).find(|field| field.0 == name).map(|field| field.1)
 }
 
-/// Notes Ctrl-C and SIGTERM, so that a command can end in order. A second signal ends the process at once.
-pub(crate) struct StopRequest(Arc<AtomicBool>);
+/// Notes Ctrl-C and SIGTERM, so that a command can end in order. A second signal, or SIGHUP, ends the process at once.
+#[derive(Clone, Default)]
+pub(crate) struct StopRequest {
+    is_requested: Arc<AtomicBool>,
+    temporary_files: Arc<Mutex<Vec<PathBuf>>>,
+}
+
+/// Returns whether SIGHUP would end the process: not under nohup(1). False where that is unknown.
+fn is_hangup_fatal() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|it| it & 1 == 0)
+}
 
 impl StopRequest {
-    /// Begins to receive the signals.
-    pub(crate) fn listen() -> CliResult<Self> {
-        let mut signals = StopSignals::listen(HangupAction::Terminate)
-            .map_err(|error| CliError::Failed(format!("cannot receive signals: {error}")))?;
-        let request = Self(Arc::default());
-        let is_requested = Arc::clone(&request.0);
+    /// Begins to receive the signals. `advice` is printed if the process ends at once.
+    pub(crate) fn listen(advice: &'static str) -> CliResult<Self> {
+        let failed = |error| CliError::Failed(format!("cannot receive signals: {error}"));
+        let mut signals = StopSignals::listen(HangupAction::Terminate).map_err(failed)?;
+        let request = Self::default();
+        if is_hangup_fatal() {
+            let (mut hangup, shared) =
+                (signal(SignalKind::hangup()).map_err(failed)?, request.clone());
+            tokio::spawn(async move {
+                if hangup.recv().await.is_some() {
+                    shared.exit(advice);
+                }
+            });
+        }
+        let shared = request.clone();
         tokio::spawn(async move {
             signals.next().await;
-            is_requested.store(true, Relaxed);
+            shared.is_requested.store(true, Relaxed);
             signals.next().await;
-            let advice = "after restore or import, keys expire only once you have run RESUMEEXPIRY";
-            // stderr may be closed.
-            let _ = writeln!(std::io::stderr(), "annulet: stopped at once; {advice}");
-            std::process::exit(1);
+            shared.exit(advice);
         });
         Ok(request)
     }
 
+    /// Notes a file that is removed if the process ends at once.
+    pub(crate) fn remove_on_exit(&self, path: &Path) {
+        self.temporary_files.lock().unwrap_or_else(PoisonError::into_inner).push(path.to_owned());
+    }
+
+    fn exit(&self, advice: &str) {
+        for path in &*self.temporary_files.lock().unwrap_or_else(PoisonError::into_inner) {
+            // It may have its final name by now.
+            let _ = std::fs::remove_file(path);
+        }
+        // stderr may be closed.
+        let _ = writeln!(std::io::stderr(), "annulet: stopped at once; {advice}");
+        std::process::exit(1);
+    }
+
     pub(crate) fn is_requested(&self) -> bool {
-        self.0.load(Relaxed)
+        self.is_requested.load(Relaxed)
     }
 
     /// Fails if a signal has arrived.

@@ -42,8 +42,6 @@ def values(server, scale):
                     ["XREADGROUP", "GROUP", "workers", "one", "COUNT", 2, "STREAMS", key, ">"],
                     ["XREADGROUP", "GROUP", "workers", "two", "COUNT", 3, "STREAMS", key, ">"], ["XDEL", key, "2-2"]]
         yield from (["PEXPIREAT", f"{name}:{shape}", FAR_MS] for name in ["list", "stream"])
-    if server == "redis":
-        yield ["XADD", "stream:idempotent", "IDMP", "producer", "request", "*", "f", "v"]
     yield from [["XGROUP", "CREATE", "stream:empty", "g", "$", "MKSTREAM"], ["XADD", "stream:trimmed", "MAXLEN", 0, "5-5", "f", "v"]]
 
 

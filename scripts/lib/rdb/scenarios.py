@@ -191,11 +191,16 @@ def refusals(setup):
         setup.run("restore", "bad.rdb", "--flush", fails_with=[error])
     setup.run("restore", source.rdb, "--flush", "--keyspace", "unsharded", "--unsharded-node", f"127.0.0.1:{source.port}",
               fails_with=["another port or server"])
+    setup.run("restore", source.rdb, source.rdb, "--flush", fails_with=["have the same keys"])
+    source.query("REPLICAOF", "127.0.0.1", free_port())
+    setup.run("import", source.url, "--flush", fails_with=["is a replica"])
+    source.query("REPLICAOF", "NO", "ONE")
     named = ["name=library", "'high' of database 17", "'ambiguous'"]
     source.pipeline([["FUNCTION", "LOAD", "#!lua name=library\nredis.register_function('f', function() end)"],
                      ["SET", "ambiguous", 1, "PXAT", 65 * 10**12], ["SELECT", 17], ["SET", "high", 1], ["SELECT", 0]])
     if setup.server == "redis":
-        named += ["'vectors' of database 0: its type 'vectorset'", "'released'"]
+        named += ["'vectors' of database 0: its type 'vectorset'", "'released'", "XADD IDMP"]
+        source.query("XADD", "stream:idempotent", "IDMP", "producer", "request", "*", "f", "v")
         source.pipeline([["VADD", "vectors", "VALUES", 2, 1, 2, "v"], ["XADD", "released", "1-1", "f", "v"],
                          ["XGROUP", "CREATE", "released", "g", 0], ["XREADGROUP", "GROUP", "g", "c", "STREAMS", "released", ">"],
                          ["XNACK", "released", "g", "FAIL", "IDS", 1, "1-1"]])
@@ -205,12 +210,14 @@ def refusals(setup):
     expect(target.query("KEYS", "*"), [b"old"])
     output = setup.run("import", source.url, "--flush", "--skip-unsupported", "--once")
     expect([name for name in named if name not in output], [])
-    expect(target.query("KEYS", "*"), [b"plain"])
+    expect(sorted(target.query("KEYS", "*")), [b"plain"] + [b"stream:idempotent"] * (setup.server == "redis"))
     if setup.server == "redis":
         source.pipeline([["ARSET", "array", 0, "v"], ["SAVE"]])
         setup.run("restore", source.rdb, "--flush", "--skip-unsupported", fails_with=["'array'", "cannot be skipped"])
     password, port = {"ANNULET_DATANODE__REQUIREPASS": "sesame"}, free_node_ports()[0]
-    setup.processes.start([setup.binary, "dev", "--nodes", 1, "--port", port], port, env=password)
+    setup.processes.start([setup.binary, "dev", "--nodes", 1, "--port", port], port + UNSHARDED_OFFSET, env=password)
+    setup.run("restore", source.rdb, "--flush", "--keyspace", "unsharded", "--unsharded-node", f"127.0.0.1:{port + UNSHARDED_OFFSET}",
+              fails_with=["another cluster"], env=password)
     setup.ports["sharded"] = port
     setup.run("backup", "a.rdb", fails_with=["needs a password"])
     setup.run("backup", "a.rdb", "--keyspace", "unsharded", env=password)
@@ -230,6 +237,10 @@ def failed_imports(setup):
     target.query("DEL", "b")
     finish(process, "should have 3 keys and has 2")
     process = setup.follow(source.url, "--flush")
+    source.query("REPLICAOF", "127.0.0.1", free_port())
+    finish(process, "is a replica")
+    source.query("REPLICAOF", "NO", "ONE")
+    process = setup.follow(source.url, "--flush")
     process.send_signal(signal.SIGSTOP)
     source.pipeline([["CLIENT", "KILL", "TYPE", "replica"], *[["SET", "b", "x" * 20_000]] * 50])
     until("the backlog is trimmed", lambda: int(source.info()["repl_backlog_histlen"]) < 500_000)
@@ -247,11 +258,127 @@ def full_target(setup):
     nodes = [resp.Connection(port) for port in setup.cluster.nodes]
     for node in nodes:
         node.query("CONFIG", "SET", "maxmemory", "16mb")
+    setup.run("restore", source.rdb, fails_with=["at least", "nothing was changed"])
+    source.pipeline([["DEL", *range(640, 900)], ["SAVE"]])
     setup.run("restore", source.rdb, fails_with=["evicted", "incomplete copy"])
     setup.clear()
     setup.run("restore", source.rdb, "--keyspace", "unsharded", fails_with=["OOM", "raise maxmemory"])
     for node in nodes:
         node.query("CONFIG", "SET", "maxmemory", 0)
+    setup.run("restore", source.rdb, "--keyspace", "unsharded", "--flush")
+    setup.run("backup", "dump.rdb")
+    for node in nodes:
+        node.query("CONFIG", "SET", "maxmemory", "16mb")
+    setup.run("restore", "dump.rdb", "--flush", fails_with=["OOM", "sharded keyspace was already replaced"])
+
+
+def lost_keys(setup):
+    """An import fails if a key is evicted or lost, although the next write creates it again. So does a backup if keys are lost."""
+    source, target, noise = setup.redis(), setup.connect(), random.Random(1).randbytes
+    keys = range(20)
+    source.pipeline([["RPUSH", key, noise(MIB)] for key in keys])
+
+    def evict():
+        nodes = [resp.Connection(port) for port in setup.cluster.nodes]
+        for node in nodes:
+            node.query("CONFIG", "SET", "maxmemory", "8mb")
+        until("keys are evicted", lambda: target.query("DBSIZE") < len(keys))
+        for node in nodes:
+            node.query("CONFIG", "SET", "maxmemory", 0)
+            node.query("CONFIG", "RESETSTAT")
+
+    def kill():
+        setup.processes.stop(setup.cluster.nodes.pop(list(setup.cluster.nodes)[1]))
+        until("the slots have an owner", lambda: target.info()["annulet_members"] == "1")
+
+    for lose, error in [(evict, "has evicted keys"), (kill, "its keys are lost")]:
+        process = setup.follow(source.url, "--flush")
+        process.send_signal(signal.SIGSTOP)
+        lose()
+        source.pipeline([["RPUSH", key, "more"] for key in keys])
+        process.send_signal(signal.SIGCONT)
+        finish(process, error)
+    # Neither a join nor evictions in the other keyspace matter. The evictions of a node that has left are not known.
+    setup.run("import", source.url, "--flush", "--once")
+    small = setup.redis()
+    small.query("SET", "a", 1)
+    process = setup.follow(small.url, "--keyspace", "unsharded")
+    port = setup.cluster.join()
+    evict()
+    finish(process)
+    process = setup.follow(small.url, "--keyspace", "unsharded", "--flush")
+    setup.cluster.drain(port)
+    finish(process, "has left the cluster")
+    setup.cluster.join()
+    setup.run("import", source.url, "--flush", "--once")
+    process = paused_backup(setup, "dump.rdb")
+    kill()
+    ended(process, "its keys are lost", "No file was written")
+
+
+def paused_backup(setup, name):
+    """Stops the second node with SIGSTOP, and starts a backup, which waits for it."""
+    files = len(list(setup.folder.iterdir()))
+    list(setup.cluster.nodes.values())[1].send_signal(signal.SIGSTOP)
+    process = setup.start("backup", name)
+    process.wait_for("begin its files", lambda: len(list(setup.folder.iterdir())) == files + 2)
+    until("the backup waits", lambda: setup.connect().info()["annulet_commands_waiting"] != "0")
+    return process
+
+
+def skipped_keys(setup):
+    """Later writes do not create a part of a skipped key, and other writers are still noticed."""
+    source, target = setup.redis(), setup.connect("unsharded")
+    source.pipeline([command for key in "abc" for command in [["XADD", key, "1-1", "f", "v"], ["PEXPIREAT", key, 65 * 10**12]]])
+    options = [source.url, "--keyspace", "unsharded", "--flush", "--skip-unsupported"]
+    process = setup.follow(*options)
+    source.pipeline([["XADD", "a", "2-2", "f", "v"], ["XGROUP", "CREATE", "a", "g", 0], ["SADD", "names", "a"], ["DEL", "b"], ["SET", "b", 1]])
+    if setup.server == "redis":
+        source.query("VADD", "vectors", "VALUES", 2, 1, 2, "v")
+    finish(process)
+    expect(sorted(target.query("KEYS", "*")), [b"b", b"names"])
+    for command, error in [(["RENAME", "c", "e"], "uses a skipped key"), (["COPY", "b", "d"], "has no effect")]:
+        process = setup.follow(*options)
+        # Missing like the key of a module, whose name the import does not keep.
+        target.query("DEL", "b")
+        source.query(*command)
+        ended(process, error)
+    process = setup.follow(*options)
+    target.pipeline([["SET", number, 1] for number in range(10)])
+    finish(process, "another client writes")
+
+
+def late_deadlines(setup):
+    """What a backup writes can be restored. It refuses suspended deadlines."""
+    target = setup.connect()
+    target.query("HSETEX", "late", "PXAT", 12 * 10**12, "FIELDS", 1, "f", "v")
+    setup.run("backup", "dump.rdb")
+    setup.run("restore", "dump.rdb", "--flush")
+    expect(target.query("HPEXPIRETIME", "late", "FIELDS", 1, "f"), [12 * 10**12])
+    target.query("SET", "suspended", 1, "PXAT", 65 * 10**12)
+    setup.run("backup", "dump.rdb", fails_with=["'suspended'", "RESUMEEXPIRY"])
+
+
+def consumer_groups(setup):
+    """An import has the consumers and read counters that a real replica has."""
+    source, replica, target = setup.redis(), setup.redis(), setup.connect()
+    replica.query("REPLICAOF", "127.0.0.1", source.port)
+    until("the replica is in sync", lambda: replica.info()["master_link_status"] == "up")
+    process, keys = setup.follow(source.url), ["read", "noack", "idle", "claimed"]
+    for key in keys:
+        source.pipeline([*(["XADD", key, number, "f", "v"] for number in range(1, 6)), ["XGROUP", "CREATE", key, "g", 0, "ENTRIESREAD", 0]])
+    source.pipeline([["XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "STREAMS", "read", "claimed", ">", ">"],
+                     ["XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "NOACK", "STREAMS", "noack", ">"],
+                     ["XREADGROUP", "GROUP", "g", "c", "STREAMS", "idle", 0], ["XAUTOCLAIM", "claimed", "g", "idle", 10**9, 0]])
+    finish(process)
+    until("the replica has all writes", lambda: replica.info()["slave_repl_offset"] == source.info()["master_repl_offset"])
+
+    def groups(server):
+        return {key: (data.pairs(server.query("XINFO", "GROUPS", key)[0])[b"entries-read"],
+                      [it[1] for it in server.query("XINFO", "CONSUMERS", key, "g")]) for key in keys}
+
+    expect(groups(target), groups(replica))
+    return f"not replicated: {[(key, it, groups(replica)[key]) for key, it in groups(source).items() if it != groups(replica)[key]]}"
 
 
 def consistent_backup(setup):
@@ -286,15 +413,11 @@ def consistent_backup(setup):
         expect(sorted(int(job) for jobs in found for job in jobs), list(range(jobs)))
     before = {path: path.read_bytes() for path in setup.folder.iterdir()}
     setup.run("backup", "0.rdb", "--unsharded-node", f"127.0.0.1:{free_port()}", fails_with=["--keyspace sharded"])
-    # A stopped server keeps the backup from ending before the signal.
-    port = free_node_ports()[0]
-    stopped = setup.processes.start([setup.binary, "dev", "--nodes", 1, "--port", port], port + UNSHARDED_OFFSET)
-    stopped.send_signal(signal.SIGSTOP)
-    process = setup.start("backup", "0.rdb", "--unsharded-node", f"127.0.0.1:{stopped.port}")
-    process.wait_for("begin its files", lambda: len(list(setup.folder.iterdir())) > len(before))
-    process.send_signal(signal.SIGINT)
-    stopped.send_signal(signal.SIGCONT)
-    ended(process, "interrupted", "No file was written")
+    for number, errors in [(signal.SIGINT, ["interrupted", "No file was written"]), (signal.SIGHUP, ["stopped at once"])]:
+        process = paused_backup(setup, "0.rdb")
+        process.send_signal(number)
+        list(setup.cluster.nodes.values())[1].send_signal(signal.SIGCONT)
+        ended(process, *errors)
     expect({path: path.read_bytes() for path in setup.folder.iterdir()} == before, True)
     (setup.folder / "0.unsharded.rdb").unlink()
     setup.run("restore", "0.rdb", "--flush", fails_with=["0.unsharded.rdb", "--keyspace sharded"])
@@ -342,4 +465,4 @@ def large_data(setup):
 
 
 SHORT = [restore_and_backup, live_import, late_persist, refusals, consistent_backup]
-ALL = [*SHORT, failed_imports, full_target, cluster_import, failover_during_backup, large_data]
+ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import, failover_during_backup, large_data]

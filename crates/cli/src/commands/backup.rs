@@ -15,8 +15,9 @@ use tempfile::NamedTempFile;
 use crate::error::{CliError, CliResult};
 use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::args::{BackupArgs, KeyspaceName, ServerKind};
+use crate::transfer::loss::SlotResets;
 use crate::transfer::target::Target;
-use crate::transfer::{BACKUP_ID_FACT, KEYSPACE_FACT, StopRequest, unsharded_file};
+use crate::transfer::{BACKUP_ID_AUX_FIELD, KEYSPACE_AUX_FIELD, StopRequest, unsharded_file};
 
 /// The number of slots whose first chunks are requested together.
 const PIPELINE_SLOTS: usize = 32;
@@ -26,7 +27,7 @@ const ATTEMPTS_MAX: u32 = 8;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run(args: &BackupArgs) -> CliResult {
-    let (stop, mut files) = (StopRequest::listen()?, Vec::new());
+    let (stop, mut files) = (StopRequest::listen("run the backup again")?, Vec::new());
     let (paths, id) = match args.keyspace {
         Some(keyspace) => (vec![(keyspace, args.file.clone())], None),
         None => {
@@ -40,19 +41,36 @@ pub(crate) async fn run(args: &BackupArgs) -> CliResult {
             0 => error,
             _ => CliError::Failed(format!("{error}, or leave it out with --keyspace sharded")),
         })?;
-        files.push(BackupFile::create(path, keyspace, args.server, id)?);
+        let file = BackupFile::create(path, keyspace, args.server, id)?;
+        stop.remove_on_exit(file.output.get_ref().path());
+        files.push(file);
     }
+    let mut first_resets = None;
     for file in &mut files {
         let written = async {
-            file.write_keyspace(&mut Target::connect(&args.node, file.keyspace).await?, &stop)
-                .await?;
+            let mut target = Target::connect(&args.node, file.keyspace).await?;
+            let resets = match &first_resets {
+                Some(resets) => resets,
+                None => first_resets.insert(SlotResets::read(&mut target).await?),
+            };
+            file.write_keyspace(&mut target, &stop).await?;
+            resets.check(&mut target).await?;
             file.finish().map_err(|error| cannot_write(&file.path, &error))
         };
         written
             .await
             .map_err(|error| CliError::Failed(format!("{error}\nNo file was written.")))?;
     }
-    let lines = files.into_iter().map(BackupFile::persist).collect::<CliResult<Vec<_>>>()?;
+    let mut lines = Vec::new();
+    for file in files {
+        lines.push(file.persist().map_err(|error| match lines.len() {
+            0 => error,
+            _ => CliError::Failed(format!(
+                "{error}\n{} is already replaced, and can be restored only with --keyspace sharded. Run the backup again.",
+                args.file.display()
+            )),
+        })?);
+    }
     output::print(&lines.join("\n"))
 }
 
@@ -61,12 +79,12 @@ struct BackupFile {
     path: PathBuf,
     keyspace: KeyspaceName,
     output: BufWriter<NamedTempFile>,
-    written: Written,
+    written: WriteCheckpoint,
 }
 
 /// What a file has so far. A copy is a checkpoint.
 #[derive(Clone, Copy)]
-struct Written {
+struct WriteCheckpoint {
     encoder: RdbEncoder,
     bytes: u64,
     keys: u64,
@@ -127,13 +145,17 @@ impl BackupFile {
             ServerKind::Redis7 => RdbDialect::Redis7,
             ServerKind::Valkey => RdbDialect::Valkey,
         });
-        let mut file =
-            Self { path, keyspace, output, written: Written { encoder, bytes: 0, keys: 0 } };
+        let mut file = Self {
+            path,
+            keyspace,
+            output,
+            written: WriteCheckpoint { encoder, bytes: 0, keys: 0 },
+        };
         file.append(encoder.header().as_bytes())?;
         file.append(&RdbEncoder::auxiliary("ctime", &(clock::unix_millis() / 1000).to_string()))?;
-        file.append(&RdbEncoder::auxiliary(KEYSPACE_FACT, &keyspace.to_string()))?;
+        file.append(&RdbEncoder::auxiliary(KEYSPACE_AUX_FIELD, &keyspace.to_string()))?;
         if let Some(id) = id {
-            file.append(&RdbEncoder::auxiliary(BACKUP_ID_FACT, &format!("{id:016x}")))?;
+            file.append(&RdbEncoder::auxiliary(BACKUP_ID_AUX_FIELD, &format!("{id:016x}")))?;
         }
         Ok(file)
     }
@@ -201,7 +223,7 @@ impl BackupFile {
                         })?)?;
                         self.written.keys += 1;
                     }
-                    let Written { keys, bytes, .. } = self.written;
+                    let WriteCheckpoint { keys, bytes, .. } = self.written;
                     let text = format!("{keyspace}: {}, {}", count(keys, "key"), size(bytes));
                     progress.reporter.show(keys, progress.total_keys, &text);
                     if is_last {
@@ -250,8 +272,8 @@ impl BackupFile {
             std::fs::File::open(folder_of(&path))?.sync_all()
         };
         persist().map_err(|error| cannot_write(&path, &error))?;
-        let (keys, readers) = (count(written.keys, "key"), written.encoder.readers());
+        let (keys, servers) = (count(written.keys, "key"), written.encoder.compatible_servers());
         let (path, size) = (path.display(), size(written.bytes));
-        Ok(format!("{path}: {keys} of the {keyspace} port, {size}; for annulet, {readers}"))
+        Ok(format!("{path}: {keys} of the {keyspace} port, {size}; for annulet, {servers}"))
     }
 }

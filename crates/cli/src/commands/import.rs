@@ -7,14 +7,15 @@ use std::io::{BufReader, Read};
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection};
-use annulet_commands::{CommandWords, RestorePlan};
+use annulet_commands::{CommandArgs, RestorePlan, has_idempotent_ids};
 use annulet_net::clock;
 use tokio::sync::watch;
 
 use crate::error::{CliError, CliResult};
 use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::args::ImportArgs;
-use crate::transfer::load::{self, CheckedFile, LoadedKeys, RdbFile};
+use crate::transfer::load::{self, CheckReport, LoadedKeys, RdbFile};
+use crate::transfer::loss::LossCounters;
 use crate::transfer::replica::{self, ReplicaState};
 use crate::transfer::source::{Source, SourceState};
 use crate::transfer::spool::Spool;
@@ -23,19 +24,22 @@ use crate::transfer::{StopRequest, deadlines};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const POLL_PAUSE: Duration = Duration::from_millis(5);
-/// How often the numbers of keys are compared, in milliseconds.
+/// How often evictions are looked for and the numbers of keys are compared, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 5000;
 /// How often the last round is tried while a source cannot be reached.
 const LAST_ROUNDS_MAX: u32 = 10;
 /// The lag is shown after this many commands.
 const PROGRESS_COMMANDS: u64 = 4096;
 
+/// The writes of Redis's module for vector sets. Those of other modules have a dot in their names.
+const VECTOR_SET_WRITES: [&[u8]; 3] = [b"VADD", b"VREM", b"VSETATTR"];
+
 /// One source and the task that receives its data.
 struct Upstream {
     source: Source,
     state: watch::Sender<ReplicaState>,
     spool: BufReader<Spool>,
-    /// For questions; `None` after a failure.
+    /// For INFO and CLUSTER NODES; `None` after a failure.
     connection: Option<Connection>,
     /// The database that the stream has selected.
     db: u64,
@@ -47,7 +51,7 @@ struct Import<'a> {
     stop: &'a StopRequest,
     upstreams: Vec<Upstream>,
     target: Target,
-    skipped: CheckedFile,
+    skipped: CheckReport,
     progress: ProgressReporter,
     /// The moment of the sources that the copy shows at least, in boot milliseconds.
     copied_at: u64,
@@ -56,7 +60,8 @@ struct Import<'a> {
 
 pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     let source = Source::parse(&args.url, args.source_password.as_deref())?;
-    let (stop, node, keyspace) = (&StopRequest::listen()?, &args.load.node, args.keyspace);
+    let (stop, node, keyspace) =
+        (&StopRequest::listen(deadlines::RESUME_ADVICE)?, &args.load.node, args.keyspace);
     let mut target = Target::connect(node, keyspace).await?;
     if !args.load.flush {
         target.check_empty().await?;
@@ -67,11 +72,13 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     }
     let snapshots = download(&mut upstreams, stop).await?;
     let skipped = load::check_all(&snapshots, args.load.skip_unsupported, stop)?;
-    if skipped.lacks_keys {
-        output::announce("Keys are skipped, so evictions during the import will not be noticed.");
+    if !skipped.skipped_keys.is_complete() {
+        let text = "too many keys are skipped to recognize later writes to them, so nothing was changed; delete them at the source";
+        return Err(CliError::Failed(text.to_owned()));
     }
     // A new connection, since the download may take longer than the node's `timeout`.
-    let (target, progress) = (Target::connect(node, keyspace).await?, ProgressReporter::new());
+    let (mut target, progress) = (Target::connect(node, keyspace).await?, ProgressReporter::new());
+    skipped.check_capacity(LossCounters::read(node, &mut target).await?.capacity_bytes)?;
     let mut import =
         Import { args, stop, upstreams, target, skipped, progress, copied_at, commands: 0 };
     let keys = import.copy(snapshots).await;
@@ -96,8 +103,10 @@ async fn download(upstreams: &mut [Upstream], stop: &StopRequest) -> CliResult<V
                 snapshot = state.snapshot.take();
             });
             if let Some(file) = snapshot {
-                let snapshot = RdbFile { name: upstream.source.address.clone(), file };
-                let db = snapshot.facts()?.get("repl-stream-db").and_then(|db| db.parse().ok());
+                let snapshot =
+                    RdbFile { name: upstream.source.address.clone(), file, is_import: true };
+                let db =
+                    snapshot.aux_fields()?.get("repl-stream-db").and_then(|db| db.parse().ok());
                 upstream.db = db.unwrap_or(0);
                 snapshots.push(snapshot);
             }
@@ -114,6 +123,9 @@ impl Upstream {
         let stream = source.connect().await.map_err(|error| source.failed(&error))?;
         let mut connection = Connection::over(stream);
         source.check_slots(&mut connection).await?;
+        let state =
+            SourceState::of(&mut connection).await.map_err(|error| source.failed(&error))?;
+        source.check_role(&state)?;
         let (state, spool) = (watch::Sender::default(), Spool::default());
         tokio::spawn(replica::run(source.clone(), spool.clone(), state.clone()));
         let spool = BufReader::with_capacity(64 * 1024, spool);
@@ -126,8 +138,8 @@ impl Upstream {
         Err(CliError::Failed(format!("cannot follow {}: {reason}", self.source.address)))
     }
 
-    /// Asks for the state of the source. The error says why it is not known.
-    async fn probe(&mut self) -> Result<SourceState, String> {
+    /// Asks for the state of the source. The inner error says why it is not known.
+    async fn probe(&mut self) -> CliResult<Result<SourceState, String>> {
         let asked = async {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
@@ -137,15 +149,21 @@ impl Upstream {
             self.connection = Some(connection);
             Ok::<_, CallError>(state)
         };
-        let state = asked.await.map_err(|error| error.to_string())?;
+        let state = match asked.await {
+            Ok(state) => state,
+            Err(error) => return Ok(Err(error.to_string())),
+        };
+        self.source.check_role(&state)?;
         let link = self.state.borrow();
-        match &link.outage {
+        Ok(match &link.outage {
             Some(reason) => Err(reason.clone()),
-            None if state.replication_id != link.replication_id || state.offset < link.applied => {
-                Err("it has another replication stream".to_owned())
+            None if state.replication_id != link.replication_id
+                || state.offset < link.applied_offset =>
+            {
+                Err("its replication ID has changed".to_owned())
             }
             None => Ok(state),
-        }
+        })
     }
 }
 
@@ -155,11 +173,13 @@ impl Import<'_> {
         if self.args.load.flush {
             self.target.call(0, "FLUSHALL").await?;
         }
+        let counters = LossCounters::read(&self.args.load.node, &mut self.target).await?;
         let mut loaded = LoadedKeys::default();
         for snapshot in snapshots {
             snapshot.load(&mut self.target, i64::MIN, &mut loaded, self.stop).await?;
         }
-        self.target.check_counts(&loaded.counts).await?;
+        counters.check(&self.args.load.node, &mut self.target).await?;
+        self.target.check_counts(&loaded.counts, false).await?;
         if !self.args.once {
             output::announce(
                 "Following. To switch over: stop the application, press Ctrl-C, wait for the last line.",
@@ -176,7 +196,7 @@ impl Import<'_> {
                     self.copied_at = began;
                     self.show_lag("");
                     if is_last || began >= checked_at + CHECK_INTERVAL_MS {
-                        self.verify(&counts).await?;
+                        self.verify(&counts, &counters).await?;
                         checked_at = clock::boot_millis();
                     }
                     if is_last {
@@ -204,12 +224,12 @@ impl Import<'_> {
             upstream.check_link()?;
             let address = upstream.source.address.clone();
             let outage = |reason: &str| Ok(Err(format!("no link to {address}: {reason}")));
-            let state = match upstream.probe().await {
+            let state = match upstream.probe().await? {
                 Ok(state) => state,
                 Err(reason) => return outage(&reason),
             };
             let link = upstream.state.clone();
-            while link.borrow().received < state.offset {
+            while link.borrow().received_offset < state.offset {
                 self.upstreams[index].check_link()?;
                 if let Some(reason) = &link.borrow().outage {
                     return outage(reason);
@@ -223,18 +243,20 @@ impl Import<'_> {
         Ok(Ok(counts))
     }
 
-    async fn verify(&mut self, counts: &KeyCounts) -> CliResult {
+    async fn verify(&mut self, counts: &KeyCounts, counters: &LossCounters) -> CliResult {
         for upstream in &mut self.upstreams {
             if let Some(connection) = &mut upstream.connection {
                 upstream.source.check_slots(connection).await?;
             }
         }
-        if self.skipped.lacks_keys { Ok(()) } else { self.target.check_counts(counts).await }
+        counters.check(&self.args.load.node, &mut self.target).await?;
+        // The source counts the skipped keys too.
+        self.target.check_counts(counts, self.skipped.has_skipped_keys).await
     }
 
     /// Runs the spooled commands of one source up to `end`.
     async fn apply(&mut self, index: usize, end: u64) -> CliResult {
-        let mut left = end - self.upstreams[index].state.borrow().applied;
+        let mut left = end - self.upstreams[index].state.borrow().applied_offset;
         while left > 0 {
             let upstream = &mut self.upstreams[index];
             let mut input = upstream.spool.by_ref().take(left);
@@ -259,7 +281,7 @@ impl Import<'_> {
     /// Waits until the queued commands have run, and lets the source know.
     async fn acknowledge(&mut self, index: usize, offset: u64) -> CliResult {
         self.target.send_queue().await?;
-        self.upstreams[index].state.send_modify(|state| state.applied = offset);
+        self.upstreams[index].state.send_modify(|state| state.applied_offset = offset);
         Ok(())
     }
 
@@ -267,7 +289,7 @@ impl Import<'_> {
     async fn replay(&mut self, index: usize, mut words: Vec<Vec<u8>>) -> CliResult<bool> {
         let (is_one_of_many, upstream) = (self.upstreams.len() > 1, &mut self.upstreams[index]);
         let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
-        let (address, shown) = (&upstream.source.address, describe(&words));
+        let (address, shown) = (&upstream.source.address.clone(), describe(&words));
         let refused = |reason: &str| {
             CliError::Failed(format!("cannot import `{shown}` of {address}: {reason}"))
         };
@@ -289,8 +311,8 @@ impl Import<'_> {
             }
             b"FLUSHALL" => Ok(0),
             b"FUNCTION" => Err("annulet has no functions"),
-            _ if name.contains(&b'.') => {
-                self.skipped.lacks_keys = true;
+            _ if name.contains(&b'.') || VECTOR_SET_WRITES.contains(&&*name) => {
+                self.skipped.has_skipped_keys = true;
                 Err("it belongs to a module")
             }
             _ => load::database(upstream.db),
@@ -300,19 +322,30 @@ impl Import<'_> {
             Err(reason) if self.args.load.skip_unsupported => {
                 self.skipped.unsupported += 1;
                 let description = format!("`{shown}` in database {}: {reason}", upstream.db);
-                load::name_unsupported(&self.progress, address, &description);
+                load::report_unsupported(&self.progress, address, &description);
                 return Ok(false);
             }
             Err(reason) => {
                 return Err(refused(&format!("{reason}; --skip-unsupported leaves it out")));
             }
         };
+        if self.is_for_skipped_key(db, &name, &words, refused).await? {
+            return Ok(false);
+        }
         if name == b"RESTORE" && words.len() > 3 {
+            if has_idempotent_ids(&words[3]) {
+                let reason = load::IDEMPOTENT_IDS;
+                if !self.args.load.skip_unsupported {
+                    return Err(refused(&format!("{reason}; --skip-unsupported allows that")));
+                }
+                self.skipped.unsupported += 1;
+                load::report_unsupported(&self.progress, address, &format!("`{shown}`: {reason}"));
+            }
             // Its payload may be large, or hold the deadlines of fields.
             let plan = RestorePlan::new(std::mem::take(&mut words[3]));
             let plan = plan.map_err(|error| refused(&error.to_string()))?;
             for mut part in plan.commands(&words[1], restore_deadline(&words)) {
-                deadlines::suspend(&mut part).map_err(refused)?;
+                deadlines::suspend(&mut part, true).map_err(refused)?;
                 self.target.push(db, part).await?;
             }
             return Ok(true);
@@ -320,9 +353,41 @@ impl Import<'_> {
         if name == b"XADD" || name == b"XTRIM" {
             drop_trim_limit(&mut words);
         }
-        let mut words: CommandWords<'_> = words.into_iter().map(Into::into).collect();
-        deadlines::suspend(&mut words).map_err(refused)?;
+        let mut words: CommandArgs<'_> = words.into_iter().map(Into::into).collect();
+        deadlines::suspend(&mut words, true).map_err(refused)?;
         self.target.push(db, words).await.map(|()| true)
+    }
+
+    /// Returns whether a command writes only to a skipped key, and forgets the skipped keys that it deletes. Fails if it could
+    /// carry data between a skipped key and another one.
+    async fn is_for_skipped_key(
+        &mut self,
+        db: u8,
+        name: &[u8],
+        words: &[Vec<u8>],
+        refused: impl Fn(&str) -> CliError,
+    ) -> CliResult<bool> {
+        let (skipped, arguments) =
+            (&mut self.skipped.skipped_keys, words.get(1..).unwrap_or_default());
+        match name {
+            b"FLUSHALL" | b"FLUSHDB" => skipped.flush((name == b"FLUSHDB").then_some(db)),
+            b"DEL" | b"UNLINK" => arguments.iter().for_each(|key| skipped.remove(db, key)),
+            _ if arguments.iter().any(|word| skipped.has_name(word)) => {
+                let keys = self.target.keys_of(words).await?;
+                let may_change_db = name == b"COPY" || name == b"MOVE";
+                let is_skipped = |key: &Vec<u8>| {
+                    skipped.contains(db, key) || may_change_db && skipped.has_name(key)
+                };
+                if keys.iter().any(is_skipped) && (may_change_db || keys.len() > 1) {
+                    return Err(refused(
+                        "it uses a skipped key; delete that at the source, and start again",
+                    ));
+                }
+                return Ok(keys.iter().any(is_skipped));
+            }
+            _ => {}
+        }
+        Ok(false)
     }
 
     /// Returns by how much the copy is behind at most, as text.
@@ -332,7 +397,7 @@ impl Import<'_> {
 
     fn show_lag(&mut self, note: &str) {
         let states = self.upstreams.iter().map(|upstream| upstream.state.borrow());
-        let waiting: u64 = states.map(|state| state.received - state.applied).sum();
+        let waiting: u64 = states.map(|state| state.received_offset - state.applied_offset).sum();
         let (lag, writes) = (self.lag(), count(self.commands, "write"));
         let text = format!("lag {lag}, {} waiting; {writes} followed{note}", size(waiting));
         // The bar is half full while a MiB is waiting.

@@ -7,13 +7,16 @@ use annulet_net::clock;
 
 use crate::error::{CliError, CliResult};
 use crate::output::{self, count};
-use crate::transfer::args::{KeyspaceName, RestoreArgs};
+use crate::transfer::args::{KeyspaceName, LoadArgs, RestoreArgs};
 use crate::transfer::load::{self, LoadedKeys, RdbFile};
+use crate::transfer::loss::LossCounters;
 use crate::transfer::target::Target;
-use crate::transfer::{BACKUP_ID_FACT, KEYSPACE_FACT, StopRequest, deadlines, unsharded_file};
+use crate::transfer::{
+    BACKUP_ID_AUX_FIELD, KEYSPACE_AUX_FIELD, StopRequest, deadlines, unsharded_file,
+};
 
 pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
-    let (stop, mut jobs) = (StopRequest::listen()?, Vec::new());
+    let (stop, mut jobs) = (StopRequest::listen(deadlines::RESUME_ADVICE)?, Vec::new());
     for (keyspace, files) in files_by_keyspace(args)? {
         let mut target = Target::connect(&args.load.node, keyspace).await?;
         if !args.load.flush {
@@ -21,14 +24,32 @@ pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
         }
         jobs.push((keyspace, files));
     }
-    let files = jobs.iter().flat_map(|(_, files)| files);
-    let checked = load::check_all(files, args.load.skip_unsupported, &stop)?;
-    let mut lines = Vec::new();
-    for (keyspace, files) in jobs {
+    let (node, mut unsupported) = (&args.load.node, 0);
+    for (keyspace, files) in &jobs {
+        let report = load::check_all(files, args.load.skip_unsupported, &stop)?;
         // A new connection, since the check may take longer than the node's `timeout`.
-        let mut target = Target::connect(&args.load.node, keyspace).await?;
-        let loaded = fill(&mut target, &files, args.load.flush, &stop).await;
-        let loaded = deadlines::resume(&args.load.node, keyspace, loaded).await?;
+        let mut target = Target::connect(node, *keyspace).await?;
+        report.check_capacity(LossCounters::read(node, &mut target).await?.capacity_bytes)?;
+        unsupported += report.unsupported;
+    }
+    let (mut lines, mut earlier) = (Vec::<String>::new(), None::<(LossCounters, KeyspaceName)>);
+    for (keyspace, files) in jobs {
+        let restored = async {
+            let mut target = Target::connect(node, keyspace).await?;
+            let loaded = fill(&mut target, &files, &args.load, &stop).await;
+            let (loaded, counters) = deadlines::resume(node, keyspace, loaded).await?;
+            // The second keyspace may have taken the memory of the first.
+            if let Some((counters, first)) = earlier.replace((counters, keyspace)) {
+                counters.check(node, &mut Target::connect(node, first).await?).await?;
+            }
+            Ok::<_, CliError>((loaded, target))
+        };
+        let (loaded, target) = restored.await.map_err(|error| match lines.len() {
+            0 => error,
+            _ => CliError::Failed(format!(
+                "{error}\nThe sharded keyspace was already replaced by the backup, and may have lost keys since."
+            )),
+        })?;
         let keys = count(loaded.counts.iter().sum(), "key");
         let mut line = format!("restored {keys} to the {keyspace} port {}", target.address);
         if loaded.expired > 0 {
@@ -36,53 +57,57 @@ pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
         }
         lines.push(line);
     }
-    output::print(&(lines.join("\n") + &load::skipped_note(checked.unsupported)))
+    output::print(&(lines.join("\n") + &load::skipped_note(unsupported)))
 }
 
+/// Loads the files. Returns their keys, and the counters from before the first write.
 async fn fill(
     target: &mut Target,
     files: &[RdbFile],
-    flushes: bool,
+    args: &LoadArgs,
     stop: &StopRequest,
-) -> CliResult<LoadedKeys> {
-    if flushes {
+) -> CliResult<(LoadedKeys, LossCounters)> {
+    if args.flush {
         target.call(0, "FLUSHALL").await?;
     }
+    let counters = LossCounters::read(&args.node, target).await?;
     let mut loaded = LoadedKeys::default();
     for file in files {
         file.load(target, clock::unix_millis().cast_signed(), &mut loaded, stop).await?;
     }
-    let checked = target.check_counts(&loaded.counts).await;
-    checked.map(|()| loaded).map_err(|error| match files.len() {
+    counters.check(&args.node, target).await?;
+    let checked = target.check_counts(&loaded.counts, false).await;
+    checked.map(|()| (loaded, counters)).map_err(|error| match files.len() {
         1 => error,
         _ => CliError::Failed(format!("{error}. Or several files have the same key")),
     })
 }
 
-/// Opens the files. A backup of annulet brings its second file, unless `--keyspace` is given.
+/// Opens the files. For a backup of annulet it opens the second file too, unless `--keyspace` is given.
 fn files_by_keyspace(args: &RestoreArgs) -> CliResult<Vec<(KeyspaceName, Vec<RdbFile>)>> {
     let files = args.files.iter().map(|path| open(path, "")).collect::<CliResult<Vec<_>>>()?;
     if let Some(keyspace) = args.keyspace {
         return Ok(vec![(keyspace, files)]);
     }
-    let facts = files.iter().map(RdbFile::facts).collect::<CliResult<Vec<_>>>()?;
-    let Some(keyspace) = facts.iter().find_map(|facts| facts.get(KEYSPACE_FACT)) else {
+    let aux_fields = files.iter().map(RdbFile::aux_fields).collect::<CliResult<Vec<_>>>()?;
+    let Some(keyspace) =
+        aux_fields.iter().find_map(|aux_fields| aux_fields.get(KEYSPACE_AUX_FIELD))
+    else {
         return Ok(vec![(KeyspaceName::Sharded, files)]);
     };
     if files.len() > 1 {
-        let text =
-            "give only the first file of a backup, which brings the second; or add --keyspace";
+        let text = "give only the first file of a backup; the second is found by its name. Or add --keyspace";
         return Err(CliError::Usage(text.to_owned()));
     }
     if keyspace == "unsharded" {
         return Ok(vec![(KeyspaceName::Unsharded, files)]);
     }
-    let Some(id) = facts[0].get(BACKUP_ID_FACT) else {
+    let Some(id) = aux_fields[0].get(BACKUP_ID_AUX_FIELD) else {
         return Ok(vec![(KeyspaceName::Sharded, files)]);
     };
     let advice = "; to restore the sharded keyspace alone, add --keyspace sharded";
     let second = open(&unsharded_file(&args.files[0]), advice)?;
-    if second.facts()?.get(BACKUP_ID_FACT) != Some(id) {
+    if second.aux_fields()?.get(BACKUP_ID_AUX_FIELD) != Some(id) {
         let (first, second) = (&files[0].name, second.name);
         return Err(CliError::Failed(format!(
             "{first} and {second} are not of the same backup{advice}"
@@ -94,7 +119,7 @@ fn files_by_keyspace(args: &RestoreArgs) -> CliResult<Vec<(KeyspaceName, Vec<Rdb
 fn open(path: &Path, advice: &str) -> CliResult<RdbFile> {
     let name = path.display().to_string();
     match File::open(path) {
-        Ok(file) => Ok(RdbFile { name, file }),
+        Ok(file) => Ok(RdbFile { name, file, is_import: false }),
         Err(error) => Err(CliError::Failed(format!("cannot open {name}: {error}{advice}"))),
     }
 }

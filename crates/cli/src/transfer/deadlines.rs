@@ -2,12 +2,16 @@
 //!
 //! Only the source may decide that a key has expired: its PERSIST may still be on the way when the deadline passes here.
 
-use annulet_commands::{CommandWords, SUSPENDED_DEADLINES};
+use annulet_commands::{CommandArgs, SUSPENDED_DEADLINES};
 use annulet_store::DATABASES;
 
 use super::args::{KeyspaceName, NodeArgs};
 use super::target::Target;
 use crate::error::{CliError, CliResult};
+
+/// What to do after a restore or import that has ended at once.
+pub(crate) const RESUME_ADVICE: &str =
+    "start again with --flush, or run RESUMEEXPIRY in each database to let the copied keys expire";
 
 const SHIFT_MS: i64 = SUSPENDED_DEADLINES.start as i64;
 /// Deadlines from this one on, in the year 2286, are not suspended.
@@ -16,13 +20,17 @@ const SUSPENDABLE_MS_MAX: i64 = (SUSPENDED_DEADLINES.end - SUSPENDED_DEADLINES.s
 /// Returns the suspended form of a deadline or time to live in milliseconds.
 ///
 /// # Errors
-/// The reason, for a deadline that would be taken for a suspended one. Those of hash fields must also keep their order, for the
-/// options GT and LT.
-pub(crate) fn suspended(millis: i64, is_of_field: bool) -> Result<i64, &'static str> {
+/// The reason, for a deadline that would be taken for a suspended one. In an import, those of hash fields must also keep their
+/// order, for the options GT and LT of later writes.
+pub(crate) fn suspended(
+    millis: i64,
+    is_hash_field: bool,
+    is_import: bool,
+) -> Result<i64, &'static str> {
     match millis {
         ..SUSPENDABLE_MS_MAX => Ok(millis.max(1) + SHIFT_MS),
         _ if millis >= SHIFT_MS + SUSPENDABLE_MS_MAX => Ok(millis),
-        _ if is_of_field => Err("a field expires between the years 2286 and 4188"),
+        _ if is_hash_field && is_import => Err("a field expires between the years 2286 and 4188"),
         SUSPENDABLE_MS_MAX..SHIFT_MS => Ok(millis),
         _ => Err("it expires between the years 3871 and 4188"),
     }
@@ -32,7 +40,7 @@ pub(crate) fn suspended(millis: i64, is_of_field: bool) -> Result<i64, &'static 
 ///
 /// # Errors
 /// The reason, if the deadline is not a number or cannot be suspended.
-pub(crate) fn suspend(words: &mut CommandWords<'_>) -> Result<(), &'static str> {
+pub(crate) fn suspend(words: &mut CommandArgs<'_>, is_import: bool) -> Result<(), &'static str> {
     let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
     let option = |first: usize| {
         let options = words.iter().enumerate().skip(first);
@@ -54,7 +62,7 @@ pub(crate) fn suspend(words: &mut CommandWords<'_>) -> Result<(), &'static str> 
     let Some((at, unit_ms)) = found else { return Ok(()) };
     let number = words.get(at).and_then(|word| str::from_utf8(word).ok()?.parse::<i64>().ok());
     let millis = number.and_then(|it| it.checked_mul(unit_ms)).ok_or("its time is not a number")?;
-    let millis = suspended(millis, name.starts_with(b"H"))?;
+    let millis = suspended(millis, name.starts_with(b"H"), is_import)?;
     words[at] = (millis / unit_ms).to_string().into_bytes().into();
     if name.starts_with(b"EXPIRE") || name.starts_with(b"PEXPIRE") {
         // The source has checked the condition.
@@ -97,8 +105,14 @@ mod tests {
     use super::*;
 
     fn rewritten(line: &str) -> Result<String, &'static str> {
-        let mut words: CommandWords<'_> = line.split(' ').map(|it| it.as_bytes().into()).collect();
-        suspend(&mut words).map(|()| String::from_utf8(words.join(&b' ')).unwrap())
+        let mut words: CommandArgs<'_> = line.split(' ').map(|it| it.as_bytes().into()).collect();
+        suspend(&mut words, true).map(|()| String::from_utf8(words.join(&b' ')).unwrap())
+    }
+
+    #[test]
+    fn a_restore_keeps_a_late_deadline_of_a_field() {
+        assert_eq!(suspended(12_000_000_000_000, true, false), Ok(12_000_000_000_000));
+        assert!(suspended(65_000_000_000_000, true, false).is_err());
     }
 
     #[test]

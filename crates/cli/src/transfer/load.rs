@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufReader, Seek, Write};
 
-use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, printable};
+use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids, printable};
+use annulet_net::clock;
 use annulet_store::DATABASES;
 
+use super::skipped_keys::SkippedKeys;
 use super::target::{KeyCounts, Target};
 use super::{StopRequest, deadlines};
 use crate::error::{CliError, CliResult};
@@ -14,23 +17,46 @@ use crate::output::{ProgressReporter, count, size};
 
 /// Progress is shown after this many bytes of a file.
 const PROGRESS_BYTES: u64 = 256 * 1024;
-/// The most facts of a file that are kept.
-const FACTS_MAX: usize = 64;
+/// The most aux fields of a file that are kept.
+const AUX_FIELDS_MAX: usize = 64;
+
+/// Why a stream with ids of `XADD IDMP` is listed.
+pub(crate) const IDEMPOTENT_IDS: &str = "annulet keeps the stream, but not its ids of XADD IDMP";
 
 /// An open RDB file.
 pub(crate) struct RdbFile {
     /// Its path or its server, for people.
     pub(crate) name: String,
     pub(crate) file: File,
+    /// Whether it is the snapshot of an import, which the writes of the source follow.
+    pub(crate) is_import: bool,
 }
 
-/// What the first pass has found in a file.
+/// What the first pass has found in the files of a keyspace.
 #[derive(Default)]
-pub(crate) struct CheckedFile {
+pub(crate) struct CheckReport {
     /// The number of records that annulet cannot hold.
     pub(crate) unsupported: u64,
     /// Whether keys of the first 16 databases are among them.
-    pub(crate) lacks_keys: bool,
+    pub(crate) has_skipped_keys: bool,
+    /// The skipped keys that do not belong to modules.
+    pub(crate) skipped_keys: SkippedKeys,
+    /// A lower bound of the memory that the other keys take, in bytes.
+    memory_bytes_min: u64,
+}
+
+impl CheckReport {
+    /// Fails if the keys cannot fit into `capacity_bytes`.
+    pub(crate) fn check_capacity(&self, capacity_bytes: u64) -> CliResult {
+        if self.memory_bytes_min <= capacity_bytes {
+            return Ok(());
+        }
+        Err(CliError::Failed(format!(
+            "the keys need at least {} and the nodes have {}, so nothing was changed; add nodes or raise maxmemory",
+            size(self.memory_bytes_min),
+            size(capacity_bytes)
+        )))
+    }
 }
 
 /// The keys that the second pass has written.
@@ -78,35 +104,57 @@ impl RdbFile {
         Ok(Pass { source: self, reader, verb, progress, total_bytes, shown_bytes: 0 })
     }
 
-    /// Returns the facts at the beginning of the file, by name.
-    pub(crate) fn facts(&self) -> CliResult<BTreeMap<String, String>> {
-        let (mut pass, mut facts) = (self.pass("reading")?, BTreeMap::new());
-        while facts.len() < FACTS_MAX
+    /// Returns the aux fields at the beginning of the file, by name.
+    pub(crate) fn aux_fields(&self) -> CliResult<BTreeMap<String, String>> {
+        let (mut pass, mut aux_fields) = (self.pass("reading")?, BTreeMap::new());
+        while aux_fields.len() < AUX_FIELDS_MAX
             && let Ok(Some(RdbRecord::Auxiliary { name, value })) = pass.reader.next_record()
         {
-            facts.insert(printable(&name), printable(&value));
+            aux_fields.insert(printable(&name), printable(&value));
         }
-        Ok(facts)
+        Ok(aux_fields)
     }
 
-    /// Reads the whole file, and lists on stderr what annulet cannot hold.
-    pub(crate) fn check(&self, stop: &StopRequest) -> CliResult<CheckedFile> {
-        let (mut pass, mut checked) = (self.pass("checking")?, CheckedFile::default());
+    /// Reads the whole file, and lists on stderr what annulet cannot hold. Returns a digest of the names of its keys, 0 for none.
+    fn check(&self, report: &mut CheckReport, stop: &StopRequest) -> CliResult<u64> {
+        let (mut pass, mut digest) = (self.pass("checking")?, 0_u64);
+        let (hasher, now) = (BuildHasherDefault::<DefaultHasher>::new(), clock::unix_millis());
         while let Some(record) = pass.next(stop)? {
-            let (description, is_key) = match record {
+            let description = match record {
                 RdbRecord::Auxiliary { .. } => continue,
-                RdbRecord::Unsupported { description, is_key } => (description, is_key),
+                RdbRecord::Unsupported { description, is_key } => {
+                    report.has_skipped_keys |= is_key;
+                    description
+                }
                 RdbRecord::Key(mut key) => {
-                    let Err(reason) = plan(&mut key) else { continue };
-                    let (name, db) = (printable(&key.key), key.db);
-                    (format!("the key '{name}' of database {db}: {reason}"), db < DATABASES.into())
+                    let (bytes, has_ids) =
+                        (key.memory_bytes_min(), has_idempotent_ids(&key.payload));
+                    let reason = match plan(&mut key, self.is_import) {
+                        Ok((db, _)) => {
+                            if key.expires_at.is_none_or(|deadline| deadline > now.cast_signed()) {
+                                report.memory_bytes_min += bytes;
+                                digest = digest.wrapping_add(hasher.hash_one((db, &key.key)));
+                            }
+                            if !has_ids {
+                                continue;
+                            }
+                            IDEMPOTENT_IDS.to_owned()
+                        }
+                        Err(reason) => {
+                            if let Ok(db) = database(key.db) {
+                                report.has_skipped_keys = true;
+                                report.skipped_keys.insert(db, key.key.clone());
+                            }
+                            reason
+                        }
+                    };
+                    format!("the key '{}' of database {}: {reason}", printable(&key.key), key.db)
                 }
             };
-            checked.unsupported += 1;
-            checked.lacks_keys |= is_key;
-            name_unsupported(&pass.progress, &self.name, &description);
+            report.unsupported += 1;
+            report_unsupported(&pass.progress, &self.name, &description);
         }
-        Ok(checked)
+        Ok(digest)
     }
 
     /// Writes the keys that [`check`](Self::check) has not listed, with suspended deadlines. Leaves out keys that expire before
@@ -121,14 +169,15 @@ impl RdbFile {
         let mut pass = self.pass("loading")?;
         while let Some(record) = pass.next(stop)? {
             let RdbRecord::Key(mut key) = record else { continue };
-            let Ok((db, plan)) = plan(&mut key) else { continue };
+            let Ok((db, plan)) = plan(&mut key, self.is_import) else { continue };
             if key.expires_at.is_some_and(|deadline| deadline < expired_before) {
                 loaded.expired += 1;
                 continue;
             }
             loaded.counts[usize::from(db)] += 1;
             for mut words in plan.commands(&key.key, key.expires_at) {
-                deadlines::suspend(&mut words).map_err(|reason| self.failed(reason))?;
+                deadlines::suspend(&mut words, self.is_import)
+                    .map_err(|reason| self.failed(reason))?;
                 target.push(db, words).await?;
             }
         }
@@ -137,7 +186,7 @@ impl RdbFile {
 }
 
 /// Takes the payload of a key, and returns its database and how to restore it, or the reason why annulet cannot hold it.
-fn plan(key: &mut RdbKey) -> Result<(u8, RestorePlan), String> {
+fn plan(key: &mut RdbKey, is_import: bool) -> Result<(u8, RestorePlan), String> {
     let db = database(key.db)?;
     let plan = RestorePlan::new(std::mem::take(&mut key.payload));
     let plan = plan.and_then(|plan| plan.check().map(|()| plan)).map_err(|error| {
@@ -145,9 +194,9 @@ fn plan(key: &mut RdbKey) -> Result<(u8, RestorePlan), String> {
             "its value is empty or damaged, or is a stream with entries released by XNACK ({error})"
         )
     })?;
-    key.expires_at.map(|deadline| deadlines::suspended(deadline, false)).transpose()?;
+    key.expires_at.map(|deadline| deadlines::suspended(deadline, false, is_import)).transpose()?;
     for deadline in plan.field_deadlines() {
-        deadlines::suspended(deadline.cast_signed(), true)?;
+        deadlines::suspended(deadline.cast_signed(), true, is_import)?;
     }
     Ok((db, plan))
 }
@@ -158,7 +207,7 @@ pub(crate) fn database(number: u64) -> Result<u8, &'static str> {
 }
 
 /// Prints to stderr that annulet cannot hold something of `source`.
-pub(crate) fn name_unsupported(progress: &ProgressReporter, source: &str, description: &str) {
+pub(crate) fn report_unsupported(progress: &ProgressReporter, source: &str, description: &str) {
     // stderr may be closed.
     let print = || _ = writeln!(std::io::stderr(), "unsupported in {source}: {description}");
     match progress {
@@ -167,17 +216,21 @@ pub(crate) fn name_unsupported(progress: &ProgressReporter, source: &str, descri
     }
 }
 
-/// Checks files. Fails if annulet cannot hold all of them, unless `skips` allows that.
-pub(crate) fn check_all<'a>(
-    files: impl IntoIterator<Item = &'a RdbFile>,
+/// Checks the files of one keyspace. Fails if two have the same keys, or if annulet cannot hold all and `skips` is false.
+pub(crate) fn check_all(
+    files: &[RdbFile],
     skips: bool,
     stop: &StopRequest,
-) -> CliResult<CheckedFile> {
-    let mut all = CheckedFile::default();
+) -> CliResult<CheckReport> {
+    let (mut all, mut names) = (CheckReport::default(), BTreeMap::new());
     for file in files {
-        let checked = file.check(stop)?;
-        all.unsupported += checked.unsupported;
-        all.lacks_keys |= checked.lacks_keys;
+        let digest = file.check(&mut all, stop)?;
+        if let Some(other) = names.insert(digest, &file.name).filter(|_| digest != 0) {
+            return Err(CliError::Failed(format!(
+                "{other} and {} have the same keys, so nothing was changed; give only one of them",
+                file.name
+            )));
+        }
     }
     if all.unsupported > 0 && !skips {
         return Err(CliError::Failed(format!(

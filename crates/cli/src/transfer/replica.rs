@@ -37,9 +37,9 @@ pub(crate) struct ReplicaState {
     pub(crate) snapshot: Option<File>,
     pub(crate) replication_id: String,
     /// The end of the spool.
-    pub(crate) received: u64,
+    pub(crate) received_offset: u64,
     /// Up to where annulet has run the commands. Starts at the snapshot; the owner advances it.
-    pub(crate) applied: u64,
+    pub(crate) applied_offset: u64,
     /// Why the link is broken, while it is opened again.
     pub(crate) outage: Option<String>,
     /// Why the task has ended.
@@ -155,7 +155,7 @@ async fn full_sync(
     file.set_len(written - mark.map_or(0, |mark| mark.len() as u64)).map_err(disk_failure)?;
     state.send_modify(|state| {
         (state.snapshot, state.replication_id) = (Some(file), id.to_owned());
-        (state.received, state.applied) = (offset, offset);
+        (state.received_offset, state.applied_offset) = (offset, offset);
     });
     Ok(link)
 }
@@ -196,7 +196,7 @@ async fn partial_sync(
 ) -> Result<Link, LinkError> {
     let position = {
         let state = state.borrow();
-        format!("{} {}", state.replication_id, state.received + 1)
+        format!("{} {}", state.replication_id, state.received_offset + 1)
     };
     let (link, reply) = psync(source, &position).await?;
     match reply.strip_prefix("+CONTINUE").map(str::trim) {
@@ -225,14 +225,14 @@ async fn receive(
                 spool.append(bytes).map_err(disk_failure)?;
                 let count = bytes.len();
                 link.consume(count);
-                state.send_modify(|state| state.received += count as u64);
+                state.send_modify(|state| state.received_offset += count as u64);
                 heard_at = clock::boot_millis();
             }
             _ = acks.tick() => {
                 if Duration::from_millis(clock::boot_millis() - heard_at) > SOURCE_TIMEOUT {
                     return Err(LinkError::Broken("the source is silent".to_owned()));
                 }
-                let ack = format!("REPLCONF ACK {}\r\n", state.borrow().applied);
+                let ack = format!("REPLCONF ACK {}\r\n", state.borrow().applied_offset);
                 in_time(link.write_all(ack.as_bytes())).await?;
             }
         }

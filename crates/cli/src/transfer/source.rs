@@ -26,6 +26,7 @@ pub(crate) struct Source {
 
 /// The state of a source at one moment, which is never within a transaction.
 pub(crate) struct SourceState {
+    pub(crate) is_primary: bool,
     pub(crate) replication_id: String,
     /// The length of its replication stream in bytes.
     pub(crate) offset: u64,
@@ -112,6 +113,17 @@ impl Source {
         )))
     }
 
+    /// Fails if the source is a replica, which may lack writes of its primary.
+    pub(crate) fn check_role(&self, state: &SourceState) -> CliResult {
+        if state.is_primary {
+            return Ok(());
+        }
+        Err(CliError::Failed(format!(
+            "the source {} is a replica, and may lack writes; import from its primary",
+            self.address
+        )))
+    }
+
     pub(crate) fn failed(&self, error: &CallError) -> CliError {
         let advice = match error {
             CallError::Server(error) if error.code == "NOAUTH" => "; set ANNULET_SOURCE_PASSWORD",
@@ -138,7 +150,8 @@ impl SourceState {
             info_field(&info, name).ok_or_else(|| io::Error::other(format!("INFO has no {name}")))
         };
         let offset = field("master_repl_offset")?.parse().map_err(io::Error::other)?;
-        Ok(Self { replication_id: field("master_replid")?.to_owned(), offset, counts })
+        let is_primary = field("role")? == "master";
+        Ok(Self { is_primary, replication_id: field("master_replid")?.to_owned(), offset, counts })
     }
 }
 

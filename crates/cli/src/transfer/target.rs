@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
-use annulet_commands::{CommandWords, printable};
+use annulet_commands::{CommandArgs, printable};
 use annulet_store::DATABASES;
 
 use super::args::{KeyspaceName, NodeArgs};
@@ -48,21 +48,24 @@ impl Target {
         let failed = |reason: &str| {
             CliError::Failed(format!("cannot use the {keyspace} port at {address}: {reason}"))
         };
-        let connection = Connection::connect(&address, CONNECT_TIMEOUT).await;
-        let mut connection =
-            connection.map_err(|error| failed(&format!("{error}; name it with {flag}")))?;
-        let mut info = connection.call(&["INFO", "server"]).await;
-        if matches!(&info, Err(CallError::Server(error)) if error.code == "NOAUTH") {
-            let missing = || failed("it needs a password; set ANNULET_DATANODE__REQUIREPASS");
-            let password = args.password.as_deref().ok_or_else(missing)?;
-            connection.call(&["AUTH", password]).await.map_err(|it| failed(&it.to_string()))?;
-            info = connection.call(&["INFO", "server"]).await;
-        }
-        let info = info.map_err(|error| failed(&error.to_string()))?;
+        let opened = open(&address, args).await;
+        let (connection, info) =
+            opened.map_err(|reason| failed(&format!("{reason}; the port is set by {flag}")))?;
         if info_field(&info, "annulet_keyspace") != Some(&keyspace.to_string())
             || info_field(&info, "redis_mode") != Some("standalone")
         {
             return Err(failed(&format!("another port or server answers there; correct {flag}")));
+        }
+        // The sharded port need not be reachable for a command that uses only the other one.
+        if keyspace == KeyspaceName::Unsharded
+            && let Ok((_, sharded)) = open(&args.node, args).await
+            && let Some(id) = info_field(&sharded, "annulet_cluster_id")
+            && info_field(&info, "annulet_cluster_id") != Some(id)
+        {
+            return Err(failed(&format!(
+                "it belongs to another cluster than {}; correct --node or --unsharded-node",
+                args.node
+            )));
         }
         let connection = connection.with_call_timeout(CALL_TIMEOUT);
         Ok(Self { keyspace, address, connection, queue: Vec::new(), queue_bytes: 0, db: 0 })
@@ -76,7 +79,7 @@ impl Target {
     }
 
     /// Queues a command, and sends the queue if it is full.
-    pub(crate) async fn push(&mut self, db: u8, words: CommandWords<'_>) -> CliResult {
+    pub(crate) async fn push(&mut self, db: u8, words: CommandArgs<'_>) -> CliResult {
         self.select(db);
         self.queue_bytes += words.iter().map(|word| word.len()).sum::<usize>();
         self.queue.push(words.into_iter().map(|word| word.into_owned()).collect());
@@ -95,14 +98,25 @@ impl Target {
         self.queue_bytes = 0;
         let replies = self.pipeline(&queue).await?;
         for (words, reply) in queue.iter().zip(&replies) {
+            // A source replicates these only when they succeed.
+            if let ([name, _, _, ..], Some(0)) = (&words[..], reply.as_integer())
+                && (name.eq_ignore_ascii_case(b"COPY") || name.eq_ignore_ascii_case(b"MOVE"))
+            {
+                return Err(CliError::Failed(format!(
+                    "`{}` has no effect in annulet: its key was skipped or lost; delete skipped keys at the source, and start again",
+                    describe(words)
+                )));
+            }
             let Value::Error(error) = reply else { continue };
             let advice = match &*error.code {
                 "OOM" => "; add nodes or raise maxmemory",
                 "CROSSSLOT" => "; this application needs --keyspace unsharded",
                 _ => "",
             };
+            let outcome =
+                if error.code == "INDETERMINATE" { "may not have run" } else { "has refused" };
             return Err(CliError::Failed(format!(
-                "annulet has refused `{}`: {error}{advice}",
+                "annulet {outcome} `{}`: {error}{advice}",
                 describe(words)
             )));
         }
@@ -121,6 +135,15 @@ impl Target {
         self.select(db);
         self.queue.push(vec![name.into()]);
         Ok(self.send_queue().await?.pop().unwrap_or(Value::Null))
+    }
+
+    /// Returns the keys of a command, after the queued ones have run. Returns none for an invalid command.
+    pub(crate) async fn keys_of(&mut self, words: &[Vec<u8>]) -> CliResult<Vec<Vec<u8>>> {
+        self.send_queue().await?;
+        let request = [&[b"COMMAND".to_vec(), b"GETKEYS".to_vec()], words].concat();
+        let reply = self.pipeline(&[request]).await?.pop().unwrap_or(Value::Null);
+        let keys = reply.as_elements().unwrap_or_default().iter();
+        Ok(keys.filter_map(|key| Some(key.as_bytes()?.to_vec())).collect())
     }
 
     /// Counts the keys of all nodes, after the queued commands.
@@ -146,14 +169,22 @@ impl Target {
     }
 
     /// Fails unless the databases have these numbers of keys. With suspended expiry, only eviction and other clients change them.
-    pub(crate) async fn check_counts(&mut self, expected: &KeyCounts) -> CliResult {
+    /// With `may_have_fewer` the numbers are upper bounds.
+    pub(crate) async fn check_counts(
+        &mut self,
+        expected: &KeyCounts,
+        may_have_fewer: bool,
+    ) -> CliResult {
         let counts = self.key_counts().await?;
-        let Some(db) = (0..counts.len()).find(|db| counts[*db] != expected[*db]) else {
+        let is_wrong = |db: &usize| {
+            counts[*db] > expected[*db] || counts[*db] < expected[*db] && !may_have_fewer
+        };
+        let Some(db) = (0..counts.len()).find(is_wrong) else {
             return Ok(());
         };
         let reason = match counts[db] < expected[db] {
             true => {
-                "annulet has evicted or lost keys; add nodes or raise maxmemory, and see `annulet status`"
+                "another client has deleted keys, or annulet has lost them; see `annulet status`"
             }
             false => "another client writes to annulet; stop it",
         };
@@ -162,6 +193,20 @@ impl Target {
             expected[db], counts[db]
         )))
     }
+}
+
+/// Connects to a port and authenticates. Returns the connection with its reply to INFO, or the reason for a failure.
+pub(super) async fn open(address: &str, args: &NodeArgs) -> Result<(Connection, Value), String> {
+    let mut connection =
+        Connection::connect(address, CONNECT_TIMEOUT).await.map_err(|it| it.to_string())?;
+    let mut info = connection.call(&["INFO"]).await;
+    if matches!(&info, Err(CallError::Server(error)) if error.code == "NOAUTH") {
+        let missing = "it needs a password; set ANNULET_DATANODE__REQUIREPASS";
+        let password = args.password.as_deref().ok_or(missing)?;
+        connection.call(&["AUTH", password]).await.map_err(|error| error.to_string())?;
+        info = connection.call(&["INFO"]).await;
+    }
+    Ok((connection, info.map_err(|error| error.to_string())?))
 }
 
 /// Returns the name and the first argument of a command, for an error. Later arguments may be private values.

@@ -1,0 +1,112 @@
+//! Detects that the cluster has evicted or lost keys. Their number does not show that: the next write may create a key again, with
+//! only a part of its value.
+
+use std::collections::BTreeMap;
+
+use annulet_client::Value;
+
+use super::args::NodeArgs;
+use super::info_field;
+use super::target::{Target, open};
+use crate::error::{CliError, CliResult};
+
+/// The field of INFO that changes when a slot begins empty.
+const SLOT_RESETS: &str = "annulet_slot_reset_epoch_sum";
+const EMPTY_SLOTS: &str = "a node has failed, and its keys are lost";
+/// The fields of INFO that must not change while keys are written, and what a change means.
+const STABLE_FIELDS: [(&str, &str); 4] = [
+    (SLOT_RESETS, EMPTY_SLOTS),
+    ("annulet_write_loss_version", "a node has failed, and may have lost writes"),
+    ("annulet_incarnation", "the node has joined the cluster anew, and may have lost writes"),
+    ("annulet_departed_members", "a node has left the cluster, and may have evicted keys before"),
+];
+
+/// What the nodes report about evictions and failures at one moment.
+pub(crate) struct LossCounters {
+    /// The reply to INFO of the target's node.
+    info: Value,
+    /// The address of each member and its evicted keys of the target's keyspace, by incarnation.
+    evictions: BTreeMap<String, (String, u64)>,
+    /// The sum of the members' `maxmemory` in bytes; `u64::MAX` if one has no limit.
+    pub(crate) capacity_bytes: u64,
+}
+
+fn field<'a>(info: &'a Value, name: &str) -> CliResult<&'a str> {
+    info_field(info, name).ok_or_else(|| {
+        CliError::Failed(format!(
+            "INFO has no {name}; use the version of annulet that the nodes run"
+        ))
+    })
+}
+
+fn number(info: &Value, name: &str) -> CliResult<u64> {
+    field(info, name)?
+        .parse()
+        .map_err(|_| CliError::Failed(format!("{name} of INFO is not a number")))
+}
+
+fn failure(reason: &str) -> CliError {
+    CliError::Failed(format!("{reason}; see `annulet status`, and start again"))
+}
+
+impl LossCounters {
+    /// Asks every member, after the queued commands of `target`.
+    pub(crate) async fn read(node: &NodeArgs, target: &mut Target) -> CliResult<Self> {
+        let info = target.call(0, "INFO").await?;
+        let (mut evictions, mut capacity_bytes) = (BTreeMap::new(), 0_u64);
+        let members = field(&info, "annulet_member_addresses")?.split(',');
+        for (incarnation, address) in members.filter_map(|member| member.split_once('@')) {
+            let failed = |reason: &str| {
+                CliError::Failed(format!(
+                    "cannot ask the node {address} for its evictions: {reason}; every node must be reachable from here"
+                ))
+            };
+            let report = match incarnation == field(&info, "annulet_incarnation")? {
+                true => info.clone(),
+                false => open(address, node).await.map_err(|reason| failed(&reason))?.1,
+            };
+            if info_field(&report, "annulet_incarnation") != Some(incarnation) {
+                return Err(failed("another process answers there"));
+            }
+            let evicted = number(&report, &format!("annulet_{}_evicted_keys", target.keyspace))?;
+            evictions.insert(incarnation.to_owned(), (address.to_owned(), evicted));
+            capacity_bytes = match number(&report, "maxmemory")? {
+                0 => u64::MAX,
+                bytes => capacity_bytes.saturating_add(bytes),
+            };
+        }
+        Ok(Self { info, evictions, capacity_bytes })
+    }
+
+    /// Fails if keys of the target's keyspace may have been evicted or lost since these counters were read.
+    pub(crate) async fn check(&self, node: &NodeArgs, target: &mut Target) -> CliResult {
+        let now = Self::read(node, target).await?;
+        for (name, reason) in STABLE_FIELDS {
+            if field(&now.info, name)? != field(&self.info, name)? {
+                return Err(failure(reason));
+            }
+        }
+        for (incarnation, (address, evicted)) in &now.evictions {
+            if *evicted != self.evictions.get(incarnation).map_or(0, |before| before.1) {
+                return Err(CliError::Failed(format!(
+                    "the node {address} has evicted keys; add nodes or raise maxmemory"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The epochs at which the slots last began empty, as a sum.
+pub(crate) struct SlotResets(u64);
+
+impl SlotResets {
+    pub(crate) async fn read(target: &mut Target) -> CliResult<Self> {
+        number(&target.call(0, "INFO").await?, SLOT_RESETS).map(Self)
+    }
+
+    /// Fails if a slot has lost its keys since the sum was read.
+    pub(crate) async fn check(&self, target: &mut Target) -> CliResult {
+        if Self::read(target).await?.0 == self.0 { Ok(()) } else { Err(failure(EMPTY_SLOTS)) }
+    }
+}
