@@ -25,7 +25,7 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a whole cluster in this terminal, to try it; nothing is written to disk
+    /// Run a whole cluster in this terminal, to try it
     Dev(DevArgs),
     /// Run the NameNode: it decides which node has which keys
     Namenode(NamenodeArgs),

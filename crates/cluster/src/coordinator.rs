@@ -196,6 +196,8 @@ pub struct Coordinator {
     restored_check_ms: u64,
     /// When the synced positions of the members may be stored next.
     positions_due_ms: u64,
+    /// Until when migrations wait for a dead member to restart.
+    restart_deadline_ms: u64,
     last_tick_ms: u64,
     output: StepOutput,
 }
@@ -234,6 +236,7 @@ impl Coordinator {
             survivors_until_ms: None,
             restored_check_ms: 0,
             positions_due_ms: 0,
+            restart_deadline_ms: 0,
             last_tick_ms: now_ms,
             output: StepOutput::default(),
         };

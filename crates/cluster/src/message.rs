@@ -104,7 +104,7 @@ pub struct DiskReport {
     pub incarnations: Vec<Incarnation>,
     /// The copies that the node has loaded, and that it has neither served, attached to an owner nor discarded since.
     pub copies: BTreeMap<Slot, CopyVersion>,
-    /// The position at which the loaded log ends; `None` if its tail was torn, and once the node has written to it.
+    /// The position at which the loaded log ends, a torn tail included; `None` once the node has written to it.
     pub log_position: Option<u64>,
     /// Whether the operator agrees that this directory replaces a newer one of the same node.
     pub accepts_data_loss: bool,

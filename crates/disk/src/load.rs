@@ -23,6 +23,8 @@ pub struct LoadProgress {
     pub total_bytes: AtomicU64,
     /// Bytes that were read.
     pub loaded_bytes: AtomicU64,
+    /// Keys at the end. Only the caller can count them.
+    pub keys: AtomicU64,
 }
 
 /// Where the log continues. The default is the beginning of a new directory.
@@ -38,6 +40,14 @@ pub struct LogEnd {
     pub(crate) synced_offset: u64,
     /// What follows the last whole block.
     pub torn_tail: Option<TornTail>,
+}
+
+impl LogEnd {
+    /// Returns the highest position up to which the log can have been durable. A torn write may destroy the whole page that it is in.
+    pub fn position_before_tear(&self) -> u64 {
+        const PAGE_BYTES: u64 = 4096;
+        self.position + self.torn_tail.as_ref().map_or(0, |torn| torn.bytes + PAGE_BYTES)
+    }
 }
 
 /// The end of a log whose last writes were interrupted.

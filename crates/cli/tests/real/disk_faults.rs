@@ -75,6 +75,12 @@ fn damage_stops_the_start_and_a_torn_tail_is_cut() {
     assert!(cluster.node(port).log().contains("torn tail: cutting 50 bytes"));
     assert_holds(port, "saved", KEYS);
     assert_holds(port, "logged", KEYS);
+    assert_eq!(info(port, "rdb_last_load_keys_loaded"), 2 * KEYS as u64);
+
+    // The NameNode knows how far the log was synced.
+    stop(&mut cluster, port);
+    std::fs::write(&path, &bytes[..bytes.len() / 2]).expect("written");
+    assert_refused(&cluster, port, &directory, &["truncated copy", "--accept-data-loss"]);
 }
 
 #[test]
@@ -146,6 +152,7 @@ fn a_failing_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
         client.pipeline(&[vec!["MULTI"], vec!["INCR", key], vec!["EXEC"]]).remove(2),
         "EXECABORT"
     ));
+    assert!(is_error(client.call(&["MSET", &keys[&a], "v", key, "v"]), "INDETERMINATE"));
     assert_eq!(client.call(&["GET", key]), Value::bulk(count.to_string()));
     assert_eq!(client.call(&["SET", &keys[&a], "v"]), Value::ok());
     assert!(client.call(&["SAVE"]).is_error());

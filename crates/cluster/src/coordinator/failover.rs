@@ -184,6 +184,9 @@ impl Coordinator {
             ),
         };
         self.record_death(text, &member, &lost);
+        if !accepts_stale {
+            self.await_restart(&member);
+        }
         self.set_ring(without_crashed(&self.ring, id));
         self.assign(&lost);
         self.replan();

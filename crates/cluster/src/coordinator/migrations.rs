@@ -18,6 +18,9 @@ use crate::mutant::{self, Mutant};
 impl Coordinator {
     /// Starts as many batches as the limits of sources and targets allow.
     pub(super) fn start_migrations(&mut self, now_ms: u64) {
+        if self.is_awaiting_restart(now_ms) {
+            return;
+        }
         while let Some(pair) = self.next_pair(now_ms) {
             self.start_batch(now_ms, pair);
         }

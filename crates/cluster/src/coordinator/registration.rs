@@ -42,6 +42,9 @@ impl Coordinator {
         if self.is_too_early(now_ms, &registration) {
             return self.then(Effect::CloseLink(link));
         }
+        if let Some(reason) = self.divergence_reason(&registration) {
+            return self.refuse(link, &registration.node, Refusal::DataLoss, reason);
+        }
         let is_welcome = self.take_report(now_ms, link, &registration);
         self.raise_epoch_floor(&registration);
         if !is_welcome {
@@ -168,6 +171,7 @@ impl Coordinator {
     fn admit(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let info = member_info(registration);
         self.put_member(&info, false);
+        self.restart_deadline_ms = 0;
         self.log_info(format!("{}: joins at {}", info.node, info.addresses.client));
         let member = Member::new(StoredMember { info, stay: false, synced_position: 0 }, now_ms);
         self.members.insert(registration.node.id.clone(), member);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
 use super::{Coordinator, Decision, Member, SlotRecord, StoredMember};
-use crate::message::{CopyVersion, Registration, ToNode};
+use crate::message::{CopyVersion, Load, MemberInfo, MemberState, Registration, ToNode};
 use crate::replication::ReplicationMode;
 
 /// How long a restored copy waits for the other in-sync copies, in milliseconds. Each of them has every write that was acknowledged
@@ -20,7 +20,9 @@ pub(super) const RESTORE_WAIT_MS: u64 = 10_000;
 const RECHECK_MS: u64 = 50;
 
 /// How often the synced positions of the members are stored, in milliseconds.
-const STORE_POSITIONS_MS: u64 = 5_000;
+const STORE_POSITIONS_MS: u64 = 1_000;
+/// How long migrations wait for a dead member with a data directory whose keys do not fit into the other members, in milliseconds.
+pub(super) const RESTART_WAIT_MS: u64 = 60_000;
 
 /// Returns whether a new process has the data directory of a member, with all that the member is known to have synced.
 fn has_current_directory(registration: &Registration, old: &Member) -> bool {
@@ -58,7 +60,7 @@ impl Coordinator {
         let (found, advice) = match registration.disk {
             None => ("no data directory", format!("run \"annulet forget {id}\" to discard them")),
             Some(_) => (
-                "another one, or an older copy of it",
+                "another one, or an older or truncated copy of it",
                 "with --accept-data-loss yes to go on with this one".to_owned(),
             ),
         };
@@ -67,6 +69,49 @@ impl Coordinator {
                 "the data directory of {id} has the last copy of {slots} slots, and this process has {found}; start it with the right --data-dir, or {advice}"
             )
         })
+    }
+
+    /// Returns why a late node must not be accepted: it has later decisions on its disk, but this NameNode has lost its store and has gone
+    /// on with a process that replaces one it never heard of. That process had an older directory, and has served it.
+    pub(super) fn divergence_reason(&self, registration: &Registration) -> Option<String> {
+        registration
+            .disk
+            .as_ref()
+            .filter(|it| !it.copies.is_empty() && !self.are_decisions_paused())?;
+        let is_superseded = |info: &&MemberInfo| {
+            let member = self.members.get(&info.node.id).filter(|it| it.link.is_some());
+            info.node.id != registration.node.id
+                && member.is_some_and(|it| it.info.is_persistent && *it.node() != info.node)
+                && self.departed.iter().all(|left| left.node != info.node)
+        };
+        let other = &registration.members.iter().find(is_superseded)?.node.id;
+        self.stale_store_evidence(registration)?;
+        Some(format!(
+            "this data directory is newer than the NameNode's store and the directory of {other}, with which the cluster has gone on; stop the cluster, empty the NameNode's directory, give {other} its newest directory or an empty one, and start this node first"
+        ))
+    }
+
+    /// Pauses migrations if a dead member may restart from its disk, and new replicas of its slots would fill the other members.
+    pub(super) fn await_restart(&mut self, dead: &Member) {
+        let free_bytes = self.members.values().try_fold(0_u64, |sum, member| {
+            let Load { memory_bytes, memory_bytes_max, .. } = member.load;
+            (memory_bytes_max > 0)
+                .then(|| sum.saturating_add(memory_bytes_max.saturating_sub(memory_bytes)))
+        });
+        if dead.info.is_persistent && free_bytes.is_some_and(|free| free < dead.load.memory_bytes) {
+            self.restart_deadline_ms = self.last_tick_ms + RESTART_WAIT_MS;
+            self.log_info(format!(
+                "{}: its keys do not fit into the other members, so new replicas wait up to {} s for its restart",
+                dead.node(),
+                RESTART_WAIT_MS / 1000
+            ));
+        }
+    }
+
+    /// Returns whether migrations [wait for a restart](Self::await_restart). A drain does not.
+    pub(super) fn is_awaiting_restart(&self, now_ms: u64) -> bool {
+        now_ms < self.restart_deadline_ms
+            && self.members.values().all(|it| it.info.state != MemberState::Draining)
     }
 
     /// Makes a new process an in-sync replica in place of `old`, in the slots that it has on that one's disk. Returns their number.

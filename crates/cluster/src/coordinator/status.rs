@@ -302,6 +302,9 @@ impl Coordinator {
             }
         }
         reasons.extend(self.replication_unsettled_reasons());
+        if self.is_awaiting_restart(self.last_tick_ms) {
+            reasons.push("new replicas wait for a stopped node to restart".to_owned());
+        }
         for id in self.takeovers.keys() {
             reasons.push(format!("a new process claims the id {id}"));
         }

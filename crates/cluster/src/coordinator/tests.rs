@@ -50,6 +50,8 @@ struct FakeNode {
     sequence: u64,
     inbox: Vec<ToNode>,
     disk: Option<DiskReport>,
+    /// What its heartbeats report.
+    load: Load,
 }
 
 impl FakeNode {
@@ -178,6 +180,7 @@ impl TestCluster {
             sequence: 0,
             inbox: Vec::new(),
             disk: None,
+            load: Load::default(),
         };
         self.processes.insert(name, process);
     }
@@ -456,7 +459,7 @@ impl TestCluster {
             if process.running && !process.mute && process.link.is_some() {
                 process.sequence += 1;
                 let (sequence, version) = (process.sequence, process.view.version());
-                let load = Load { replicates_synchronously: true, ..Load::default() };
+                let load = Load { replicates_synchronously: true, ..process.load.clone() };
                 self.send(name, ToNameNode::Heartbeat { sequence, version, load });
             }
         }

@@ -49,13 +49,18 @@ impl Refusal {
                 exec_abort(&no_replicas())
             }
             Self::NoReplicas => no_replicas(),
-            Self::Disk(fault) if call.spec.group == Group::Transactions => {
-                exec_abort(&fault.error())
-            }
-            Self::Disk(fault) => fault.error(),
+            Self::Disk(fault) => disk_error(call, fault),
         });
         report.is_rejected = true;
         Ok(())
+    }
+}
+
+/// Returns the reply to a write that has had no effect because of the disk.
+pub(super) fn disk_error(call: &Call<'_>, fault: DiskFault) -> Error {
+    match call.spec.group == Group::Transactions {
+        true => exec_abort(&fault.error()),
+        false => fault.error(),
     }
 }
 
@@ -137,6 +142,8 @@ fn check_log_and_replicas(
     let is_write = call.spec.is_write();
     if let Some(log) = node.log().filter(|_| is_write) {
         match log.fault() {
+            // It may only read. Its supervisor rolls it back if it writes.
+            Some(DiskFault::Full) if call.spec.runs_other_commands() => {}
             Some(fault) if !call.is_blocked => return Err(Refusal::Disk(fault)),
             // A client that is blocked already goes on waiting.
             Some(_) => return Err(UNAVAILABLE),

@@ -10,11 +10,13 @@ use annulet_commands::{
 use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
 
+use super::admission::disk_error;
 use super::call::Call;
 use super::invoke::Invocation;
 use crate::state::busy_slots::{OffloadedCall, StopReason};
 use crate::state::lock_time::recent_cpu_micros;
 use crate::state::node::Node;
+use crate::state::persistence::LogQueue;
 use crate::state::stats;
 use crate::state::stats::NestedCalls;
 
@@ -74,6 +76,10 @@ pub(super) fn run(
     };
     let outcome = context.atomically(&CommandTable, &supervisor, |context| {
         annulet_commands::run(context, call.spec, call.args, reply)?;
+        if let Some(fault) = node.log().and_then(LogQueue::fault).filter(|_| context.has_written())
+        {
+            return Err(disk_error(call, fault));
+        }
         if reply.is_too_long() { Err(annulet_resp::reply_too_large()) } else { Ok(()) }
     });
     let PendingEffects { messages, mut calls, .. } = supervisor.pending.take();

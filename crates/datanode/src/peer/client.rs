@@ -336,7 +336,8 @@ impl PeerLink {
                 Some(ParseProgress::Whole { behind: bytes })
             }
             b"UNACKED" => {
-                let reason = &format!("a replica of {} has not acknowledged it", self.to.id);
+                let reason =
+                    &format!("a replica or the disk of {} has not acknowledged it", self.to.id);
                 let (id, may_fail_over) = (number(args.get(1)?)?, args.get(2)? == b"1");
                 self.answer(id, LinkResponse::Unknown { reason, may_fail_over });
                 Some(ParseProgress::Whole { behind: 0 })

@@ -289,6 +289,8 @@ impl DataNode {
             return Ok(());
         };
         let synced = log.close().await;
+        // With the end of the log, the NameNode can tell this directory from an earlier copy.
+        self.node.heartbeat_requested.notify_one();
         // The replicas take over, and in async mode they may lack acknowledged writes. No write begins any more.
         let replication = &self.node.replication;
         let caught_up = replication.wait_for_acks(replication.barrier_for_all());

@@ -194,6 +194,7 @@ fn partial_failure(head: &RequestHead, error: Error) -> Error {
     let obstacle = match &*error.code() {
         "BUSY" if head.spec.is_write() => "is busy running a script",
         "NOREPLICAS" => "has too few replicas",
+        "MISCONF" => "is on a disk that is full or has failed",
         _ => return error,
     };
     Error::Indeterminate {

@@ -111,6 +111,8 @@ pub(crate) struct Node {
     pub(crate) unevictable: Mutex<UnevictableMemory>,
     /// Whether the process ends after its drain, even if that fails.
     pub(crate) is_stopping: AtomicBool,
+    /// Makes the control link send a heartbeat before its time.
+    pub(crate) heartbeat_requested: Notify,
     pub(super) identity: ArcSwap<NodeRef>,
     cluster: OnceLock<(ClusterId, Keyspace<SlotRole>)>,
     hash_seed: OnceLock<u64>,
@@ -160,6 +162,7 @@ impl Node {
             shutdown_requested: Notify::new(),
             unevictable: Mutex::default(),
             is_stopping: AtomicBool::new(false),
+            heartbeat_requested: Notify::new(),
             idle_timeout_s: AtomicU32::new(config.timeout),
             busy_reply_threshold_ms: AtomicU64::new(config.busy_reply_threshold),
             is_protected: AtomicBool::new(config.protected_mode),

@@ -188,12 +188,7 @@ impl Node {
     pub(crate) fn disk_report(&self) -> Option<DiskReport> {
         let persistence = self.persistence.as_ref()?;
         let identity = persistence.identity.lock().clone()?;
-        let log_position = persistence
-            .log_end
-            .lock()
-            .as_ref()
-            .filter(|end| end.torn_tail.is_none())
-            .map(|end| end.position);
+        let log_position = persistence.log_end.lock().as_ref().map(LogEnd::position_before_tear);
         let copy = |slot| {
             let mut guard = self.keyspace().lock(slot);
             let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };

@@ -330,6 +330,7 @@ impl ControlLink<'_> {
                     }
                 }
                 _ = ticks.tick() => beat = true,
+                () = self.node.heartbeat_requested.notified() => beat = true,
             }
             if beat {
                 sequence += 1;

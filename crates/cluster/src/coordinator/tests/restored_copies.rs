@@ -2,7 +2,7 @@
 
 use super::failover::forget;
 use super::*;
-use crate::coordinator::restored_copies::RESTORE_WAIT_MS;
+use crate::coordinator::restored_copies::{RESTART_WAIT_MS, RESTORE_WAIT_MS};
 use crate::message::CopyVersion;
 use crate::replication::ReplicationMode;
 
@@ -292,4 +292,45 @@ fn a_restored_copy_is_promoted_although_most_machines_stay_silent() {
     start(&mut world, "a", a);
     world.run(RESTORE_WAIT_MS + 1000);
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
+}
+
+#[test]
+fn a_late_node_is_refused_when_the_cluster_has_gone_on_with_an_older_directory() {
+    let mut world = persistent(&["a"], 1, ReplicationMode::Sync);
+    let older = stop(&mut world, "a", 5);
+    start(&mut world, "a", older.clone());
+    start(&mut world, "b", empty());
+    world.settle();
+    let [_, b] = ["a", "b"].map(|name| stop(&mut world, name, 9));
+    world.stored =
+        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
+    world.restart_name_node();
+    start(&mut world, "a", older);
+    world.run(2 * RESTORE_WAIT_MS);
+    start(&mut world, "b", b);
+    world.run(500);
+    assert_eq!(
+        (world.process("b").refusal(), discarded(&world, "b")),
+        (Some(Refusal::DataLoss), 0)
+    );
+    world.settle();
+}
+
+#[test]
+fn new_replicas_wait_for_a_restart_only_if_they_would_fill_the_other_members() {
+    for (memory_bytes_max, waits) in [(1000, false), (120, true)] {
+        let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+        for name in ["a", "b", "c"] {
+            world.process(name).load =
+                Load { memory_bytes: 100, memory_bytes_max, ..Load::default() };
+        }
+        world.run(2000);
+        stop(&mut world, "a", 5);
+        let is_settled_after = |world: &mut TestCluster, span_ms| {
+            world.run(span_ms);
+            world.coordinator.unsettled_reasons().is_empty()
+        };
+        assert_eq!(is_settled_after(&mut world, RESTART_WAIT_MS / 2), !waits);
+        assert!(is_settled_after(&mut world, RESTART_WAIT_MS));
+    }
 }

@@ -164,6 +164,11 @@ impl<'a> Context<'a> {
         outcome
     }
 
+    /// Returns whether the running script or transaction has run a write command.
+    pub fn has_written(&self) -> bool {
+        self.nested.as_deref().is_some_and(|nested| nested.progress.has_written)
+    }
+
     /// Returns the state of the running script or transaction; an error outside of [`atomically`](Self::atomically).
     pub(crate) fn nested(&mut self) -> Result<&mut NestedState<'a>, Error> {
         self.nested

@@ -40,6 +40,10 @@ pub(super) const PERSISTENCE: &[MetricRow] = &[
     MetricRow::difference("rdb_last_bgsave_time_sec", last_snapshot_seconds),
     MetricRow::difference("rdb_current_bgsave_time_sec", current_snapshot_seconds),
     MetricRow::gauge("rdb_saves", |it| status(it).success_count),
+    MetricRow::fixed("rdb_last_load_keys_expired", "0"),
+    MetricRow::gauge("rdb_last_load_keys_loaded", |it| {
+        it.node.persistence.as_ref().map_or(0, |it| it.load_progress.keys.load(Relaxed))
+    }),
     MetricRow::gauge("aof_enabled", |it| it.node.persistence.is_some().into())
         .exported("redis_aof_enabled", "Whether the node has a data directory"),
     MetricRow::gauge("aof_rewrite_in_progress", |it| status(it).is_in_progress().into()),

@@ -72,6 +72,7 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, DiskError> {
         }
         guard.set_persistent();
     }
+    persistence.load_progress.keys.store(keys as u64, Relaxed);
     let (path, took_ms) =
         (persistence.directory.path().display(), clock::boot_millis() - started_ms);
     tracing::info!("loaded {keys} keys in {slots} slots from {path} in {took_ms} ms");

@@ -38,6 +38,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
     let (Some(persistence), mut stop) = (&node.persistence, node.stop.subscribe()) else { return };
     let work = async {
         let (mut measured_at, mut retry_ms) = (None, 0);
+        let mut saved_bytes = node.keyspace().used_bytes();
         let mut rotator = LogRotator { requests: rotations, start: None };
         loop {
             let _ = tokio::time::timeout(CHECK_INTERVAL, persistence.snapshot_requested.notified())
@@ -50,13 +51,20 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
             // Fast writers must not fill a small disk before the next check.
             pause_writes_at(&node, space_limit(position, usage));
             let bytes_min = node.current_config.lock().compaction_min_size;
-            if needs_compaction(usage, bytes_min) && clock::boot_millis() >= retry_ms {
+            // A few records can delete most keys, and the snapshot still has them.
+            let used_bytes = node.keyspace().used_bytes();
+            let has_shrunk = usage.snapshot_bytes > bytes_min && used_bytes < saved_bytes / 4;
+            if (has_shrunk || needs_compaction(usage, bytes_min))
+                && clock::boot_millis() >= retry_ms
+            {
                 persistence.request_snapshot();
             }
-            if persistence.snapshots.lock().is_in_progress()
-                && !save(&node, persistence, &mut rotator).await
-            {
-                retry_ms = clock::boot_millis() + RETRY_PAUSE_MS;
+            if !persistence.snapshots.lock().is_in_progress() {
+                continue;
+            }
+            match save(&node, persistence, &mut rotator).await {
+                true => saved_bytes = used_bytes.max(node.keyspace().used_bytes()),
+                false => retry_ms = clock::boot_millis() + RETRY_PAUSE_MS,
             }
         }
     };
