@@ -72,7 +72,8 @@ impl Inode {
     pub(super) fn fail_sync(&mut self) {
         let is_truncate = |change: &ContentChange| matches!(change, ContentChange::Truncate { .. });
         let drops_all = sim::random_u64().is_multiple_of(2);
-        self.unsynced.retain(|it| is_truncate(it) || !drops_all && sim::random_u64() % 4 > 0);
+        self.unsynced
+            .retain(|it| is_truncate(it) || !drops_all && !sim::random_u64().is_multiple_of(4));
         self.write_back(100);
     }
 
