@@ -59,8 +59,8 @@ pub(crate) struct SlotDecision {
     pub(crate) life: Epoch,
     /// How often the store had been rolled back before the decision.
     restores: u32,
-    /// Whether a node has received the decision.
-    is_heard: bool,
+    /// The hosts whose nodes have received the decision.
+    heard_by: BTreeSet<u32>,
 }
 
 /// A change of a slot's owner by a commit.
@@ -149,10 +149,18 @@ impl DiskContent {
     }
 
     /// Notes that a node has received the decision at an epoch of a slot.
-    pub(crate) fn note_heard(&mut self, slot: Slot, epoch: Epoch) {
+    pub(crate) fn note_heard(&mut self, host: u32, slot: Slot, epoch: Epoch) {
         let decided = self.decided.get_mut(&slot).and_then(|history| history.get_mut(&epoch));
         if let Some(decided) = decided {
-            decided.is_heard = true;
+            decided.heard_by.insert(host);
+        }
+    }
+
+    /// Notes that a node with a data directory has died, maybe before it has logged the decisions that it had received. Its next
+    /// process shows which ones its copies depend on.
+    pub(crate) fn note_forgotten(&mut self, host: u32) {
+        for decided in self.decided.values_mut().flat_map(BTreeMap::values_mut) {
+            decided.heard_by.remove(&host);
         }
     }
 
@@ -162,7 +170,7 @@ impl DiskContent {
         let history = self.decided.entry(slot).or_default();
         // Decisions that were lost with the store, and that no node had received, do not count.
         history.retain(|&epoch, decided| {
-            epoch < after.epoch || decided.is_heard || decided.restores == restores
+            epoch < after.epoch || !decided.heard_by.is_empty() || decided.restores == restores
         });
         if let Some((&highest, _)) = history.last_key_value()
             && after.epoch <= highest
@@ -183,7 +191,7 @@ impl DiskContent {
             attempt: after.attempt,
             life: after.began,
             restores,
-            is_heard: false,
+            heard_by: BTreeSet::new(),
         };
         if after.failover > last.map_or(Epoch::default(), |it| it.failover) {
             self.failovers.push((slot, sim::elapsed()));

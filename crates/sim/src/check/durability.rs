@@ -62,6 +62,7 @@ pub(super) struct Rollback {
 
 /// Records the state of a DataNode's host before a kill or a power loss.
 pub(crate) fn note_outage(world: &SimCluster, host: u32, is_power_loss: bool, at: Duration) {
+    world.disk.content().note_forgotten(host);
     let mut checker = world.durability.borrow_mut();
     let state = checker.hosts.entry(host).or_default();
     if is_power_loss && world.persistence.is_some_and(|plan| !plan.syncs_always) {

@@ -131,7 +131,7 @@ impl OwnershipChecker {
                 }
                 if role.epoch() > *highest {
                     *highest = role.epoch();
-                    content.note_heard(slot, role.epoch());
+                    content.note_heard(process.0, slot, role.epoch());
                 }
                 if !role.may_write() || content.is_left_behind(me, slot, role.epoch()) {
                     return;
