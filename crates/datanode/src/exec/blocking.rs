@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_commands::{BlockingSpec, Run};
+use annulet_net::clock;
 use annulet_resp::{OwnedArgs, Reply};
 use annulet_ring::Slot;
 use annulet_store::KeyChange;
@@ -56,14 +57,17 @@ pub(crate) async fn wait(
     request: BlockedRequest,
     budget_ms: u64,
 ) -> WaitOutcome {
-    let spec = request.spec;
+    let (spec, end_ms) = (request.spec, clock::boot_millis().saturating_add(budget_ms));
     match wait_for_element(node, slot, request, budget_ms).await {
         WaitOutcome::Reply(done) => WaitOutcome::Reply(run::await_sendable(node, spec, done).await),
         // The client may be told next that there is no element, which only the owner can know.
         WaitOutcome::Again(args) if node.replication.is_gating() || node.log().is_some() => {
             match node.confirm_read(slot).await {
-                Ok(()) => WaitOutcome::Again(args),
-                Err(_) => WaitOutcome::NotRun,
+                // A former owner has no replicas to ask, so its answer must not pass for a timeout.
+                Ok(()) if node.holds(slot) || clock::boot_millis() < end_ms => {
+                    WaitOutcome::Again(args)
+                }
+                Ok(()) | Err(_) => WaitOutcome::NotRun,
             }
         }
         outcome => outcome,
@@ -136,10 +140,12 @@ async fn wait_for_element(
             is_due = false;
             retry(node, &waiter);
         }
+        // An element may have come in time, and backpressure has kept it from this request.
+        let is_delayed = is_due && node.will_reopen(slot);
         tokio::select! {
             biased;
             () = waiter.wake.notified() => is_due = true,
-            () = &mut timeout => break,
+            () = &mut timeout, if !is_delayed => break,
             () = request.cancellation.cancelled() => break,
             _ = changes.changed() => {}
             () = tokio::time::sleep(CHECK_INTERVAL) => is_due = true,

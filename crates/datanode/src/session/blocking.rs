@@ -82,7 +82,8 @@ async fn run(
     }
     let mut args = command.args.clone();
     let (mut retry, mut is_failing) = (Retry::new(&shared.node), false);
-    let mut has_run = false;
+    // Only a turn that lasts until the deadline proves that no element has come: an earlier one may have ended at a replaced owner.
+    let (mut has_run, mut is_timed_out) = (false, false);
     loop {
         let now = clock::boot_millis();
         // Checked after `begin_blocking`, so that a later close cancels the wait.
@@ -98,7 +99,7 @@ async fn run(
             // The attempt that was lost may have taken an element.
             _ if shared.local_retry(command.reply_index).is_some() => {}
             Some(UnblockMode::WithError) => return Err(Error::Unblocked),
-            None if !has_run || now < deadline => {}
+            None if !is_timed_out => {}
             Some(UnblockMode::AsTimeout) | None => {
                 Reply::new(out, command.head.version).null_array();
                 return Ok(());
@@ -127,6 +128,7 @@ async fn run(
             WaitOutcome::Again(pinned) => {
                 shared.take_in_doubt(command.reply_index);
                 (has_run, is_failing, args) = (true, false, pinned);
+                is_timed_out = clock::boot_millis() >= deadline;
                 if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
                     // The slot has migrated; this node may learn the new owner later than the old one did.
                     Retry::new(&shared.node).wait(slot, &WaitReason::Unavailable).await?;
