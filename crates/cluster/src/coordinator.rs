@@ -230,7 +230,7 @@ impl Coordinator {
             probes: PendingProbes::default(),
             losses: LossHistory::default(),
             status_requests: Vec::new(),
-            recovery: StoreRecovery::new(now_ms, awaits_members),
+            recovery: StoreRecovery::new(now_ms, awaits_members, stored.members_version),
             settings: stored.settings,
             pending_settings: Vec::new(),
             survivors_until_ms: None,

@@ -276,14 +276,15 @@ fn the_directory_stays_small_while_a_large_database_is_overwritten() {
             .collect();
         assert!(!client.pipeline(&requests).iter().any(Value::is_error));
     }
-    let bytes = || {
-        std::fs::read_dir(cluster.data_dir(port))
+    let directory = cluster.data_dir(port);
+    let bytes_in = |directory: &Path| {
+        std::fs::read_dir(directory)
             .expect("a directory")
             .flatten()
             .filter_map(|it| Some(it.metadata().ok()?.len()))
             .sum::<u64>()
     };
-    wait::until("the log is compacted", WITHIN, || bytes() < 4_000_000);
+    wait::until("the log is compacted", WITHIN, || bytes_in(&directory) < 4_000_000);
     cluster.restart_all();
     let mut client = Client::connect(port + UNSHARDED);
     let gets: Vec<_> = (0..keys).map(|key| vec!["GET".to_owned(), key.to_string()]).collect();
@@ -291,6 +292,10 @@ fn the_directory_stays_small_while_a_large_database_is_overwritten() {
     assert!(
         client.call(&["HVALS", "large"]).items() == vec![Value::bulk(rounds.to_string()); keys]
     );
+    assert_eq!(client.call(&["SAVE"]), Value::ok());
+    let saved = bytes_in(&directory);
+    assert_eq!(client.call(&["FLUSHALL"]), Value::ok());
+    wait::until("deleted keys leave the disk", WITHIN, || bytes_in(&directory) < saved / 2);
 }
 
 #[test]

@@ -94,6 +94,8 @@ pub enum Decision {
     Ring(Ring),
     /// Epochs up to this one may not be issued any more.
     EpochFloor(Epoch),
+    /// The members are those that a node has reported for this topology version, or later ones.
+    MembersVersion(u64),
     /// All settings of the whole cluster.
     Settings(Settings),
 }
@@ -134,6 +136,8 @@ pub struct DurableState {
     pub version: u64,
     /// Epochs up to this one may not be issued.
     pub epoch_floor: Epoch,
+    /// The highest topology version whose members were adopted from a node's report.
+    pub members_version: u64,
     /// The target of the plan.
     pub ring: Ring,
     /// The members.
@@ -155,6 +159,7 @@ impl Default for DurableState {
             generation: Generation::default(),
             version: 0,
             epoch_floor: Epoch::default(),
+            members_version: 0,
             ring: Ring::new(),
             members: BTreeMap::new(),
             departed: VecDeque::new(),
@@ -197,6 +202,7 @@ impl DurableState {
             Decision::Departed(departed) => record_departure(&mut self.departed, departed.clone()),
             Decision::Ring(ring) => self.ring = ring.clone(),
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
+            Decision::MembersVersion(version) => self.members_version = *version,
             Decision::Settings(settings) => self.settings.clone_from(settings),
         }
         Ok(())

@@ -2,7 +2,9 @@
 
 use annulet_ring::NodeId;
 
-use super::{Coordinator, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember};
+use super::{
+    Coordinator, Decision, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember,
+};
 use crate::message::{MemberInfo, Registration, SlotsConfig};
 
 impl Coordinator {
@@ -34,6 +36,7 @@ impl Coordinator {
             return;
         }
         self.recovery.members_version = *version;
+        self.persist(Decision::MembersVersion(*version));
         let is_former = |id: &&NodeId| crate::message::find(members, id).is_none();
         self.recovery.former_members = self.members.keys().filter(is_former).cloned().collect();
         for info in members {

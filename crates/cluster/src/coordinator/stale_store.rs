@@ -66,7 +66,7 @@ struct ReportCounts {
 
 impl StoreRecovery {
     /// `awaits_members`: there are members that may return.
-    pub(super) fn new(now_ms: u64, awaits_members: bool) -> Self {
+    pub(super) fn new(now_ms: u64, awaits_members: bool, members_version: u64) -> Self {
         Self {
             started_ms: now_ms,
             awaits_members,
@@ -77,7 +77,8 @@ impl StoreRecovery {
             owners: BTreeSet::new(),
             lost_ms: None,
             version_seen: 0,
-            members_version: 0,
+            // That version is adopted once more, since `former_members` is not stored.
+            members_version: members_version.saturating_sub(1),
             former_members: BTreeSet::new(),
             forgotten: BTreeSet::new(),
         }

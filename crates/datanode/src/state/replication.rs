@@ -285,15 +285,17 @@ impl Replication {
         }
         let mut state = self.slot(slot);
         let term = if state.streams.is_empty() { base_term } else { Some(state.term) };
+        // A replica that has restarted from its disk may lack writes whose replies wait. So they go on waiting for its former process,
+        // until the NameNode hears from this node and removes the new one (R19).
         state.streams.retain(|stream| {
-            replicas.contains(&stream.replica) || {
+            replicas.iter().any(|it| it.id == stream.replica.id) || {
                 self.leave_stream(stream, slot);
                 false
             }
         });
         let kept = state.streams.len();
         for replica in replicas {
-            if !state.streams.iter().any(|stream| stream.replica == *replica) {
+            if !state.streams.iter().any(|stream| stream.replica.id == replica.id) {
                 state.streams.push(self.join_stream(replica, slot));
             }
         }

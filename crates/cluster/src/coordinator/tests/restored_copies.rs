@@ -334,3 +334,24 @@ fn new_replicas_wait_for_a_restart_only_if_they_would_fill_the_other_members() {
         assert!(is_settled_after(&mut world, RESTART_WAIT_MS));
     }
 }
+
+#[test]
+fn an_older_report_does_not_replace_members_after_a_restart_during_the_recovery() {
+    let mut world = persistent(&["a", "b", "c"], 0, ReplicationMode::Sync);
+    let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+    start(&mut world, "b", b);
+    world.run(1000);
+    let (b, c) = (stop(&mut world, "b", 9), stop(&mut world, "c", 9));
+    let newest = world.node("b");
+    world.stored =
+        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
+    for (name, disk) in [("c", c), ("a", a)] {
+        world.restart_name_node();
+        start(&mut world, name, disk);
+        assert_eq!(world.stored.members[&newest.id].info.node, newest);
+    }
+    start(&mut world, "b", b);
+    world.connect("c");
+    world.settle();
+    assert!(world.emptied().is_empty());
+}

@@ -233,3 +233,23 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
     }
     assert_eq!(barriers.map(|it| node.replication.check(it).is_pending()), [true, false, true]);
 }
+
+#[tokio::test]
+async fn a_reply_waits_until_a_replica_that_has_restarted_from_disk_is_removed() {
+    let ReplicaSet { owner, replica, .. } = &ReplicaSet::new();
+    owner.configure(&[owner, replica], &decision(&slots(), 1, Some(owner), &[replica]));
+    let (head, args) = (head_of("SET"), OwnedArgs::from_iter(["SET", KEY, "1"]));
+    let call = head.call(args.as_args());
+    let barrier =
+        execute_buffered(&owner.node, &call, &[slot()], &mut BytesMut::new(), head.version)
+            .expect("it runs")
+            .barrier;
+    let restarted = &Member::serving(3, Config::default());
+    assert_eq!(restarted.info.node.id, replica.info.node.id);
+    owner.configure(&[owner, restarted], &decision(&slots(), 2, Some(owner), &[restarted]));
+    // An acknowledgement of the new process would say nothing about the write.
+    assert!(!owner.node.replication.is_attached(slot(), &restarted.info.node));
+    assert!(owner.node.replication.check(barrier).is_pending());
+    owner.configure(&[owner, restarted], &decision(&slots(), 3, Some(owner), &[]));
+    assert_eq!(owner.node.replication.check(barrier), std::task::Poll::Ready(Ok(())));
+}

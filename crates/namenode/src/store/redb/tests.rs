@@ -66,6 +66,7 @@ fn groups() -> Vec<Vec<Decision>> {
             Decision::MemberGone(NodeId::new("b").unwrap()),
             Decision::Departed(DepartedNode { node: node("b"), dead: true }),
             Decision::EpochFloor(Epoch(40)),
+            Decision::MembersVersion(7),
             Decision::Settings(settings()),
             Decision::Generation(Generation(2)),
         ],
