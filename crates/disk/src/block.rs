@@ -68,7 +68,7 @@ impl BlockHeader {
     }
 }
 
-/// What follows in a file.
+/// The result of reading one block: the block, the end of the file, or invalid bytes.
 pub(crate) enum NextBlock<'a> {
     Block(BlockHeader, &'a [u8]),
     End,

@@ -38,7 +38,7 @@ pub struct LogEnd {
     pub(crate) offset: u64,
     /// The file offset up to which the file is known to be durable.
     pub(crate) synced_offset: u64,
-    /// What follows the last whole block.
+    /// The incomplete or invalid bytes at the end of the newest log file, if any.
     pub torn_tail: Option<TornTail>,
 }
 
