@@ -48,7 +48,10 @@ pub(super) async fn run(
         )
         .await;
         let unreachable = |member: &MemberInfo| {
-            Error::Other(format!("ERR the node {} does not answer", member.node.id))
+            Error::Other(format!(
+                "ERR the node {} does not answer; check it with \"annulet status\", and try again",
+                member.node.id
+            ))
         };
         members
             .iter()
