@@ -342,6 +342,13 @@ fn with_fsync_always_a_write_is_synced_before_its_reply() {
     let cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
     let mut client = Client::connect(cluster.ports()[0]);
     assert_eq!(client.call(&["CONFIG", "SET", "appendfsync", "always"]), Value::ok());
+    // The other node may get the setting after the reply, and the replicas may still be logging their start.
+    for port in cluster.ports() {
+        wait::until("the node has the policy and an idle log", WITHIN, || {
+            run(port, "CONFIG GET appendfsync").items().contains(&Value::bulk("always"))
+                && info(port, "aof_buffer_length") == 0
+        });
+    }
     for key in 0..10 {
         assert_eq!(client.call(&["SET", &key.to_string(), "v"]), Value::ok());
         assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
