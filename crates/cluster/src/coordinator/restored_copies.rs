@@ -2,7 +2,8 @@
 //!
 //! A new process with the data directory of a member takes that member's place among the in-sync replicas. Then, for each slot:
 //! - If a node has kept the slot in memory, that node serves it, and the copies from disk are discarded.
-//! - Else the in-sync copy with the highest version is promoted, since each may have lost the end of its log. Equal ones stay replicas.
+//! - Else it waits for all in-sync copies, and the one with the highest version is promoted. Equal ones stay replicas. No timeout ends
+//!   that wait, only `annulet forget`: a copy cannot tell whether it has lost the end of its log, or was put back from a backup.
 //! - A copy that is not in sync is *stale*. It is kept while the slot waits, and only `annulet forget` or `--accept-data-loss` promotes it.
 
 use std::collections::BTreeMap;
@@ -11,11 +12,7 @@ use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
 use super::{Coordinator, Decision, Member, SlotRecord, StoredMember};
 use crate::message::{CopyVersion, Load, MemberInfo, MemberState, Registration, ToNode};
-use crate::replication::ReplicationMode;
 
-/// How long a restored copy waits for the other in-sync copies, in milliseconds. Each of them has every write that was acknowledged
-/// as durable, so this only saves the last writes before a power loss, and full syncs.
-pub(super) const RESTORE_WAIT_MS: u64 = 10_000;
 /// How often undecided copies are looked at, in milliseconds.
 const RECHECK_MS: u64 = 50;
 
@@ -129,7 +126,7 @@ impl Coordinator {
         self.abort_where(|batch| batch.slots.intersects(&inherited));
         for slot in inherited.iter() {
             let mut record = self.slots.get(slot).clone();
-            // The former owner stays the first of the holders.
+            // The former owner stays the first of the holders, and so is promoted among equal copies.
             record.replicas.splice(..0, record.owner.take_if(|owner| owner == old));
             record.replicas.iter_mut().filter(|it| *it == old).for_each(|it| it.clone_from(new));
             self.decide(slot, record);
@@ -166,7 +163,7 @@ impl Coordinator {
         let (mut changed, mut promoted) = (SlotSet::new(), 0);
         let mut discarded: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
         for slot in slots.iter() {
-            if let Some(copies) = self.newest_copies(now_ms, slot) {
+            if let Some(copies) = self.newest_copies(slot) {
                 self.promote_restored(slot, copies);
                 changed.insert(slot);
                 promoted += 1;
@@ -230,38 +227,20 @@ impl Coordinator {
         }
     }
 
-    /// Returns the holders of a slot's newest in-sync copies, if these are from disk and the slot waits for no other one.
-    fn newest_copies(&self, now_ms: u64, slot: Slot) -> Option<Vec<NodeRef>> {
+    /// Returns the holders of a slot's newest in-sync copies, if all in-sync copies have been loaded from disk.
+    fn newest_copies(&self, slot: Slot) -> Option<Vec<NodeRef>> {
         let record = self.slots.get(slot);
-        let (mut copies, mut is_complete, mut since_ms) = (Vec::new(), true, now_ms);
-        for node in record.holders() {
-            let member = self.members.get(&node.id)?;
-            match member.restored.get(&slot).filter(|_| record.owner.as_ref() != Some(node)) {
-                Some(&version) if member.can_migrate() => {
-                    copies.push((version, node));
-                    since_ms = since_ms.min(member.restored_ms);
-                }
-                _ if member.failure_checked_ms.is_some() || self.is_lost(&node.id) => {
-                    is_complete = false
-                }
-                // It has the slot in memory, or may have.
-                Some(_) | None => return None,
-            }
-        }
-        // In async mode only the former owner has every acknowledged write.
-        let has_owner = copies.first().map(|(_, node)| *node) == record.holders().next();
-        let may_lag = !has_owner && self.replication().mode == ReplicationMode::Async;
-        if !is_complete && (may_lag || now_ms < since_ms + RESTORE_WAIT_MS) {
+        // An owner has the slot in memory, or may have.
+        if record.owner.is_some() {
             return None;
         }
-        let newest = copies.iter().map(|(version, _)| *version).max()?;
-        Some(
-            copies
-                .into_iter()
-                .filter(|(version, _)| *version == newest)
-                .map(|(_, node)| node.clone())
-                .collect(),
-        )
+        let version_of = |node: &NodeRef| {
+            self.members.get(&node.id).filter(|it| it.can_migrate())?.restored.get(&slot)
+        };
+        let versions: Vec<_> = record.replicas.iter().map(version_of).collect::<Option<_>>()?;
+        let newest = versions.iter().max()?;
+        let copies = record.replicas.iter().zip(&versions);
+        Some(copies.filter(|(_, it)| *it == newest).map(|(node, _)| node.clone()).collect())
     }
 
     /// Makes the first of equal restored copies the owner of a slot, and the others its only replicas.

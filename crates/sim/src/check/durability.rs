@@ -16,8 +16,6 @@ use crate::world::{SimCluster, host_number};
 
 /// With `everysec`: the longest time for which an acknowledged write is not durable on a healthy host.
 pub(super) const UNSYNCED_MAX: Duration = Duration::from_secs(2);
-/// How long a copy from disk waits for the other in-sync copies, by the fastest clock.
-const RESTORE_WAIT: Duration = Duration::from_millis(9_900);
 
 /// What the data directories of a run may have lost.
 #[derive(Debug, Default)]
@@ -147,7 +145,7 @@ impl DurabilityChecker {
             writes.filter(|(ran, sequence, _)| *ran < epoch && *sequence > content.sequence);
         let Some(first_missing) = missing.map(|(_, _, at)| *at).min() else { return };
         let Some(outage) = self.worst_outage(host, first_missing) else { return };
-        // An in-sync copy that has kept its power has all acknowledged writes, and wins if it returns in time.
+        // An in-sync copy that has kept its power has all acknowledged writes, and wins.
         let has_lost_power = |node: &NodeRef| {
             let outage = host_number(node).and_then(|it| self.worst_outage(it, first_missing));
             outage.is_some_and(|it| it.lost_since < Duration::MAX)
@@ -155,9 +153,8 @@ impl DurabilityChecker {
         let content = world.disk.content();
         let promoted = content.decided.get(&slot).and_then(|all| all.get(&epoch));
         let holders = content.holders_before(slot, promoted.map_or(epoch, |it| it.failover));
-        let is_best_copy = world.replication.mode == ReplicationMode::Async
-            || holders.iter().all(has_lost_power)
-            || at >= outage.at + RESTORE_WAIT;
+        let is_best_copy =
+            world.replication.mode == ReplicationMode::Async || holders.iter().all(has_lost_power);
         let lost_since = if is_best_copy { outage.lost_since } else { Duration::MAX };
         tracing::debug!(%slot, %epoch, ?lost_since, "a copy from disk lacks writes");
         self.rollbacks.push(Rollback { slot, epoch, at, lost_since });

@@ -16,7 +16,7 @@ const PERSISTENCE_PERCENT: u64 = 40;
 const FAULTS_MAX: u64 = 4;
 /// Percentage of outages and faults of disks that are followed by an outage of the same node.
 const FOLLOWED_PERCENT: u64 = 45;
-/// Percentage of outages that last longer than a copy from disk waits for the others.
+/// Percentage of outages that last longer than every timeout.
 const LONG_OUTAGE_PERCENT: u64 = 3;
 const LONG_OUTAGE: Duration = Duration::from_secs(15);
 /// The shortest time for which a disk is slow: after it, replies have to wait even with `everysec`.

@@ -2,9 +2,12 @@
 
 use super::failover::forget;
 use super::*;
-use crate::coordinator::restored_copies::{RESTART_WAIT_MS, RESTORE_WAIT_MS};
+use crate::coordinator::restored_copies::RESTART_WAIT_MS;
 use crate::message::CopyVersion;
 use crate::replication::ReplicationMode;
+
+/// Longer than every timeout of the failure detector, in milliseconds.
+const LONG_WAIT_MS: u64 = 20_000;
 
 /// What a stopped node has on its disk.
 #[derive(Clone)]
@@ -59,7 +62,7 @@ fn discarded(world: &TestCluster, name: &str) -> usize {
 fn slots_wait_for_the_disk_of_a_failed_node_and_return_to_it() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
     let (slots, disk) = (world.owned("a"), stop(&mut world, "a", 5));
-    world.run(2 * RESTORE_WAIT_MS);
+    world.run(LONG_WAIT_MS);
     assert_eq!(world.coordinator.replication_status().unavailable_slots, slots.len());
     start(&mut world, "a", disk);
     world.settle();
@@ -77,7 +80,7 @@ fn equal_copies_keep_their_roles_and_else_the_highest_version_wins() {
         world.restart_name_node();
         world.hold_after(0);
         start(&mut world, "a", a);
-        world.run(RESTORE_WAIT_MS / 2);
+        world.run(LONG_WAIT_MS);
         assert!(world.owned("a").is_empty(), "the first to return does not win");
         start(&mut world, "b", b);
         world.run(500);
@@ -117,17 +120,24 @@ fn a_copy_in_memory_wins_over_one_from_disk() {
 }
 
 #[test]
-fn a_restored_replica_is_promoted_after_a_wait_but_not_in_async_mode() {
-    for mode in [ReplicationMode::Sync, ReplicationMode::Async] {
-        let mut world = persistent(&["a", "b"], 1, mode);
-        let slots = world.owned("a").len();
-        let (a, _) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+fn a_restored_copy_waits_for_the_other_in_sync_one_or_for_an_administrator() {
+    for returns in [true, false] {
+        let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+        // The first one has lost writes that it had synced, and the NameNode had not heard of them.
+        let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 9));
+        world.hold_after(0);
         start(&mut world, "a", a);
-        world.run(RESTORE_WAIT_MS + 1000);
-        assert_eq!(
-            world.owned("a").len(),
-            if mode == ReplicationMode::Sync { SLOT_COUNT } else { slots }
-        );
+        world.run(LONG_WAIT_MS);
+        assert!(world.owned("a").is_empty());
+        assert_eq!(world.coordinator.replication_status().unavailable_slots, SLOT_COUNT);
+        let reasons = world.coordinator.unsettled_reasons();
+        assert!(reasons.iter().any(|it| it.contains("annulet forget b")), "{reasons:?}");
+        match returns {
+            true => start(&mut world, "b", b),
+            false => assert_eq!(forget(&mut world, "b"), Ok(0)),
+        }
+        world.run(500);
+        assert_eq!(world.owned(if returns { "b" } else { "a" }).len(), SLOT_COUNT);
         assert!(world.emptied().is_empty());
     }
 }
@@ -139,7 +149,7 @@ fn a_stale_copy_is_kept_and_only_an_administrator_promotes_it() {
     world.run(1000);
     stop(&mut world, "b", 9);
     start(&mut world, "a", stale);
-    world.run(2 * RESTORE_WAIT_MS);
+    world.run(LONG_WAIT_MS);
     assert_eq!((world.owned("a").len(), discarded(&world, "a")), (0, 0));
     assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT));
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
@@ -179,7 +189,7 @@ fn an_older_directory_does_not_replace_the_copies_of_a_replica_that_is_down() {
     let (_, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
     world.hold_after(0);
     start(&mut world, "a", older);
-    world.run(2 * RESTORE_WAIT_MS);
+    world.run(LONG_WAIT_MS);
     assert!(world.owned("a").is_empty());
     start(&mut world, "b", b);
     world.run(500);
@@ -246,14 +256,14 @@ fn consent_to_a_loss_does_not_make_an_older_directory_win_over_other_copies() {
         starts.rotate_left(usize::from(!is_in_sync));
         for (name, disk) in starts {
             start(&mut world, name, disk);
-            world.run(2 * RESTORE_WAIT_MS);
+            world.run(LONG_WAIT_MS);
         }
         assert_eq!(world.owned("b").len(), SLOT_COUNT);
     }
 }
 
 #[test]
-fn in_async_mode_a_slot_also_waits_for_an_owner_that_has_failed_again_before_its_promotion() {
+fn a_slot_also_waits_for_an_owner_that_has_failed_again_before_its_promotion() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Async);
     let slots = world.owned("a");
     let (mut a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 5));
@@ -263,7 +273,7 @@ fn in_async_mode_a_slot_also_waits_for_an_owner_that_has_failed_again_before_its
         a = stop(&mut world, "a", 9);
     }
     start(&mut world, "b", b);
-    world.run(2 * RESTORE_WAIT_MS);
+    world.run(LONG_WAIT_MS);
     assert!(!world.owned("b").intersects(&slots));
 }
 
@@ -285,12 +295,14 @@ fn a_copy_that_was_made_while_the_node_ran_is_refused_also_by_a_restarted_name_n
 }
 
 #[test]
-fn a_restored_copy_is_promoted_although_most_machines_stay_silent() {
+fn an_administrator_can_give_up_most_machines_although_they_stay_silent() {
     let mut world = persistent(&["a", "b", "c"], 2, ReplicationMode::Sync);
     let [a, ..] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
     ["b", "c"].into_iter().for_each(|name| world.process(name).mute = true);
     start(&mut world, "a", a);
-    world.run(RESTORE_WAIT_MS + 1000);
+    world.run(LONG_WAIT_MS);
+    assert_eq!(["b", "c"].map(|name| forget(&mut world, name)), [Ok(0), Ok(0)]);
+    world.run(500);
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
 }
 
@@ -306,7 +318,7 @@ fn a_late_node_is_refused_when_the_cluster_has_gone_on_with_an_older_directory()
         DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
     world.restart_name_node();
     start(&mut world, "a", older);
-    world.run(2 * RESTORE_WAIT_MS);
+    world.run(LONG_WAIT_MS);
     start(&mut world, "b", b);
     world.run(500);
     assert_eq!(
