@@ -13,7 +13,7 @@ use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
-pub const PROTOCOL_VERSION: u32 = 11;
+pub const PROTOCOL_VERSION: u32 = 12;
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;

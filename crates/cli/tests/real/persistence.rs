@@ -342,17 +342,32 @@ fn with_fsync_always_a_write_is_synced_before_its_reply() {
     let cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
     let mut client = Client::connect(cluster.ports()[0]);
     assert_eq!(client.call(&["CONFIG", "SET", "appendfsync", "always"]), Value::ok());
-    // The other node may get the setting after the reply, and the replicas may still be logging their start.
     for port in cluster.ports() {
-        wait::until("the node has the policy and an idle log", WITHIN, || {
-            run(port, "CONFIG GET appendfsync").items().contains(&Value::bulk("always"))
-                && info(port, "aof_buffer_length") == 0
-        });
+        assert!(run(port, "CONFIG GET appendfsync").items().contains(&Value::bulk("always")));
+        // The replicas may still be logging their start.
+        wait::until("the log is idle", WITHIN, || info(port, "aof_buffer_length") == 0);
     }
     for key in 0..10 {
         assert_eq!(client.call(&["SET", &key.to_string(), "v"]), Value::ok());
         assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
     }
+}
+
+#[test]
+fn a_new_fsync_policy_is_not_confirmed_while_a_node_lacks_it() {
+    let mut cluster =
+        Cluster::start_with(2, &[DATA_DIRS, ("ANNULET_DATANODE__FORWARD_TIMEOUT_MS", "1000")]);
+    let [a, b] = cluster.ports().try_into().expect("two nodes");
+    cluster.node(b).pause();
+    let reply = run(a, "CONFIG SET appendfsync always");
+    assert!(
+        matches!(&reply, Value::Error(text) if text.contains("has not confirmed")),
+        "{reply:?}"
+    );
+    cluster.node(b).signal(Signal::CONT);
+    wait::until("both nodes confirm it", WITHIN, || {
+        run(a, "CONFIG SET appendfsync always") == Value::ok()
+    });
 }
 
 #[test]

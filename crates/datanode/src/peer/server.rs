@@ -234,7 +234,7 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
             let (id, request, node) =
                 (number(args.get(1)?)?, DiskRequest::parse(args.get(2)?)?, Arc::clone(node));
             spawn(deferred, async move |deferred| {
-                let reply = async { node.persistence.as_ref()?.answer(request).await }.await;
+                let reply = node.answer_disk_request(request).await;
                 respond(id, &reply.map(DiskReply::encode).unwrap_or_default(), deferred);
             });
         }

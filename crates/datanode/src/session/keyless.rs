@@ -92,7 +92,12 @@ pub(super) async fn run_on_connection(
         match ran.await.unwrap_or_else(closed)? {
             (out, None) => return Ok(out),
             (out, Some(DeferredAction::ChangeSettings(change))) => {
-                return change_cluster(&shared.node, change).await.map(|()| out);
+                let sets_fsync_policy = change.sets("fsync");
+                change_cluster(&shared.node, change).await?;
+                if sets_fsync_policy {
+                    persistence::await_fsync_policy(shared).await?;
+                }
+                return Ok(out);
             }
             (out, Some(DeferredAction::ConfirmRead(slot))) => {
                 let confirmed = shared.node.confirm_read(slot).await;

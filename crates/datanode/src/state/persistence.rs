@@ -82,6 +82,8 @@ pub(crate) struct DiskReply {
     pub(crate) ended: u64,
     pub(crate) succeeded: u64,
     pub(crate) saved_at_s: u64,
+    /// The topology version whose settings the node has applied.
+    pub(crate) version: u64,
 }
 
 impl DiskRequest {
@@ -100,12 +102,13 @@ impl DiskRequest {
 
 impl DiskReply {
     pub(crate) fn encode(self) -> Vec<u8> {
-        [self.requested, self.ended, self.succeeded, self.saved_at_s].map(u64::to_le_bytes).concat()
+        let Self { requested, ended, succeeded, saved_at_s, version } = self;
+        [requested, ended, succeeded, saved_at_s, version].map(u64::to_le_bytes).concat()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let [requested, ended, succeeded, saved_at_s] = crate::util::parse::words(bytes)?;
-        Some(Self { requested, ended, succeeded, saved_at_s })
+        let [requested, ended, succeeded, saved_at_s, version] = crate::util::parse::words(bytes)?;
+        Some(Self { requested, ended, succeeded, saved_at_s, version })
     }
 }
 
@@ -142,20 +145,22 @@ impl Persistence {
         status.requested = status.started + 1;
         self.snapshot_requested.notify_one();
     }
-
-    /// Carries out a request. Returns `None` if the log cannot be synced.
-    pub(crate) async fn answer(&self, request: DiskRequest) -> Option<DiskReply> {
-        match request {
-            DiskRequest::Status => {}
-            DiskRequest::Save => self.request_snapshot(),
-            DiskRequest::Sync => self.log.sync().await.ok()?,
-        }
-        let SnapshotStatus { requested, ended, succeeded, saved_at_s, .. } = *self.snapshots.lock();
-        Some(DiskReply { requested, ended, succeeded, saved_at_s })
-    }
 }
 
 impl Node {
+    /// Carries out a request to the data directory. Returns `None` if there is none, or its log cannot be synced.
+    pub(crate) async fn answer_disk_request(&self, request: DiskRequest) -> Option<DiskReply> {
+        let persistence = self.persistence.as_ref()?;
+        match request {
+            DiskRequest::Status => {}
+            DiskRequest::Save => persistence.request_snapshot(),
+            DiskRequest::Sync => persistence.log.sync().await.ok()?,
+        }
+        let SnapshotStatus { requested, ended, succeeded, saved_at_s, .. } =
+            *persistence.snapshots.lock();
+        Some(DiskReply { requested, ended, succeeded, saved_at_s, version: self.view().version() })
+    }
+
     /// Returns the queue of the log, if the node has a data directory.
     #[inline]
     pub(crate) fn log(&self) -> Option<&LogQueue> {

@@ -146,6 +146,11 @@ impl ConfigChange {
         checked.collect::<Result<_, _>>().map(Self)
     }
 
+    /// Returns whether the setting with this name is among the changes. An alias does not match.
+    pub(crate) fn sets(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// Applies the changes to this node.
     pub(crate) fn apply(self, node: &Node) {
         let values: Vec<_> = self.0.iter().map(|(name, text)| (&**name, &**text)).collect();
