@@ -128,3 +128,10 @@ fn a_stream_with_idempotent_ids_is_recognized() {
     assert!(!has_idempotent_ids(&payload(b"\x01\x08producer\x00")));
     assert!(!has_idempotent_ids(&payload(b"\x00")));
 }
+
+#[test]
+fn a_damaged_length_does_not_read_the_rest_of_the_file() {
+    let file = [&b"REDIS0009\x00\x01k\x80\xff\xff\xff\xff"[..], &[0; 1000]].concat();
+    let error = records(&file).expect_err("a damaged file");
+    assert!(error.offset < 20 && error.reason.contains("damaged"), "{error}");
+}

@@ -92,6 +92,7 @@ def restore_and_backup(setup):
     keys = data.assert_equal([source.port], setup.ports["sharded"])
     setup.run("backup", "dump.rdb", "--for", setup.server)
     setup.run("restore", "dump.rdb", "--flush")
+    setup.run("restore", "dump.rdb", "--flush", "--keyspace", "unsharded", fails_with=["has the sharded keyspace"])
     for keyspace, name in [("sharded", "dump.rdb"), ("unsharded", "dump.unsharded.rdb")]:
         loaded = setup.redis("--dir", setup.folder, "--dbfilename", name, "--sanitize-dump-payload", "yes")
         data.assert_equal([loaded.port], setup.ports[keyspace])
@@ -249,6 +250,16 @@ def failed_imports(setup):
     process = setup.follow(source.url, "--flush")
     setup.processes.stop(source.process)
     finish(process, "may be missing")
+
+
+def unstopped_application(setup):
+    """An import that ends while its source is written to says so. Keys that expire there are no reason."""
+    source = setup.redis()
+    source.pipeline([["SET", number, 1, "PX", 1 + number * 10] for number in range(1000)])
+    expect("still in use" in finish(setup.follow(source.url)), False)
+    process = setup.follow(source.url, "--flush")
+    with data.writing([source.port], lambda: [["INCR", "counter"]]):
+        expect("still in use" in finish(process), True)
 
 
 def full_target(setup):
@@ -464,5 +475,5 @@ def large_data(setup):
     return "peak memory with 300 MiB of keys: " + ", ".join(figures)
 
 
-SHORT = [restore_and_backup, live_import, late_persist, refusals, consistent_backup]
+SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, refusals, consistent_backup]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import, failover_during_backup, large_data]

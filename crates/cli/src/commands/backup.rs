@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 use crate::error::{CliError, CliResult};
 use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::args::{BackupArgs, KeyspaceName, ServerKind};
-use crate::transfer::loss::SlotResets;
+use crate::transfer::loss::ResetEpochSum;
 use crate::transfer::target::Target;
 use crate::transfer::{BACKUP_ID_AUX_FIELD, KEYSPACE_AUX_FIELD, StopRequest, unsharded_file};
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(args: &BackupArgs) -> CliResult {
             let mut target = Target::connect(&args.node, file.keyspace).await?;
             let resets = match &first_resets {
                 Some(resets) => resets,
-                None => first_resets.insert(SlotResets::read(&mut target).await?),
+                None => first_resets.insert(ResetEpochSum::read(&mut target).await?),
             };
             file.write_keyspace(&mut target, &stop).await?;
             resets.check(&mut target).await?;
@@ -230,6 +230,14 @@ impl BackupFile {
                         return Ok(());
                     }
                     cursor
+                }
+                (Value::Error(error), _)
+                    if attempts == ATTEMPTS_MAX
+                        && error.message.starts_with("The dump has ended") =>
+                {
+                    return Err(failed(&format!(
+                        "its dump was aborted {ATTEMPTS_MAX} times. Unless another backup runs, its large keys are written to and need too much memory meanwhile; pause their writers, or raise maxmemory"
+                    )));
                 }
                 (Value::Error(error), _) if attempts == ATTEMPTS_MAX || error.code == "ERR" => {
                     return Err(failed(error));

@@ -28,6 +28,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(5);
 const CHECK_INTERVAL_MS: u64 = 5000;
 /// How often the last round is tried while a source cannot be reached.
 const LAST_ROUNDS_MAX: u32 = 10;
+/// How long after the last round the sources are watched for an application that has not stopped.
+const LATE_WRITES_WAIT: Duration = Duration::from_millis(500);
 /// The lag is shown after this many commands.
 const PROGRESS_COMMANDS: u64 = 4096;
 
@@ -51,11 +53,13 @@ struct Import<'a> {
     stop: &'a StopRequest,
     upstreams: Vec<Upstream>,
     target: Target,
-    skipped: CheckReport,
+    report: CheckReport,
     progress: ProgressReporter,
     /// The moment of the sources that the copy shows at least, in boot milliseconds.
     copied_at: u64,
     commands: u64,
+    /// Those of `commands` that cannot stem from expiry or eviction.
+    client_writes: u64,
 }
 
 pub(crate) async fn run(args: &ImportArgs) -> CliResult {
@@ -71,21 +75,30 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
         upstreams.push(Upstream::start(source).await?);
     }
     let snapshots = download(&mut upstreams, stop).await?;
-    let skipped = load::check_all(&snapshots, args.load.skip_unsupported, stop)?;
-    if !skipped.skipped_keys.is_complete() {
+    let report = load::check_all(&snapshots, args.load.skip_unsupported, stop)?;
+    if !report.skipped_keys.is_complete() {
         let text = "too many keys are skipped to recognize later writes to them, so nothing was changed; delete them at the source";
         return Err(CliError::Failed(text.to_owned()));
     }
     // A new connection, since the download may take longer than the node's `timeout`.
     let (mut target, progress) = (Target::connect(node, keyspace).await?, ProgressReporter::new());
-    skipped.check_capacity(LossCounters::read(node, &mut target).await?.capacity_bytes)?;
-    let mut import =
-        Import { args, stop, upstreams, target, skipped, progress, copied_at, commands: 0 };
+    report.check_capacity(LossCounters::read(node, &mut target).await?.capacity_bytes)?;
+    let mut import = Import {
+        args,
+        stop,
+        upstreams,
+        target,
+        report,
+        progress,
+        copied_at,
+        commands: 0,
+        client_writes: 0,
+    };
     let keys = import.copy(snapshots).await;
-    let Import { target, skipped, progress, .. } = import;
+    let Import { target, report, progress, .. } = import;
     drop(progress);
     let keys = count(deadlines::resume(node, keyspace, keys).await?, "key");
-    let skipped = load::skipped_note(skipped.unsupported);
+    let skipped = load::skipped_note(report.unsupported);
     output::print(&format!("imported {keys} to the {keyspace} port {}{skipped}", target.address))
 }
 
@@ -112,6 +125,8 @@ async fn download(upstreams: &mut [Upstream], stop: &StopRequest) -> CliResult<V
             }
         }
         let sources = count(upstreams.len() as u64, "server");
+        // A diskless sync does not announce its size. The bar is then half full at a GiB.
+        let total = if total < done { done + (1 << 30) } else { total };
         progress.show(done, total, &format!("downloading from {sources}: {}", size(done)));
         tokio::time::sleep(ROUND_PAUSE).await;
     }
@@ -186,6 +201,7 @@ impl Import<'_> {
             );
         }
         let (mut checked_at, mut last_rounds) = (clock::boot_millis(), 0);
+        let mut writes_at_stop = None;
         loop {
             // Read before the sources are asked, so that the last round has every write from before the signal.
             let (is_last, began) =
@@ -199,11 +215,23 @@ impl Import<'_> {
                         self.verify(&counts, &counters).await?;
                         checked_at = clock::boot_millis();
                     }
+                    if is_last && !self.args.once && writes_at_stop.is_none() {
+                        writes_at_stop = Some(self.client_writes);
+                        tokio::time::sleep(LATE_WRITES_WAIT).await;
+                        continue;
+                    }
                     if is_last {
+                        let late = writes_at_stop.map_or(0, |it| self.client_writes - it);
+                        if late > 0 {
+                            self.progress.print(&format!(
+                                "warning: the source is still in use ({} after Ctrl-C), and its further writes are not imported; to switch over, stop the application and import again with --flush",
+                                count(late, "write")
+                            ));
+                        }
                         return Ok(self.target.key_counts().await?.iter().sum());
                     }
                 }
-                Err(outage) if last_rounds == LAST_ROUNDS_MAX => {
+                Err(outage) if last_rounds >= LAST_ROUNDS_MAX => {
                     let lag = self.lag();
                     return Err(CliError::Failed(format!(
                         "{outage}; its writes of the last {lag} may be missing"
@@ -251,7 +279,7 @@ impl Import<'_> {
         }
         counters.check(&self.args.load.node, &mut self.target).await?;
         // The source counts the skipped keys too.
-        self.target.check_counts(counts, self.skipped.has_skipped_keys).await
+        self.target.check_counts(counts, self.report.has_skipped_keys).await
     }
 
     /// Runs the spooled commands of one source up to `end`.
@@ -312,7 +340,7 @@ impl Import<'_> {
             b"FLUSHALL" => Ok(0),
             b"FUNCTION" => Err("annulet has no functions"),
             _ if name.contains(&b'.') || VECTOR_SET_WRITES.contains(&&*name) => {
-                self.skipped.has_skipped_keys = true;
+                self.report.has_skipped_keys = true;
                 Err("it belongs to a module")
             }
             _ => load::database(upstream.db),
@@ -320,7 +348,7 @@ impl Import<'_> {
         let db = match db {
             Ok(db) => db,
             Err(reason) if self.args.load.skip_unsupported => {
-                self.skipped.unsupported += 1;
+                self.report.unsupported += 1;
                 let description = format!("`{shown}` in database {}: {reason}", upstream.db);
                 load::report_unsupported(&self.progress, address, &description);
                 return Ok(false);
@@ -332,13 +360,14 @@ impl Import<'_> {
         if self.is_for_skipped_key(db, &name, &words, refused).await? {
             return Ok(false);
         }
+        self.client_writes += u64::from(!matches!(&*name, b"DEL" | b"UNLINK" | b"HDEL"));
         if name == b"RESTORE" && words.len() > 3 {
             if has_idempotent_ids(&words[3]) {
                 let reason = load::IDEMPOTENT_IDS;
                 if !self.args.load.skip_unsupported {
                     return Err(refused(&format!("{reason}; --skip-unsupported allows that")));
                 }
-                self.skipped.unsupported += 1;
+                self.report.unsupported += 1;
                 load::report_unsupported(&self.progress, address, &format!("`{shown}`: {reason}"));
             }
             // Its payload may be large, or hold the deadlines of fields.
@@ -368,7 +397,7 @@ impl Import<'_> {
         refused: impl Fn(&str) -> CliError,
     ) -> CliResult<bool> {
         let (skipped, arguments) =
-            (&mut self.skipped.skipped_keys, words.get(1..).unwrap_or_default());
+            (&mut self.report.skipped_keys, words.get(1..).unwrap_or_default());
         match name {
             b"FLUSHALL" | b"FLUSHDB" => skipped.flush((name == b"FLUSHDB").then_some(db)),
             b"DEL" | b"UNLINK" => arguments.iter().for_each(|key| skipped.remove(db, key)),
@@ -397,11 +426,11 @@ impl Import<'_> {
 
     fn show_lag(&mut self, note: &str) {
         let states = self.upstreams.iter().map(|upstream| upstream.state.borrow());
-        let waiting: u64 = states.map(|state| state.received_offset - state.applied_offset).sum();
+        let pending: u64 = states.map(|state| state.received_offset - state.applied_offset).sum();
         let (lag, writes) = (self.lag(), count(self.commands, "write"));
-        let text = format!("lag {lag}, {} waiting; {writes} followed{note}", size(waiting));
-        // The bar is half full while a MiB is waiting.
-        self.progress.show(1 << 20, (1 << 20) + waiting, &text);
+        let text = format!("lag {lag}, {} pending; {writes} replicated{note}", size(pending));
+        // The bar is half full while a MiB is pending.
+        self.progress.show(1 << 20, (1 << 20) + pending, &text);
     }
 }
 

@@ -86,10 +86,22 @@ async fn fill(
 /// Opens the files. For a backup of annulet it opens the second file too, unless `--keyspace` is given.
 fn files_by_keyspace(args: &RestoreArgs) -> CliResult<Vec<(KeyspaceName, Vec<RdbFile>)>> {
     let files = args.files.iter().map(|path| open(path, "")).collect::<CliResult<Vec<_>>>()?;
+    let aux_fields = files.iter().map(RdbFile::aux_fields).collect::<CliResult<Vec<_>>>()?;
     if let Some(keyspace) = args.keyspace {
+        for (file, fields) in files.iter().zip(&aux_fields) {
+            // The file of a backup of one keyspace has no id, and may go to the other one.
+            if let Some(other) =
+                fields.get(KEYSPACE_AUX_FIELD).filter(|it| **it != keyspace.to_string())
+                && fields.contains_key(BACKUP_ID_AUX_FIELD)
+            {
+                return Err(CliError::Failed(format!(
+                    "{} has the {other} keyspace of a backup; for the {keyspace} one, give the other file of NAME.rdb and NAME.unsharded.rdb",
+                    file.name
+                )));
+            }
+        }
         return Ok(vec![(keyspace, files)]);
     }
-    let aux_fields = files.iter().map(RdbFile::aux_fields).collect::<CliResult<Vec<_>>>()?;
     let Some(keyspace) =
         aux_fields.iter().find_map(|aux_fields| aux_fields.get(KEYSPACE_AUX_FIELD))
     else {

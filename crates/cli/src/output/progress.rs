@@ -40,6 +40,16 @@ impl ProgressReporter {
         Self::Bar(bar)
     }
 
+    /// Prints a line that stays, above the bar.
+    pub(crate) fn print(&self, line: &str) {
+        // stderr may be closed.
+        let print = || _ = writeln!(std::io::stderr(), "{line}");
+        match self {
+            Self::Bar(bar) => bar.suspend(print),
+            Self::Lines(_) => print(),
+        }
+    }
+
     /// Shows that `done` of `total` is done, with a text.
     pub(crate) fn show(&mut self, done: u64, total: u64, text: &str) {
         match self {

@@ -8,6 +8,7 @@ use annulet_store::DATABASES;
 use super::args::{KeyspaceName, NodeArgs};
 use super::target::Target;
 use crate::error::{CliError, CliResult};
+use crate::output::ProgressReporter;
 
 /// What to do after a restore or import that has ended at once.
 pub(crate) const RESUME_ADVICE: &str =
@@ -80,7 +81,9 @@ pub(crate) async fn resume<T>(
     let resumed = async {
         // The connection of the writes may have failed.
         let mut target = Target::connect(node, keyspace).await?;
+        let mut progress = ProgressReporter::new();
         for db in 0..DATABASES {
+            progress.show(db.into(), DATABASES.into(), "restoring expiry times; do not interrupt");
             target.call(db, "RESUMEEXPIRY").await?;
         }
         Ok::<_, CliError>(())

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::io::{BufReader, Seek, Write};
+use std::io::{BufReader, Seek};
 
 use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids, printable};
 use annulet_net::clock;
@@ -191,7 +191,7 @@ fn plan(key: &mut RdbKey, is_import: bool) -> Result<(u8, RestorePlan), String> 
     let plan = RestorePlan::new(std::mem::take(&mut key.payload));
     let plan = plan.and_then(|plan| plan.check().map(|()| plan)).map_err(|error| {
         format!(
-            "its value is empty or damaged, or is a stream with entries released by XNACK ({error})"
+            "its value is empty or damaged, or in a format that annulet lacks, such as a stream after XNACK ({error})"
         )
     })?;
     key.expires_at.map(|deadline| deadlines::suspended(deadline, false, is_import)).transpose()?;
@@ -208,12 +208,7 @@ pub(crate) fn database(number: u64) -> Result<u8, &'static str> {
 
 /// Prints to stderr that annulet cannot hold something of `source`.
 pub(crate) fn report_unsupported(progress: &ProgressReporter, source: &str, description: &str) {
-    // stderr may be closed.
-    let print = || _ = writeln!(std::io::stderr(), "unsupported in {source}: {description}");
-    match progress {
-        ProgressReporter::Bar(bar) => bar.suspend(print),
-        ProgressReporter::Lines(_) => print(),
-    }
+    progress.print(&format!("unsupported in {source}: {description}"));
 }
 
 /// Checks the files of one keyspace. Fails if two have the same keys, or if annulet cannot hold all and `skips` is false.

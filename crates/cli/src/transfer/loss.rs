@@ -18,7 +18,10 @@ const STABLE_FIELDS: [(&str, &str); 4] = [
     (SLOT_RESETS, EMPTY_SLOTS),
     ("annulet_write_loss_version", "a node has failed, and may have lost writes"),
     ("annulet_incarnation", "the node has joined the cluster anew, and may have lost writes"),
-    ("annulet_departed_members", "a node has left the cluster, and may have evicted keys before"),
+    (
+        "annulet_departed_members",
+        "a node has left the cluster or restarted, and its evictions are unknown",
+    ),
 ];
 
 /// What the nodes report about evictions and failures at one moment.
@@ -98,9 +101,9 @@ impl LossCounters {
 }
 
 /// The epochs at which the slots last began empty, as a sum.
-pub(crate) struct SlotResets(u64);
+pub(crate) struct ResetEpochSum(u64);
 
-impl SlotResets {
+impl ResetEpochSum {
     pub(crate) async fn read(target: &mut Target) -> CliResult<Self> {
         number(&target.call(0, "INFO").await?, SLOT_RESETS).map(Self)
     }

@@ -113,8 +113,11 @@ impl Target {
                 "CROSSSLOT" => "; this application needs --keyspace unsharded",
                 _ => "",
             };
-            let outcome =
-                if error.code == "INDETERMINATE" { "may not have run" } else { "has refused" };
+            let outcome = if error.code == "INDETERMINATE" {
+                "does not know the outcome of"
+            } else {
+                "has refused"
+            };
             return Err(CliError::Failed(format!(
                 "annulet {outcome} `{}`: {error}{advice}",
                 describe(words)

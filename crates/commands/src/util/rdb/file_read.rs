@@ -13,7 +13,7 @@ use std::io::{BufRead, Read};
 use crc::{Digest, Table};
 
 use super::read::VALKEY_VERSION_MIN;
-use super::reader::PayloadReader;
+use super::reader::{PayloadReader, STRING_BYTES_MAX};
 use super::size_limit::SizeLimit;
 use super::{CHECKSUM, opcodes, types};
 
@@ -347,6 +347,12 @@ impl<R: BufRead> RdbReader<R> {
                 0xc3 => (self.number()?, self.number()?).0,
                 first => self.number_from(first)?,
             };
+            // A damaged length must not make the rest of a large file one string.
+            if length > STRING_BYTES_MAX as u64 {
+                return Err(self.error(
+                    "the file is damaged, or has a string above annulet's limit of 512 MiB",
+                ));
+            }
             self.read(length)?;
         }
         Ok(())

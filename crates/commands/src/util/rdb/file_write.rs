@@ -98,10 +98,14 @@ impl RdbEncoder {
         write_value(&mut out, value, UnixMillis(0), self.dialect);
         let version = match (out[start], self.dialect) {
             (types::STREAM_WITH_ACTIVE_TIMES, RdbDialect::Redis7) => {
-                return Err("Redis 7.0 misreads the length of one of its strings");
+                return Err(
+                    "Redis 7.0 misreads the length of one of its strings; leave out --for redis7",
+                );
             }
             (types::HASH_WITH_DEADLINES, RdbDialect::Redis7) => {
-                return Err("Redis 7.0 has no expiry times for hash fields");
+                return Err(
+                    "Redis 7.0 has no expiry times for hash fields; leave out --for redis7",
+                );
             }
             (types::STREAM, _) => 10,
             (types::STREAM_WITH_ACTIVE_TIMES, _) => 11,

@@ -7,7 +7,7 @@ use super::size_limit::SizeLimit;
 /// The most bytes that one byte of LZF stands for: a copy of 264 bytes takes three.
 const LZF_RATIO_MAX: usize = 88;
 /// Length of the longest string value in bytes.
-const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
+pub(super) const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// The rest of a payload.
 pub(super) struct PayloadReader<'a> {
