@@ -85,10 +85,10 @@ async fn wait_for_element(
     let mut turn = None;
     let is_retry = request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
+    let has_disk_fault = || node.log().is_some_and(|log| log.fault().is_some());
     let waiter = loop {
-        let has_fault = node.log().is_some_and(|log| log.fault().is_some());
         let refuses_writes =
-            (has_fault || node.replication.lacks_replicas(slot)) && node.holds(slot);
+            (has_disk_fault() || node.replication.lacks_replicas(slot)) && node.holds(slot);
         // A retry is not refused: `-OOM` or `-BUSY` would say that it did not run.
         let mut call = call_of(&request);
         call.is_blocked |= is_retry;
@@ -130,21 +130,21 @@ async fn wait_for_element(
     };
     drop((request, turn));
     let (request, _guard) = (&waiter.request, WaiterGuard { node, waiter: &waiter });
-    let mut is_due = false;
+    let (mut is_due, mut is_woken) = (false, false);
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
         && node.holds(slot)
         && !is_orphaned(node, request)
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
         if is_due && admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ()).is_ok() {
-            is_due = false;
+            (is_due, is_woken) = (false, false);
             retry(node, &waiter);
         }
-        // An element may have come in time, and backpressure has kept it from this request.
-        let is_delayed = is_due && node.will_reopen(slot);
+        // An element may have come in time, and backpressure has kept it from this request. That of a faulty disk may never end.
+        let is_delayed = is_woken && node.will_reopen(slot) && !has_disk_fault();
         tokio::select! {
             biased;
-            () = waiter.wake.notified() => is_due = true,
+            () = waiter.wake.notified() => (is_due, is_woken) = (true, true),
             () = &mut timeout, if !is_delayed => break,
             () = request.cancellation.cancelled() => break,
             _ = changes.changed() => {}
