@@ -106,8 +106,8 @@ pub struct DiskReport {
     pub copies: BTreeMap<Slot, CopyVersion>,
     /// The position at which the loaded log ends, a torn tail included; `None` once the node has written to it.
     pub log_position: Option<u64>,
-    /// Whether the operator agrees that this directory replaces a newer one of the same node.
-    pub accepts_data_loss: bool,
+    /// The earlier process of this node whose newer directory this one may replace, with the operator's consent.
+    pub accepts_loss_of: Option<Incarnation>,
 }
 
 /// The version of a copy on disk. Of two in-sync copies of a slot, the higher one has all that the other has.
@@ -139,9 +139,9 @@ impl Registration {
             && self.disk.as_ref().is_some_and(|disk| disk.incarnations.contains(&predecessor.inc))
     }
 
-    /// Returns whether the operator agrees that the node's data directory replaces a newer one.
-    pub fn accepts_data_loss(&self) -> bool {
-        self.disk.as_ref().is_some_and(|disk| disk.accepts_data_loss)
+    /// Returns whether the operator agrees that the node's data directory replaces that of the process `predecessor`.
+    pub fn accepts_loss_of(&self, predecessor: &NodeRef) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.accepts_loss_of == Some(predecessor.inc))
     }
 
     /// Returns all epochs that the registration contains.

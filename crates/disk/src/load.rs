@@ -44,7 +44,7 @@ pub struct LogEnd {
 
 impl LogEnd {
     /// Returns the highest position up to which the log can have been durable. A torn write may destroy the whole page that it is in.
-    pub fn position_before_tear(&self) -> u64 {
+    pub fn durable_position_max(&self) -> u64 {
         const PAGE_BYTES: u64 = 4096;
         self.position + self.torn_tail.as_ref().map_or(0, |torn| torn.bytes + PAGE_BYTES)
     }

@@ -80,7 +80,7 @@ fn damage_stops_the_start_and_a_torn_tail_is_cut() {
     // The NameNode knows how far the log was synced.
     stop(&mut cluster, port);
     std::fs::write(&path, &bytes[..bytes.len() / 2]).expect("written");
-    assert_refused(&cluster, port, &directory, &["truncated copy", "--accept-data-loss"]);
+    assert_refused(&cluster, port, &directory, &["truncated", "--accept-data-loss"]);
 }
 
 #[test]
@@ -90,7 +90,12 @@ fn a_directory_in_use_of_another_cluster_or_outdated_stops_the_start() {
     let [foreign, older, empty] =
         ["foreign", "older", "empty"].map(|name| cluster.directory.path().join(name));
     copy_directory(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-1"), &foreign);
-    assert_refused(&cluster, other_port, &foreign, &["data directory belongs to cluster"]);
+    assert_refused(
+        &cluster,
+        other_port,
+        &foreign,
+        &["data directory belongs to cluster", "foreign"],
+    );
     assert_eq!(Client::connect(port).call(&["SET", "k", "old"]), Value::ok());
     let mut second = cluster.start_process(other_port, &["--data-dir", &format!("node-{port}")]);
     assert!(
@@ -103,6 +108,7 @@ fn a_directory_in_use_of_another_cluster_or_outdated_stops_the_start() {
     cluster.start_node(port);
     cluster.wait_until_loaded();
     assert_eq!(Client::connect(port).call(&["SET", "k", "new"]), Value::ok());
+    let newest = info_text(port, "annulet_incarnation");
     stop(&mut cluster, port);
     std::fs::create_dir(&empty).expect("a directory");
     for directory in [&older, &empty] {
@@ -110,11 +116,11 @@ fn a_directory_in_use_of_another_cluster_or_outdated_stops_the_start() {
             &cluster,
             port,
             directory,
-            &["has the last copy of 16384 slots", "--accept-data-loss"],
+            &["has the last copy of 16384 slots", &format!("--accept-data-loss {newest}")],
         );
     }
     let process =
-        cluster.start_process(port, &["--data-dir", "older", "--accept-data-loss", "yes"]);
+        cluster.start_process(port, &["--data-dir", "older", "--accept-data-loss", &newest]);
     cluster.put_node(port, process);
     cluster.wait_until_loaded();
     assert_eq!(Client::connect(port).call(&["GET", "k"]), Value::bulk("old"));

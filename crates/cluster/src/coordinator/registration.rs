@@ -330,7 +330,7 @@ impl Coordinator {
         self.abort_migrations_of(&old);
         let inherited = self.inherit_copies(&member, registration);
         let mut slots = self.release_copies(&old);
-        if registration.accepts_data_loss() {
+        if registration.accepts_loss_of(&old) {
             self.promote_stale_copies(&mut slots, Some(registration));
         }
         for slot in slots.iter() {

@@ -41,7 +41,7 @@ impl Coordinator {
     /// is not it.
     pub(super) fn data_loss_reason(&self, registration: &Registration) -> Option<String> {
         let (id, old) = (&registration.node.id, self.members.get(&registration.node.id)?);
-        if registration.accepts_data_loss() || !old.info.is_persistent {
+        if registration.accepts_loss_of(old.node()) || !old.info.is_persistent {
             return None;
         }
         let is_current = has_current_directory(registration, old);
@@ -55,15 +55,17 @@ impl Coordinator {
         };
         let slots = Slot::all().filter(is_lost).count();
         let (found, advice) = match registration.disk {
-            None => ("no data directory", format!("run \"annulet forget {id}\" to discard them")),
+            None => {
+                ("has no data directory", format!("run \"annulet forget {id}\" to discard them"))
+            }
             Some(_) => (
-                "another one, or an older or truncated copy of it",
-                "with --accept-data-loss yes to go on with this one".to_owned(),
+                "has one that is empty, outdated or truncated",
+                format!("with --accept-data-loss {} to lose what this one lacks", old.node().inc),
             ),
         };
         (slots > 0).then(|| {
             format!(
-                "the data directory of {id} has the last copy of {slots} slots, and this process has {found}; start it with the right --data-dir, or {advice}"
+                "the data directory of {id} has the last copy of {slots} slots, and this process {found}; start it with the right --data-dir, or {advice}"
             )
         })
     }
@@ -84,7 +86,7 @@ impl Coordinator {
         let other = &registration.members.iter().find(is_superseded)?.node.id;
         self.stale_store_evidence(registration)?;
         Some(format!(
-            "this data directory is newer than the NameNode's store and the directory of {other}, with which the cluster has gone on; stop the cluster, empty the NameNode's directory, give {other} its newest directory or an empty one, and start this node first"
+            "this data directory is newer than the NameNode's store and the directory of {other}, which the cluster has been serving instead. To keep what it serves, give this node an empty directory. To return to this one, which discards the writes since: stop the cluster, empty the NameNode's directory, give {other} its newest directory or an empty one, and start this node first"
         ))
     }
 

@@ -57,8 +57,8 @@ annulet_net::settings! {
         fsync | appendfsync: String = FsyncPolicy::default().name().into(), fsync;
         /// Bytes of log below which no compaction starts by itself.
         compaction_min_size | auto_aof_rewrite_min_size: u64 = 64 * 1024 * 1024, size::limit;
-        /// Starts with an empty or outdated `data_dir` although the node's earlier one has the last copy of some slots.
-        accept_data_loss: bool = false, boolean;
+        /// The incarnation whose data directory an empty or outdated `data_dir` may replace, although it has the last copy of some slots.
+        accept_data_loss: Option<String> = None, incarnation;
 
         /// Password of the user `default`; without one, clients need none.
         requirepass: Option<Password> = None, Password::parse;
@@ -149,6 +149,13 @@ fn policy(text: &str) -> Result<&str, String> {
 fn fsync(text: &str) -> Result<&str, String> {
     let unknown = "argument(s) must be one of the following: always, everysec, no";
     Ok(FsyncPolicy::parse(text).ok_or(unknown)?.name())
+}
+
+fn incarnation(text: &str) -> Result<String, String> {
+    let parsed = text.parse::<annulet_ring::Incarnation>().map(|_| text.to_owned());
+    parsed.map_err(|error| {
+        format!("{error}; the node prints it when it is refused for its data directory")
+    })
 }
 
 fn event_classes(text: &str) -> Result<String, String> {

@@ -183,6 +183,10 @@ impl DataNode {
             Ok(Some(Ok(()))) => Ok(()),
             Ok(Some(Err(reason))) => Err(match *self.node.control_link.borrow() {
                 ControlLinkState::Refused(_) => {
+                    let reason = match &self.node.config.data_dir {
+                        Some(path) => format!("{reason} (its --data-dir is {})", path.display()),
+                        None => reason,
+                    };
                     StartError::Refused { namenode: self.node.config.namenode.clone(), reason }
                 }
                 ControlLinkState::DiskFailed(_) => StartError::Disk(reason),

@@ -193,7 +193,7 @@ impl Node {
     pub(crate) fn disk_report(&self) -> Option<DiskReport> {
         let persistence = self.persistence.as_ref()?;
         let identity = persistence.identity.lock().clone()?;
-        let log_position = persistence.log_end.lock().as_ref().map(LogEnd::position_before_tear);
+        let log_position = persistence.log_end.lock().as_ref().map(LogEnd::durable_position_max);
         let copy = |slot| {
             let mut guard = self.keyspace().lock(slot);
             let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
@@ -208,7 +208,7 @@ impl Node {
                 .filter_map(copy)
                 .collect(),
             log_position,
-            accepts_data_loss: self.config.accept_data_loss,
+            accepts_loss_of: self.config.accept_data_loss.as_ref().and_then(|it| it.parse().ok()),
         })
     }
 }

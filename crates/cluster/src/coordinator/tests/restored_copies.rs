@@ -163,7 +163,7 @@ fn an_empty_or_older_directory_takes_the_place_of_the_last_copy_only_with_consen
     start(&mut world, "a", older.clone());
     world.settle();
     stop(&mut world, "a", 9);
-    let before = world.stored.slots.clone();
+    let (before, newest) = (world.stored.slots.clone(), world.node("a").inc);
     for disk in [Some(empty()), Some(older.clone()), None] {
         match disk {
             Some(disk) => start(&mut world, "a", disk),
@@ -173,10 +173,16 @@ fn an_empty_or_older_directory_takes_the_place_of_the_last_copy_only_with_consen
         assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
         assert!(world.stored.slots == before);
     }
-    older.report.accepts_data_loss = true;
-    start(&mut world, "a", older);
+    older.report.accepts_loss_of = Some(newest);
+    start(&mut world, "a", older.clone());
     world.settle();
     assert!(world.owned("a") == slots && world.emptied().is_empty());
+
+    // The consent does not cover what the node has stored since.
+    stop(&mut world, "a", 9);
+    start(&mut world, "a", older);
+    world.run(500);
+    assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
 }
 
 #[test]
@@ -250,7 +256,7 @@ fn consent_to_a_loss_does_not_make_an_older_directory_win_over_other_copies() {
         let b = stop(&mut world, "b", 8);
         world.run(if is_in_sync { 0 } else { 1000 });
         stop(&mut world, "a", 9);
-        older.report.accepts_data_loss = true;
+        older.report.accepts_loss_of = Some(world.node("a").inc);
         let mut starts = [("a", older), ("b", b)];
         // A stale copy has to be there when the consent is given.
         starts.rotate_left(usize::from(!is_in_sync));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::ToNameNode;
 use annulet_cluster::replication::{LEASE_MS, LEASE_RENEWAL_MS};
-use annulet_net::clock;
+use annulet_net::{LogRateLimiter, clock};
 use annulet_resp::{Progress, RequestParser};
 use annulet_store::{DbKind, UnixMillis};
 use bytes::Buf;
@@ -27,6 +27,8 @@ use crate::util::socket::{IoOutcome, Socket};
 const FRAME_BYTES_MAX: usize = 256 * 1024;
 /// Pause before the next attempt to connect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+/// A replica whose disk has failed closes each connection.
+static BROKEN_STREAMS: LogRateLimiter = LogRateLimiter::new();
 const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Sends a stream until it is closed or the node stops.
@@ -104,7 +106,9 @@ impl Sender<'_> {
                 connect(self.node, &self.stream.replica, LinkPurpose::Replication).await
             {
                 if let Err(reason) = self.send(socket).await {
-                    tracing::info!(replica = %self.stream.replica, %reason, "the replication stream broke; resuming it");
+                    BROKEN_STREAMS.log(|others| {
+                        tracing::info!(replica = %self.stream.replica, %reason, others, "the replication stream broke; resuming it");
+                    });
                 }
                 self.stream.is_online.store(false, Relaxed);
             }
