@@ -128,6 +128,8 @@ pub struct LeaseGrants {
     latest: BTreeMap<NodeRef, Grant>,
     /// The incarnations that have left the cluster, oldest first. A NameNode with a stale store may give them any version.
     departed: VecDeque<NodeRef>,
+    /// When the leases end that an earlier process with this node's data directory may have granted.
+    inherited_until_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -155,6 +157,11 @@ impl LeaseGrants {
         true
     }
 
+    /// Assumes that the process whose replicas this one loads from disk has granted a lease just now, to an unknown owner.
+    pub fn inherit(&mut self, now_ms: u64) {
+        self.inherited_until_ms = now_ms + LEASE_GRACE_PERIOD_MS;
+    }
+
     /// Fences the owners that have not applied `version`, in which this node is promoted. To be called before a record for a promoted
     /// slot can be skipped.
     pub fn fence(&mut self, version: u64) {
@@ -175,7 +182,8 @@ impl LeaseGrants {
     /// Returns when the last lease of a fenced owner ends, and promoted slots may be served; 0 if there is none.
     pub fn fenced_until_ms(&self) -> u64 {
         let fenced = self.latest.iter().filter(|(owner, it)| self.is_fenced(owner, it.version));
-        fenced.map(|(_, it)| it.until_ms).max().filter(|_| !mutant::is(Mutant::M4)).unwrap_or(0)
+        let until_ms = fenced.map(|(_, it)| it.until_ms).fold(self.inherited_until_ms, u64::max);
+        if mutant::is(Mutant::M4) { 0 } else { until_ms }
     }
 
     fn is_fenced(&self, owner: &NodeRef, version: u64) -> bool {
@@ -214,6 +222,14 @@ mod tests {
         grants.fence(3);
         assert_eq!(grants.fenced_until_ms(), 900 + LEASE_GRACE_PERIOD_MS);
         assert!(!grants.grant(1000, &a, 4) && grants.grant(1000, &b, 4));
+    }
+
+    #[test]
+    fn a_restarted_replica_waits_for_the_leases_of_its_earlier_process() {
+        let mut grants = LeaseGrants::default();
+        grants.inherit(1000);
+        grants.fence(5);
+        assert_eq!(grants.fenced_until_ms(), 1000 + LEASE_GRACE_PERIOD_MS);
     }
 
     #[test]

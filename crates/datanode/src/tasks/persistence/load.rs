@@ -57,6 +57,10 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, DiskError> {
     if !node.is_loading() {
         return Ok(end);
     }
+    // The earlier process had released the directory's lock by then. It has synced a topology with each owner that it has followed.
+    if persistence.loaded_view.lock().members().len() > 1 {
+        node.replication.grants.lock().inherit(started_ms);
+    }
     let (mut slots, mut keys) = (0, 0);
     for slot in Slot::all() {
         let mut guard = node.keyspace().lock(slot);
