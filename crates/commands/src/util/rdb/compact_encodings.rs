@@ -14,7 +14,7 @@ pub(super) fn listpack(pack: &[u8]) -> impl Iterator<Item = Option<Element<'_>>>
         let before = reader.rest.len();
         let element = listpack_element(reader)?;
         let length = before - reader.rest.len();
-        // Redis 7.0 puts a zero before the highest length that two, three or four bytes hold.
+        // Redis up to 8.6 and Valkey up to 9.0 put a zero before the highest length that two, three or four bytes hold.
         let has_zero = reader.rest.first() == Some(&0);
         reader.take(length_bytes(length + usize::from(has_zero)))?;
         Some(element)

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead};
 
-use annulet_store::value::Hash;
+use annulet_store::value::{Hash, Stream};
 use annulet_store::{UnixMillis, Value};
 
 use super::write::{PayloadWriter, write_number, write_string, write_value};
@@ -27,6 +27,8 @@ pub struct RdbEncoder {
     version: u16,
     /// The database of the previous key.
     db: Option<u8>,
+    /// Whether a stream has a string whose length the servers encode in two ways.
+    has_ambiguous_length: bool,
 }
 
 impl RdbEncoder {
@@ -35,7 +37,7 @@ impl RdbEncoder {
 
     /// Creates the encoder of a new file.
     pub fn new(dialect: RdbDialect) -> Self {
-        Self { dialect, version: 9, db: None }
+        Self { dialect, version: 9, db: None, has_ambiguous_length: false }
     }
 
     /// Returns the first nine bytes of a file with the keys so far.
@@ -49,6 +51,18 @@ impl RdbEncoder {
     /// Returns the servers that load a file with the keys so far, for people.
     pub fn compatible_servers(&self) -> &'static str {
         match self.version {
+            ..=10 if self.has_ambiguous_length => {
+                "Redis 7.0 to 8.6, Valkey up to 9.0; later ones misread a string of a stream"
+            }
+            11 if self.has_ambiguous_length => {
+                "only Redis 8.8, Valkey 9.1 and later; earlier ones crash on a string of a stream, and need --for redis7"
+            }
+            12 if self.has_ambiguous_length => {
+                "only Redis 8.8 and later; earlier ones crash on a string of a stream"
+            }
+            _ if self.has_ambiguous_length => {
+                "only Valkey 9.1 and later; 9.0 crashes on a string of a stream"
+            }
             ..=10 => "Redis 7.0 and later, Valkey",
             11 => "Redis 7.2 and later, Valkey",
             12 => "Redis 7.4 and later",
@@ -97,11 +111,6 @@ impl RdbEncoder {
         // Expired fields are written too, so that no hash is empty. The server that loads them drops them.
         write_value(&mut out, value, UnixMillis(0), self.dialect);
         let version = match (out[start], self.dialect) {
-            (types::STREAM_WITH_ACTIVE_TIMES, RdbDialect::Redis7) => {
-                return Err(
-                    "Redis 7.0 misreads the length of one of its strings; leave out --for redis7",
-                );
-            }
             (types::HASH_WITH_DEADLINES, RdbDialect::Redis7) => {
                 return Err(
                     "Redis 7.0 has no expiry times for hash fields; leave out --for redis7",
@@ -114,6 +123,8 @@ impl RdbEncoder {
             _ => 9,
         };
         (self.version, self.db) = (self.version.max(version), Some(db));
+        self.has_ambiguous_length |=
+            value.view::<Stream>().is_some_and(super::stream_write::has_ambiguous_length);
         // The key stands between the type and the value.
         let mut name = PayloadWriter::new(usize::MAX);
         write_string(&mut name, key);

@@ -10,12 +10,12 @@ use super::{RdbDialect, types};
 const NODE_ENTRIES_MAX: usize = 100;
 /// A node ends with the entry that fills this many bytes: the length of a listpack has 32 bits.
 const NODE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Lengths of strings in bytes after which Redis 7.0 expects one byte more in a listpack than Redis 8 and Valkey do.
+/// Lengths of strings in bytes after which Redis up to 8.6 and Valkey up to 9.0 expect one byte more in a listpack than later ones do.
 const AMBIGUOUS_LENGTHS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
 
 pub(super) fn write(out: &mut PayloadWriter, stream: StreamView<'_>, dialect: RdbDialect) {
     let entries: Vec<StreamEntry<'_>> = stream.range(StreamId::MIN, StreamId::MAX).collect();
-    let has_active_times = !suits_redis_7_0(stream, &entries, dialect);
+    let has_active_times = !suits_redis_7_0(stream, dialect);
     out.push(if has_active_times { types::STREAM_WITH_ACTIVE_TIMES } else { types::STREAM });
     let (mut count, mut bytes) = (0, 0);
     let nodes = Vec::from_iter(entries.chunk_by(|entry, _| {
@@ -28,7 +28,7 @@ pub(super) fn write(out: &mut PayloadWriter, stream: StreamView<'_>, dialect: Rd
         has_room
     }));
     write_number(out, nodes.len() as u64);
-    nodes.into_iter().for_each(|entries| write_node(out, entries));
+    nodes.into_iter().for_each(|entries| write_node(out, entries, dialect));
     write_number(out, stream.len());
     write_id(out, stream.last_id());
     write_id(out, entries.first().map_or(StreamId::MIN, |entry| entry.id));
@@ -48,17 +48,17 @@ pub(super) fn write_groups_only(out: &mut PayloadWriter, stream: StreamView<'_>)
 }
 
 /// Returns whether the stream can have the form of Redis 7.0 without being misread there, or losing more than the dialect allows.
-fn suits_redis_7_0(
-    stream: StreamView<'_>,
-    entries: &[StreamEntry<'_>],
-    dialect: RdbDialect,
-) -> bool {
+fn suits_redis_7_0(stream: StreamView<'_>, dialect: RdbDialect) -> bool {
     // That form has one time for each consumer, which later versions take for both of theirs.
     let mut consumers = stream.groups().flat_map(StreamGroup::consumers);
-    let mut strings =
-        entries.iter().flat_map(|entry| entry.fields).flat_map(|(name, value)| [name, value]);
-    (dialect == RdbDialect::Redis7 || consumers.all(|it| it.active() == Some(it.seen())))
-        && !strings.any(|string| AMBIGUOUS_LENGTHS.contains(&string.len()))
+    dialect == RdbDialect::Redis7
+        || consumers.all(|it| it.active() == Some(it.seen())) && !has_ambiguous_length(stream)
+}
+
+/// Returns whether a stream has a string that no encoding suits for all servers.
+pub(super) fn has_ambiguous_length(stream: StreamView<'_>) -> bool {
+    let fields = stream.range(StreamId::MIN, StreamId::MAX).flat_map(|entry| entry.fields);
+    fields.flat_map(|(name, value)| [name, value]).any(|it| AMBIGUOUS_LENGTHS.contains(&it.len()))
 }
 
 fn write_id(out: &mut Vec<u8>, id: StreamId) {
@@ -73,9 +73,9 @@ fn write_whole_id(out: &mut Vec<u8>, id: StreamId) {
 }
 
 /// Writes entries that follow each other. Each has its own names of fields, so the node has none.
-fn write_node(out: &mut PayloadWriter, entries: &[StreamEntry<'_>]) {
+fn write_node(out: &mut PayloadWriter, entries: &[StreamEntry<'_>], dialect: RdbDialect) {
     let Some(base) = entries.first().map(|entry| entry.id) else { return };
-    let mut pack = Listpack::new();
+    let mut pack = Listpack::new(dialect);
     // Entries, deleted ones, names, and the end of the names.
     [entries.len() as i64, 0, 0, 0].into_iter().for_each(|number| pack.integer(number));
     for entry in entries {
@@ -124,14 +124,15 @@ fn write_group(out: &mut PayloadWriter, group: &StreamGroup, has_active_times: b
 struct Listpack {
     bytes: Vec<u8>,
     elements: usize,
+    dialect: RdbDialect,
 }
 
 impl Listpack {
     /// Its length and the number of its elements.
     const HEADER_BYTES: usize = 6;
 
-    fn new() -> Self {
-        Self { bytes: vec![0; Self::HEADER_BYTES], elements: 0 }
+    fn new(dialect: RdbDialect) -> Self {
+        Self { bytes: vec![0; Self::HEADER_BYTES], elements: 0, dialect }
     }
 
     fn integer(&mut self, number: i64) {
@@ -169,7 +170,9 @@ impl Listpack {
     /// Ends an element with its length: seven bits in a byte, the highest first, and a flag in all bytes but the first.
     fn end(&mut self, start: usize) {
         let length = self.bytes.len() - start;
-        let parts = length_bytes(length);
+        // Earlier servers take one byte more for the highest length that two, three or four bytes hold.
+        let is_padded = self.dialect == RdbDialect::Redis7 && length > 0x7f;
+        let parts = length_bytes(length + usize::from(is_padded));
         for part in (0..parts).rev() {
             let flag = if part + 1 == parts { 0 } else { 0x80 };
             self.bytes.push((length >> (7 * part)) as u8 & 0x7f | flag);
