@@ -92,7 +92,7 @@ def restore_and_backup(setup):
     keys = data.assert_equal([source.port], setup.ports["sharded"])
     setup.run("backup", "dump.rdb", "--for", setup.server)
     setup.run("restore", "dump.rdb", "--flush")
-    setup.run("restore", "dump.rdb", "--flush", "--keyspace", "unsharded", fails_with=["has the sharded keyspace"])
+    setup.run("restore", "dump.rdb", "--flush", "--keyspace", "unsharded", fails_with=["has the sharded keyspace", "dump.unsharded.rdb"])
     for keyspace, name in [("sharded", "dump.rdb"), ("unsharded", "dump.unsharded.rdb")]:
         loaded = setup.redis("--dir", setup.folder, "--dbfilename", name, "--sanitize-dump-payload", "yes")
         data.assert_equal([loaded.port], setup.ports[keyspace])
@@ -253,13 +253,24 @@ def failed_imports(setup):
 
 
 def unstopped_application(setup):
-    """An import that ends while its source is written to says so. Keys that expire there are no reason."""
+    """An import fails if it ends while its source is written to. Keys that expire there are no reason."""
     source = setup.redis()
     source.pipeline([["SET", number, 1, "PX", 1 + number * 10] for number in range(1000)])
-    expect("still in use" in finish(setup.follow(source.url)), False)
+    finish(setup.follow(source.url))
     process = setup.follow(source.url, "--flush")
     with data.writing([source.port], lambda: [["INCR", "counter"]]):
-        expect("still in use" in finish(process), True)
+        finish(process, "still in use")
+
+
+def ambiguous_length(setup):
+    """Servers disagree on how one length of a string in a stream is encoded. A backup has the form of its server, and says so."""
+    entry = [b"1-1", [b"f", b"x" * 16_378, b"g", b"y"]]
+    setup.connect().query("XADD", "stream", entry[0], *entry[1])
+    output = setup.run("backup", "dump.rdb", "--for", setup.server)
+    expect(("Redis 7.0 to 8.6" if setup.server == "redis7" else "only Redis 8.8") in output, True)
+    expect(setup.redis("--dir", setup.folder, "--sanitize-dump-payload", "yes").query("XREVRANGE", "stream", "+", "-"), [entry])
+    setup.run("restore", "dump.rdb", "--flush")
+    expect(setup.connect().query("XRANGE", "stream", "-", "+"), [entry])
 
 
 def full_target(setup):
@@ -475,5 +486,5 @@ def large_data(setup):
     return "peak memory with 300 MiB of keys: " + ", ".join(figures)
 
 
-SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, refusals, consistent_backup]
+SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, refusals, consistent_backup]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import, failover_during_backup, large_data]

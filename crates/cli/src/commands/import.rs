@@ -201,7 +201,6 @@ impl Import<'_> {
             );
         }
         let (mut checked_at, mut last_rounds) = (clock::boot_millis(), 0);
-        let mut writes_at_stop = None;
         loop {
             // Read before the sources are asked, so that the last round has every write from before the signal.
             let (is_last, began) =
@@ -215,23 +214,12 @@ impl Import<'_> {
                         self.verify(&counts, &counters).await?;
                         checked_at = clock::boot_millis();
                     }
-                    if is_last && !self.args.once && writes_at_stop.is_none() {
-                        writes_at_stop = Some(self.client_writes);
-                        tokio::time::sleep(LATE_WRITES_WAIT).await;
-                        continue;
-                    }
                     if is_last {
-                        let late = writes_at_stop.map_or(0, |it| self.client_writes - it);
-                        if late > 0 {
-                            self.progress.print(&format!(
-                                "warning: the source is still in use ({} after Ctrl-C), and its further writes are not imported; to switch over, stop the application and import again with --flush",
-                                count(late, "write")
-                            ));
-                        }
+                        self.check_sources_are_idle().await?;
                         return Ok(self.target.key_counts().await?.iter().sum());
                     }
                 }
-                Err(outage) if last_rounds >= LAST_ROUNDS_MAX => {
+                Err(outage) if last_rounds == LAST_ROUNDS_MAX => {
                     let lag = self.lag();
                     return Err(CliError::Failed(format!(
                         "{outage}; its writes of the last {lag} may be missing"
@@ -240,6 +228,24 @@ impl Import<'_> {
                 Err(outage) => self.show_lag(&format!("; {outage}; trying again")),
             }
             tokio::time::sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// Fails if the application still writes after the last round, since the user is about to switch over. A source that has stopped
+    /// meanwhile is idle.
+    async fn check_sources_are_idle(&mut self) -> CliResult {
+        if self.args.once {
+            return Ok(());
+        }
+        let before = self.client_writes;
+        tokio::time::sleep(LATE_WRITES_WAIT).await;
+        let _outage = self.round().await?;
+        match self.client_writes - before {
+            0 => Ok(()),
+            late => Err(CliError::Failed(format!(
+                "the source is still in use ({} after Ctrl-C), and its further writes are not imported; to switch over, stop the application first",
+                count(late, "write")
+            ))),
         }
     }
 

@@ -88,15 +88,19 @@ fn files_by_keyspace(args: &RestoreArgs) -> CliResult<Vec<(KeyspaceName, Vec<Rdb
     let files = args.files.iter().map(|path| open(path, "")).collect::<CliResult<Vec<_>>>()?;
     let aux_fields = files.iter().map(RdbFile::aux_fields).collect::<CliResult<Vec<_>>>()?;
     if let Some(keyspace) = args.keyspace {
-        for (file, fields) in files.iter().zip(&aux_fields) {
+        for (path, fields) in args.files.iter().zip(&aux_fields) {
             // The file of a backup of one keyspace has no id, and may go to the other one.
             if let Some(other) =
                 fields.get(KEYSPACE_AUX_FIELD).filter(|it| **it != keyspace.to_string())
                 && fields.contains_key(BACKUP_ID_AUX_FIELD)
             {
+                let wanted = match keyspace {
+                    KeyspaceName::Unsharded => unsharded_file(path).display().to_string(),
+                    KeyspaceName::Sharded => "the file without .unsharded in its name".to_owned(),
+                };
                 return Err(CliError::Failed(format!(
-                    "{} has the {other} keyspace of a backup; for the {keyspace} one, give the other file of NAME.rdb and NAME.unsharded.rdb",
-                    file.name
+                    "{} has the {other} keyspace of a backup; for the {keyspace} one, give {wanted}",
+                    path.display()
                 )));
             }
         }
