@@ -176,6 +176,23 @@ fn a_failing_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
 }
 
 #[test]
+fn a_blocked_client_times_out_although_a_failed_disk_holds_writes_back() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
+    let port = cluster.ports()[0];
+    let blocked = std::thread::spawn(move || Client::connect(port).call(&["BLPOP", "queue", "3"]));
+    wait::until("the client is blocked", WITHIN, || {
+        blocked.is_finished() || info(port, "blocked_clients") == 1
+    });
+    break_disk(&mut cluster, port, true);
+    // More than may be unsynced.
+    let reply = Client::connect(port).call(&["SET", "large", &"x".repeat(33 << 20)]);
+    assert!(matches!(reply, Value::Error(_)), "{reply:?}");
+    wait::until("the client has its reply", WITHIN, || blocked.is_finished());
+    let reply = blocked.join().expect("a reply");
+    assert!(!matches!(reply, Value::Error(_)), "{reply:?}");
+}
+
+#[test]
 fn a_replica_whose_disk_fails_is_removed_and_rebuilt() {
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
     let ([a, b], keys) = (cluster.ports().try_into().expect("two nodes"), key_of_each(&cluster));

@@ -354,6 +354,19 @@ fn with_fsync_always_a_write_is_synced_before_its_reply() {
 }
 
 #[test]
+fn a_restarted_node_serves_only_after_the_leases_that_it_may_have_granted() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, ONE_REPLICA]);
+    let port = cluster.ports()[0];
+    assert_eq!(run(port, "SET k v"), Value::ok());
+    cluster.take_node(port).kill();
+    let began = std::time::Instant::now();
+    cluster.start_node(port);
+    cluster.wait_until_loaded();
+    assert_eq!(run(port, "GET k"), Value::bulk("v"));
+    assert!(began.elapsed().as_millis() >= annulet_cluster::replication::LEASE_MS.into());
+}
+
+#[test]
 fn a_new_fsync_policy_is_not_confirmed_while_a_node_lacks_it() {
     let mut cluster =
         Cluster::start_with(2, &[DATA_DIRS, ("ANNULET_DATANODE__FORWARD_TIMEOUT_MS", "1000")]);

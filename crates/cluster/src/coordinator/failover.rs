@@ -37,7 +37,7 @@ impl Coordinator {
             .is_some_and(|it| it.failure_checked_ms.replace(now_ms).is_none());
         if is_new {
             self.log_warning(format!(
-                "{node}: failed: {reason}; {} of its slots have no other copy that answers, and wait for one; \"annulet forget {id}\" discards its data",
+                "{node}: failed: {reason}; {} of its slots have no other running copy, and wait; \"annulet forget {id}\" discards its data",
                 awaited.len()
             ));
             self.abort_migrations_of(&node);

@@ -214,7 +214,9 @@ impl Coordinator {
     pub(super) fn replication_unsettled_reasons(&self) -> Vec<String> {
         let (mut reasons, is_sync) = (Vec::new(), self.replication().is_sync());
         for (id, member) in &self.members {
-            if member.failure_checked_ms.is_some() {
+            // A failure is not handled while most members are silent, as after a power loss.
+            if member.failure_checked_ms.is_some() || self.is_lost(id) && member.info.is_persistent
+            {
                 let slots = self.slots.owned(id) + self.slots.replicated(id);
                 reasons.push(format!(
                     "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\""

@@ -60,7 +60,10 @@ impl Coordinator {
             }
             Some(_) => (
                 "has one that is empty, outdated or truncated",
-                format!("with --accept-data-loss {} to lose what this one lacks", old.node().inc),
+                format!(
+                    "with --accept-data-loss {} to start anyway and lose the writes that this directory lacks",
+                    old.node().inc
+                ),
             ),
         };
         (slots > 0).then(|| {

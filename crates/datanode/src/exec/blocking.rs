@@ -140,7 +140,7 @@ async fn wait_for_element(
             (is_due, is_woken) = (false, false);
             retry(node, &waiter);
         }
-        // An element may have come in time, and backpressure has kept it from this request. That of a faulty disk may never end.
+        // An element may have come in time, and backpressure has kept it from this request. A faulty disk's backpressure may never end.
         let is_delayed = is_woken && node.will_reopen(slot) && !has_disk_fault();
         tokio::select! {
             biased;

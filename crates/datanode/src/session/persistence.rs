@@ -14,6 +14,8 @@ use crate::state::persistence::{DiskReply, DiskRequest};
 
 /// How often nodes are asked whether their snapshots have ended, or whether they have applied a setting.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a node has for one answer about its settings, in milliseconds.
+const ROUND_MS: u64 = 500;
 
 /// Returns whether a command may end in [`run`].
 pub(super) fn is_save_command(spec: &Spec) -> bool {
@@ -102,7 +104,9 @@ pub(super) async fn await_fsync_policy(shared: &ConnectionState) -> Result<(), E
     loop {
         let view = shared.node.view();
         let members: Vec<_> = view.members().iter().filter(|it| it.is_persistent).collect();
-        let replies = ask(shared, &members, DiskRequest::Status, deadline).await;
+        // A member that hangs may leave the view before the deadline.
+        let round_deadline = deadline.min(clock::boot_millis() + ROUND_MS);
+        let replies = ask(shared, &members, DiskRequest::Status, round_deadline).await;
         let Some(late) = replies.iter().position(|it| it.is_none_or(|it| it.version < version))
         else {
             return Ok(());

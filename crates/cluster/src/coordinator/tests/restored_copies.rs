@@ -307,6 +307,7 @@ fn an_administrator_can_give_up_most_machines_although_they_stay_silent() {
     ["b", "c"].into_iter().for_each(|name| world.process(name).mute = true);
     start(&mut world, "a", a);
     world.run(LONG_WAIT_MS);
+    assert!(world.coordinator.unsettled_reasons().iter().any(|it| it.contains("annulet forget c")));
     assert_eq!(["b", "c"].map(|name| forget(&mut world, name)), [Ok(0), Ok(0)]);
     world.run(500);
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
