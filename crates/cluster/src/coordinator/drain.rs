@@ -89,8 +89,10 @@ impl Coordinator {
         let version = self.version + u64::from(self.output.is_topology_change());
         let mut emptied = Vec::new();
         for (id, member) in &mut self.members {
-            let is_empty =
-                self.slots.owned(id) + self.slots.replicated(id) == 0 && !self.plan.touches(id);
+            // A stale copy from disk may be all that is left of a slot.
+            let is_empty = self.slots.owned(id) + self.slots.replicated(id) + member.restored.len()
+                == 0
+                && !self.plan.touches(id);
             if member.info.state == MemberState::Draining && is_empty {
                 emptied.push((id.clone(), *member.empty_at_version.get_or_insert(version)));
             }
@@ -121,9 +123,10 @@ impl Coordinator {
             self.put_member(&info, true);
             self.log_info(format!("{node}: drained; it stays without slots"));
         } else {
+            let info = member.info.clone();
             self.members.remove(id);
             self.links.remove(&link);
-            self.remove_member(&node, false);
+            self.remove_member(&info, false);
             self.log_info(format!("{node}: drained; it has left the cluster"));
         }
         self.send(link, ToNode::Drained);

@@ -59,6 +59,9 @@ pub struct DepartedNode {
     pub node: NodeRef,
     /// Whether the node was declared dead; else it left after a drain.
     pub dead: bool,
+    /// Whether the node had a data directory.
+    #[serde(default)]
+    pub is_persistent: bool,
 }
 
 /// One change of the stored state. A group of them is applied as a whole or not at all.

@@ -169,7 +169,7 @@ impl Coordinator {
             self.links.remove(&link);
             self.then(Effect::CloseLink(link));
         }
-        self.remove_member(&node, true);
+        self.remove_member(&member.info, true);
         self.abort_migrations_of(&node);
         let mut lost = self.release_copies(&node);
         let last_copies = lost.len();

@@ -52,9 +52,9 @@ impl Coordinator {
     /// Adds a member that is not in the store, and replaces one with the same id.
     fn insert_reported_member(&mut self, info: &MemberInfo, trusted_until_ms: u64) {
         if let Some(old) = self.members.get(&info.node.id) {
-            let (old, link) = (old.node().clone(), old.link);
+            let (old, link) = (old.info.clone(), old.link);
             self.remove_member(&old, true);
-            self.recovery.reporters.remove(&old.id);
+            self.recovery.reporters.remove(&old.node.id);
             if let Some(link) = link {
                 self.links.remove(&link);
                 self.then(Effect::CloseLink(link));

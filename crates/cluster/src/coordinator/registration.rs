@@ -326,7 +326,7 @@ impl Coordinator {
             self.links.remove(&old_link);
             self.then(Effect::CloseLink(old_link));
         }
-        self.remove_member(&old, true);
+        self.remove_member(&member.info, true);
         self.abort_migrations_of(&old);
         let inherited = self.inherit_copies(&member, registration);
         let mut slots = self.release_copies(&old);

@@ -5,6 +5,7 @@
 use annulet_ring::{Isolation, NodeId, NodeRef, ReplicaCandidate, Slot, SlotSet, place_replicas};
 use serde::{Deserialize, Serialize};
 
+use super::restored_copies::ForgetOutcome;
 use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Member, SlotRecord};
 use crate::message::{AbortCause, MigrationKind};
 use crate::replication::{ReplicationMode, ReplicationPolicy};
@@ -218,8 +219,9 @@ impl Coordinator {
             if member.failure_checked_ms.is_some() || self.is_lost(id) && member.info.is_persistent
             {
                 let slots = self.slots.owned(id) + self.slots.replicated(id);
+                let ForgetOutcome { stale_slots, empty_slots } = self.forget_outcome(member.node());
                 reasons.push(format!(
-                    "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\""
+                    "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\": {empty_slots} slots would start empty, and {stale_slots} go back to a stale copy"
                 ));
             } else if is_sync && !member.load.replicates_synchronously {
                 reasons.push(format!("the replicas of {id} have not caught up for sync mode"));

@@ -21,6 +21,14 @@ const STORE_POSITIONS_MS: u64 = 1_000;
 /// How long migrations wait for a dead member with a data directory whose keys do not fit into the other members, in milliseconds.
 pub(super) const RESTART_WAIT_MS: u64 = 60_000;
 
+/// The numbers of slots that lose writes when a node is forgotten.
+pub(super) struct ForgetOutcome {
+    /// Slots that go on from a stale copy.
+    pub(super) stale_slots: usize,
+    /// Slots that start empty.
+    pub(super) empty_slots: usize,
+}
+
 /// Returns whether a new process has the data directory of a member, with all that the member is known to have synced.
 fn has_current_directory(registration: &Registration, old: &Member) -> bool {
     let position = registration.disk.as_ref().and_then(|disk| disk.log_position);
@@ -37,12 +45,21 @@ fn reported_copy(
 }
 
 impl Coordinator {
-    /// Returns why a new process must not replace the member with its id: that one's data directory has the last copy of slots, and this
-    /// is not it.
+    /// Returns why a new process must not replace the member with its id: slots would start empty although a data directory has them,
+    /// or go back to an older state.
     pub(super) fn data_loss_reason(&self, registration: &Registration) -> Option<String> {
         let (id, old) = (&registration.node.id, self.members.get(&registration.node.id)?);
-        if registration.accepts_loss_of(old.node()) || !old.info.is_persistent {
+        if registration.accepts_loss_of(old.node()) {
             return None;
+        }
+        if !old.info.is_persistent {
+            let ForgetOutcome { stale_slots, empty_slots } = self.forget_outcome(old.node());
+            let slots = stale_slots + empty_slots;
+            return (slots > 0 && self.may_have_stale_copies()).then(|| {
+                format!(
+                    "{id} had the last in-sync copy of {slots} slots in memory, and other nodes may have stale ones on disk; start all nodes with a data directory, run \"annulet forget {id}\" to go on from their copies, and then start this node"
+                )
+            });
         }
         let is_current = has_current_directory(registration, old);
         let is_lost = |&slot: &Slot| {
@@ -71,6 +88,32 @@ impl Coordinator {
                 "the data directory of {id} has the last copy of {slots} slots, and this process {found}; start it with the right --data-dir, or {advice}"
             )
         })
+    }
+
+    /// Returns whether a member, or a dead node that may still return, can have former replicas on its disk.
+    fn may_have_stale_copies(&self) -> bool {
+        let mut dead =
+            self.departed.iter().filter(|it| it.dead && !self.members.contains_key(&it.node.id));
+        self.replication().replicas > 0
+            && (self.members.values().any(|it| it.info.is_persistent)
+                || dead.any(|it| it.is_persistent))
+    }
+
+    /// Returns what would become of the slots of which a node has the last in-sync copy, if it were forgotten now.
+    pub(super) fn forget_outcome(&self, node: &NodeRef) -> ForgetOutcome {
+        let slots = self.slots.slots_where(|record| record.holders().eq([node]));
+        let stale_slots =
+            slots.iter().filter(|&slot| self.stale_copies(slot).next().is_some()).count();
+        ForgetOutcome { stale_slots, empty_slots: slots.len() - stale_slots }
+    }
+
+    /// Returns the copies of a slot that connected members have loaded from disk, unless they are from before it last became empty.
+    fn stale_copies(&self, slot: Slot) -> impl Iterator<Item = (CopyVersion, &NodeRef)> {
+        let (members, began) =
+            (self.members.values().filter(|it| it.can_migrate()), self.slots.get(slot).began);
+        members
+            .filter_map(move |it| Some((*it.restored.get(&slot)?, it.node())))
+            .filter(move |(it, _)| it.term >= began)
     }
 
     /// Returns why a late node must not be accepted: it has later decisions on its disk, but this NameNode has lost its store and has gone
@@ -268,12 +311,8 @@ impl Coordinator {
         let before = lost.len();
         for slot in lost.clone().iter() {
             let record = self.slots.get(slot);
-            let members = self.members.values().filter(|member| member.can_migrate());
-            let of_members = members
-                .filter_map(|it| Some((*it.restored.get(&slot)?, it.node())))
-                .filter(|(it, _)| it.term >= record.began);
             let of_new = new.and_then(|new| Some((reported_copy(new, slot, record)?, &new.node)));
-            if let Some((_, node)) = of_members.chain(of_new).max() {
+            if let Some((_, node)) = self.stale_copies(slot).chain(of_new).max() {
                 self.promote_restored(slot, vec![node.clone()]);
                 lost.remove(slot);
             }

@@ -295,7 +295,8 @@ impl Coordinator {
                 MemberState::Draining => {
                     reasons.push(format!(
                         "{id} is draining; {} slots are left on it",
-                        self.slots.owned(id) + self.slots.replicated(id)
+                        (self.slots.owned(id) + self.slots.replicated(id))
+                            .max(member.restored.len())
                     ));
                 }
                 MemberState::Active | MemberState::Drained => {}

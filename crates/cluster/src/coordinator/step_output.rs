@@ -105,11 +105,12 @@ impl Coordinator {
     }
 
     /// Removes a member for good and keeps its incarnation from returning.
-    pub(super) fn remove_member(&mut self, node: &NodeRef, dead: bool) {
+    pub(super) fn remove_member(&mut self, info: &MemberInfo, dead: bool) {
         self.output.members_changed = true;
-        let departed = DepartedNode { node: node.clone(), dead };
+        let departed =
+            DepartedNode { node: info.node.clone(), dead, is_persistent: info.is_persistent };
         durable_state::record_departure(&mut self.departed, departed.clone());
-        self.persist(Decision::MemberGone(node.id.clone()));
+        self.persist(Decision::MemberGone(info.node.id.clone()));
         self.persist(Decision::Departed(departed));
     }
 

@@ -53,7 +53,7 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         "\n{}\n{}, {} of {SLOT_COUNT} slots served, {} in {}\n",
         table(nodes, style),
         count(status.members as u64, "member"),
-        status.slots_assigned,
+        status.slots_assigned.min(SLOT_COUNT.saturating_sub(status.replication.unavailable_slots)),
         count(keys, "key"),
         size(bytes)
     );

@@ -151,9 +151,50 @@ fn a_stale_copy_is_kept_and_only_an_administrator_promotes_it() {
     start(&mut world, "a", stale);
     world.run(LONG_WAIT_MS);
     assert_eq!((world.owned("a").len(), discarded(&world, "a")), (0, 0));
+    let preview = format!("0 slots would start empty, and {SLOT_COUNT} go back");
+    assert!(world.coordinator.unsettled_reasons().iter().any(|it| it.contains(&preview)));
     assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT));
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
     assert!(world.emptied().is_empty() && world.has_note("stale copies"));
+}
+
+#[test]
+fn a_drain_does_not_take_a_stale_copy_away_from_a_slot_that_waits() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let stale = stop(&mut world, "a", 5);
+    world.run(1000);
+    stop(&mut world, "b", 9);
+    start(&mut world, "a", stale);
+    start(&mut world, "c", empty());
+    world.run(1000);
+    assert_eq!(world.drain("a", false), Ok(()));
+    world.run(LONG_WAIT_MS);
+    assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT));
+    world.settle();
+    assert!(world.emptied().is_empty() && world.owned("c").len() == SLOT_COUNT);
+}
+
+#[test]
+fn a_node_without_a_directory_does_not_restart_slots_empty_that_may_be_on_other_disks() {
+    let mut world = persistent(&["a"], 1, ReplicationMode::Sync);
+    world.start("b");
+    world.settle();
+    let stale = stop(&mut world, "a", 5);
+    world.run(1000);
+    world.kill("b");
+    world.restart_name_node();
+    for disk in [Some(stale), None] {
+        world.start("b");
+        world.run(LONG_WAIT_MS);
+        assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
+        world.kill("b");
+        disk.into_iter().for_each(|disk| start(&mut world, "a", disk));
+    }
+    world.run(LONG_WAIT_MS);
+    assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT));
+    world.start("b");
+    world.settle();
+    assert!(world.emptied().is_empty());
 }
 
 #[test]

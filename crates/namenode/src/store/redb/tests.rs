@@ -64,7 +64,7 @@ fn groups() -> Vec<Vec<Decision>> {
         vec![slots("5,7-9", 1, 2, Some("b")), slots("7", 2, 3, None), Decision::Version(2)],
         vec![
             Decision::MemberGone(NodeId::new("b").unwrap()),
-            Decision::Departed(DepartedNode { node: node("b"), dead: true }),
+            Decision::Departed(DepartedNode { node: node("b"), dead: true, is_persistent: true }),
             Decision::EpochFloor(Epoch(40)),
             Decision::MembersVersion(7),
             Decision::Settings(settings()),
@@ -156,8 +156,13 @@ fn only_the_latest_departed_are_remembered() {
     let mut store = RedbStore::open(directory.path()).unwrap();
     store.apply(&groups()[0]).unwrap();
     let many = annulet_cluster::coordinator::DEPARTED_NODES_MAX + 3;
-    let departed =
-        |n| Decision::Departed(DepartedNode { node: node(&format!("n{n}")), dead: false });
+    let departed = |n| {
+        Decision::Departed(DepartedNode {
+            node: node(&format!("n{n}")),
+            dead: false,
+            is_persistent: false,
+        })
+    };
     let group: Vec<Decision> = (0..many).map(departed).collect();
     store.apply(&group[..5]).unwrap();
     store.apply(&group[5..]).unwrap();
