@@ -18,6 +18,8 @@ const ALL_MUTANTS: &str = "all";
 const SEEDS_FOR_ALL_FAULTS: u64 = 100;
 /// How often a long run reports its progress on standard error.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
+/// Real time after which a seed counts as hung. Virtual time stands still while a task spins.
+const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs whole clusters, each in one thread, on virtual time and a network that fails.
 #[derive(Debug, Parser)]
@@ -107,6 +109,11 @@ fn one(seed: u64, options: &RunOptions, trace: Option<&Targets>) -> io::Result<b
     if let Some(filter) = trace {
         trace::start(filter);
     }
+    std::thread::Builder::new().spawn(move || {
+        std::thread::sleep(SEED_TIMEOUT);
+        eprintln!("seed {seed} has not ended after {SEED_TIMEOUT:?}; a task may be in a busy loop");
+        std::process::exit(1);
+    })?;
     let report = run(seed, options);
     match trace {
         Some(_) => {

@@ -205,8 +205,11 @@ impl Replication {
                 if barrier.streams == 0 {
                     return Poll::Ready(Ok(()));
                 }
-            } else if registration.barrier.log < barrier.log {
-                // The other tasks of this thread run first, and their records share the write.
+            } else if registration.barrier.log < barrier.log
+                && log.fault() != Some(DiskFault::Failed)
+            {
+                // The other tasks of this thread run first, and their records share the write. A failed barrier must not yield:
+                // its caller checks a second one in the same poll, and one of the two would always be pending.
                 if registration.yields == 0
                     || !log.flush_to(barrier.log, registration.yields < YIELDS_MAX)
                 {

@@ -164,3 +164,18 @@ fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
     let modes = [ReplicationMode::Sync, ReplicationMode::Async, ReplicationMode::Sync];
     assert_eq!(modes.map(may_lose_in), [false, true, true]);
 }
+
+#[test]
+fn a_barrier_fails_without_a_yield_when_the_disk_has_failed() {
+    let log = Arc::new(LogQueue::default());
+    log.reset(Slot::FIRST);
+    log.report(0, 0, Some((crate::state::persistence::DiskFault::Failed, "EIO".to_owned())));
+    let barrier = ReplyBarrier::default().with_log(log.position());
+    let context = std::task::Context::from_waker(std::task::Waker::noop());
+    let outcome = Replication::with_log(log).poll_barrier(
+        barrier,
+        &mut GateRegistration::default(),
+        &context,
+    );
+    assert_eq!(outcome, Poll::Ready(Err(NotAcknowledged::Disk)));
+}
