@@ -21,6 +21,20 @@ impl Coordinator {
             && self.survivors_until_ms.is_some_and(|until_ms| now_ms < until_ms)
     }
 
+    /// Whether a node has to register again when another one has brought its cluster: it has joined one just before a power loss, and
+    /// its data directory has no topology.
+    pub(super) fn lacks_topology(&self, registration: &Registration) -> bool {
+        let Registration { cluster_id, version, disk, .. } = registration;
+        self.has_no_cluster()
+            && *version == 0
+            && disk.is_some()
+            && cluster_id.as_ref().is_some_and(|theirs| *theirs != self.identity.cluster_id)
+    }
+
+    fn has_no_cluster(&self) -> bool {
+        self.bootstrap == BootstrapState::Empty && self.members.is_empty()
+    }
+
     /// Adopts the identity of the node's cluster, unless this NameNode already has one that other nodes know.
     pub(super) fn adopt_cluster(&mut self, registration: &Registration) {
         let Registration { node, cluster_id: Some(cluster_id), hash_seed: Some(seed), .. } =
@@ -28,8 +42,10 @@ impl Coordinator {
         else {
             return;
         };
-        let is_unknown = self.bootstrap == BootstrapState::Empty && self.members.is_empty();
-        if !is_unknown || registration.version == 0 || *cluster_id == self.identity.cluster_id {
+        if !self.has_no_cluster()
+            || registration.version == 0
+            || *cluster_id == self.identity.cluster_id
+        {
             return;
         }
         self.identity.cluster_id.clone_from(cluster_id);

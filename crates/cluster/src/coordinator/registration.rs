@@ -35,6 +35,13 @@ impl Coordinator {
     pub(super) fn register(&mut self, now_ms: u64, link: LinkId, registration: Registration) {
         if registration.protocol == PROTOCOL_VERSION {
             self.adopt_cluster(&registration);
+            if self.lacks_topology(&registration) {
+                self.log_info(format!(
+                    "{}: waits for another node of its cluster, since its data directory has no topology; if there is none, empty that directory",
+                    registration.node
+                ));
+                return self.then(Effect::CloseLink(link));
+            }
         }
         if let Some((refusal, reason)) = self.rejection_reason(now_ms, &registration) {
             return self.refuse(link, &registration.node, refusal, reason);

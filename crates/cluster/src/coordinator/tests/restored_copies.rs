@@ -286,6 +286,25 @@ fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() 
 }
 
 #[test]
+fn a_directory_without_a_topology_waits_until_an_empty_store_has_its_cluster() {
+    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+    let a = stop(&mut world, "a", 5);
+    world.stored =
+        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
+    world.restart_name_node();
+    world.add_process("b");
+    world.process("b").disk = Some(DiskReport::default());
+    let registration = Registration { cluster_id: Some("c".repeat(32)), ..world.registration("b") };
+    world.connect_as("b", registration.clone());
+    assert_eq!(world.process("b").refusal(), None);
+    start(&mut world, "a", a);
+    world.run(LONG_WAIT_MS);
+    world.connect_as("b", registration);
+    world.settle();
+    assert!(!world.owned("b").is_empty() && world.emptied().is_empty());
+}
+
+#[test]
 fn consent_to_a_loss_does_not_make_an_older_directory_win_over_other_copies() {
     for is_in_sync in [true, false] {
         let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
