@@ -53,7 +53,7 @@ use crate::settings::Settings;
 
 pub use durable_state::{
     DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, SlotRecord,
-    StoredMember, record_departure,
+    StoredMember, TopologyRank, record_departure,
 };
 pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
 pub use node_losses::{LossTotals, NodeLoss};
@@ -230,7 +230,7 @@ impl Coordinator {
             probes: PendingProbes::default(),
             losses: LossHistory::default(),
             status_requests: Vec::new(),
-            recovery: StoreRecovery::new(now_ms, awaits_members, stored.members_version),
+            recovery: StoreRecovery::new(now_ms, awaits_members, stored.members_rank),
             settings: stored.settings,
             pending_settings: Vec::new(),
             survivors_until_ms: None,

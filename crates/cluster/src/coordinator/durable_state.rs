@@ -64,6 +64,18 @@ pub struct DepartedNode {
     pub is_persistent: bool,
 }
 
+/// Orders the topologies that nodes report. The epoch comes first, as it does for their slots: a NameNode that has not noticed that its
+/// store was stale has issued the same versions again, but higher epochs.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct TopologyRank {
+    /// The highest epoch of any slot.
+    pub epoch: Epoch,
+    /// The topology version.
+    pub version: u64,
+}
+
 /// One change of the stored state. A group of them is applied as a whole or not at all.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Decision {
@@ -97,8 +109,8 @@ pub enum Decision {
     Ring(Ring),
     /// Epochs up to this one may not be issued any more.
     EpochFloor(Epoch),
-    /// The members are those that a node has reported for this topology version, or later ones.
-    MembersVersion(u64),
+    /// The members are those that a node has reported for the topology of this rank, or later ones.
+    MembersRank(TopologyRank),
     /// All settings of the whole cluster.
     Settings(Settings),
 }
@@ -139,8 +151,8 @@ pub struct DurableState {
     pub version: u64,
     /// Epochs up to this one may not be issued.
     pub epoch_floor: Epoch,
-    /// The highest topology version whose members were adopted from a node's report.
-    pub members_version: u64,
+    /// The highest topology whose members were adopted from a node's report.
+    pub members_rank: TopologyRank,
     /// The target of the plan.
     pub ring: Ring,
     /// The members.
@@ -162,7 +174,7 @@ impl Default for DurableState {
             generation: Generation::default(),
             version: 0,
             epoch_floor: Epoch::default(),
-            members_version: 0,
+            members_rank: TopologyRank::default(),
             ring: Ring::new(),
             members: BTreeMap::new(),
             departed: VecDeque::new(),
@@ -205,7 +217,7 @@ impl DurableState {
             Decision::Departed(departed) => record_departure(&mut self.departed, departed.clone()),
             Decision::Ring(ring) => self.ring = ring.clone(),
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
-            Decision::MembersVersion(version) => self.members_version = *version,
+            Decision::MembersRank(rank) => self.members_rank = *rank,
             Decision::Settings(settings) => self.settings.clone_from(settings),
         }
         Ok(())

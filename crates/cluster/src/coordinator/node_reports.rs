@@ -4,6 +4,7 @@ use annulet_ring::NodeId;
 
 use super::{
     Coordinator, Decision, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember,
+    TopologyRank,
 };
 use crate::message::{MemberInfo, Registration, SlotsConfig};
 
@@ -31,12 +32,14 @@ impl Coordinator {
     /// Adopts the members of a report that is ahead of the store and of earlier reports, so that they are waited for and probed. Members that
     /// are missing there stay: they answer, or fail their health checks.
     pub(super) fn adopt_members(&mut self, now_ms: u64, registration: &Registration) {
-        let Registration { version, members, .. } = registration;
-        if *version <= self.recovery.members_version {
+        let Registration { version, members, known, .. } = registration;
+        let epoch = known.iter().map(|part| part.epoch).max().unwrap_or_default();
+        let rank = TopologyRank { epoch, version: *version };
+        if rank <= self.recovery.members_rank {
             return;
         }
-        self.recovery.members_version = *version;
-        self.persist(Decision::MembersVersion(*version));
+        self.recovery.members_rank = rank;
+        self.persist(Decision::MembersRank(rank));
         let is_former = |id: &&NodeId| crate::message::find(members, id).is_none();
         self.recovery.former_members = self.members.keys().filter(is_former).cloned().collect();
         for info in members {

@@ -15,7 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Slot};
 
-use super::{Coordinator, Decision, Effect, GRACE_MS, LinkId, RECOVERY_WAIT_MS, SlotRecord};
+use super::{
+    Coordinator, Decision, Effect, GRACE_MS, LinkId, RECOVERY_WAIT_MS, SlotRecord, TopologyRank,
+};
 use crate::message::Registration;
 use crate::settings::Settings;
 
@@ -46,9 +48,9 @@ pub(super) struct StoreRecovery {
     lost_ms: Option<u64>,
     /// The highest topology version that a node has reported.
     version_seen: u64,
-    /// The highest version whose members were adopted from a report.
-    pub(super) members_version: u64,
-    /// The members that this version does not have.
+    /// The highest topology whose members were adopted from a report.
+    pub(super) members_rank: TopologyRank,
+    /// The members that this topology does not have.
     pub(super) former_members: BTreeSet<NodeId>,
     /// The members that an administrator has given up while decisions are missing.
     forgotten: BTreeSet<NodeId>,
@@ -66,7 +68,7 @@ struct ReportCounts {
 
 impl StoreRecovery {
     /// `awaits_members`: there are members that may return.
-    pub(super) fn new(now_ms: u64, awaits_members: bool, members_version: u64) -> Self {
+    pub(super) fn new(now_ms: u64, awaits_members: bool, members_rank: TopologyRank) -> Self {
         Self {
             started_ms: now_ms,
             awaits_members,
@@ -77,8 +79,11 @@ impl StoreRecovery {
             owners: BTreeSet::new(),
             lost_ms: None,
             version_seen: 0,
-            // That version is adopted once more, since `former_members` is not stored.
-            members_version: members_version.saturating_sub(1),
+            // That topology is adopted once more, since `former_members` is not stored.
+            members_rank: TopologyRank {
+                version: members_rank.version.saturating_sub(1),
+                ..members_rank
+            },
             former_members: BTreeSet::new(),
             forgotten: BTreeSet::new(),
         }

@@ -19,6 +19,9 @@ pub(crate) use self::load::load;
 use crate::state::node::Node;
 use crate::state::persistence::Persistence;
 
+/// How many incarnations before the latest accepted one the identity file keeps.
+const EARLIER_INCARNATIONS_MAX: usize = 16;
+
 /// Adds the node's incarnation to the identity file, if there is a data directory. Blocks.
 pub(crate) fn record_incarnation(node: &Node) -> Result<(), DiskError> {
     let (Some(persistence), me) = (&node.persistence, node.me()) else { return Ok(()) };
@@ -27,10 +30,10 @@ pub(crate) fn record_incarnation(node: &Node) -> Result<(), DiskError> {
     if identity.incarnations.last() == Some(&me.inc) {
         return Ok(());
     }
-    // A NameNode has accepted the one that the topology names, so it knows no earlier one.
+    // A NameNode has accepted the one that the topology names, so only a stale store can name an earlier one.
     let accepted = node.latest_known_view().member(&me.id).map(|member| member.node.inc);
     let accepted = identity.incarnations.iter().position(|inc| Some(*inc) == accepted);
-    identity.incarnations.drain(..accepted.unwrap_or(0));
+    identity.incarnations.drain(..accepted.unwrap_or(0).saturating_sub(EARLIER_INCARNATIONS_MAX));
     identity.incarnations.push(me.inc);
     identity.node_id = me.id;
     save_identity(persistence, identity)

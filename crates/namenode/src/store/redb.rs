@@ -95,7 +95,7 @@ impl RedbStore {
             generation: value(&path, &meta, "generation")?.ok_or_else(missing)?,
             version: value(&path, &meta, "version")?.unwrap_or_default(),
             epoch_floor: value(&path, &meta, "epoch_floor")?.unwrap_or_default(),
-            members_version: value(&path, &meta, "members_version")?.unwrap_or_default(),
+            members_rank: value(&path, &meta, "members_rank")?.unwrap_or_default(),
             ring: value(&path, &meta, "ring")?.unwrap_or_default(),
             departed: value(&path, &meta, "departed")?.unwrap_or_default(),
             settings: value(&path, &meta, "settings")?.unwrap_or_default(),
@@ -162,7 +162,7 @@ fn write_all(
             Decision::Generation(generation) => put(path, &mut meta, "generation", generation)?,
             Decision::Version(version) => put(path, &mut meta, "version", version)?,
             Decision::EpochFloor(epoch) => put(path, &mut meta, "epoch_floor", epoch)?,
-            Decision::MembersVersion(version) => put(path, &mut meta, "members_version", version)?,
+            Decision::MembersRank(rank) => put(path, &mut meta, "members_rank", rank)?,
             Decision::Settings(settings) => put(path, &mut meta, "settings", settings)?,
             Decision::Ring(ring) => put(path, &mut meta, "ring", ring)?,
             Decision::MemberPut(member) => {

@@ -434,3 +434,31 @@ fn an_older_report_does_not_replace_members_after_a_restart_during_the_recovery(
     world.settle();
     assert!(world.emptied().is_empty());
 }
+
+#[test]
+fn the_members_of_the_later_history_count_when_a_store_was_put_back_twice() {
+    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    // Only b knows of these versions.
+    world.run(1000);
+    start(&mut world, "b", empty());
+    world.hold_after(0);
+    let mut b = stop(&mut world, "b", 0);
+    for _ in 0..5 {
+        start(&mut world, "b", b);
+        world.run(500);
+        b = stop(&mut world, "b", 0);
+    }
+    world.stored = backup.clone();
+    world.restart_name_node();
+    start(&mut world, "a", a);
+    world.run(LONG_WAIT_MS);
+    let a = stop(&mut world, "a", 9);
+    assert!(a.view.version() < b.view.version());
+    world.stored = backup;
+    world.restart_name_node();
+    start(&mut world, "b", b);
+    start(&mut world, "a", a);
+    world.run(LONG_WAIT_MS);
+    assert!(world.owned("a").len() == SLOT_COUNT && world.emptied().is_empty());
+}

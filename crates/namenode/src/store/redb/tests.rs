@@ -66,7 +66,10 @@ fn groups() -> Vec<Vec<Decision>> {
             Decision::MemberGone(NodeId::new("b").unwrap()),
             Decision::Departed(DepartedNode { node: node("b"), dead: true, is_persistent: true }),
             Decision::EpochFloor(Epoch(40)),
-            Decision::MembersVersion(7),
+            Decision::MembersRank(annulet_cluster::coordinator::TopologyRank {
+                epoch: Epoch(3),
+                version: 7,
+            }),
             Decision::Settings(settings()),
             Decision::Generation(Generation(2)),
         ],
