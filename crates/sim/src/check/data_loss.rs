@@ -81,7 +81,8 @@ impl ExcusedLosses {
     /// Whether a write that ran at an epoch of a slot may be missing in a copy that was promoted later.
     pub(crate) fn precedes_promotion(&self, world: &SimCluster, slot: Slot, epoch: Epoch) -> bool {
         world.disk.content().ends_by_failover(slot, epoch)
-            || self.next_rollback(slot, epoch).is_some()
+            // Also after a migration: its source stays a replica, and may be promoted before its log has the write.
+            || world.durability.borrow().is_restored_between(slot, epoch, Epoch(u64::MAX))
     }
 
     /// Returns the epoch of the first promotion after `epoch` of a copy from disk that lacks writes.
