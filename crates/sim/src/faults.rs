@@ -296,7 +296,12 @@ impl FaultInjector {
             return false;
         }
         let copy = self.copies.swap_remove(self.random.below(self.copies.len() as u64) as usize);
-        if !self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until) {
+        // The backup of a store that had just been lost is as good as none: a new node would start another cluster with it.
+        let is_foreign =
+            world.disk.content().stored.as_ref().is_none_or(|it| it.cluster_id != copy.cluster_id);
+        if is_foreign && copy.members.is_empty()
+            || !self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until)
+        {
             return false;
         }
         let (generation, version) = (copy.generation.0, copy.version);
