@@ -115,14 +115,6 @@ impl DiskContent {
         last.iter().flat_map(|(_, it)| it.owner.iter().chain(&it.replicas)).cloned().collect()
     }
 
-    /// Returns the epoch at which a process took the place of an earlier one of its node in a slot, if it has held the slot ever since.
-    pub(crate) fn restart_epoch(&self, slot: Slot, node: &NodeRef) -> Option<Epoch> {
-        let holds = |it: &SlotDecision| it.owner.iter().chain(&it.replicas).any(|it| it == node);
-        let latest_first = self.decided.get(&slot)?.iter().rev().skip_while(|(_, it)| !holds(it));
-        let (&epoch, _) = latest_first.take_while(|(_, it)| holds(it)).last()?;
-        self.holders_before(slot, epoch).iter().any(|it| it.id == node.id).then_some(epoch)
-    }
-
     /// Returns the life of a slot to which an epoch belongs.
     pub(crate) fn life(&self, slot: Slot, epoch: Epoch) -> Option<Epoch> {
         self.decided.get(&slot)?.get(&epoch).map(|decided| decided.life)

@@ -143,9 +143,7 @@ impl DurabilityChecker {
         let writes = self.writes.get(&slot).into_iter().flatten();
         let missing =
             writes.filter(|(ran, sequence, _)| *ran < epoch && *sequence > content.sequence);
-        let Some(&(missing_epoch, _, first_missing)) = missing.min_by_key(|(_, _, at)| *at) else {
-            return;
-        };
+        let Some(first_missing) = missing.map(|(_, _, at)| *at).min() else { return };
         let Some(outage) = self.worst_outage(host, first_missing) else { return };
         // An in-sync copy that has kept its power has all acknowledged writes, and wins.
         let has_lost_power = |node: &NodeRef| {
@@ -155,15 +153,8 @@ impl DurabilityChecker {
         let content = world.disk.content();
         let promoted = content.decided.get(&slot).and_then(|all| all.get(&epoch));
         let holders = content.holders_before(slot, promoted.map_or(epoch, |it| it.failover));
-        // The exception is a replica that had restarted before the write, while another node served the slot: the NameNode was about
-        // to remove it, and has the version from its start.
-        let was_to_be_removed = |node: &NodeRef| {
-            content.restart_epoch(slot, node).is_some_and(|restart| {
-                restart <= missing_epoch && !self.is_restored_between(slot, restart, missing_epoch)
-            })
-        };
-        let is_best_copy = world.replication.mode == ReplicationMode::Async
-            || holders.iter().all(|it| has_lost_power(it) || was_to_be_removed(it));
+        let is_best_copy =
+            world.replication.mode == ReplicationMode::Async || holders.iter().all(has_lost_power);
         let lost_since = if is_best_copy { outage.lost_since } else { Duration::MAX };
         tracing::debug!(%slot, %epoch, ?lost_since, "a copy from disk lacks writes");
         self.rollbacks.push(Rollback { slot, epoch, at, lost_since });
