@@ -80,9 +80,12 @@ impl ExcusedLosses {
 
     /// Whether a write that ran at an epoch of a slot may be missing in a copy that was promoted later.
     pub(crate) fn precedes_promotion(&self, world: &SimCluster, slot: Slot, epoch: Epoch) -> bool {
-        world.disk.content().ends_by_failover(slot, epoch)
-            // Also after a migration: its source stays a replica, and may be promoted before its log has the write.
-            || world.durability.borrow().is_restored_between(slot, epoch, Epoch(u64::MAX))
+        let (content, durability) = (world.disk.content(), world.durability.borrow());
+        let owner = content.decided.get(&slot).and_then(|all| all.get(&epoch)?.owner.as_ref());
+        content.ends_by_failover(slot, epoch)
+            || self.next_rollback(slot, epoch).is_some()
+            // The source of a migration stays a replica, and may be promoted again before its own log has the write.
+            || owner.is_some_and(|owner| durability.is_next_restored_from(slot, epoch, owner))
     }
 
     /// Returns the epoch of the first promotion after `epoch` of a copy from disk that lacks writes.

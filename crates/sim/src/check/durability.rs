@@ -23,8 +23,8 @@ pub(crate) struct DurabilityChecker {
     hosts: BTreeMap<u32, HostDurability>,
     /// By slot: the epoch, the sequence number and the time of each write.
     writes: BTreeMap<Slot, Vec<(Epoch, u64, Duration)>>,
-    /// The slot and the epoch of each promotion of a copy from disk.
-    restores: Vec<(Slot, Epoch)>,
+    /// The promotions of copies from disk.
+    restores: Vec<RestoredCopy>,
     /// The promotions of copies that lack writes because of a [`LossyOutage`].
     pub(super) rollbacks: Vec<Rollback>,
 }
@@ -96,9 +96,13 @@ impl DurabilityChecker {
 
     /// Whether a copy of a slot from disk was promoted after the first epoch, and not after the second.
     pub(super) fn is_restored_between(&self, slot: Slot, first: Epoch, second: Epoch) -> bool {
-        self.restores
-            .iter()
-            .any(|&(other, epoch)| other == slot && first < epoch && epoch <= second)
+        self.restores.iter().any(|it| it.slot == slot && first < it.epoch && it.epoch <= second)
+    }
+
+    /// Whether the next copy of a slot from disk that was promoted after an epoch is that of `node`'s host.
+    pub(super) fn is_next_restored_from(&self, slot: Slot, epoch: Epoch, node: &NodeRef) -> bool {
+        let later = self.restores.iter().filter(|it| it.slot == slot && epoch < it.epoch);
+        later.min_by_key(|it| it.epoch).is_some_and(|it| Some(it.host) == host_number(node))
     }
 
     /// Notes a command that has run.
@@ -130,7 +134,7 @@ impl DurabilityChecker {
         violations: &mut Violations,
     ) {
         let RestoredCopy { at, host, slot, epoch, content } = *copy;
-        self.restores.push((slot, epoch));
+        self.restores.push(*copy);
         let state = self.hosts.entry(host).or_default();
         if let Some(before) = state.contents.get(&slot)
             && before.sequence == content.sequence
