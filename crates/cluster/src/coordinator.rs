@@ -322,6 +322,7 @@ impl Coordinator {
             ToNameNode::Change { number, settings } => {
                 self.change_requested(link, number, settings)
             }
+            ToNameNode::Restored { slots } => self.restored_copies_listed(&node.id, &slots),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
-pub const PROTOCOL_VERSION: u32 = 12;
+pub const PROTOCOL_VERSION: u32 = 13;
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;
@@ -468,6 +468,11 @@ pub enum ToNameNode {
         /// Names and values.
         settings: BTreeMap<String, String>,
     },
+    /// `RESTORED`: the answer to `LIST_RESTORED`.
+    Restored {
+        /// The slots whose copies are still as the node has loaded them from disk.
+        slots: SlotSet,
+    },
 }
 
 /// The reason for refusing a registration.
@@ -550,6 +555,8 @@ pub enum ToNode {
         /// Why nothing was changed; `None`: the change was made.
         refused: Option<String>,
     },
+    /// `LIST_RESTORED`: asks which copies from disk the node still has as it has reported them; answered by `RESTORED`.
+    ListRestored,
     /// `DISCARD`: other nodes serve these slots, so the node's copies from disk are of no use.
     Discard {
         /// The slots.

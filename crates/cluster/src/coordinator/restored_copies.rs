@@ -4,6 +4,8 @@
 //! - If a node has kept the slot in memory, that node serves it, and the copies from disk are discarded.
 //! - Else it waits for all in-sync copies, and the one with the highest version is promoted. Equal ones stay replicas. No timeout ends
 //!   that wait, only `annulet forget`: a copy cannot tell whether it has lost the end of its log, or was put back from a backup.
+//! - An owner may attach an in-sync copy from disk at any time, and write to it. So when a member is gone, the others are asked which of
+//!   the copies that they have reported are unchanged, before any versions are compared. The changed ones are copies in memory.
 //! - A copy that is not in sync is *stale*. It is kept while the slot waits, and only `annulet forget` or `--accept-data-loss` promotes it.
 
 use std::collections::BTreeMap;
@@ -182,6 +184,26 @@ impl Coordinator {
         inherited.len()
     }
 
+    /// Asks the selected members which of their reported copies from disk are unchanged. One without a link reports when it returns.
+    pub(super) fn list_restored_copies(&mut self, is_selected: impl Fn(&NodeRef) -> bool) {
+        let mut links = Vec::new();
+        for member in self.members.values_mut().filter(|it| is_selected(it.node())) {
+            if let Some(link) = member.link.filter(|_| !member.restored.is_empty()) {
+                member.pending_listings += 1;
+                links.push(link);
+            }
+        }
+        links.into_iter().for_each(|link| self.send(link, ToNode::ListRestored));
+    }
+
+    /// Handles a member's list of its unchanged copies from disk.
+    pub(super) fn restored_copies_listed(&mut self, id: &NodeId, unchanged: &SlotSet) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        member.pending_listings = member.pending_listings.saturating_sub(1);
+        member.restored.retain(|&slot, _| unchanged.contains(slot));
+        self.restored_check_ms = 0;
+    }
+
     /// Stores how far the members have synced their logs, now and then. That exposes a copy of a directory that was made while its node ran.
     pub(super) fn store_synced_positions(&mut self, now_ms: u64) {
         let is_ahead = |member: &Member| member.synced_position > member.stored_position;
@@ -283,7 +305,11 @@ impl Coordinator {
             return None;
         }
         let version_of = |node: &NodeRef| {
-            self.members.get(&node.id).filter(|it| it.can_migrate())?.restored.get(&slot)
+            let member = self.members.get(&node.id)?;
+            member
+                .restored
+                .get(&slot)
+                .filter(|_| member.can_migrate() && member.pending_listings == 0)
         };
         let versions: Vec<_> = record.replicas.iter().map(version_of).collect::<Option<_>>()?;
         let newest = versions.iter().max()?;

@@ -104,7 +104,7 @@ struct LeavingBody {
 }
 
 #[derive(Serialize, Deserialize)]
-struct DiscardBody {
+struct SlotsBody {
     slots: SlotSet,
 }
 
@@ -148,6 +148,7 @@ impl ToNameNode {
             Self::Change { number, settings } => {
                 ("CHANGE", json(&ConfigChangeBody { number, settings }))
             }
+            Self::Restored { slots } => ("RESTORED", json(&SlotsBody { slots })),
         }
     }
 
@@ -183,6 +184,7 @@ impl ToNameNode {
                 let ConfigChangeBody { number, settings } = parse(verb, body)?;
                 Self::Change { number, settings }
             }
+            b"RESTORED" => Self::Restored { slots: parse::<SlotsBody>(verb, body)?.slots },
             _ => return Err(bad(verb, "no such verb")),
         })
     }
@@ -210,7 +212,8 @@ impl ToNode {
             Self::Changed { number, refused } => {
                 ("CHANGED", json(&ConfigChangedBody { number, refused }))
             }
-            Self::Discard { slots } => ("DISCARD", json(&DiscardBody { slots })),
+            Self::ListRestored => ("LIST_RESTORED", json(&EmptyBody {})),
+            Self::Discard { slots } => ("DISCARD", json(&SlotsBody { slots })),
             Self::Drained => ("DRAINED", json(&EmptyBody {})),
         }
     }
@@ -245,7 +248,11 @@ impl ToNode {
                 let ConfigChangedBody { number, refused } = parse(verb, body)?;
                 Self::Changed { number, refused }
             }
-            b"DISCARD" => Self::Discard { slots: parse::<DiscardBody>(verb, body)?.slots },
+            b"LIST_RESTORED" => {
+                parse::<EmptyBody>(verb, body)?;
+                Self::ListRestored
+            }
+            b"DISCARD" => Self::Discard { slots: parse::<SlotsBody>(verb, body)?.slots },
             b"DRAINED" => {
                 parse::<EmptyBody>(verb, body)?;
                 Self::Drained

@@ -169,6 +169,7 @@ impl ModelCluster {
             ToNode::Grant { .. }
             | ToNode::Leaving { .. }
             | ToNode::Changed { .. }
+            | ToNode::ListRestored
             | ToNode::Discard { .. }
             | ToNode::Drained => {}
         }

@@ -189,24 +189,24 @@ impl Node {
         self.latest_known_view()
     }
 
+    /// Returns the copies that are still as they were loaded from disk. Locks each slot.
+    pub(crate) fn restored_copies(&self) -> impl Iterator<Item = (Slot, CopyVersion)> {
+        // A node has no keyspace before it knows its cluster.
+        self.cluster_id().into_iter().flat_map(|_| Slot::all()).filter_map(|slot| {
+            let mut guard = self.keyspace().lock(slot);
+            let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
+            Some((slot, CopyVersion { term, sequence: guard.sequence() }))
+        })
+    }
+
     /// Returns what the NameNode has to know of the data directory, if there is one. Locks each slot.
     pub(crate) fn disk_report(&self) -> Option<DiskReport> {
         let persistence = self.persistence.as_ref()?;
         let identity = persistence.identity.lock().clone()?;
         let log_position = persistence.log_end.lock().as_ref().map(LogEnd::durable_position_max);
-        let copy = |slot| {
-            let mut guard = self.keyspace().lock(slot);
-            let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
-            Some((slot, CopyVersion { term, sequence: guard.sequence() }))
-        };
         Some(DiskReport {
             incarnations: identity.incarnations,
-            copies: self
-                .cluster_id()
-                .into_iter()
-                .flat_map(|_| Slot::all())
-                .filter_map(copy)
-                .collect(),
+            copies: self.restored_copies().collect(),
             log_position,
             accepts_loss_of: self.config.accept_data_loss.as_ref().and_then(|it| it.parse().ok()),
         })

@@ -300,13 +300,15 @@ impl ControlLink<'_> {
         }
         // Configurations are applied one at a time and in order. Heartbeats go on meanwhile.
         let mut applying: Option<PendingConfig> = None;
+        let mut listing: Option<oneshot::Receiver<SlotSet>> = None;
         loop {
             let mut beat = false;
             tokio::select! {
-                message = receive(&mut reader), if applying.is_none() => {
+                message = receive(&mut reader), if applying.is_none() && listing.is_none() => {
                     heard_at = clock::boot_millis();
                     match message {
                         Ok(ToNode::Config(config)) => applying = Some(self.configure(config)),
+                        Ok(ToNode::ListRestored) => listing = Some(self.list_restored()),
                         Ok(message) => if let Err(ended) = self.handle_message(message) { return ended },
                         Err(ended) => return ended,
                     }
@@ -321,6 +323,14 @@ impl ControlLink<'_> {
                     }
                     // The NameNode waits for the version in the next heartbeat.
                     beat = true;
+                }
+                listed = async { listing.as_mut()?.await.ok() }, if listing.is_some() => {
+                    listing = None;
+                    heard_at = clock::boot_millis();
+                    let Some(slots) = listed else { return ended(&"the thread that locks slots has ended") };
+                    if let Err(error) = send(&mut writer, &ToNameNode::Restored { slots }).await {
+                        return ended(&error);
+                    }
                 }
                 Some(message) = self.queue.recv() => {
                     if self.node.config_changes.start_sending(&message)
@@ -340,7 +350,8 @@ impl ControlLink<'_> {
                 }
             }
             let silent_ms = clock::boot_millis().saturating_sub(heard_at);
-            if applying.is_none() && silent_ms > self.node.config.namenode_timeout_ms {
+            let is_reading = applying.is_none() && listing.is_none();
+            if is_reading && silent_ms > self.node.config.namenode_timeout_ms {
                 return ended(&"read timed out");
             }
         }
@@ -402,6 +413,12 @@ impl ControlLink<'_> {
         self.job_thread.run(move || node.configure(&config))
     }
 
+    /// Lists the slots whose copies are still as they were loaded from disk, on the thread for work that locks slots.
+    fn list_restored(&self) -> oneshot::Receiver<SlotSet> {
+        let node = Arc::clone(self.node);
+        self.job_thread.run(move || node.restored_copies().map(|(slot, _)| slot).collect())
+    }
+
     /// Frees the entries of slots that this node has lost, and closes connections to nodes that have left.
     fn configured(&self, dropped: Vec<DetachedEntries>) {
         let entries: usize = dropped.iter().map(DetachedEntries::len).sum();
@@ -444,7 +461,10 @@ impl ControlLink<'_> {
                 }));
             }
             ToNode::Changed { number, refused } => self.node.config_changes.answer(number, refused),
-            ToNode::Config(_) | ToNode::Grant { .. } | ToNode::Welcome { .. } => {}
+            ToNode::Config(_)
+            | ToNode::ListRestored
+            | ToNode::Grant { .. }
+            | ToNode::Welcome { .. } => {}
             ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => {
                 return Err(DisconnectReason::Rejoin);
             }

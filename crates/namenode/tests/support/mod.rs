@@ -315,7 +315,7 @@ impl Link {
             }
             ToNode::Refused { reason, .. } => seen.refused = Some(reason),
             leaving @ ToNode::Leaving { .. } => seen.leaving = Some(leaving),
-            ToNode::Discard { .. } => {}
+            ToNode::ListRestored | ToNode::Discard { .. } => {}
             ToNode::Drained => seen.drained = true,
             ToNode::Grant { .. } | ToNode::Changed { .. } => {}
         }

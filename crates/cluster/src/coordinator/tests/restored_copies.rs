@@ -120,6 +120,33 @@ fn a_copy_in_memory_wins_over_one_from_disk() {
 }
 
 #[test]
+fn a_copy_from_disk_that_an_owner_has_attached_since_its_report_wins_over_that_owners_disk() {
+    for is_report_late in [false, true] {
+        let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+        world.hold_after(0);
+        world.process("a").mute = true;
+        let b = stop(&mut world, "b", 5);
+        start(&mut world, "b", b);
+        world.run(500);
+        assert_eq!(discarded(&world, "b"), 0, "the owner has not been heard since");
+        let report = world.registration("b");
+        if is_report_late {
+            world.disconnect("b");
+        }
+        // The owner attaches the copies and writes to them, and its own disk loses most of that.
+        world.process("b").disk.as_mut().unwrap().copies.clear();
+        let a = stop(&mut world, "a", 6);
+        start(&mut world, "a", a);
+        world.run(500);
+        if is_report_late {
+            world.connect_as("b", report);
+            world.run(500);
+        }
+        assert_eq!((world.owned("b").len(), discarded(&world, "a")), (SLOT_COUNT, SLOT_COUNT));
+    }
+}
+
+#[test]
 fn a_restored_copy_waits_for_the_other_in_sync_one_or_for_an_administrator() {
     for returns in [true, false] {
         let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);

@@ -115,6 +115,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             reason: "it lags".into(),
         },
         ToNameNode::Leave { stay: true },
+        ToNameNode::Restored { slots: SlotSet::from_iter(Slot::all().take(3)) },
         ToNameNode::Change {
             number: u64::MAX,
             settings: BTreeMap::from([("maxclients".into(), "100".into())]),
@@ -146,6 +147,7 @@ fn all_to_node() -> Vec<ToNode> {
         ToNode::Changed { number: 3, refused: Some("too many".into()) },
         ToNode::Changed { number: u64::MAX, refused: None },
         ToNode::Drained,
+        ToNode::ListRestored,
     ]
 }
 
