@@ -231,15 +231,17 @@ impl Import<'_> {
         }
     }
 
-    /// Fails if the application still writes after the last round, since the user is about to switch over. A source that has stopped
-    /// meanwhile is idle.
+    /// Fails if the application still writes after the last round, since the user is about to switch over. A source that cannot
+    /// be reached may have been stopped on purpose. Deletions do not count: a source also sends them for keys that expire.
     async fn check_sources_are_idle(&mut self) -> CliResult {
         if self.args.once {
             return Ok(());
         }
         let before = self.client_writes;
         tokio::time::sleep(LATE_WRITES_WAIT).await;
-        let _outage = self.round().await?;
+        if let Err(outage) = self.round().await? {
+            output::announce(&format!("{outage}; writes after Ctrl-C, if any, are not imported"));
+        }
         match self.client_writes - before {
             0 => Ok(()),
             late => Err(CliError::Failed(format!(
