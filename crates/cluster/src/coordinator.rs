@@ -265,6 +265,7 @@ impl Coordinator {
         if !self.are_decisions_paused() {
             self.declare_failed_members_dead(now_ms);
             self.conclude_takeovers(now_ms);
+            self.remove_forgotten_members();
             self.settle_restored_copies(now_ms);
         }
         if !self.are_decisions_paused() {
@@ -322,7 +323,7 @@ impl Coordinator {
             ToNameNode::Change { number, settings } => {
                 self.change_requested(link, number, settings)
             }
-            ToNameNode::Restored { slots } => self.restored_copies_listed(&node.id, &slots),
+            ToNameNode::RestoredCopies { slots } => self.restored_copies_reported(&node.id, &slots),
         }
     }
 

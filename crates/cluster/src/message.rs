@@ -468,8 +468,8 @@ pub enum ToNameNode {
         /// Names and values.
         settings: BTreeMap<String, String>,
     },
-    /// `RESTORED`: the answer to `LIST_RESTORED`.
-    Restored {
+    /// `RESTORED_COPIES`: the answer to `LIST_RESTORED`.
+    RestoredCopies {
         /// The slots whose copies are still as the node has loaded them from disk.
         slots: SlotSet,
     },
@@ -555,7 +555,7 @@ pub enum ToNode {
         /// Why nothing was changed; `None`: the change was made.
         refused: Option<String>,
     },
-    /// `LIST_RESTORED`: asks which copies from disk the node still has as it has reported them; answered by `RESTORED`.
+    /// `LIST_RESTORED`: asks which copies from disk the node still has as it has reported them; answered by `RESTORED_COPIES`.
     ListRestored,
     /// `DISCARD`: other nodes serve these slots, so the node's copies from disk are of no use.
     Discard {

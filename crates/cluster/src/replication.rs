@@ -158,7 +158,7 @@ impl LeaseGrants {
     }
 
     /// Assumes that the process whose replicas this one loads from disk has granted a lease just now, to an unknown owner.
-    pub fn inherit(&mut self, now_ms: u64) {
+    pub fn assume_granted_at(&mut self, now_ms: u64) {
         self.inherited_until_ms = now_ms + LEASE_GRACE_PERIOD_MS;
     }
 
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn a_restarted_replica_waits_for_the_leases_of_its_earlier_process() {
         let mut grants = LeaseGrants::default();
-        grants.inherit(1000);
+        grants.assume_granted_at(1000);
         grants.fence(5);
         assert_eq!(grants.fenced_until_ms(), 1000 + LEASE_GRACE_PERIOD_MS);
     }

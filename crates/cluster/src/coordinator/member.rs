@@ -44,7 +44,7 @@ pub(super) struct Member {
     /// When the node reported them.
     pub(super) restored_ms: u64,
     /// The number of `LIST_RESTORED` requests on its link that are not answered yet. Until they are, `restored` may be outdated.
-    pub(super) pending_listings: usize,
+    pub(super) pending_reports: usize,
     /// The slots in which its copy from disk was kept as a replica. The owner may not have attached it yet.
     pub(super) restored_replicas: SlotSet,
 }
@@ -71,7 +71,7 @@ impl Member {
             stored_position: stored.synced_position,
             restored: BTreeMap::new(),
             restored_ms: 0,
-            pending_listings: 0,
+            pending_reports: 0,
             restored_replicas: SlotSet::new(),
         }
     }

@@ -52,6 +52,19 @@ impl Coordinator {
         }
     }
 
+    /// Adopts the members of a report that own slots and are missing in the highest topology: after a store was put back, the nodes may
+    /// know different histories.
+    pub(super) fn adopt_owners(&mut self, now_ms: u64, registration: &Registration) {
+        for info in &registration.members {
+            let is_known = self.members.contains_key(&info.node.id)
+                || self.departed.iter().any(|left| left.node == info.node);
+            let is_owner = self.recovery.owners.contains(&info.node);
+            if is_owner && !is_known && self.members.len() < MEMBERS_MAX {
+                self.insert_reported_member(info, now_ms + GRACE_MS);
+            }
+        }
+    }
+
     /// Adds a member that is not in the store, and replaces one with the same id.
     fn insert_reported_member(&mut self, info: &MemberInfo, trusted_until_ms: u64) {
         if let Some(old) = self.members.get(&info.node.id) {
@@ -95,7 +108,7 @@ impl Coordinator {
             &registration.known
         {
             for slot in slots.iter() {
-                let known = self.recovery.known.get(&slot).unwrap_or_else(|| self.slots.get(slot));
+                let known = self.latest_record(slot);
                 let speaks_for_itself = owner.as_ref() == Some(&registration.node);
                 if *epoch > known.epoch || (*epoch == known.epoch && speaks_for_itself) {
                     let record = SlotRecord {

@@ -202,7 +202,7 @@ impl Coordinator {
         self.abort_where(|batch| batch.source == *node);
         self.attach(now_ms, link, registration);
         // The registration may have been on its way while an owner attached a copy and failed.
-        self.list_restored_copies(|it| it == node);
+        self.request_restored_copies(|it| it == node);
         self.log_info(format!("{node}: reconnected"));
         let Some(member) = self.members.get(&node.id) else { return };
         let stay = member.stay;
@@ -228,7 +228,7 @@ impl Coordinator {
         member.health_check = None;
         member.absence_noted = false;
         member.failure_checked_ms = None;
-        member.pending_listings = 0;
+        member.pending_reports = 0;
         if let Some(disk) = &registration.disk {
             (member.restored, member.restored_ms) = (disk.copies.clone(), now_ms);
             self.restored_check_ms = 0;

@@ -218,10 +218,19 @@ impl Coordinator {
             // A failure is not handled while most members are silent, as after a power loss.
             if member.failure_checked_ms.is_some() || self.is_lost(id) && member.info.is_persistent
             {
-                let slots = self.slots.owned(id) + self.slots.replicated(id);
-                let ForgetOutcome { stale_slots, empty_slots } = self.forget_outcome(member.node());
+                let is_held =
+                    |&slot: &Slot| self.latest_record(slot).holders().any(|it| it.id == *id);
+                let slots = Slot::all().filter(is_held).count();
+                let ForgetOutcome { stale_slots, empty_slots, shared_slots } =
+                    self.forget_outcome(id);
+                let shared = match shared_slots {
+                    0 => String::new(),
+                    _ => format!(
+                        "; {shared_slots} more would if the other failed nodes are forgotten too"
+                    ),
+                };
                 reasons.push(format!(
-                    "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\": {empty_slots} slots would start empty, and {stale_slots} go back to a stale copy"
+                    "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\": {empty_slots} slots would start empty, and {stale_slots} go back to a stale copy{shared}"
                 ));
             } else if is_sync && !member.load.replicates_synchronously {
                 reasons.push(format!("the replicas of {id} have not caught up for sync mode"));

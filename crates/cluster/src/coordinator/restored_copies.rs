@@ -24,11 +24,14 @@ const STORE_POSITIONS_MS: u64 = 1_000;
 pub(super) const RESTART_WAIT_MS: u64 = 60_000;
 
 /// The numbers of slots that lose writes when a node is forgotten.
+#[derive(Default)]
 pub(super) struct ForgetOutcome {
     /// Slots that go on from a stale copy.
     pub(super) stale_slots: usize,
     /// Slots that start empty.
     pub(super) empty_slots: usize,
+    /// Further slots that lose writes if the other failed nodes are forgotten too.
+    pub(super) shared_slots: usize,
 }
 
 /// Returns whether a new process has the data directory of a member, with all that the member is known to have synced.
@@ -55,7 +58,7 @@ impl Coordinator {
             return None;
         }
         if !old.info.is_persistent {
-            let ForgetOutcome { stale_slots, empty_slots } = self.forget_outcome(old.node());
+            let ForgetOutcome { stale_slots, empty_slots, .. } = self.forget_outcome(id);
             let slots = stale_slots + empty_slots;
             return (slots > 0 && self.may_have_stale_copies()).then(|| {
                 format!(
@@ -102,11 +105,20 @@ impl Coordinator {
     }
 
     /// Returns what would become of the slots of which a node has the last in-sync copy, if it were forgotten now.
-    pub(super) fn forget_outcome(&self, node: &NodeRef) -> ForgetOutcome {
-        let slots = self.slots.slots_where(|record| record.holders().eq([node]));
-        let stale_slots =
-            slots.iter().filter(|&slot| self.stale_copies(slot).next().is_some()).count();
-        ForgetOutcome { stale_slots, empty_slots: slots.len() - stale_slots }
+    pub(super) fn forget_outcome(&self, id: &NodeId) -> ForgetOutcome {
+        let mut outcome = ForgetOutcome::default();
+        for slot in Slot::all() {
+            let holders = || self.latest_record(slot).holders().map(|it| &it.id);
+            if holders().eq([id]) {
+                match self.stale_copies(slot).next() {
+                    Some(_) => outcome.stale_slots += 1,
+                    None => outcome.empty_slots += 1,
+                }
+            } else if holders().any(|it| it == id) && holders().all(|it| self.is_lost(it)) {
+                outcome.shared_slots += 1;
+            }
+        }
+        outcome
     }
 
     /// Returns the copies of a slot that connected members have loaded from disk, unless they are from before it last became empty.
@@ -185,21 +197,21 @@ impl Coordinator {
     }
 
     /// Asks the selected members which of their reported copies from disk are unchanged. One without a link reports when it returns.
-    pub(super) fn list_restored_copies(&mut self, is_selected: impl Fn(&NodeRef) -> bool) {
+    pub(super) fn request_restored_copies(&mut self, is_selected: impl Fn(&NodeRef) -> bool) {
         let mut links = Vec::new();
         for member in self.members.values_mut().filter(|it| is_selected(it.node())) {
             if let Some(link) = member.link.filter(|_| !member.restored.is_empty()) {
-                member.pending_listings += 1;
+                member.pending_reports += 1;
                 links.push(link);
             }
         }
         links.into_iter().for_each(|link| self.send(link, ToNode::ListRestored));
     }
 
-    /// Handles a member's list of its unchanged copies from disk.
-    pub(super) fn restored_copies_listed(&mut self, id: &NodeId, unchanged: &SlotSet) {
+    /// Handles a member's report of its unchanged copies from disk.
+    pub(super) fn restored_copies_reported(&mut self, id: &NodeId, unchanged: &SlotSet) {
         let Some(member) = self.members.get_mut(id) else { return };
-        member.pending_listings = member.pending_listings.saturating_sub(1);
+        member.pending_reports = member.pending_reports.saturating_sub(1);
         member.restored.retain(|&slot, _| unchanged.contains(slot));
         self.restored_check_ms = 0;
     }
@@ -250,6 +262,10 @@ impl Coordinator {
                 .filter_map(|it| it.restored.remove(&slot).map(|_| it.node().clone()))
                 .collect();
             for node in holders {
+                // It was promoted before its report arrived.
+                if self.slots.get(slot).owner.as_ref() == Some(&node) {
+                    continue;
+                }
                 if self.slots.get(slot).replicas.contains(&node) {
                     self.remove_replica(slot, &node);
                     changed.insert(slot);
@@ -309,7 +325,7 @@ impl Coordinator {
             member
                 .restored
                 .get(&slot)
-                .filter(|_| member.can_migrate() && member.pending_listings == 0)
+                .filter(|_| member.can_migrate() && member.pending_reports == 0)
         };
         let versions: Vec<_> = record.replicas.iter().map(version_of).collect::<Option<_>>()?;
         let newest = versions.iter().max()?;

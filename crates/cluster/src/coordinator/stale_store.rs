@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Slot};
 
 use super::{
-    Coordinator, Decision, Effect, GRACE_MS, LinkId, RECOVERY_WAIT_MS, SlotRecord, TopologyRank,
+    Coordinator, Decision, Effect, GRACE_MS, LinkId, Member, RECOVERY_WAIT_MS, SlotRecord,
+    TopologyRank,
 };
 use crate::message::Registration;
 use crate::settings::Settings;
@@ -43,7 +44,7 @@ pub(super) struct StoreRecovery {
     /// The latest reported settings.
     pub(super) settings: Settings,
     /// The owners of all slots, with reported decisions. Updated with each report, since every heartbeat needs them.
-    owners: BTreeSet<NodeRef>,
+    pub(super) owners: BTreeSet<NodeRef>,
     /// When the NameNode learned that decisions are missing; `None` if none are.
     lost_ms: Option<u64>,
     /// The highest topology version that a node has reported.
@@ -199,6 +200,7 @@ impl Coordinator {
             self.merge_report(registration);
         }
         self.recovery.owners = self.latest_owners();
+        self.adopt_owners(now_ms, registration);
         is_welcome
     }
 
@@ -215,20 +217,23 @@ impl Coordinator {
         }
     }
 
+    /// Returns the latest decision about a slot: a reported one while decisions are missing, else the stored one.
+    pub(super) fn latest_record(&self, slot: Slot) -> &SlotRecord {
+        self.recovery.known.get(&slot).unwrap_or_else(|| self.slots.get(slot))
+    }
+
     fn latest_owners(&self) -> BTreeSet<NodeRef> {
-        let latest = |slot| self.recovery.known.get(&slot).unwrap_or_else(|| self.slots.get(slot));
         let owners: BTreeSet<&NodeRef> =
-            Slot::all().filter_map(|slot| latest(slot).owner.as_ref()).collect();
+            Slot::all().filter_map(|slot| self.latest_record(slot).owner.as_ref()).collect();
         owners.into_iter().cloned().collect()
     }
 
     /// Returns the members with a data directory that have not reported.
     fn awaited_disks(&self) -> impl Iterator<Item = &NodeId> {
-        let StoreRecovery { reporters, former_members, .. } = &self.recovery;
-        let persistent = self.members.iter().filter(|(_, member)| member.info.is_persistent);
-        persistent
-            .map(|(id, _)| id)
-            .filter(|id| !reporters.contains(*id) && !former_members.contains(*id))
+        let StoreRecovery { reporters, former_members, owners, .. } = &self.recovery;
+        let persistent = self.members.values().filter(|it| it.info.is_persistent).map(Member::node);
+        let has_left = |node: &NodeRef| former_members.contains(&node.id) && !owners.contains(node);
+        persistent.filter(move |it| !reporters.contains(&it.id) && !has_left(it)).map(|it| &it.id)
     }
 
     /// Gives up a failed member whose disk the recovery waits for, and returns the number of slots that have no other copy as far as
@@ -239,8 +244,21 @@ impl Coordinator {
         }
         self.recovery.reporters.insert(id.clone());
         self.recovery.forgotten.insert(id.clone());
-        let latest = |slot| self.recovery.known.get(&slot).unwrap_or_else(|| self.slots.get(slot));
-        Some(Slot::all().filter(|&slot| latest(slot).holders().map(|it| &it.id).eq([id])).count())
+        let outcome = self.forget_outcome(id);
+        Some(outcome.stale_slots + outcome.empty_slots)
+    }
+
+    /// Removes the members that were given up during the recovery, once the restarted nodes are members: they may have stale copies.
+    pub(super) fn remove_forgotten_members(&mut self) {
+        if !self.takeovers.is_empty() {
+            return;
+        }
+        for id in std::mem::take(&mut self.recovery.forgotten) {
+            // It may have come back after all.
+            if self.is_lost(&id) {
+                self.forget(&id);
+            }
+        }
     }
 
     /// Counts the members that have reported, and those that still have to.
@@ -298,12 +316,6 @@ impl Coordinator {
             }
         }
         self.recover_settings();
-        for id in std::mem::take(&mut self.recovery.forgotten) {
-            // It may have come back after all.
-            if self.is_lost(&id) && !self.takeovers.contains_key(&id) {
-                self.forget(&id);
-            }
-        }
         self.publish_all();
         self.replan();
     }

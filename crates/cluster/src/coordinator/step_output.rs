@@ -112,7 +112,7 @@ impl Coordinator {
         durable_state::record_departure(&mut self.departed, departed.clone());
         self.persist(Decision::MemberGone(info.node.id.clone()));
         self.persist(Decision::Departed(departed));
-        self.list_restored_copies(|it| *it != info.node);
+        self.request_restored_copies(|it| *it != info.node);
     }
 
     /// Stores a decision that is not published.

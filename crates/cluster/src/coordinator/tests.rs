@@ -402,7 +402,8 @@ impl TestCluster {
             }
         }
         if let (ToNode::ListRestored, Some(disk)) = (&message, &process.disk) {
-            let message = ToNameNode::Restored { slots: disk.copies.keys().copied().collect() };
+            let message =
+                ToNameNode::RestoredCopies { slots: disk.copies.keys().copied().collect() };
             events.push_back(Event::Message { link, message });
         }
         process.inbox.push(message);

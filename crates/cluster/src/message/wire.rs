@@ -148,7 +148,7 @@ impl ToNameNode {
             Self::Change { number, settings } => {
                 ("CHANGE", json(&ConfigChangeBody { number, settings }))
             }
-            Self::Restored { slots } => ("RESTORED", json(&SlotsBody { slots })),
+            Self::RestoredCopies { slots } => ("RESTORED_COPIES", json(&SlotsBody { slots })),
         }
     }
 
@@ -184,7 +184,9 @@ impl ToNameNode {
                 let ConfigChangeBody { number, settings } = parse(verb, body)?;
                 Self::Change { number, settings }
             }
-            b"RESTORED" => Self::Restored { slots: parse::<SlotsBody>(verb, body)?.slots },
+            b"RESTORED_COPIES" => {
+                Self::RestoredCopies { slots: parse::<SlotsBody>(verb, body)?.slots }
+            }
             _ => return Err(bad(verb, "no such verb")),
         })
     }

@@ -328,7 +328,7 @@ impl ControlLink<'_> {
                     listing = None;
                     heard_at = clock::boot_millis();
                     let Some(slots) = listed else { return ended(&"the thread that locks slots has ended") };
-                    if let Err(error) = send(&mut writer, &ToNameNode::Restored { slots }).await {
+                    if let Err(error) = send(&mut writer, &ToNameNode::RestoredCopies { slots }).await {
                         return ended(&error);
                     }
                 }

@@ -3,7 +3,7 @@
 use super::failover::forget;
 use super::*;
 use crate::coordinator::restored_copies::RESTART_WAIT_MS;
-use crate::message::CopyVersion;
+use crate::message::{Config, CopyVersion, SlotsConfig};
 use crate::replication::ReplicationMode;
 
 /// Longer than every timeout of the failure detector, in milliseconds.
@@ -50,6 +50,13 @@ fn stop(world: &mut TestCluster, name: &'static str, sequence: u64) -> DataDirec
     let copies =
         held.map(|slot| (slot, CopyVersion { term: view.began(slot), sequence })).collect();
     DataDirectory { report: DiskReport { copies, ..disk.clone().unwrap() }, view: view.clone() }
+}
+
+/// Restarts the NameNode with an empty store.
+fn lose_store(world: &mut TestCluster) {
+    world.stored =
+        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
+    world.restart_name_node();
 }
 
 fn discarded(world: &TestCluster, name: &str) -> usize {
@@ -245,6 +252,7 @@ fn an_empty_or_older_directory_takes_the_place_of_the_last_copy_only_with_consen
     start(&mut world, "a", older.clone());
     world.settle();
     assert!(world.owned("a") == slots && world.emptied().is_empty());
+    assert_eq!(discarded(&world, "a"), 0);
 
     // The consent does not cover what the node has stored since.
     stop(&mut world, "a", 9);
@@ -291,14 +299,11 @@ fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() 
         let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
         let slots = world.owned("a");
         let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
-        world.stored =
-            DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
-        world.restart_name_node();
+        lose_store(&mut world);
         start(&mut world, "a", a);
         world.run(2 * RECOVERY_WAIT_MS);
-        assert!(
-            world.coordinator.unsettled_reasons().iter().any(|it| it.contains("annulet forget b"))
-        );
+        let cost = format!("forget b\": {} slots would start empty", SLOT_COUNT - slots.len());
+        assert!(world.coordinator.unsettled_reasons().iter().any(|it| it.contains(&cost)));
         match returns {
             true => start(&mut world, "b", b),
             false => assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT - slots.len())),
@@ -313,12 +318,68 @@ fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() 
 }
 
 #[test]
+fn a_node_that_is_forgotten_during_the_recovery_leaves_its_slots_to_stale_copies() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    world.hold_after(0);
+    let slots = world.owned("a");
+    let mut stale = stop(&mut world, "b", 5);
+    // It runs on without its replicas, and learns of that.
+    world.process("b").running = true;
+    world.connect("b");
+    world.remove_replica("a", "b", &slots);
+    stale.view = stop(&mut world, "b", 5).view;
+    world.kill("a");
+    lose_store(&mut world);
+    start(&mut world, "b", stale);
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert_eq!(forget(&mut world, "a"), Ok(slots.len()));
+    world.run(LONG_WAIT_MS);
+    assert!(world.owned("b").len() == SLOT_COUNT && world.emptied().is_empty());
+}
+
+#[test]
+fn an_owner_that_only_a_lower_topology_has_is_waited_for() {
+    for names in [["a", "b"], ["b", "a"]] {
+        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+        let before_join = world.process("a").view.clone();
+        start(&mut world, "c", empty());
+        world.settle();
+        let (slots, kept) = (world.owned("c"), world.owned("a"));
+        let [mut a, b, c] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
+        // It has followed a NameNode whose store did not know of the join.
+        let own =
+            before_join.decisions().into_iter().find(|it| it.slots.intersects(&kept)).unwrap();
+        let later = SlotsConfig { slots: kept, epoch: Epoch(1000), ..own };
+        let (version, from_version) = (before_join.version() + 1, Some(before_join.version()));
+        let config =
+            Config { version, from_version, slots: vec![later], ..world.coordinator.full_config() };
+        let config = Config { members: before_join.members().to_vec(), ..config };
+        a.view = before_join.apply(&config).unwrap();
+        lose_store(&mut world);
+        for name in names {
+            start(&mut world, name, if name == "a" { a.clone() } else { b.clone() });
+        }
+        world.run(LONG_WAIT_MS);
+        start(&mut world, "c", c);
+        world.run(LONG_WAIT_MS);
+        assert!(!world.emptied().intersects(&slots) && discarded(&world, "c") == 0);
+    }
+}
+
+#[test]
+fn status_says_what_it_costs_to_forget_all_failed_holders() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    ["a", "b"].into_iter().for_each(|name| world.kill(name));
+    world.run(LONG_WAIT_MS);
+    let cost = format!("{SLOT_COUNT} more would if the other failed nodes are forgotten too");
+    assert!(world.coordinator.unsettled_reasons().iter().any(|it| it.contains(&cost)));
+}
+
+#[test]
 fn a_directory_without_a_topology_waits_until_an_empty_store_has_its_cluster() {
     let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
     let a = stop(&mut world, "a", 5);
-    world.stored =
-        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
-    world.restart_name_node();
+    lose_store(&mut world);
     world.add_process("b");
     world.process("b").disk = Some(DiskReport::default());
     let registration = Registration { cluster_id: Some("c".repeat(32)), ..world.registration("b") };
@@ -408,9 +469,7 @@ fn a_late_node_is_refused_when_the_cluster_has_gone_on_with_an_older_directory()
     start(&mut world, "b", empty());
     world.settle();
     let [_, b] = ["a", "b"].map(|name| stop(&mut world, name, 9));
-    world.stored =
-        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
-    world.restart_name_node();
+    lose_store(&mut world);
     start(&mut world, "a", older);
     world.run(LONG_WAIT_MS);
     start(&mut world, "b", b);

@@ -115,7 +115,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             reason: "it lags".into(),
         },
         ToNameNode::Leave { stay: true },
-        ToNameNode::Restored { slots: SlotSet::from_iter(Slot::all().take(3)) },
+        ToNameNode::RestoredCopies { slots: SlotSet::from_iter(Slot::all().take(3)) },
         ToNameNode::Change {
             number: u64::MAX,
             settings: BTreeMap::from([("maxclients".into(), "100".into())]),

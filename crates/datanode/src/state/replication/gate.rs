@@ -208,8 +208,8 @@ impl Replication {
             } else if registration.barrier.log < barrier.log
                 && log.fault() != Some(DiskFault::Failed)
             {
-                // The other tasks of this thread run first, and their records share the write. A failed barrier must not yield:
-                // its caller checks a second one in the same poll, and one of the two would always be pending.
+                // The other tasks of this thread run first, and their records share the write. On a failed disk there is no
+                // write to wait for, and a task that polls two barriers in turn would yield for ever.
                 if registration.yields == 0
                     || !log.flush_to(barrier.log, registration.yields < YIELDS_MAX)
                 {

@@ -57,10 +57,10 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, DiskError> {
     if !node.is_loading() {
         return Ok(end);
     }
-    // The earlier process had released the directory's lock by then. It has synced a topology before it became a replica.
+    // The earlier process had released the directory's lock before `started_ms`. It has synced a topology before it became a replica.
     let view = Arc::clone(&persistence.loaded_view.lock());
     if view.members().len() > 1 || view.replication().replicas > 0 {
-        node.replication.grants.lock().inherit(started_ms);
+        node.replication.grants.lock().assume_granted_at(started_ms);
     }
     let (mut slots, mut keys) = (0, 0);
     for slot in Slot::all() {
