@@ -179,7 +179,8 @@ fn a_failing_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
 fn a_blocked_client_times_out_although_a_failed_disk_holds_writes_back() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
     let port = cluster.ports()[0];
-    let blocked = std::thread::spawn(move || Client::connect(port).call(&["BLPOP", "queue", "3"]));
+    // Longer than the 4 s after which a blocked client looks at its keys again.
+    let blocked = std::thread::spawn(move || Client::connect(port).call(&["BLPOP", "queue", "5"]));
     wait::until("the client is blocked", WITHIN, || {
         blocked.is_finished() || info(port, "blocked_clients") == 1
     });

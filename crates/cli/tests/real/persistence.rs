@@ -361,8 +361,7 @@ fn a_restarted_node_serves_only_after_the_leases_that_it_may_have_granted() {
     cluster.take_node(port).kill();
     let began = std::time::Instant::now();
     cluster.start_node(port);
-    cluster.wait_until_loaded();
-    assert_eq!(run(port, "GET k"), Value::bulk("v"));
+    wait::until("the key is served", WITHIN, || run(port, "GET k") == Value::bulk("v"));
     assert!(began.elapsed().as_millis() >= annulet_cluster::replication::LEASE_MS.into());
 }
 
