@@ -29,6 +29,9 @@ const GENERATION_REPORTED_MAX: u64 = 1 << 62;
 /// second.
 const EPOCHS_SKIPPED: u64 = 1 << 24;
 
+/// The epochs that a recovery skips. The lost store may have skipped [`EPOCHS_SKIPPED`] at several starts that no reporter has logged.
+const EPOCHS_SKIPPED_BY_RECOVERY: u64 = EPOCHS_SKIPPED << 6;
+
 /// The reports of nodes, and whether this NameNode may rely on its own store.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct StoreRecovery {
@@ -113,16 +116,16 @@ impl Coordinator {
         let is_complete = absent().next().is_none();
         self.recovery.awaits_members = false;
         if !is_complete {
-            self.skip_epochs();
+            self.skip_epochs(EPOCHS_SKIPPED);
         }
         self.replan();
     }
 
     /// Skips epochs that absent nodes may have received from decisions that are missing here, so that none is issued
     /// twice.
-    fn skip_epochs(&mut self) {
+    fn skip_epochs(&mut self, count: u64) {
         let highest = self.slots.epoch_max().max(self.epoch_floor);
-        self.epoch_floor = Epoch(highest.0 + EPOCHS_SKIPPED);
+        self.epoch_floor = Epoch(highest.0 + count);
         self.persist(Decision::EpochFloor(self.epoch_floor));
     }
 
@@ -152,7 +155,15 @@ impl Coordinator {
         let is_fresh = !self.recovery.obeyed
             || self.recovery.awaits_members
             || now_ms < self.recovery.started_ms + GRACE_MS;
-        self.is_outranked_by(registration) && !is_fresh && !self.is_store_stale()
+        // A restarted node follows no NameNode, so its disk only shows that the store is stale. One with slots is still refused: the
+        // cluster has gone on without them.
+        let Registration { node, members, disk, .. } = registration;
+        let is_empty_restart = disk.as_ref().is_some_and(|it| it.copies.is_empty())
+            && members.iter().all(|it| it.node != *node);
+        self.is_outranked_by(registration)
+            && !is_fresh
+            && !is_empty_restart
+            && !self.is_store_stale()
     }
 
     pub(super) fn is_outranked_by(&self, registration: &Registration) -> bool {
@@ -302,7 +313,7 @@ impl Coordinator {
         self.recovery.obeyed = true;
         self.recovery.reporters.clear();
         self.recovery.owners.clear();
-        self.skip_epochs();
+        self.skip_epochs(EPOCHS_SKIPPED_BY_RECOVERY);
         for (slot, mut record) in std::mem::take(&mut self.recovery.known) {
             let lives = |owner: &NodeRef| {
                 self.members.get(&owner.id).is_some_and(|member| member.node() == owner)

@@ -1,9 +1,11 @@
 //! Tests of nodes that restart with a data directory (R19).
 
+mod store_recovery;
+
 use super::failover::forget;
 use super::*;
 use crate::coordinator::restored_copies::RESTART_WAIT_MS;
-use crate::message::{Config, CopyVersion, SlotsConfig};
+use crate::message::CopyVersion;
 use crate::replication::ReplicationMode;
 
 /// Longer than every timeout of the failure detector, in milliseconds.
@@ -50,13 +52,6 @@ fn stop(world: &mut TestCluster, name: &'static str, sequence: u64) -> DataDirec
     let copies =
         held.map(|slot| (slot, CopyVersion { term: view.began(slot), sequence })).collect();
     DataDirectory { report: DiskReport { copies, ..disk.clone().unwrap() }, view: view.clone() }
-}
-
-/// Restarts the NameNode with an empty store.
-fn lose_store(world: &mut TestCluster) {
-    world.stored =
-        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
-    world.restart_name_node();
 }
 
 fn discarded(world: &TestCluster, name: &str) -> usize {
@@ -279,117 +274,12 @@ fn an_older_directory_does_not_replace_the_copies_of_a_replica_that_is_down() {
 }
 
 #[test]
-fn a_stale_store_learns_of_a_restart_although_it_has_issued_the_same_versions() {
-    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-    let (backup, slots, disk) = (world.stored.clone(), world.owned("a"), stop(&mut world, "a", 5));
-    start(&mut world, "a", disk);
-    world.settle();
-    let (a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
-    world.stored = DurableState { version: a.view.version(), ..backup };
-    world.restart_name_node();
-    start(&mut world, "a", a);
-    start(&mut world, "b", b);
-    world.run(2 * RECOVERY_WAIT_MS);
-    assert!(world.owned("a") == slots && world.emptied().is_empty());
-}
-
-#[test]
-fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() {
-    for returns in [true, false] {
-        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-        let slots = world.owned("a");
-        let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
-        lose_store(&mut world);
-        start(&mut world, "a", a);
-        world.run(2 * RECOVERY_WAIT_MS);
-        let cost = format!("forget b\": {} slots would start empty", SLOT_COUNT - slots.len());
-        assert!(world.coordinator.unsettled_reasons().iter().any(|it| it.contains(&cost)));
-        match returns {
-            true => start(&mut world, "b", b),
-            false => assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT - slots.len())),
-        }
-        world.settle();
-        let owned = world.owned("a");
-        assert!(
-            slots.iter().all(|slot| owned.contains(slot)) && !world.emptied().intersects(&slots)
-        );
-        assert_eq!(world.emptied().len(), if returns { 0 } else { SLOT_COUNT - slots.len() });
-    }
-}
-
-#[test]
-fn a_node_that_is_forgotten_during_the_recovery_leaves_its_slots_to_stale_copies() {
-    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    world.hold_after(0);
-    let slots = world.owned("a");
-    let mut stale = stop(&mut world, "b", 5);
-    // It runs on without its replicas, and learns of that.
-    world.process("b").running = true;
-    world.connect("b");
-    world.remove_replica("a", "b", &slots);
-    stale.view = stop(&mut world, "b", 5).view;
-    world.kill("a");
-    lose_store(&mut world);
-    start(&mut world, "b", stale);
-    world.run(2 * RECOVERY_WAIT_MS);
-    assert_eq!(forget(&mut world, "a"), Ok(slots.len()));
-    world.run(LONG_WAIT_MS);
-    assert!(world.owned("b").len() == SLOT_COUNT && world.emptied().is_empty());
-}
-
-#[test]
-fn an_owner_that_only_a_lower_topology_has_is_waited_for() {
-    for names in [["a", "b"], ["b", "a"]] {
-        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-        let before_join = world.process("a").view.clone();
-        start(&mut world, "c", empty());
-        world.settle();
-        let (slots, kept) = (world.owned("c"), world.owned("a"));
-        let [mut a, b, c] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
-        // It has followed a NameNode whose store did not know of the join.
-        let own =
-            before_join.decisions().into_iter().find(|it| it.slots.intersects(&kept)).unwrap();
-        let later = SlotsConfig { slots: kept, epoch: Epoch(1000), ..own };
-        let (version, from_version) = (before_join.version() + 1, Some(before_join.version()));
-        let config =
-            Config { version, from_version, slots: vec![later], ..world.coordinator.full_config() };
-        let config = Config { members: before_join.members().to_vec(), ..config };
-        a.view = before_join.apply(&config).unwrap();
-        lose_store(&mut world);
-        for name in names {
-            start(&mut world, name, if name == "a" { a.clone() } else { b.clone() });
-        }
-        world.run(LONG_WAIT_MS);
-        start(&mut world, "c", c);
-        world.run(LONG_WAIT_MS);
-        assert!(!world.emptied().intersects(&slots) && discarded(&world, "c") == 0);
-    }
-}
-
-#[test]
 fn status_says_what_it_costs_to_forget_all_failed_holders() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
     ["a", "b"].into_iter().for_each(|name| world.kill(name));
     world.run(LONG_WAIT_MS);
     let cost = format!("{SLOT_COUNT} more would if the other failed nodes are forgotten too");
     assert!(world.coordinator.unsettled_reasons().iter().any(|it| it.contains(&cost)));
-}
-
-#[test]
-fn a_directory_without_a_topology_waits_until_an_empty_store_has_its_cluster() {
-    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
-    let a = stop(&mut world, "a", 5);
-    lose_store(&mut world);
-    world.add_process("b");
-    world.process("b").disk = Some(DiskReport::default());
-    let registration = Registration { cluster_id: Some("c".repeat(32)), ..world.registration("b") };
-    world.connect_as("b", registration.clone());
-    assert_eq!(world.process("b").refusal(), None);
-    start(&mut world, "a", a);
-    world.run(LONG_WAIT_MS);
-    world.connect_as("b", registration);
-    world.settle();
-    assert!(!world.owned("b").is_empty() && world.emptied().is_empty());
 }
 
 #[test]
@@ -462,26 +352,6 @@ fn an_administrator_can_give_up_most_machines_although_they_stay_silent() {
 }
 
 #[test]
-fn a_late_node_is_refused_when_the_cluster_has_gone_on_with_an_older_directory() {
-    let mut world = persistent(&["a"], 1, ReplicationMode::Sync);
-    let older = stop(&mut world, "a", 5);
-    start(&mut world, "a", older.clone());
-    start(&mut world, "b", empty());
-    world.settle();
-    let [_, b] = ["a", "b"].map(|name| stop(&mut world, name, 9));
-    lose_store(&mut world);
-    start(&mut world, "a", older);
-    world.run(LONG_WAIT_MS);
-    start(&mut world, "b", b);
-    world.run(500);
-    assert_eq!(
-        (world.process("b").refusal(), discarded(&world, "b")),
-        (Some(Refusal::DataLoss), 0)
-    );
-    world.settle();
-}
-
-#[test]
 fn new_replicas_wait_for_a_restart_only_if_they_would_fill_the_other_members() {
     for (memory_bytes_max, waits) in [(1000, false), (120, true)] {
         let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
@@ -498,53 +368,4 @@ fn new_replicas_wait_for_a_restart_only_if_they_would_fill_the_other_members() {
         assert_eq!(is_settled_after(&mut world, RESTART_WAIT_MS / 2), !waits);
         assert!(is_settled_after(&mut world, RESTART_WAIT_MS));
     }
-}
-
-#[test]
-fn an_older_report_does_not_replace_members_after_a_restart_during_the_recovery() {
-    let mut world = persistent(&["a", "b", "c"], 0, ReplicationMode::Sync);
-    let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
-    start(&mut world, "b", b);
-    world.run(1000);
-    let (b, c) = (stop(&mut world, "b", 9), stop(&mut world, "c", 9));
-    let newest = world.node("b");
-    world.stored =
-        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
-    for (name, disk) in [("c", c), ("a", a)] {
-        world.restart_name_node();
-        start(&mut world, name, disk);
-        assert_eq!(world.stored.members[&newest.id].info.node, newest);
-    }
-    start(&mut world, "b", b);
-    world.connect("c");
-    world.settle();
-    assert!(world.emptied().is_empty());
-}
-
-#[test]
-fn the_members_of_the_later_history_count_when_a_store_was_put_back_twice() {
-    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
-    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
-    // Only b knows of these versions.
-    world.run(1000);
-    start(&mut world, "b", empty());
-    world.hold_after(0);
-    let mut b = stop(&mut world, "b", 0);
-    for _ in 0..5 {
-        start(&mut world, "b", b);
-        world.run(500);
-        b = stop(&mut world, "b", 0);
-    }
-    world.stored = backup.clone();
-    world.restart_name_node();
-    start(&mut world, "a", a);
-    world.run(LONG_WAIT_MS);
-    let a = stop(&mut world, "a", 9);
-    assert!(a.view.version() < b.view.version());
-    world.stored = backup;
-    world.restart_name_node();
-    start(&mut world, "b", b);
-    start(&mut world, "a", a);
-    world.run(LONG_WAIT_MS);
-    assert!(world.owned("a").len() == SLOT_COUNT && world.emptied().is_empty());
 }
