@@ -39,6 +39,8 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MIGRATION_DELAY_AFTER_PROMOTION: Duration = Duration::from_millis(50);
 /// How long sending CANCEL may take. The target also learns from the configuration that the batch was aborted.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a migration waits until the topology that names its target is durable.
+const TOPOLOGY_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A batch that the NameNode has asked this node to migrate.
 pub(crate) struct MigrationOrder {
@@ -71,6 +73,10 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
         return;
     }
     node.migration.slots_leaving.fetch_add(slots.len() as u64, Relaxed);
+    if let Some(log) = node.log() {
+        // From this disk, a NameNode that has lost its store learns to wait for the target. A faulty disk must not prevent a drain.
+        let _ = tokio::time::timeout(TOPOLOGY_SYNC_TIMEOUT, log.sync()).await;
+    }
     let export = BatchExport::new(&node, attempt, kind, &slots);
     let backpressure = Backpressure::new(&node, &slots);
     let stream = MigrationStream {
