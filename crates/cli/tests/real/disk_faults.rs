@@ -128,9 +128,12 @@ fn a_directory_in_use_of_another_cluster_or_outdated_stops_the_start() {
 
 /// Lets all writes to the files of a node fail, or succeed again.
 fn break_disk(cluster: &mut Cluster, port: u16, is_broken: bool) {
+    limit_file_size(cluster, port, is_broken.then_some(0));
+}
+
+fn limit_file_size(cluster: &mut Cluster, port: u16, bytes: Option<u64>) {
     let pid = Pid::from_raw(cluster.node(port).pid() as i32);
-    prlimit(pid, Resource::Fsize, Rlimit { current: is_broken.then_some(0), maximum: None })
-        .expect("a limit");
+    prlimit(pid, Resource::Fsize, Rlimit { current: bytes, maximum: None }).expect("a limit");
 }
 
 #[test]
@@ -179,15 +182,14 @@ fn a_failing_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
 fn a_blocked_client_times_out_although_a_failed_disk_holds_writes_back() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
     let port = cluster.ports()[0];
-    // Longer than the 4 s after which a blocked client looks at its keys again.
-    let blocked = std::thread::spawn(move || Client::connect(port).call(&["BLPOP", "queue", "5"]));
+    let blocked = std::thread::spawn(move || Client::connect(port).call(&["BLPOP", "queue", "3"]));
     wait::until("the client is blocked", WITHIN, || {
         blocked.is_finished() || info(port, "blocked_clients") == 1
     });
-    break_disk(&mut cluster, port, true);
-    // More than may be unsynced.
-    let reply = Client::connect(port).call(&["SET", "large", &"x".repeat(33 << 20)]);
-    assert!(matches!(reply, Value::Error(_)), "{reply:?}");
+    limit_file_size(&mut cluster, port, Some(30 << 20));
+    // The first write that fails. It is more than may be unsynced, so the client that is woken cannot pop it.
+    let reply = Client::connect(port).call(&["RPUSH", "queue", &"x".repeat(33 << 20)]);
+    assert!(matches!(&reply, Value::Error(text) if text.starts_with("INDETERMINATE")), "{reply:?}");
     wait::until("the client has its reply", WITHIN, || blocked.is_finished());
     let reply = blocked.join().expect("a reply");
     assert!(!matches!(reply, Value::Error(_)), "{reply:?}");
