@@ -85,18 +85,8 @@ impl Coordinator {
     pub(super) fn is_known_process(&mut self, now_ms: u64, registration: &Registration) -> bool {
         let Registration { node, addresses, version, .. } = registration;
         let Some(member) = self.members.get(&node.id) else { return *version > 0 };
-        if member.node() == node {
-            return true;
-        }
-        if registration.has_directory_of(member.node()) {
-            // A successor replaces the member when decisions are allowed again. One that the store names already was displaced by
-            // the report of a node that has only known its predecessor.
-            if !self.slots.slots_where(|record| record.holders().any(|it| it == node)).is_empty() {
-                self.insert_reported_member(
-                    &super::registration::member_info(registration),
-                    now_ms,
-                );
-            }
+        // A successor replaces the member when decisions are allowed again.
+        if member.node() == node || registration.has_directory_of(member.node()) {
             return true;
         }
         if member.info.is_persistent || member.info.addresses.peer != addresses.peer {

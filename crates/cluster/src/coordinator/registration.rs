@@ -61,8 +61,6 @@ impl Coordinator {
         let node = &registration.node;
         let left = self.departed.iter().find(|departed| departed.node == *node);
         match (self.members.get(&node.id), left) {
-            // Also if it has departed: the recovery of a store can take that back.
-            (Some(member), _) if member.node() == node => self.readmit(now_ms, link, &registration),
             (_, Some(departed)) if departed.dead => {
                 let reason = format!(
                     "{node} was declared dead and its slots were given away; restart the process, it then joins as a new one"
@@ -70,6 +68,9 @@ impl Coordinator {
                 self.refuse(link, &registration.node, Refusal::DeclaredDead, reason);
             }
             (_, Some(_)) => self.resend_drained(link),
+            (Some(member), None) if member.node() == node => {
+                self.readmit(now_ms, link, &registration)
+            }
             (Some(member), None) => {
                 let takeover = IdTakeover {
                     link,
