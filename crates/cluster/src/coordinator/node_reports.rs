@@ -1,6 +1,6 @@
 //! Compares registrations with the store, and learns from them if the store is stale (R10).
 
-use annulet_ring::NodeId;
+use annulet_ring::{Epoch, NodeId};
 
 use super::{
     Coordinator, Decision, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember,
@@ -45,11 +45,28 @@ impl Coordinator {
         for info in members {
             let is_member = |id| self.members.get(id).is_some_and(|it| *it.node() == info.node);
             let has_departed = self.departed.iter().any(|left| left.node == info.node);
-            if is_member(&info.node.id) || has_departed || self.members.len() >= MEMBERS_MAX {
+            let is_outdated = || self.has_disk_with_slots_after(&info.node.id, epoch);
+            if is_member(&info.node.id)
+                || has_departed
+                || self.members.len() >= MEMBERS_MAX
+                || is_outdated()
+            {
                 continue;
             }
             self.insert_reported_member(info, now_ms + GRACE_MS);
         }
+    }
+
+    /// Returns whether the member with this id has a data directory and, by a stored decision above `epoch`, a slot. A report that ends at
+    /// `epoch` must not replace that member: the slot would start empty.
+    fn has_disk_with_slots_after(&self, id: &NodeId, epoch: Epoch) -> bool {
+        let Some(member) = self.members.get(id).filter(|it| it.info.is_persistent) else {
+            return false;
+        };
+        let is_later = |record: &SlotRecord| {
+            record.epoch > epoch && record.holders().any(|it| it == member.node())
+        };
+        !self.slots.slots_where(is_later).is_empty()
     }
 
     /// Adopts the members of a report that own slots and are missing in the highest topology: after a store was put back, the nodes may

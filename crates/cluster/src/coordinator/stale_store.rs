@@ -155,15 +155,7 @@ impl Coordinator {
         let is_fresh = !self.recovery.obeyed
             || self.recovery.awaits_members
             || now_ms < self.recovery.started_ms + GRACE_MS;
-        // A restarted node follows no NameNode, so its disk only shows that the store is stale. One with slots is still refused: the
-        // cluster has gone on without them.
-        let Registration { node, members, disk, .. } = registration;
-        let is_empty_restart = disk.as_ref().is_some_and(|it| it.copies.is_empty())
-            && members.iter().all(|it| it.node != *node);
-        self.is_outranked_by(registration)
-            && !is_fresh
-            && !is_empty_restart
-            && !self.is_store_stale()
+        self.is_outranked_by(registration) && !is_fresh && !self.is_store_stale()
     }
 
     pub(super) fn is_outranked_by(&self, registration: &Registration) -> bool {

@@ -209,7 +209,7 @@ fn a_late_report_of_its_predecessor_does_not_cost_a_restarted_node_its_slots() {
 }
 
 #[test]
-fn a_node_without_slots_rejoins_although_the_store_has_forgotten_its_name_node() {
+fn a_late_node_that_only_a_lost_history_knows_is_refused_until_its_directory_is_empty() {
     let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
     let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
     world.restart_name_node();
@@ -221,9 +221,9 @@ fn a_node_without_slots_rejoins_although_the_store_has_forgotten_its_name_node()
     world.run(LONG_WAIT_MS);
     start(&mut world, "b", b);
     world.run(500);
-    assert_eq!(world.process("b").refusal(), None);
-    world.process("a").disk.as_mut().unwrap().copies.clear();
-    world.connect("a");
+    assert_eq!(world.process("b").refusal(), Some(Refusal::Invalid));
+    assert!(world.has_note("put back from a backup"));
+    start(&mut world, "b", empty());
     world.settle();
     assert!(!world.owned("b").is_empty() && world.emptied().is_empty());
 }
