@@ -18,7 +18,7 @@ const EPOCH_REPORTED_MAX: u64 = 1 << 62;
 #[derive(Debug, Clone, Hash)]
 pub(super) struct IdTakeover {
     link: LinkId,
-    registration: Registration,
+    pub(super) registration: Registration,
     /// The incarnation that the new process would replace.
     old: NodeRef,
     pub(super) health_check: HealthCheck,

@@ -108,17 +108,28 @@ impl Coordinator {
     pub(super) fn forget_outcome(&self, id: &NodeId) -> ForgetOutcome {
         let mut outcome = ForgetOutcome::default();
         for slot in Slot::all() {
-            let holders = || self.latest_record(slot).holders().map(|it| &it.id);
+            let record = self.latest_record(slot);
+            let remains = |it: &&NodeId| *it == id || !self.recovery.forgotten.contains(*it);
+            let holders = || record.holders().map(|it| &it.id).filter(remains);
             if holders().eq([id]) {
-                match self.stale_copies(slot).next() {
-                    Some(_) => outcome.stale_slots += 1,
-                    None => outcome.empty_slots += 1,
+                // During the recovery of a store, restarted nodes are not members yet.
+                let mut restarted = self.takeovers.values().map(|it| &it.registration);
+                match self.stale_copies(slot).next().is_some()
+                    || restarted.any(|it| reported_copy(it, slot, record).is_some())
+                {
+                    true => outcome.stale_slots += 1,
+                    false => outcome.empty_slots += 1,
                 }
-            } else if holders().any(|it| it == id) && holders().all(|it| self.is_lost(it)) {
+            } else if holders().any(|it| it == id) && holders().all(|it| self.is_down(it)) {
                 outcome.shared_slots += 1;
             }
         }
         outcome
+    }
+
+    /// Returns whether a member has failed its health check, and no new process waits to take its place.
+    pub(super) fn is_down(&self, id: &NodeId) -> bool {
+        self.is_lost(id) && !self.takeovers.contains_key(id)
     }
 
     /// Returns the copies of a slot that connected members have loaded from disk, unless they are from before it last became empty.

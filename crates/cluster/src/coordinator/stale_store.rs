@@ -57,7 +57,7 @@ pub(super) struct StoreRecovery {
     /// The members that this topology does not have.
     pub(super) former_members: BTreeSet<NodeId>,
     /// The members that an administrator has given up while decisions are missing.
-    forgotten: BTreeSet<NodeId>,
+    pub(super) forgotten: BTreeSet<NodeId>,
 }
 
 /// Counts of the reports, while decisions are missing.
@@ -298,7 +298,8 @@ impl Coordinator {
             return;
         }
         self.log_info(format!(
-            "{reported} of {expected} members have reported their state: recovered {} slots that changed since the backup",
+            "{reported} of {} members have reported their state: recovered {} slots that changed since the backup",
+            expected.max(reported),
             self.recovery.known.len()
         ));
         self.recovery.lost_ms = None;

@@ -64,6 +64,9 @@ fn a_node_that_is_forgotten_during_the_recovery_leaves_its_slots_to_stale_copies
     lose_store(&mut world);
     start(&mut world, "b", stale);
     world.run(2 * RECOVERY_WAIT_MS);
+    let reasons = world.coordinator.unsettled_reasons().join("\n");
+    let cost = format!("0 slots would start empty, and {} go back", slots.len());
+    assert!(reasons.contains(&cost) && !reasons.contains("b has failed"), "{reasons}");
     assert_eq!(forget(&mut world, "a"), Ok(slots.len()));
     world.run(LONG_WAIT_MS);
     assert!(world.owned("b").len() == SLOT_COUNT && world.emptied().is_empty());
@@ -226,4 +229,16 @@ fn a_late_node_that_only_a_lost_history_knows_is_refused_until_its_directory_is_
     start(&mut world, "b", empty());
     world.settle();
     assert!(!world.owned("b").is_empty() && world.emptied().is_empty());
+}
+
+#[test]
+fn a_second_forget_during_the_recovery_counts_the_slots_that_both_nodes_had() {
+    let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+    let shared = world.shared("b", "c").len() + world.shared("c", "b").len();
+    let [a, ..] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
+    lose_store(&mut world);
+    start(&mut world, "a", a);
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert_eq!(["b", "c"].map(|name| forget(&mut world, name)), [Ok(0), Ok(shared)]);
+    assert!(shared > 0);
 }
