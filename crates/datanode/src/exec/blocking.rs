@@ -121,7 +121,8 @@ async fn wait_for_element(
             biased;
             () = request.cancellation.cancelled() => return WaitOutcome::NotRun,
             () = &mut timeout, if refuses_writes => {
-                return if is_retry { WaitOutcome::NotRun } else { WaitOutcome::Again(request.args) };
+                // Only a request that has found its keys empty before may end with a null.
+                return if request.has_waited && !is_retry { WaitOutcome::Again(request.args) } else { WaitOutcome::NotRun };
             }
             // Requests that wait for the slot get it in their order of arrival.
             first = node.blocked.arrivals(slot).lock_owned(), if turn.is_none() => turn = Some(first),

@@ -15,12 +15,15 @@ use bytes::BytesMut;
 use super::frames::{AckFrame, RecordsFrame};
 use super::*;
 use crate::config::Config;
+use crate::exec::blocking::{self, WaitOutcome};
 use crate::exec::call::{OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::offload;
 use crate::exec::run::execute_buffered;
+use crate::state::blocked_clients::BlockedRequest;
 use crate::state::busy_slots::OffloadedCall;
 use crate::state::replication::record::{Attach, Record};
 use crate::tests::member::{FakePeer, Member, decision, subscribe, until};
+use crate::util::notify::Cancellation;
 
 const KEY: &str = "key";
 
@@ -252,4 +255,28 @@ async fn a_reply_waits_until_a_replica_that_has_restarted_from_disk_is_removed()
     assert!(owner.node.replication.check(barrier).is_pending());
     owner.configure(&[owner, restarted], &decision(&slots(), 3, Some(owner), &[]));
     assert_eq!(owner.node.replication.check(barrier), std::task::Poll::Ready(Ok(())));
+}
+
+#[tokio::test]
+async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
+    let ReplicaSet { replica, .. } = &ReplicaSet::new();
+    // Its promotion waits for a lease, and it will refuse writes afterwards.
+    replica.node.replication.grants.lock().assume_granted_at(u64::MAX / 2);
+    replica.node.replication.min_replicas_to_write.store(1, SeqCst);
+    let promotion = SlotsConfig { failover: Epoch(2), ..decision(&slots(), 2, Some(replica), &[]) };
+    replica.configure(&[replica], &promotion);
+    let RequestHead { spec, db, version } = head_of("BLPOP");
+    let (_guard, cancellation) = Cancellation::new();
+    let request = BlockedRequest {
+        spec,
+        db,
+        version,
+        args: OwnedArgs::from_iter(["BLPOP", KEY, "0.001"]),
+        since: (0, 0),
+        has_waited: false,
+        origin: None,
+        dedup: None,
+        cancellation,
+    };
+    assert_eq!(blocking::wait(&replica.node, slot(), request, 1).await, WaitOutcome::NotRun);
 }
