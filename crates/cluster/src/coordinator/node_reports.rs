@@ -57,8 +57,8 @@ impl Coordinator {
         }
     }
 
-    /// Returns whether the member with this id has a data directory and, by a stored decision above `epoch`, a slot. A report that ends at
-    /// `epoch` must not replace that member: the slot would start empty.
+    /// Returns whether the member with this id has a data directory, and holds a slot whose stored epoch is above `epoch`. A report
+    /// whose highest epoch is `epoch` must not replace that member: the slot would start empty.
     fn has_disk_with_slots_after(&self, id: &NodeId, epoch: Epoch) -> bool {
         let Some(member) = self.members.get(id).filter(|it| it.info.is_persistent) else {
             return false;

@@ -216,7 +216,8 @@ impl Coordinator {
         let (mut reasons, is_sync) = (Vec::new(), self.replication().is_sync());
         for (id, member) in &self.members {
             // A failure is not handled while most members are silent, as after a power loss.
-            if member.failure_checked_ms.is_some() || self.is_down(id) && member.info.is_persistent
+            if member.failure_checked_ms.is_some()
+                || self.is_lost_without_successor(id) && member.info.is_persistent
             {
                 let is_held =
                     |&slot: &Slot| self.latest_record(slot).holders().any(|it| it.id == *id);

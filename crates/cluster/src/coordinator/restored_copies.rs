@@ -120,7 +120,9 @@ impl Coordinator {
                     true => outcome.stale_slots += 1,
                     false => outcome.empty_slots += 1,
                 }
-            } else if holders().any(|it| it == id) && holders().all(|it| self.is_down(it)) {
+            } else if holders().any(|it| it == id)
+                && holders().all(|it| self.is_lost_without_successor(it))
+            {
                 outcome.shared_slots += 1;
             }
         }
@@ -128,7 +130,7 @@ impl Coordinator {
     }
 
     /// Returns whether a member has failed its health check, and no new process waits to take its place.
-    pub(super) fn is_down(&self, id: &NodeId) -> bool {
+    pub(super) fn is_lost_without_successor(&self, id: &NodeId) -> bool {
         self.is_lost(id) && !self.takeovers.contains_key(id)
     }
 

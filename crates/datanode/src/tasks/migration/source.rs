@@ -73,10 +73,11 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
         return;
     }
     node.migration.slots_leaving.fetch_add(slots.len() as u64, Relaxed);
-    // It takes the epochs before the wait, so that an abort meanwhile makes the export fail.
+    // Reads the slots' epochs before the sync below. An abort during the sync raises them, and the export then fails.
     let export = BatchExport::new(&node, attempt, kind, &slots);
     if let Some(log) = node.log() {
-        // From this disk, a NameNode that has lost its store learns to wait for the target. A faulty disk must not prevent a drain.
+        // Syncs the topology, so that a NameNode that has lost its store learns of the target from this node. The result is ignored:
+        // a faulty disk must not prevent a drain.
         let _ = tokio::time::timeout(TOPOLOGY_SYNC_TIMEOUT, log.sync()).await;
     }
     let backpressure = Backpressure::new(&node, &slots);
