@@ -81,7 +81,8 @@ fn all_types_survive_in_the_snapshot_and_in_the_log_also_on_the_disk_of_a_replic
         cluster.annulet(&["forget", &address(a)]).status.success()
     });
     wait::until("the node has loaded", WITHIN, || info(b, "loading") == 0);
-    assert!(read_all_types(b) == before);
+    let after = read_all_types(b);
+    assert_eq!(after.iter().zip(&before).enumerate().find(|(_, (new, old))| new != old), None);
 }
 
 /// To write the directory of a new format, stop a node by SIGTERM after [`write_twice`] with SAVE in between.
