@@ -201,12 +201,14 @@ fn a_late_report_of_its_predecessor_does_not_cost_a_restarted_node_its_slots() {
     world.run(500);
     lose_store(&mut world);
     start(&mut world, "a", second);
-    world.run(LONG_WAIT_MS);
+    // Later, b would be refused as the follower of another NameNode.
+    world.run(500);
     world.process("a").disk.as_mut().unwrap().copies.clear();
     world.hold_after(0);
     world.connect("b");
     world.connect("a");
     world.run(LONG_WAIT_MS);
+    assert_eq!(world.process("b").refusal(), None);
     assert_eq!((world.process("a").refusal(), world.owned("a").len()), (None, SLOT_COUNT));
     assert!(world.emptied().is_empty());
 }
