@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use annulet_net::secret::ServerHandshake;
 use annulet_net::tcp::{self, TcpListener, TcpStream};
-use annulet_net::{ConnectionLimiter, LogRateLimiter, Permit};
+use annulet_net::{ConnectionLimiter, LogRateLimiter, Permit, clock};
 use annulet_resp::{Args, Limits, Progress, RequestParser, write_request};
+use annulet_store::UnixMillis;
 use bytes::{Buf, BytesMut};
 
 use super::start::next_connection;
@@ -70,9 +71,10 @@ impl From<String> for HandshakeError {
 }
 
 async fn serve(node: Arc<Node>, stream: TcpStream, caller: IpAddr, permit: Permit) {
+    let handshake_at = UnixMillis(clock::unix_millis());
     let ended = match greet(&node, stream, caller, permit).await {
         Ok(Some((socket, greeting))) => {
-            pass_on(&node, socket, greeting).await.map_err(HandshakeError::from)
+            pass_on(&node, socket, greeting, handshake_at).await.map_err(HandshakeError::from)
         }
         Ok(None) => Ok(()),
         Err(ended) => Err(ended),
@@ -89,7 +91,12 @@ async fn serve(node: Arc<Node>, stream: TcpStream, caller: IpAddr, permit: Permi
 }
 
 /// Gives a connection of another node to a worker or to a thread for migrations. Leases are granted on this thread.
-async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: PeerGreeting) -> Result<(), String> {
+async fn pass_on(
+    node: &Arc<Node>,
+    socket: Socket,
+    greeting: PeerGreeting,
+    handshake_at: UnixMillis,
+) -> Result<(), String> {
     let inbound = InboundGuard::new(node);
     match greeting.purpose {
         LinkPurpose::Migration => migration::target::start(node, socket).await,
@@ -106,7 +113,13 @@ async fn pass_on(node: &Arc<Node>, socket: Socket, greeting: PeerGreeting) -> Re
                 if let Ok(socket) = socket.attach() {
                     match greeting.purpose {
                         LinkPurpose::Replication => {
-                            replication::receiver::serve(&inbound.0, socket, greeting.node).await
+                            replication::receiver::serve(
+                                &inbound.0,
+                                socket,
+                                greeting.node,
+                                handshake_at,
+                            )
+                            .await
                         }
                         _ => serve_link(&inbound.0, socket, greeting.node).await,
                     }

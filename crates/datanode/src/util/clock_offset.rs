@@ -13,14 +13,25 @@ const DELAY_MS_MAX: i64 = 30_000;
 #[derive(Debug, Default)]
 pub(crate) struct ClockOffset {
     ahead_ms: Option<i64>,
+    /// The target's clock before it answered the handshake, which the source's first frame follows.
+    handshake_at: Option<UnixMillis>,
 }
 
 impl ClockOffset {
+    /// Creates the offset for a connection whose handshake began at this time of the target's clock.
+    ///
+    /// If the time in the first frame lies between that and the frame's arrival, no difference can be measured. Then deadlines stay exactly
+    /// as they are, as on a replica of Redis.
+    pub(crate) fn after_handshake(handshake_at: UnixMillis) -> Self {
+        Self { ahead_ms: None, handshake_at: Some(handshake_at) }
+    }
+
     /// Adds a reading of both clocks. Returns how to move deadlines from now on.
     pub(crate) fn heard(&mut self, sender_now: UnixMillis, now: UnixMillis) -> ClockShift {
         let ahead_ms = now.0.wrapping_sub(sender_now.0).cast_signed();
         let least = match self.ahead_ms {
             Some(least) if ahead_ms.saturating_sub(least) <= DELAY_MS_MAX => least.min(ahead_ms),
+            None if self.handshake_at.is_some_and(|at| at <= sender_now) => ahead_ms.min(0),
             Some(_) | None => ahead_ms,
         };
         self.ahead_ms = Some(least);
@@ -47,6 +58,20 @@ mod tests {
         assert_eq!(deadline(&mut clock, 10, 4_000), 40, "a frame that waited in buffers");
         assert_eq!(deadline(&mut clock, 4_100, 3), 3);
         assert_eq!(deadline(&mut clock, 4_200, 9_000), 3);
+    }
+
+    #[test]
+    fn a_deadline_stays_exact_unless_the_handshake_shows_that_the_clocks_differ() {
+        let shifted = |first_written| {
+            let mut clock = ClockOffset::after_handshake(UnixMillis(1_000));
+            clock.heard(UnixMillis(first_written), UnixMillis(1_040));
+            clock
+                .heard(UnixMillis(first_written + 60), UnixMillis(1_200))
+                .shift(UnixMillis(9_000))
+                .0
+        };
+        assert_eq!([1_000, 1_001, 1_040].map(shifted), [9_000; 3]);
+        assert_eq!([999, 1_041].map(shifted), [9_041, 8_999]);
     }
 
     #[test]

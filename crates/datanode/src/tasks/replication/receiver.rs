@@ -38,9 +38,14 @@ const YIELD_AFTER_BYTES: usize = 256 * 1024;
 
 const DISK_FAILED: &str = "this node cannot write to its disk";
 
-/// Serves the stream of `owner` until its connection ends.
-pub(crate) async fn serve(node: &Arc<Node>, socket: Socket, owner: NodeRef) {
-    let (me, clock) = (node.me(), ClockOffset::default());
+/// Serves the stream of `owner` until its connection ends. `handshake_at` is a time before this node answered the handshake.
+pub(crate) async fn serve(
+    node: &Arc<Node>,
+    socket: Socket,
+    owner: NodeRef,
+    handshake_at: UnixMillis,
+) {
+    let (me, clock) = (node.me(), ClockOffset::after_handshake(handshake_at));
     let mut receiver = Receiver { node, me, owner, socket, clock, last_refusal: None };
     let mut stop = node.stop.subscribe();
     let ended = tokio::select! {
@@ -114,7 +119,7 @@ impl Receiver<'_> {
                 if let Some(tail) = TailFrame::decode(parser.args(input)) {
                     // Its sender may have a stream of its own, which must not wait.
                     drop(inbound);
-                    apply_tail(self.node, tail);
+                    apply_tail(self.node, tail, &mut self.clock);
                     return Ok(());
                 }
                 let frame = RecordsFrame::decode(parser.args(input))
@@ -306,8 +311,12 @@ fn apply_short_records(
 }
 
 /// Applies those records of a failed owner, from another replica, that continue a copy of this node.
-fn apply_tail(node: &Node, TailFrame { now, mut records }: TailFrame<'_>) {
-    let shift = ClockShift { sender_now: now, receiver_now: UnixMillis(clock::unix_millis()) };
+fn apply_tail(
+    node: &Node,
+    TailFrame { now, mut records }: TailFrame<'_>,
+    offset: &mut ClockOffset,
+) {
+    let shift = offset.heard(now, UnixMillis(clock::unix_millis()));
     let applier = Applier::new(shift, false);
     while let Ok(record) = Record::decode(&mut records) {
         if matches!(record.body, RecordBody::Changes(_)) && !is_slow(&record) {
