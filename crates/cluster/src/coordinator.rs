@@ -20,6 +20,7 @@
 //! - only an in-sync replica is promoted, and the last copy of a replicated slot is given up only when it is known to be gone (R8);
 //! - a slot whose last copy is in a data directory waits for it (R19).
 
+mod divergence;
 mod drain;
 mod durable_state;
 mod empty_store;
@@ -50,6 +51,7 @@ use annulet_ring::{Epoch, Generation, NodeId, Ring, SLOT_COUNT, SlotMap};
 use crate::message::{ClusterId, ToNameNode};
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
+use crate::timeline::TimelineHistory;
 
 pub use durable_state::{
     DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, SlotRecord,
@@ -169,6 +171,7 @@ pub struct Coordinator {
     /// The topology version; rises with every published change.
     version: u64,
     epoch_floor: Epoch,
+    timelines: TimelineHistory,
     members: BTreeMap<NodeId, Member>,
     /// The control links of members; messages on other links are ignored.
     links: BTreeMap<LinkId, NodeId>,
@@ -218,6 +221,7 @@ impl Coordinator {
             },
             version: stored.version,
             epoch_floor: stored.epoch_floor,
+            timelines: stored.timelines,
             members: stored.members.into_iter().map(|(id, stored)| (id, member(stored))).collect(),
             links: BTreeMap::new(),
             departed: stored.departed,

@@ -12,4 +12,5 @@ pub mod mutant;
 pub mod replication;
 pub mod settings;
 pub mod slot;
+pub mod timeline;
 pub mod view;

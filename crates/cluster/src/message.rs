@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
+use crate::timeline::TimelineHistory;
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
-pub const PROTOCOL_VERSION: u32 = 13;
+pub const PROTOCOL_VERSION: u32 = 14;
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;
@@ -92,6 +93,9 @@ pub struct Registration {
     /// The settings of the cluster that it follows (R10).
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
+    /// The timeline history of that version (R21).
+    #[serde(default, skip_serializing_if = "TimelineHistory::is_empty")]
+    pub timelines: TimelineHistory,
     /// What the node's data directory holds; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskReport>,
@@ -247,6 +251,9 @@ pub struct Config {
     /// The number of replicas and their mode, in every configuration.
     #[serde(default)]
     pub replication: ReplicationPolicy,
+    /// The timeline history, in every configuration (R21).
+    #[serde(default, skip_serializing_if = "TimelineHistory::is_empty")]
+    pub timelines: TimelineHistory,
 }
 
 /// The load of a node, sent with each heartbeat. `NODES` shows all of it.

@@ -12,6 +12,7 @@ use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotMap
 use crate::message::{AttemptId, Config, MemberInfo, SlotsConfig};
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
+use crate::timeline::TimelineHistory;
 
 /// The NameNode's latest decision about a slot, without the owner.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,6 +42,7 @@ pub struct View {
     awaiting_replica: usize,
     settings: Settings,
     replication: ReplicationPolicy,
+    timelines: TimelineHistory,
 }
 
 /// A configuration that cannot be applied to a view.
@@ -106,6 +108,7 @@ impl Default for View {
             awaiting_replica: 0,
             settings: Settings::default(),
             replication: ReplicationPolicy::default(),
+            timelines: TimelineHistory::default(),
         }
     }
 }
@@ -134,6 +137,7 @@ impl View {
         next.members = config.members.clone().into();
         next.settings.learn(&config.settings);
         next.replication = config.replication;
+        next.timelines.clone_from(&config.timelines);
         for change in &config.slots {
             let SlotsConfig { epoch, attempt, began, failover, .. } = *change;
             let replicas = (!change.replicas.is_empty()).then(|| change.replicas.as_slice().into());
@@ -205,6 +209,11 @@ impl View {
         &self.settings
     }
 
+    /// Returns the timeline history.
+    pub fn timelines(&self) -> &TimelineHistory {
+        &self.timelines
+    }
+
     /// Returns the member with this id, whatever its incarnation.
     pub fn member(&self, id: &NodeId) -> Option<&MemberInfo> {
         self.members.iter().find(|member| member.node.id == *id)
@@ -272,6 +281,7 @@ impl View {
             members: self.members.to_vec(),
             settings: self.settings.clone(),
             replication: self.replication,
+            timelines: self.timelines.clone(),
         }
     }
 
@@ -326,6 +336,7 @@ mod tests {
             members: Vec::new(),
             settings: Settings::default(),
             replication: ReplicationPolicy::default(),
+            timelines: TimelineHistory::default(),
         }
     }
 

@@ -101,6 +101,7 @@ impl Member {
         let topology = Topology {
             generation: Generation(1),
             instance: 1,
+            timelines: Default::default(),
             from_version: None,
             version,
             slots: vec![slots],

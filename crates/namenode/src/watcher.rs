@@ -75,6 +75,7 @@ mod tests {
         Config {
             generation: Generation(1),
             instance: 1,
+            timelines: Default::default(),
             from_version,
             version,
             slots: Vec::new(),

@@ -15,7 +15,10 @@ pub(crate) async fn run(args: &ForgetArgs) -> CliResult {
     print(&match args.admin.json {
         true => serde_json::json!({ "node": args.node, "lost_slots": lost }).to_string(),
         false if lost == 0 => {
-            format!("{} is forgotten; each of its slots has another in-sync copy", args.node)
+            format!(
+                "{} is forgotten; as far as the NameNode knows, each of its slots has another in-sync copy",
+                args.node
+            )
         }
         false => format!(
             "{} is forgotten; it had the last in-sync copy of {}, which go back to a stale copy or start empty; \"annulet status\" shows the keys that are lost",

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::{AttemptId, ClusterId, MemberInfo};
 use crate::settings::Settings;
+use crate::timeline::TimelineHistory;
 
 /// The largest number of former members that are stored.
 pub const DEPARTED_NODES_MAX: usize = 1024;
@@ -111,6 +112,8 @@ pub enum Decision {
     EpochFloor(Epoch),
     /// The members are those that a node has reported for the topology of this rank, or later ones.
     MembersRank(TopologyRank),
+    /// The whole timeline history.
+    Timelines(TimelineHistory),
     /// All settings of the whole cluster.
     Settings(Settings),
 }
@@ -153,6 +156,8 @@ pub struct DurableState {
     pub epoch_floor: Epoch,
     /// The highest topology whose members were adopted from a node's report.
     pub members_rank: TopologyRank,
+    /// The timeline history.
+    pub timelines: TimelineHistory,
     /// The target of the plan.
     pub ring: Ring,
     /// The members.
@@ -175,6 +180,7 @@ impl Default for DurableState {
             version: 0,
             epoch_floor: Epoch::default(),
             members_rank: TopologyRank::default(),
+            timelines: TimelineHistory::default(),
             ring: Ring::new(),
             members: BTreeMap::new(),
             departed: VecDeque::new(),
@@ -218,6 +224,7 @@ impl DurableState {
             Decision::Ring(ring) => self.ring = ring.clone(),
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
             Decision::MembersRank(rank) => self.members_rank = *rank,
+            Decision::Timelines(timelines) => self.timelines.clone_from(timelines),
             Decision::Settings(settings) => self.settings.clone_from(settings),
         }
         Ok(())

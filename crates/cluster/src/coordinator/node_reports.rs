@@ -21,6 +21,16 @@ impl Coordinator {
         if *epoch_max > self.slots.epoch_max().max(self.epoch_floor) {
             return Some(format!("has seen epoch {epoch_max}"));
         }
+        if let Some(timeline) = registration.timelines.first_not_in(&self.timelines) {
+            return Some(format!("has followed a timeline from version {}", timeline.version));
+        }
+        if self
+            .timelines
+            .first_not_in(&registration.timelines)
+            .is_some_and(|it| *version > it.version)
+        {
+            return Some(format!("has applied version {version} of another timeline"));
+        }
         if let Some(name) = self.settings.later_in(settings) {
             return Some(format!("has a newer value of the setting {name}"));
         }
@@ -42,6 +52,9 @@ impl Coordinator {
         self.persist(Decision::MembersRank(rank));
         let is_former = |id: &&NodeId| crate::message::find(members, id).is_none();
         self.recovery.former_members = self.members.keys().filter(is_former).cloned().collect();
+        // Above the branch of a stored timeline, the report's epochs do not show that it is ahead.
+        let branch = self.timelines.first_not_in(&registration.timelines);
+        let epoch = branch.map_or(epoch, |branch| branch.epoch.min(epoch));
         for info in members {
             let is_member = |id| self.members.get(id).is_some_and(|it| *it.node() == info.node);
             let has_departed = self.departed.iter().any(|left| left.node == info.node);
@@ -58,7 +71,7 @@ impl Coordinator {
     }
 
     /// Returns whether the member with this id has a data directory, and holds a slot whose stored epoch is above `epoch`. A report
-    /// whose highest epoch is `epoch` must not replace that member: the slot would start empty.
+    /// that knows no stored decision above `epoch` must not replace that member: the slot would start empty.
     fn has_disk_with_slots_after(&self, id: &NodeId, epoch: Epoch) -> bool {
         let Some(member) = self.members.get(id).filter(|it| it.info.is_persistent) else {
             return false;
@@ -121,6 +134,7 @@ impl Coordinator {
     pub(super) fn merge_report(&mut self, registration: &Registration) {
         self.recovery.reporters.insert(registration.node.id.clone());
         self.recovery.settings.learn(&registration.settings);
+        self.recovery.timelines.merge(&registration.timelines);
         for SlotsConfig { slots, epoch, owner, attempt, began, replicas, failover } in
             &registration.known
         {

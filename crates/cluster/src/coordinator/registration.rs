@@ -113,14 +113,8 @@ impl Coordinator {
         }
         let ours = self.identity.generation;
         let invalid = if self.is_superseded_by(now_ms, registration) {
-            let advice = match registration.disk {
-                Some(_) => {
-                    ". If this NameNode's directory was put back from a backup instead, the cluster has gone on without this node: give it an empty directory, which discards its keys"
-                }
-                None => "",
-            };
             format!(
-                "the node has followed generation {generation_max} of another NameNode and this one is {ours}: two NameNodes run; stop the wrong one{advice}"
+                "the node has followed generation {generation_max} of another NameNode and this one is {ours}: two NameNodes run; stop the wrong one"
             )
         } else if let Some(address) = [&addresses.cluster, &addresses.unsharded, &addresses.drain]
             .into_iter()

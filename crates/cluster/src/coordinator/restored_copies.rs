@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
 use super::{Coordinator, Decision, Member, SlotRecord, StoredMember};
-use crate::message::{CopyVersion, Load, MemberInfo, MemberState, Registration, ToNode};
+use crate::message::{CopyVersion, Load, MemberState, Registration, ToNode};
 
 /// How often undecided copies are looked at, in milliseconds.
 const RECHECK_MS: u64 = 50;
@@ -141,26 +141,6 @@ impl Coordinator {
         members
             .filter_map(move |it| Some((*it.restored.get(&slot)?, it.node())))
             .filter(move |(it, _)| it.term >= began)
-    }
-
-    /// Returns why a late node must not be accepted: it has later decisions on its disk, but this NameNode has lost its store and has gone
-    /// on with a process that replaces one it never heard of. That process had an older directory, and has served it.
-    pub(super) fn divergence_reason(&self, registration: &Registration) -> Option<String> {
-        registration
-            .disk
-            .as_ref()
-            .filter(|it| !it.copies.is_empty() && !self.are_decisions_paused())?;
-        let is_superseded = |info: &&MemberInfo| {
-            let member = self.members.get(&info.node.id).filter(|it| it.link.is_some());
-            info.node.id != registration.node.id
-                && member.is_some_and(|it| it.info.is_persistent && *it.node() != info.node)
-                && self.departed.iter().all(|left| left.node != info.node)
-        };
-        let other = &registration.members.iter().find(is_superseded)?.node.id;
-        self.stale_store_evidence(registration)?;
-        Some(format!(
-            "this data directory is newer than the NameNode's store and the directory of {other}, which the cluster has been serving instead. To keep what it serves, give this node an empty directory. To return to this one, which discards the writes since: stop the cluster, empty the NameNode's directory, give {other} its newest directory or an empty one, and start this node first"
-        ))
     }
 
     /// Pauses migrations if a dead member may restart from its disk, and new replicas of its slots would fill the other members.

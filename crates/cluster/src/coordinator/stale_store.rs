@@ -5,7 +5,7 @@
 //! check, or [`RECOVERY_WAIT_MS`] have passed.
 //!
 //! A registration shows that the store is stale if the node has followed a NameNode that started later than this
-//! one, or knows a version, an epoch or an owner that was never issued here. From then on nothing is decided and no
+//! one, or knows a version, an epoch, a timeline or an owner that was never issued here. From then on nothing is decided and no
 //! configuration is sent; nodes serve as before. When enough members have reported what they know
 //! ([`Coordinator::finish_recovery`]), the latest decision about each slot holds again, under an epoch, a version and a
 //! generation above all that were reported. Members with a data directory are all waited for: one that is down may have the only record
@@ -21,6 +21,7 @@ use super::{
 };
 use crate::message::Registration;
 use crate::settings::Settings;
+use crate::timeline::TimelineHistory;
 
 /// Higher generations in a registration are not valid, as with epochs.
 const GENERATION_REPORTED_MAX: u64 = 1 << 62;
@@ -46,6 +47,8 @@ pub(super) struct StoreRecovery {
     pub(super) known: BTreeMap<Slot, SlotRecord>,
     /// The latest reported settings.
     pub(super) settings: Settings,
+    /// All reported timelines.
+    pub(super) timelines: TimelineHistory,
     /// The owners of all slots, with reported decisions. Updated with each report, since every heartbeat needs them.
     pub(super) owners: BTreeSet<NodeRef>,
     /// When the NameNode learned that decisions are missing; `None` if none are.
@@ -80,6 +83,7 @@ impl StoreRecovery {
             reporters: BTreeSet::new(),
             known: BTreeMap::new(),
             settings: Settings::default(),
+            timelines: TimelineHistory::default(),
             owners: BTreeSet::new(),
             lost_ms: None,
             version_seen: 0,
@@ -123,7 +127,7 @@ impl Coordinator {
 
     /// Skips epochs that absent nodes may have received from decisions that are missing here, so that none is issued
     /// twice.
-    fn skip_epochs(&mut self, count: u64) {
+    pub(super) fn skip_epochs(&mut self, count: u64) {
         let highest = self.slots.epoch_max().max(self.epoch_floor);
         self.epoch_floor = Epoch(highest.0 + count);
         self.persist(Decision::EpochFloor(self.epoch_floor));
@@ -134,7 +138,7 @@ impl Coordinator {
         self.recovery.lost_ms?;
         if let Some(id) = self.awaited_disks().next() {
             return Some(format!(
-                "the NameNode's store is stale; topology changes are paused until {id} is back with its data directory; if that is gone for good, run \"annulet forget {id}\""
+                "the NameNode's store is stale; topology changes are paused until {id} is back with its data directory; if that is gone for good, run \"annulet forget {id}\", which may also discard writes that no report shows"
             ));
         }
         Some(format!(
@@ -150,12 +154,15 @@ impl Coordinator {
     }
 
     /// Whether another NameNode has taken over: the node follows one that started later, or at the same time, although
-    /// this one has already been followed since its start, so that it is not a stale store that was just started.
+    /// this one has already been followed since its start, so that it is not a stale store that was just started. A process
+    /// that has only loaded its topology from disk follows none.
     pub(super) fn is_superseded_by(&self, now_ms: u64, registration: &Registration) -> bool {
         let is_fresh = !self.recovery.obeyed
             || self.recovery.awaits_members
             || now_ms < self.recovery.started_ms + GRACE_MS;
-        self.is_outranked_by(registration) && !is_fresh && !self.is_store_stale()
+        let has_restarted = registration.disk.is_some()
+            && registration.members.iter().all(|it| it.node != registration.node);
+        self.is_outranked_by(registration) && !is_fresh && !has_restarted && !self.is_store_stale()
     }
 
     pub(super) fn is_outranked_by(&self, registration: &Registration) -> bool {
@@ -319,6 +326,8 @@ impl Coordinator {
                 false => self.assign_empty(slot, None),
             }
         }
+        self.timelines.merge(&std::mem::take(&mut self.recovery.timelines));
+        self.persist(Decision::Timelines(self.timelines.clone()));
         self.recover_settings();
         self.publish_all();
         self.replan();

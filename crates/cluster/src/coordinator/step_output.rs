@@ -106,6 +106,9 @@ impl Coordinator {
 
     /// Removes a member for good and keeps its incarnation from returning.
     pub(super) fn remove_member(&mut self, info: &MemberInfo, dead: bool) {
+        if info.is_persistent {
+            self.begin_timeline();
+        }
         self.output.members_changed = true;
         let departed =
             DepartedNode { node: info.node.clone(), dead, is_persistent: info.is_persistent };
@@ -238,6 +241,7 @@ impl Coordinator {
             members: self.members.values().map(|member| member.info.clone()).collect(),
             settings: self.settings.since(from_version.unwrap_or_default()),
             replication: self.replication(),
+            timelines: self.timelines.clone(),
         }
     }
 }

@@ -214,6 +214,7 @@ impl TestCluster {
             epoch_max: process.view.epoch_max(),
             generation_max: process.view.generation(),
             instance: process.view.instance(),
+            timelines: process.view.timelines().clone(),
             version: process.view.version(),
             known: process.view.decisions(),
             members: process.view.members().to_vec(),

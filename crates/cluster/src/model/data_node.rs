@@ -89,6 +89,7 @@ impl ModelDataNode {
             epoch_max: self.view.epoch_max(),
             generation_max: self.view.generation(),
             instance: self.view.instance(),
+            timelines: self.view.timelines().clone(),
             version: self.view.version(),
             known: self.view.decisions(),
             members: self.view.members().to_vec(),

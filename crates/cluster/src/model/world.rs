@@ -187,6 +187,7 @@ impl ModelCluster {
             epoch_max: Epoch::default(),
             generation_max: Generation::default(),
             instance: 0,
+            timelines: Default::default(),
             version: 0,
             known: Vec::new(),
             members: Vec::new(),

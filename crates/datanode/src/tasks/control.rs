@@ -271,6 +271,7 @@ impl ControlLink<'_> {
             known: view.decisions(),
             members: view.members().to_vec(),
             settings: view.settings().clone(),
+            timelines: view.timelines().clone(),
             disk,
         }
     }

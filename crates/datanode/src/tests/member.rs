@@ -74,6 +74,7 @@ impl Member {
         let config = Topology {
             generation: Generation(1),
             instance: 1,
+            timelines: Default::default(),
             from_version: None,
             version: self.node.view().version() + 1,
             slots: vec![decision.clone()],

@@ -19,6 +19,7 @@ impl Member {
         let topology = Topology {
             generation: Generation(1),
             instance: 1,
+            timelines: Default::default(),
             from_version: None,
             version: 2,
             settings: Default::default(),

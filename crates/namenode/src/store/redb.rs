@@ -96,6 +96,7 @@ impl RedbStore {
             version: value(&path, &meta, "version")?.unwrap_or_default(),
             epoch_floor: value(&path, &meta, "epoch_floor")?.unwrap_or_default(),
             members_rank: value(&path, &meta, "members_rank")?.unwrap_or_default(),
+            timelines: value(&path, &meta, "timelines")?.unwrap_or_default(),
             ring: value(&path, &meta, "ring")?.unwrap_or_default(),
             departed: value(&path, &meta, "departed")?.unwrap_or_default(),
             settings: value(&path, &meta, "settings")?.unwrap_or_default(),
@@ -163,6 +164,7 @@ fn write_all(
             Decision::Version(version) => put(path, &mut meta, "version", version)?,
             Decision::EpochFloor(epoch) => put(path, &mut meta, "epoch_floor", epoch)?,
             Decision::MembersRank(rank) => put(path, &mut meta, "members_rank", rank)?,
+            Decision::Timelines(timelines) => put(path, &mut meta, "timelines", timelines)?,
             Decision::Settings(settings) => put(path, &mut meta, "settings", settings)?,
             Decision::Ring(ring) => put(path, &mut meta, "ring", ring)?,
             Decision::MemberPut(member) => {

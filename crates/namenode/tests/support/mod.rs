@@ -251,6 +251,7 @@ impl Link {
             epoch_max: view.epoch_max(),
             generation_max: view.generation(),
             instance: view.instance(),
+            timelines: view.timelines().clone(),
             known: view.decisions(),
             members: view.members().to_vec(),
             settings: view.settings().clone(),

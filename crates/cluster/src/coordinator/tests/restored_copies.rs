@@ -1,5 +1,6 @@
 //! Tests of nodes that restart with a data directory (R19).
 
+mod divergence;
 mod store_recovery;
 
 use super::failover::forget;
@@ -52,6 +53,13 @@ fn stop(world: &mut TestCluster, name: &'static str, sequence: u64) -> DataDirec
     let copies =
         held.map(|slot| (slot, CopyVersion { term: view.began(slot), sequence })).collect();
     DataDirectory { report: DiskReport { copies, ..disk.clone().unwrap() }, view: view.clone() }
+}
+
+/// Restarts the NameNode with an empty store.
+fn lose_store(world: &mut TestCluster) {
+    world.stored =
+        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
+    world.restart_name_node();
 }
 
 fn discarded(world: &TestCluster, name: &str) -> usize {

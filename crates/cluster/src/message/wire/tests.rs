@@ -33,6 +33,7 @@ fn config() -> Config {
     Config {
         generation: Generation(7),
         instance: u64::MAX,
+        timelines: Default::default(),
         from_version: Some(41),
         version: 42,
         slots: vec![
@@ -92,6 +93,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             epoch_max: Epoch(9),
             generation_max: Generation(2),
             instance: 11,
+            timelines: Default::default(),
             version: 17,
             known: config().slots,
             members: config().members,

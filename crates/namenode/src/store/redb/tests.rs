@@ -70,6 +70,9 @@ fn groups() -> Vec<Vec<Decision>> {
                 epoch: Epoch(3),
                 version: 7,
             }),
+            Decision::Timelines(
+                serde_json::from_str(r#"[{"epoch":40,"version":2,"instance":7}]"#).unwrap(),
+            ),
             Decision::Settings(settings()),
             Decision::Generation(Generation(2)),
         ],

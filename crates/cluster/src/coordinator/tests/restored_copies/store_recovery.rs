@@ -3,13 +3,6 @@
 use super::*;
 use crate::message::{Config, SlotsConfig};
 
-/// Restarts the NameNode with an empty store.
-fn lose_store(world: &mut TestCluster) {
-    world.stored =
-        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
-    world.restart_name_node();
-}
-
 #[test]
 fn a_stale_store_learns_of_a_restart_although_it_has_issued_the_same_versions() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
@@ -119,26 +112,6 @@ fn a_directory_without_a_topology_waits_until_an_empty_store_has_its_cluster() {
 }
 
 #[test]
-fn a_late_node_is_refused_when_the_cluster_has_gone_on_with_an_older_directory() {
-    let mut world = persistent(&["a"], 1, ReplicationMode::Sync);
-    let older = stop(&mut world, "a", 5);
-    start(&mut world, "a", older.clone());
-    start(&mut world, "b", empty());
-    world.settle();
-    let [_, b] = ["a", "b"].map(|name| stop(&mut world, name, 9));
-    lose_store(&mut world);
-    start(&mut world, "a", older);
-    world.run(LONG_WAIT_MS);
-    start(&mut world, "b", b);
-    world.run(500);
-    assert_eq!(
-        (world.process("b").refusal(), discarded(&world, "b")),
-        (Some(Refusal::DataLoss), 0)
-    );
-    world.settle();
-}
-
-#[test]
 fn an_older_report_does_not_replace_members_after_a_restart_during_the_recovery() {
     let mut world = persistent(&["a", "b", "c"], 0, ReplicationMode::Sync);
     let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
@@ -211,26 +184,6 @@ fn a_late_report_of_its_predecessor_does_not_cost_a_restarted_node_its_slots() {
     assert_eq!(world.process("b").refusal(), None);
     assert_eq!((world.process("a").refusal(), world.owned("a").len()), (None, SLOT_COUNT));
     assert!(world.emptied().is_empty());
-}
-
-#[test]
-fn a_late_node_that_only_a_lost_history_knows_is_refused_until_its_directory_is_empty() {
-    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
-    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
-    world.restart_name_node();
-    start(&mut world, "b", empty());
-    let b = stop(&mut world, "b", 0);
-    world.stored = backup;
-    world.restart_name_node();
-    start(&mut world, "a", a);
-    world.run(LONG_WAIT_MS);
-    start(&mut world, "b", b);
-    world.run(500);
-    assert_eq!(world.process("b").refusal(), Some(Refusal::Invalid));
-    assert!(world.has_note("put back from a backup"));
-    start(&mut world, "b", empty());
-    world.settle();
-    assert!(!world.owned("b").is_empty() && world.emptied().is_empty());
 }
 
 #[test]
