@@ -93,7 +93,7 @@ pub struct Registration {
     /// The settings of the cluster that it follows (R10).
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
-    /// The timeline history of that version (R21).
+    /// The timeline history in the node's latest configuration (R21).
     #[serde(default, skip_serializing_if = "TimelineHistory::is_empty")]
     pub timelines: TimelineHistory,
     /// What the node's data directory holds; `None` if it has none.
@@ -494,7 +494,7 @@ pub enum Refusal {
     IdTaken,
     /// This incarnation was declared dead; the node has to start over, empty, under a new one.
     DeclaredDead,
-    /// The node lacks slots whose last copy is in the data directory that its id had before.
+    /// The node lacks slots whose last copy is in the data directory that its id had before, or has diverged (R21).
     DataLoss,
     /// The node has not proved to know the cluster secret.
     NoProof,

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 /// The largest number of timelines in a history; older ones are dropped.
 const TIMELINES_MAX: usize = 64;
 
-/// The decisions of one NameNode process since it first replaced or removed a member with a data directory, and all later ones.
+/// The decisions of one NameNode process since it first handled a member that failed or left, and all later ones. Only clusters with data
+/// directories have timelines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timeline {
     /// The decisions of this timeline have higher epochs than this one, and all earlier decisions do not.

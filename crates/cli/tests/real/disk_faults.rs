@@ -207,3 +207,36 @@ fn a_replica_whose_disk_fails_is_removed_and_rebuilt() {
     cluster.take_node(a).kill();
     assert_eq!(Client::connect(b).call(&["GET", &keys[&a]]), Value::bulk("v"));
 }
+
+#[test]
+fn a_node_from_after_the_backups_is_refused_when_the_cluster_has_gone_on_from_them() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
+    let first = cluster.ports()[0];
+    fill(first, "old", KEYS);
+    cluster.kill_all();
+    let directories = [cluster.data_dir(first), cluster.directory.path().join("data")];
+    directories.iter().for_each(|it| copy_directory(it, &it.with_extension("backup")));
+    let restart = |cluster: &mut Cluster| {
+        cluster.restart_namenode();
+        cluster.start_node(first);
+        cluster.wait_until_loaded();
+    };
+    restart(&mut cluster);
+    let second = cluster.add_node();
+    cluster.settle();
+    cluster.kill_all();
+    for directory in &directories {
+        std::fs::remove_dir_all(directory).expect("removed");
+        copy_directory(&directory.with_extension("backup"), directory);
+    }
+    restart(&mut cluster);
+    fill(first, "new", KEYS);
+
+    // Without the store, only the timelines on the disks tell the two histories apart.
+    cluster.kill_all();
+    std::fs::remove_dir_all(&directories[1]).expect("removed");
+    restart(&mut cluster);
+    assert_refused(&cluster, second, &cluster.data_dir(second), &["have diverged"]);
+    assert_holds(first, "old", KEYS);
+    assert_holds(first, "new", KEYS);
+}

@@ -1,6 +1,8 @@
 //! Compares registrations with the store, and learns from them if the store is stale (R10).
 
-use annulet_ring::{Epoch, NodeId};
+use std::collections::BTreeSet;
+
+use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 
 use super::{
     Coordinator, Decision, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember,
@@ -24,13 +26,6 @@ impl Coordinator {
         if let Some(timeline) = registration.timelines.first_not_in(&self.timelines) {
             return Some(format!("has followed a timeline from version {}", timeline.version));
         }
-        if self
-            .timelines
-            .first_not_in(&registration.timelines)
-            .is_some_and(|it| *version > it.version)
-        {
-            return Some(format!("has applied version {version} of another timeline"));
-        }
         if let Some(name) = self.settings.later_in(settings) {
             return Some(format!("has a newer value of the setting {name}"));
         }
@@ -52,44 +47,50 @@ impl Coordinator {
         self.persist(Decision::MembersRank(rank));
         let is_former = |id: &&NodeId| crate::message::find(members, id).is_none();
         self.recovery.former_members = self.members.keys().filter(is_former).cloned().collect();
-        // Above the branch of a stored timeline, the report's epochs do not show that it is ahead.
-        let branch = self.timelines.first_not_in(&registration.timelines);
-        let epoch = branch.map_or(epoch, |branch| branch.epoch.min(epoch));
+        let remaining = self.holders_despite(registration);
         for info in members {
-            let is_member = |id| self.members.get(id).is_some_and(|it| *it.node() == info.node);
+            let member = self.members.get(&info.node.id);
+            let is_member = member.is_some_and(|it| *it.node() == info.node);
             let has_departed = self.departed.iter().any(|left| left.node == info.node);
-            let is_outdated = || self.has_disk_with_slots_after(&info.node.id, epoch);
-            if is_member(&info.node.id)
-                || has_departed
-                || self.members.len() >= MEMBERS_MAX
-                || is_outdated()
-            {
+            // Its slots would name a node that is no member.
+            let keeps_slots = member.is_some_and(|it| {
+                (it.info.is_persistent || !self.timelines.is_empty())
+                    && remaining.contains(it.node())
+            });
+            if is_member || has_departed || keeps_slots || self.members.len() >= MEMBERS_MAX {
                 continue;
             }
             self.insert_reported_member(info, now_ms + GRACE_MS);
         }
     }
 
-    /// Returns whether the member with this id has a data directory, and holds a slot whose stored epoch is above `epoch`. A report
-    /// that knows no stored decision above `epoch` must not replace that member: the slot would start empty.
-    fn has_disk_with_slots_after(&self, id: &NodeId, epoch: Epoch) -> bool {
-        let Some(member) = self.members.get(id).filter(|it| it.info.is_persistent) else {
-            return false;
-        };
-        let is_later = |record: &SlotRecord| {
-            record.epoch > epoch && record.holders().any(|it| it == member.node())
-        };
-        !self.slots.slots_where(is_later).is_empty()
+    /// Returns the holders of the slots about which a report has no later decision.
+    pub(super) fn holders_despite(&self, registration: &Registration) -> BTreeSet<NodeRef> {
+        let reported =
+            registration.known.iter().flat_map(|it| it.slots.iter().map(|slot| (slot, it.epoch)));
+        let later = reported.filter(|&(slot, epoch)| epoch > self.latest_record(slot).epoch);
+        let overridden: SlotSet = later.map(|(slot, _)| slot).collect();
+        let others = Slot::all().filter(|&slot| !overridden.contains(slot));
+        let holders: BTreeSet<&NodeRef> =
+            others.flat_map(|slot| self.latest_record(slot).holders()).collect();
+        holders.into_iter().cloned().collect()
     }
 
-    /// Adopts the members of a report that own slots and are missing in the highest topology: after a store was put back, the nodes may
-    /// know different histories.
+    /// Adopts the members of a merged report that hold slots and are missing in the highest topology: after a store was put back, the
+    /// nodes may know different histories. A reporter with a data directory also corrects its own incarnation.
     pub(super) fn adopt_owners(&mut self, now_ms: u64, registration: &Registration) {
         for info in &registration.members {
-            let is_known = self.members.contains_key(&info.node.id)
-                || self.departed.iter().any(|left| left.node == info.node);
-            let is_owner = self.recovery.owners.contains(&info.node);
-            if is_owner && !is_known && self.members.len() < MEMBERS_MAX {
+            let is_needed = match self.members.get(&info.node.id) {
+                None => {
+                    self.recovery.owners.contains(&info.node) && self.members.len() < MEMBERS_MAX
+                }
+                Some(member) if registration.has_directory_of(&info.node) => {
+                    let holders = self.holders_despite(registration);
+                    holders.contains(&info.node) && !holders.contains(member.node())
+                }
+                Some(_) => false,
+            };
+            if is_needed && self.departed.iter().all(|left| left.node != info.node) {
                 self.insert_reported_member(info, now_ms + GRACE_MS);
             }
         }
@@ -99,7 +100,10 @@ impl Coordinator {
     fn insert_reported_member(&mut self, info: &MemberInfo, trusted_until_ms: u64) {
         if let Some(old) = self.members.get(&info.node.id) {
             let (old, link) = (old.info.clone(), old.link);
-            self.remove_member(&old, true);
+            // A process that is told that it is dead erases its data directory, and a report alone must not cause that.
+            if !old.is_persistent {
+                self.remove_member(&old, true);
+            }
             self.recovery.reporters.remove(&old.node.id);
             if let Some(link) = link {
                 self.links.remove(&link);
@@ -132,7 +136,6 @@ impl Coordinator {
     }
 
     pub(super) fn merge_report(&mut self, registration: &Registration) {
-        self.recovery.reporters.insert(registration.node.id.clone());
         self.recovery.settings.learn(&registration.settings);
         self.recovery.timelines.merge(&registration.timelines);
         for SlotsConfig { slots, epoch, owner, attempt, began, replicas, failover } in

@@ -138,7 +138,7 @@ impl Coordinator {
         self.recovery.lost_ms?;
         if let Some(id) = self.awaited_disks().next() {
             return Some(format!(
-                "the NameNode's store is stale; topology changes are paused until {id} is back with its data directory; if that is gone for good, run \"annulet forget {id}\", which may also discard writes that no report shows"
+                "the NameNode's store is stale; topology changes are paused until {id} is back with its data directory; if that is gone for good, run \"annulet forget {id}\", which discards the writes that only it has"
             ));
         }
         Some(format!(
@@ -211,6 +211,9 @@ impl Coordinator {
         }
         self.recovery.owners = self.latest_owners();
         self.adopt_owners(now_ms, registration);
+        if is_welcome {
+            self.recovery.reporters.insert(registration.node.id.clone());
+        }
         is_welcome
     }
 

@@ -106,9 +106,7 @@ impl Coordinator {
 
     /// Removes a member for good and keeps its incarnation from returning.
     pub(super) fn remove_member(&mut self, info: &MemberInfo, dead: bool) {
-        if info.is_persistent {
-            self.begin_timeline();
-        }
+        self.begin_timeline(info);
         self.output.members_changed = true;
         let departed =
             DepartedNode { node: info.node.clone(), dead, is_persistent: info.is_persistent };

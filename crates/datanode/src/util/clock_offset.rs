@@ -5,6 +5,9 @@ use annulet_store::{ClockShift, UnixMillis};
 /// A difference that exceeds the smallest one by more than this is no delay: one of the clocks was set.
 const DELAY_MS_MAX: i64 = 30_000;
 
+/// The largest difference that counts as none, however long the handshake took.
+const NEGLIGIBLE_MS_MAX: i64 = 50;
+
 /// By how much the target's clock is ahead of the source's.
 ///
 /// Each frame contains the time at which it was written. The time of arrival differs from it by the difference of the
@@ -14,6 +17,7 @@ const DELAY_MS_MAX: i64 = 30_000;
 pub(crate) struct ClockOffset {
     ahead_ms: Option<i64>,
     /// The target's clock before it answered the handshake, which the source's first frame follows.
+    /// `None` once that frame has shown that the clocks differ.
     handshake_at: Option<UnixMillis>,
 }
 
@@ -21,7 +25,7 @@ impl ClockOffset {
     /// Creates the offset for a connection whose handshake began at this time of the target's clock.
     ///
     /// If the time in the first frame lies between that and the frame's arrival, no difference can be measured. Then deadlines stay exactly
-    /// as they are, as on a replica of Redis.
+    /// as they are, as on a replica of Redis, and are early by a difference that is shorter than the handshake, if there is one.
     pub(crate) fn after_handshake(handshake_at: UnixMillis) -> Self {
         Self { ahead_ms: None, handshake_at: Some(handshake_at) }
     }
@@ -31,10 +35,12 @@ impl ClockOffset {
         let ahead_ms = now.0.wrapping_sub(sender_now.0).cast_signed();
         let least = match self.ahead_ms {
             Some(least) if ahead_ms.saturating_sub(least) <= DELAY_MS_MAX => least.min(ahead_ms),
-            None if self.handshake_at.is_some_and(|at| at <= sender_now) => ahead_ms.min(0),
             Some(_) | None => ahead_ms,
         };
+        self.handshake_at.take_if(|at| sender_now < *at);
         self.ahead_ms = Some(least);
+        let is_negligible = self.handshake_at.is_some() && (0..=NEGLIGIBLE_MS_MAX).contains(&least);
+        let least = if is_negligible { 0 } else { least };
         ClockShift { sender_now: UnixMillis(now.0.wrapping_sub_signed(least)), receiver_now: now }
     }
 }
@@ -72,6 +78,9 @@ mod tests {
         };
         assert_eq!([1_000, 1_001, 1_040].map(shifted), [9_000; 3]);
         assert_eq!([999, 1_041].map(shifted), [9_041, 8_999]);
+        let mut stalled = ClockOffset::after_handshake(UnixMillis(1_000));
+        let shift = stalled.heard(UnixMillis(2_000), UnixMillis(2_051));
+        assert_eq!(shift.shift(UnixMillis(9_000)).0, 9_051);
     }
 
     #[test]

@@ -38,6 +38,7 @@ fn restored_from_backups(starts: usize) -> (TestCluster, AbandonedHistory) {
 
 /// Checks that `a` keeps all slots over a restart of the NameNode, and that `b` keeps its disk.
 fn assert_nothing_is_lost(world: &mut TestCluster) {
+    assert!(!world.coordinator.are_decisions_paused());
     world.restart_name_node();
     world.connect("a");
     world.run(LONG_WAIT_MS);
@@ -57,6 +58,9 @@ fn nodes_of_an_abandoned_history_change_nothing_whenever_they_register() {
         world.connect("a");
         world.run(LONG_WAIT_MS);
         assert_nothing_is_lost(&mut world);
+        start(&mut world, "b", empty());
+        world.settle();
+        assert!(!world.owned("b").is_empty());
     }
 }
 
@@ -81,10 +85,38 @@ fn the_history_that_reports_first_to_an_empty_store_does_not_erase_the_other() {
 }
 
 #[test]
-fn a_late_node_is_accepted_when_its_history_has_not_touched_the_restored_slots() {
-    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-    let (slots, backup) = (world.owned("b"), world.stored.clone());
-    let [a, b] = ["a", "b"].map(|name| stop(&mut world, name, 5));
+fn two_histories_are_merged_when_each_has_only_restored_its_own_slots() {
+    for later_order in [None, Some(["a", "b"]), Some(["b", "a"])] {
+        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+        let (slots, backup) = (world.owned("b"), world.stored.clone());
+        let [a, b] = ["a", "b"].map(|name| stop(&mut world, name, 5));
+        world.restart_name_node();
+        start(&mut world, "b", b);
+        world.run(LONG_WAIT_MS);
+        let b = stop(&mut world, "b", 9);
+        world.stored = backup;
+        world.restart_name_node();
+        start(&mut world, "a", a);
+        world.run(LONG_WAIT_MS);
+        let a = stop(&mut world, "a", 9);
+        if later_order.is_some() {
+            lose_store(&mut world);
+        }
+        for name in later_order.unwrap_or(["b", "a"]) {
+            start(&mut world, name, if name == "a" { a.clone() } else { b.clone() });
+        }
+        world.run(LONG_WAIT_MS);
+        assert!(world.owned("b") == slots && world.emptied().is_empty(), "{later_order:?}");
+        assert_eq!(world.owned("a").len(), SLOT_COUNT - slots.len());
+    }
+}
+
+#[test]
+fn a_late_node_gets_the_slots_that_have_waited_for_it() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    world.run(LONG_WAIT_MS);
+    let b = stop(&mut world, "b", 7);
     world.restart_name_node();
     start(&mut world, "b", b);
     world.run(LONG_WAIT_MS);
@@ -93,11 +125,53 @@ fn a_late_node_is_accepted_when_its_history_has_not_touched_the_restored_slots()
     world.restart_name_node();
     start(&mut world, "a", a);
     world.run(LONG_WAIT_MS);
-    world.process("a").disk.as_mut().unwrap().copies.clear();
+    world.hold_after(0);
     start(&mut world, "b", b);
     world.connect("a");
-    world.settle();
-    assert!(world.owned("b") == slots && world.emptied().is_empty());
+    world.run(LONG_WAIT_MS);
+    assert_eq!((world.owned("b").len(), discarded(&world, "b")), (SLOT_COUNT, 0));
+    assert!(world.emptied().is_empty());
+}
+
+#[test]
+fn a_failover_in_each_history_is_a_fork() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    world.run(LONG_WAIT_MS);
+    let b = stop(&mut world, "b", 9);
+    world.stored = backup;
+    world.restart_name_node();
+    // It was only cut off.
+    (world.process("a").running, world.process("a").view) = (true, a.view);
+    world.connect("a");
+    world.run(LONG_WAIT_MS);
+    assert_eq!(world.owned("a").len(), SLOT_COUNT);
+    start(&mut world, "b", b);
+    world.run(500);
+    assert_nothing_is_lost(&mut world);
+}
+
+#[test]
+fn a_report_is_refused_rather_than_emptying_the_slots_of_incarnations_that_cannot_be_members() {
+    let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    world.hold_after(0);
+    world.run(LONG_WAIT_MS);
+    let [b, c] = ["b", "c"].map(|name| stop(&mut world, name, 7));
+    start(&mut world, "b", b);
+    start(&mut world, "c", c);
+    world.run(LONG_WAIT_MS);
+    let [b, c] = ["b", "c"].map(|name| stop(&mut world, name, 9));
+    world.stored = backup;
+    world.restart_name_node();
+    start(&mut world, "a", a);
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "b", b);
+    start(&mut world, "c", c);
+    world.connect("a");
+    world.run(LONG_WAIT_MS);
+    assert!(world.emptied().is_empty());
+    assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
 }
 
 #[test]
@@ -137,10 +211,17 @@ fn a_node_is_still_refused_when_the_cluster_has_issued_more_versions_than_it_kno
     start(&mut world, "c", empty());
     world.settle();
     assert!(b.view.timelines().is_empty() && b.view.version() < world.coordinator.version());
-    start(&mut world, "b", b);
-    world.run(500);
-    assert_eq!(
-        (world.process("b").refusal(), discarded(&world, "b")),
-        (Some(Refusal::DataLoss), 0)
-    );
+    for is_store_lost in [false, true] {
+        if is_store_lost {
+            lose_store(&mut world);
+        }
+        start(&mut world, "b", b.clone());
+        world.connect("a");
+        world.connect("c");
+        world.run(LONG_WAIT_MS);
+        assert_eq!(
+            (world.process("b").refusal(), discarded(&world, "b")),
+            (Some(Refusal::DataLoss), 0)
+        );
+    }
 }
