@@ -208,8 +208,9 @@ pub struct Coordinator {
 impl Coordinator {
     /// Creates the machine for a start. `stored.generation` is that of this start, and durable; `instance` is random.
     pub fn new(stored: DurableState, options: Options, instance: u64, now_ms: u64) -> Self {
-        let is_new = stored.slots.iter().all(|record| record.epoch == Epoch::default());
-        let awaits_members = !stored.members.is_empty();
+        let is_new =
+            !stored.is_stale && stored.slots.iter().all(|record| record.epoch == Epoch::default());
+        let recovery = StoreRecovery::new(now_ms, &stored);
         let member = |stored| Member::new(stored, now_ms + GRACE_MS);
         let mut coordinator = Self {
             options,
@@ -234,7 +235,7 @@ impl Coordinator {
             probes: PendingProbes::default(),
             losses: LossHistory::default(),
             status_requests: Vec::new(),
-            recovery: StoreRecovery::new(now_ms, awaits_members, stored.members_rank),
+            recovery,
             settings: stored.settings,
             pending_settings: Vec::new(),
             survivors_until_ms: None,

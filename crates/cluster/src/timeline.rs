@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The largest number of timelines in a history; older ones are dropped.
 const TIMELINES_MAX: usize = 64;
 
-/// The decisions of one NameNode process since it first handled a member that failed or left, and all later ones. Only clusters with data
+/// The decisions of one NameNode process since it first promoted a copy or emptied a slot, and all later ones. Only clusters with data
 /// directories have timelines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timeline {

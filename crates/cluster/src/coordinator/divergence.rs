@@ -4,21 +4,22 @@
 //! written to the same slot. Neither is newer. They are not merged: the one that the NameNode knows first stays, the directories of the
 //! other one stay unchanged, and the operator chooses.
 
-use annulet_ring::{Epoch, NodeRef, Slot};
+use annulet_ring::{NodeRef, Slot};
 
-use super::{Coordinator, Decision};
-use crate::message::{MemberInfo, Registration, SlotsConfig};
+use super::{Coordinator, Decision, SlotRecord, StoreRecovery};
+use crate::message::{Registration, SlotsConfig, find};
 use crate::timeline::Timeline;
 
 impl Coordinator {
-    /// Begins the timeline of this NameNode process, unless it has one or no node has a data directory. Called before the first
-    /// decision about a member that has failed or leaves.
-    pub(super) fn begin_timeline(&mut self, member: &MemberInfo) {
+    /// Begins the timeline of this NameNode process, unless it has one or no node has a data directory. Called before a slot is promoted
+    /// or emptied.
+    pub(super) fn begin_timeline(&mut self) {
         let instance = self.identity.instance;
-        if self.is_store_stale()
-            || self.timelines.has_instance(instance)
-            || !(member.is_persistent || self.members.values().any(|it| it.info.is_persistent))
-        {
+        let has_disks = || {
+            self.departed.back().is_some_and(|it| it.is_persistent)
+                || self.members.values().any(|it| it.info.is_persistent)
+        };
+        if self.timelines.has_instance(instance) || !has_disks() {
             return;
         }
         // Each slot counts its own epochs, so those that lag behind have to catch up.
@@ -35,7 +36,7 @@ impl Coordinator {
         if is_ahead {
             slots = slots
                 .or_else(|| self.slots_diverged_from_reports(registration))
-                .or_else(|| self.slots_with_rival_holders(registration));
+                .or_else(|| self.slots_with_excluded_holders(registration));
         }
         let slots = slots?;
         let (subject, advice) = match registration.disk {
@@ -62,58 +63,87 @@ impl Coordinator {
         // The recovery that the report begins would wait for such a node, and refuse it.
         let is_unknown = |node: &NodeRef| {
             is_ahead
+                && find(&registration.members, &node.id).is_some_and(|it| it.is_persistent)
                 && !self.members.contains_key(&node.id)
                 && self.departed.iter().all(|it| it.node != *node)
         };
-        let is_reporter =
-            |node: &NodeRef| *node == registration.node || registration.has_directory_of(node);
         count_slots(registration, |slot, reported| {
             let stored = self.slots.get(slot);
-            let overrides =
-                reported.epoch >= stored.epoch && !holders(reported).eq(stored.holders());
-            let loses_copy =
-                holders(reported).any(is_reporter) && !stored.holders().any(is_reporter);
-            stored.failover.max(stored.began) > branch.epoch
-                && (overrides || loses_copy || holders(reported).any(is_unknown))
+            has_gone_on(stored, branch)
+                && (conflicts(stored, reported, |it| is_reporter(registration, it))
+                    || reported.holders().any(is_unknown))
         })
     }
 
-    /// Counts the slots that would start empty after a recovery: their holders by the report cannot become members, since other
-    /// incarnations of the same nodes keep slots. Returns `None` if there are none.
-    fn slots_with_rival_holders(&self, registration: &Registration) -> Option<usize> {
-        let remaining = self.holders_despite(registration);
-        let has_rival = |node: &NodeRef| {
+    /// Counts the slots that would start empty after a recovery: their holders by the report cannot become members, since they were
+    /// declared dead here, or other incarnations of the same nodes keep slots. Returns `None` if there are none.
+    fn slots_with_excluded_holders(&self, registration: &Registration) -> Option<usize> {
+        let remaining = self.holders_not_overridden_by(registration);
+        let is_excluded = |node: &NodeRef| {
             let member = self.members.get(&node.id).filter(|it| it.info.is_persistent);
             member.is_some_and(|it| it.node() != node && remaining.contains(it.node()))
+                || self.departed.iter().any(|it| it.is_persistent && it.node == *node)
         };
         count_slots(registration, |slot, reported| {
             reported.epoch > self.latest_record(slot).epoch
-                && holders(reported).next().is_some()
-                && holders(reported).all(has_rival)
+                && reported.holders().next().is_some()
+                && reported.holders().all(is_excluded)
         })
     }
 
-    /// Counts the slots in which a report conflicts with earlier reports of this recovery: both sides have decided about them in a
-    /// timeline that the other one lacks. Returns `None` if there are none.
+    /// Counts the slots that were promoted or emptied in a timeline that only the report has, or only the earlier reports of this
+    /// recovery, and in which the other side conflicts with that. Returns `None` if there are none.
     fn slots_diverged_from_reports(&self, registration: &Registration) -> Option<usize> {
-        let our_branch = self.recovery.timelines.first_not_in(&registration.timelines)?.epoch;
-        let their_branch = registration.timelines.first_not_in(&self.recovery.timelines)?.epoch;
+        let StoreRecovery { timelines, known, reporters, version_ahead, .. } = &self.recovery;
+        let ours = timelines.first_not_in(&registration.timelines);
+        let theirs = registration.timelines.first_not_in(timelines);
+        // Else one side is only behind the other.
+        let is_fork = ours.is_some_and(|it| registration.version > it.version)
+            || theirs.is_some_and(|it| *version_ahead > it.version);
+        if !is_fork {
+            return None;
+        }
         count_slots(registration, |slot, reported| {
-            let known = self.recovery.known.get(&slot).map_or(Epoch::default(), |it| it.epoch);
-            known > our_branch && reported.epoch > their_branch
+            let Some(known) = known.get(&slot) else { return false };
+            let has_reported = |it: &NodeRef| reporters.contains(&it.id);
+            (ours.is_some_and(|branch| has_gone_on(known, branch))
+                && conflicts(known, reported, |it| is_reporter(registration, it)))
+                || (theirs.is_some_and(|branch| has_gone_on(reported, branch))
+                    && conflicts(reported, known, has_reported))
         })
     }
 }
 
-/// Counts the slots whose reported decision is selected. Returns `None` instead of 0.
+/// Returns whether a slot was promoted or emptied after a timeline began.
+fn has_gone_on(record: &SlotRecord, timeline: Timeline) -> bool {
+    record.failover.max(record.began) > timeline.epoch
+}
+
+/// Returns whether the record of another history would override `record`, or names a copy on a present node that `record` would have
+/// discarded.
+fn conflicts(
+    record: &SlotRecord,
+    other: &SlotRecord,
+    is_present: impl Fn(&NodeRef) -> bool,
+) -> bool {
+    let is_discarded = |node: &NodeRef| record.holders().all(|it| it.id != node.id);
+    (other.epoch >= record.epoch && !other.holders().eq(record.holders()))
+        || other.holders().any(|it| is_present(it) && is_discarded(it))
+}
+
+/// Returns whether a node is the one that registers, or has had its data directory.
+fn is_reporter(registration: &Registration, node: &NodeRef) -> bool {
+    *node == registration.node || registration.has_directory_of(node)
+}
+
+/// Counts the slots whose reported record is selected. Returns `None` instead of 0.
 fn count_slots(
     registration: &Registration,
-    is_selected: impl Fn(Slot, &SlotsConfig) -> bool,
+    is_selected: impl Fn(Slot, &SlotRecord) -> bool,
 ) -> Option<usize> {
-    let count = |part: &SlotsConfig| part.slots.iter().filter(|&it| is_selected(it, part)).count();
+    let count = |part: &SlotsConfig| {
+        let record = SlotRecord::from(part);
+        part.slots.iter().filter(|&slot| is_selected(slot, &record)).count()
+    };
     Some(registration.known.iter().map(count).sum()).filter(|&slots| slots > 0)
-}
-
-fn holders(decision: &SlotsConfig) -> impl Iterator<Item = &NodeRef> {
-    decision.owner.iter().chain(&decision.replicas)
 }

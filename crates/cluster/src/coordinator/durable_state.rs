@@ -6,7 +6,7 @@ use std::fmt;
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
 use serde::{Deserialize, Serialize};
 
-use crate::message::{AttemptId, ClusterId, MemberInfo};
+use crate::message::{AttemptId, ClusterId, MemberInfo, SlotsConfig};
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
@@ -38,6 +38,14 @@ impl SlotRecord {
     /// Returns the nodes that have a copy of the slot: the owner, then the replicas.
     pub fn holders(&self) -> impl Iterator<Item = &NodeRef> {
         self.owner.iter().chain(&self.replicas)
+    }
+}
+
+impl From<&SlotsConfig> for SlotRecord {
+    fn from(config: &SlotsConfig) -> Self {
+        let SlotsConfig { epoch, attempt, began, failover, .. } = *config;
+        let (owner, replicas) = (config.owner.clone(), config.replicas.clone());
+        Self { epoch, owner, attempt, began, replicas, failover }
     }
 }
 
@@ -112,6 +120,8 @@ pub enum Decision {
     EpochFloor(Epoch),
     /// The members are those that a node has reported for the topology of this rank, or later ones.
     MembersRank(TopologyRank),
+    /// Whether the store is known to be stale, in a cluster with data directories.
+    Stale(bool),
     /// The whole timeline history.
     Timelines(TimelineHistory),
     /// All settings of the whole cluster.
@@ -156,6 +166,8 @@ pub struct DurableState {
     pub epoch_floor: Epoch,
     /// The highest topology whose members were adopted from a node's report.
     pub members_rank: TopologyRank,
+    /// Whether a recovery with data directories has begun and not ended: the next NameNode has to wait for the reports again.
+    pub is_stale: bool,
     /// The timeline history.
     pub timelines: TimelineHistory,
     /// The target of the plan.
@@ -180,6 +192,7 @@ impl Default for DurableState {
             version: 0,
             epoch_floor: Epoch::default(),
             members_rank: TopologyRank::default(),
+            is_stale: false,
             timelines: TimelineHistory::default(),
             ring: Ring::new(),
             members: BTreeMap::new(),
@@ -224,6 +237,7 @@ impl DurableState {
             Decision::Ring(ring) => self.ring = ring.clone(),
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
             Decision::MembersRank(rank) => self.members_rank = *rank,
+            Decision::Stale(is_stale) => self.is_stale = *is_stale,
             Decision::Timelines(timelines) => self.timelines.clone_from(timelines),
             Decision::Settings(settings) => self.settings.clone_from(settings),
         }

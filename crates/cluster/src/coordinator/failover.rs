@@ -23,7 +23,6 @@ impl Coordinator {
         let node = member.node().clone();
         let suspected_ms = member.health_check.as_ref().map_or(now_ms, |check| check.began_ms);
         let may_return = member.info.is_persistent || self.replication().replicas > 0;
-        self.begin_timeline(&member.info.clone());
         let has_changed = self.fail_over(&node, suspected_ms);
         let awaited = self.slots.slots_where(|record| {
             (may_return || !record.replicas.is_empty()) && record.holders().any(|it| *it == node)

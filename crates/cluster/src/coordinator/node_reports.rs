@@ -8,7 +8,7 @@ use super::{
     Coordinator, Decision, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember,
     TopologyRank,
 };
-use crate::message::{MemberInfo, Registration, SlotsConfig};
+use crate::message::{MemberInfo, Registration};
 
 impl Coordinator {
     /// Returns a part of the registration that this store's NameNode has never decided, if there is one.
@@ -47,12 +47,12 @@ impl Coordinator {
         self.persist(Decision::MembersRank(rank));
         let is_former = |id: &&NodeId| crate::message::find(members, id).is_none();
         self.recovery.former_members = self.members.keys().filter(is_former).cloned().collect();
-        let remaining = self.holders_despite(registration);
+        let remaining = self.holders_not_overridden_by(registration);
         for info in members {
             let member = self.members.get(&info.node.id);
             let is_member = member.is_some_and(|it| *it.node() == info.node);
             let has_departed = self.departed.iter().any(|left| left.node == info.node);
-            // Its slots would name a node that is no member.
+            // If it were replaced, its slots would name a node that is no member. With timelines, the report may be from a fork.
             let keeps_slots = member.is_some_and(|it| {
                 (it.info.is_persistent || !self.timelines.is_empty())
                     && remaining.contains(it.node())
@@ -65,7 +65,10 @@ impl Coordinator {
     }
 
     /// Returns the holders of the slots about which a report has no later decision.
-    pub(super) fn holders_despite(&self, registration: &Registration) -> BTreeSet<NodeRef> {
+    pub(super) fn holders_not_overridden_by(
+        &self,
+        registration: &Registration,
+    ) -> BTreeSet<NodeRef> {
         let reported =
             registration.known.iter().flat_map(|it| it.slots.iter().map(|slot| (slot, it.epoch)));
         let later = reported.filter(|&(slot, epoch)| epoch > self.latest_record(slot).epoch);
@@ -78,14 +81,14 @@ impl Coordinator {
 
     /// Adopts the members of a merged report that hold slots and are missing in the highest topology: after a store was put back, the
     /// nodes may know different histories. A reporter with a data directory also corrects its own incarnation.
-    pub(super) fn adopt_owners(&mut self, now_ms: u64, registration: &Registration) {
+    pub(super) fn adopt_holders(&mut self, now_ms: u64, registration: &Registration) {
         for info in &registration.members {
             let is_needed = match self.members.get(&info.node.id) {
                 None => {
                     self.recovery.owners.contains(&info.node) && self.members.len() < MEMBERS_MAX
                 }
                 Some(member) if registration.has_directory_of(&info.node) => {
-                    let holders = self.holders_despite(registration);
+                    let holders = self.holders_not_overridden_by(registration);
                     holders.contains(&info.node) && !holders.contains(member.node())
                 }
                 Some(_) => false,
@@ -138,22 +141,15 @@ impl Coordinator {
     pub(super) fn merge_report(&mut self, registration: &Registration) {
         self.recovery.settings.learn(&registration.settings);
         self.recovery.timelines.merge(&registration.timelines);
-        for SlotsConfig { slots, epoch, owner, attempt, began, replicas, failover } in
-            &registration.known
-        {
-            for slot in slots.iter() {
-                let known = self.latest_record(slot);
-                let speaks_for_itself = owner.as_ref() == Some(&registration.node);
-                if *epoch > known.epoch || (*epoch == known.epoch && speaks_for_itself) {
-                    let record = SlotRecord {
-                        epoch: *epoch,
-                        owner: owner.clone(),
-                        attempt: *attempt,
-                        began: *began,
-                        replicas: replicas.clone(),
-                        failover: *failover,
-                    };
-                    self.recovery.known.insert(slot, record);
+        if registration.version > self.version {
+            self.recovery.version_ahead = self.recovery.version_ahead.max(registration.version);
+        }
+        for part in &registration.known {
+            let speaks_for_itself = part.owner.as_ref() == Some(&registration.node);
+            for slot in part.slots.iter() {
+                let known = self.latest_record(slot).epoch;
+                if part.epoch > known || (part.epoch == known && speaks_for_itself) {
+                    self.recovery.known.insert(slot, SlotRecord::from(part));
                 }
             }
         }

@@ -319,12 +319,7 @@ impl Coordinator {
             };
             if self.members.get(&id).is_none_or(|member| *member.node() != old) {
                 self.register(now_ms, link, registration);
-            } else if let Some(reason) =
-                // A recovery may have learned of another history since the node registered.
-                self
-                    .divergence_reason(&registration)
-                    .or_else(|| self.data_loss_reason(&registration))
-            {
+            } else if let Some(reason) = self.data_loss_reason(&registration) {
                 self.refuse(link, &registration.node, Refusal::DataLoss, reason);
             } else {
                 self.replace(now_ms, link, &registration);

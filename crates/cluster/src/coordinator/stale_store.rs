@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Slot};
 
 use super::{
-    Coordinator, Decision, Effect, GRACE_MS, LinkId, Member, RECOVERY_WAIT_MS, SlotRecord,
-    TopologyRank,
+    Coordinator, Decision, DurableState, Effect, GRACE_MS, LinkId, Member, RECOVERY_WAIT_MS,
+    SlotRecord, TopologyRank,
 };
 use crate::message::Registration;
 use crate::settings::Settings;
@@ -55,6 +55,8 @@ pub(super) struct StoreRecovery {
     lost_ms: Option<u64>,
     /// The highest topology version that a node has reported.
     version_seen: u64,
+    /// The highest version of a merged report that is above the stored one, and so was issued by a NameNode whose decisions are missing.
+    pub(super) version_ahead: u64,
     /// The highest topology whose members were adopted from a report.
     pub(super) members_rank: TopologyRank,
     /// The members that this topology does not have.
@@ -74,18 +76,20 @@ struct ReportCounts {
 }
 
 impl StoreRecovery {
-    /// `awaits_members`: there are members that may return.
-    pub(super) fn new(now_ms: u64, awaits_members: bool, members_rank: TopologyRank) -> Self {
+    /// Creates the state for a start. A recovery that an earlier start has not finished begins again, since reports are not stored.
+    pub(super) fn new(now_ms: u64, stored: &DurableState) -> Self {
+        let members_rank = stored.members_rank;
         Self {
             started_ms: now_ms,
-            awaits_members,
+            awaits_members: !stored.is_stale && !stored.members.is_empty(),
             obeyed: false,
             reporters: BTreeSet::new(),
             known: BTreeMap::new(),
             settings: Settings::default(),
             timelines: TimelineHistory::default(),
             owners: BTreeSet::new(),
-            lost_ms: None,
+            lost_ms: stored.is_stale.then_some(now_ms),
+            version_ahead: 0,
             version_seen: 0,
             // That topology is adopted once more, since `former_members` is not stored.
             members_rank: TopologyRank {
@@ -210,9 +214,13 @@ impl Coordinator {
             self.merge_report(registration);
         }
         self.recovery.owners = self.latest_owners();
-        self.adopt_owners(now_ms, registration);
+        self.adopt_holders(now_ms, registration);
         if is_welcome {
             self.recovery.reporters.insert(registration.node.id.clone());
+        }
+        // Else the next NameNode would take the adopted members for ones without slots, and have their disks erased.
+        if self.members.values().any(|it| it.info.is_persistent) {
+            self.persist(Decision::Stale(true));
         }
         is_welcome
     }
@@ -313,6 +321,8 @@ impl Coordinator {
             self.recovery.known.len()
         ));
         self.recovery.lost_ms = None;
+        self.persist(Decision::Stale(false));
+        self.recovery.version_ahead = 0;
         self.recovery.obeyed = true;
         self.recovery.reporters.clear();
         self.recovery.owners.clear();

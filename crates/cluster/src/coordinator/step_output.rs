@@ -60,6 +60,9 @@ impl Coordinator {
 
     /// Gives a slot, empty, to `owner`: copies of it that nodes hold are void. Empty replicas are in sync at once.
     pub(super) fn assign_empty(&mut self, slot: Slot, owner: Option<NodeRef>) {
+        if self.slots.get(slot).epoch > Epoch::default() {
+            self.begin_timeline();
+        }
         let epoch = self.next_epoch(slot);
         let targets = self.target_replicas(slot).iter().filter_map(|id| self.members.get(id));
         let is_replica = |node: &&NodeRef| owner.as_ref().is_some_and(|owner| owner != *node);
@@ -72,6 +75,7 @@ impl Coordinator {
 
     /// Makes an in-sync replica the owner of a slot. The former owner's copy is void.
     pub(super) fn promote(&mut self, slot: Slot, replica: NodeRef) {
+        self.begin_timeline();
         let (epoch, mut record) = (self.next_epoch(slot), self.slots.get(slot).clone());
         record.replicas.retain(|it| *it != replica);
         self.slots.set(
@@ -106,7 +110,6 @@ impl Coordinator {
 
     /// Removes a member for good and keeps its incarnation from returning.
     pub(super) fn remove_member(&mut self, info: &MemberInfo, dead: bool) {
-        self.begin_timeline(info);
         self.output.members_changed = true;
         let departed =
             DepartedNode { node: info.node.clone(), dead, is_persistent: info.is_persistent };
@@ -173,7 +176,8 @@ impl Coordinator {
             let links =
                 self.links.keys().filter(|link| !output.welcomes.contains(link)).copied().collect();
             let config = match output.publishes_all {
-                true => self.config(Some(from_version), Slot::all()),
+                // A node that was accepted during the recovery may have no configuration yet.
+                true => self.full_config(),
                 false => self.config(Some(from_version), output.before.keys().copied()),
             };
             effects.push(Effect::Publish { links, config });

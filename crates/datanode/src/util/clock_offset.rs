@@ -13,6 +13,7 @@ const NEGLIGIBLE_MS_MAX: i64 = 50;
 /// Each frame contains the time at which it was written. The time of arrival differs from it by the difference of the
 /// clocks and by the delay, which may be seconds when buffers are full. The smallest difference has the least delay in
 /// it, and all deadlines are moved by it: they are late by the delay of the fastest frame, and never early (I11).
+/// Only an offset [for a replication stream](Self::after_handshake) may ignore a small difference.
 #[derive(Debug, Default)]
 pub(crate) struct ClockOffset {
     ahead_ms: Option<i64>,
@@ -25,7 +26,7 @@ impl ClockOffset {
     /// Creates the offset for a connection whose handshake began at this time of the target's clock.
     ///
     /// If the time in the first frame lies between that and the frame's arrival, no difference can be measured. Then deadlines stay exactly
-    /// as they are, as on a replica of Redis, and are early by a difference that is shorter than the handshake, if there is one.
+    /// as they are, as on a replica of Redis, and a real difference of up to [`NEGLIGIBLE_MS_MAX`] may go unnoticed.
     pub(crate) fn after_handshake(handshake_at: UnixMillis) -> Self {
         Self { ahead_ms: None, handshake_at: Some(handshake_at) }
     }

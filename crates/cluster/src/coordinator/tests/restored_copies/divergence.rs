@@ -57,10 +57,12 @@ fn nodes_of_an_abandoned_history_change_nothing_whenever_they_register() {
         start(&mut world, "b", b);
         world.connect("a");
         world.run(LONG_WAIT_MS);
+        assert_eq!(world.process("c").refusal(), Some(Refusal::DataLoss));
         assert_nothing_is_lost(&mut world);
         start(&mut world, "b", empty());
+        start(&mut world, "c", empty());
         world.settle();
-        assert!(!world.owned("b").is_empty());
+        world.assert_balanced(&["a", "b", "c"]);
     }
 }
 
@@ -81,7 +83,17 @@ fn the_history_that_reports_first_to_an_empty_store_does_not_erase_the_other() {
     lose_store(&mut world);
     start(&mut world, "c", c);
     world.connect("a");
-    assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
+    world.run(LONG_WAIT_MS);
+    assert_eq!(
+        (world.process("a").refusal(), discarded(&world, "a")),
+        (Some(Refusal::DataLoss), 0)
+    );
+    assert!(world.emptied().is_empty());
+    world.kill("c");
+    lose_store(&mut world);
+    world.connect("a");
+    world.settle();
+    assert!(world.owned("a").len() == SLOT_COUNT && world.emptied().is_empty());
 }
 
 #[test]
@@ -211,17 +223,73 @@ fn a_node_is_still_refused_when_the_cluster_has_issued_more_versions_than_it_kno
     start(&mut world, "c", empty());
     world.settle();
     assert!(b.view.timelines().is_empty() && b.view.version() < world.coordinator.version());
-    for is_store_lost in [false, true] {
-        if is_store_lost {
-            lose_store(&mut world);
+    start(&mut world, "b", b.clone());
+    assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
+
+    // Without the store, the side that reports second is refused.
+    for refused in ["b", "a"] {
+        lose_store(&mut world);
+        if refused == "b" {
+            world.connect("a");
         }
         start(&mut world, "b", b.clone());
         world.connect("a");
         world.connect("c");
         world.run(LONG_WAIT_MS);
-        assert_eq!(
-            (world.process("b").refusal(), discarded(&world, "b")),
-            (Some(Refusal::DataLoss), 0)
-        );
+        assert_eq!(world.process(refused).refusal(), Some(Refusal::DataLoss));
+        assert_eq!(discarded(&world, "b"), 0);
     }
+}
+
+#[test]
+fn a_name_node_on_a_backup_that_has_only_waited_for_its_nodes_has_forked_nothing() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let backup = world.stored.clone();
+    let [a, b] = ["a", "b"].map(|name| stop(&mut world, name, 5));
+    world.restart_name_node();
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "a", a);
+    start(&mut world, "b", b);
+    world.settle();
+    world.process("a").disk.as_mut().unwrap().copies.clear();
+    let b = stop(&mut world, "b", 5);
+    world.run(LONG_WAIT_MS);
+    let a = stop(&mut world, "a", 9);
+    world.stored = backup;
+    world.restart_name_node();
+    world.run(LONG_WAIT_MS);
+    assert!(world.stored.timelines.is_empty());
+    start(&mut world, "a", a);
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "b", b);
+    world.settle();
+    world.assert_replicated(&["a", "b"], 1);
+    assert!(world.emptied().is_empty());
+}
+
+#[test]
+fn a_node_that_had_no_slots_in_the_backup_and_was_declared_dead_keeps_its_disk() {
+    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+    world.process("a").obedient = false;
+    start(&mut world, "b", empty());
+    let backup = world.stored.clone();
+    world.process("a").obedient = true;
+    world.connect("a");
+    world.settle();
+    let slots = world.owned("b");
+    let [a, b] = ["a", "b"].map(|name| stop(&mut world, name, 5));
+    world.stored = backup;
+    world.restart_name_node();
+    world.run(LONG_WAIT_MS);
+    for has_store in [true, false] {
+        start(&mut world, "a", a.clone());
+        start(&mut world, "b", b.clone());
+        world.run(LONG_WAIT_MS);
+        assert!(world.emptied().is_empty() && discarded(&world, "b") == 0);
+        if has_store {
+            assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
+            lose_store(&mut world);
+        }
+    }
+    assert_eq!(world.owned("b"), slots);
 }

@@ -197,3 +197,35 @@ fn a_second_forget_during_the_recovery_counts_the_slots_that_both_nodes_had() {
     assert_eq!(["b", "c"].map(|name| forget(&mut world, name)), [Ok(0), Ok(shared)]);
     assert!(shared > 0);
 }
+
+#[test]
+fn a_recovery_begins_again_after_a_restart_of_the_name_node() {
+    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+    let slots = world.owned("a");
+    let [a, b] = ["a", "b"].map(|name| stop(&mut world, name, 5));
+    lose_store(&mut world);
+    start(&mut world, "a", a.clone());
+    world.kill("a");
+    world.restart_name_node();
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "a", a);
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "b", b);
+    world.settle();
+    assert!(world.owned("a") == slots && world.emptied().is_empty() && !world.stored.is_stale);
+}
+
+#[test]
+fn a_node_without_a_configuration_can_apply_the_one_that_ends_the_recovery() {
+    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+    let backup = world.stored.clone();
+    let a = stop(&mut world, "a", 5);
+    start(&mut world, "a", a);
+    world.settle();
+    world.stored = backup;
+    world.restart_name_node();
+    world.connect("a");
+    world.process("a").view = View::default();
+    world.connect("b");
+    assert_eq!(world.process("a").view.version(), world.coordinator.version());
+}
