@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use annulet_ring::{Epoch, FailureDomain, Generation, Incarnation, NodeId, NodeRef, Slot, SlotSet};
+use annulet_ring::{Epoch, FailureDomain, Generation, NodeId, NodeRef, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
+
+pub use disk_report::{CopyVersion, DiskReport};
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
 pub const PROTOCOL_VERSION: u32 = 14;
@@ -99,41 +101,6 @@ pub struct Registration {
     /// What the node's data directory holds; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskReport>,
-}
-
-/// The content of a node's data directory (R19).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct DiskReport {
-    /// The latest processes that have used the directory.
-    pub incarnations: Vec<Incarnation>,
-    /// The copies that the node has loaded, and that it has neither served, attached to an owner nor discarded since.
-    pub copies: BTreeMap<Slot, CopyVersion>,
-    /// The position at which the loaded log ends, a torn tail included; `None` once the node has written to it.
-    pub log_position: Option<u64>,
-    /// The earlier process of this node whose newer directory this one may replace, with the operator's consent.
-    pub accepts_loss_of: Option<Incarnation>,
-}
-
-/// The version of a copy on disk. Of two in-sync copies of a slot, the higher one has all that the other has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(from = "(Epoch, u64)", into = "(Epoch, u64)")]
-pub struct CopyVersion {
-    /// The epoch at which the copy began, was imported, or last got a new owner or new replicas.
-    pub term: Epoch,
-    /// The sequence number of the latest write.
-    pub sequence: u64,
-}
-
-impl From<(Epoch, u64)> for CopyVersion {
-    fn from((term, sequence): (Epoch, u64)) -> Self {
-        Self { term, sequence }
-    }
-}
-
-impl From<CopyVersion> for (Epoch, u64) {
-    fn from(version: CopyVersion) -> Self {
-        (version.term, version.sequence)
-    }
 }
 
 impl Registration {
@@ -228,6 +195,9 @@ pub struct SlotsConfig {
     /// The epoch at which a replica was last promoted; 0 if none was since `began`.
     #[serde(default)]
     pub failover: Epoch,
+    /// The epoch of the last decision after which a running node had the slot, if none has it since (R10).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_since: Option<Epoch>,
 }
 
 /// A committed configuration: complete, or the difference to an earlier version.
@@ -590,6 +560,7 @@ impl fmt::Display for MalformedMessage {
 
 impl std::error::Error for MalformedMessage {}
 
+mod disk_report;
 mod wire;
 
 /// Returns the member with this id, whatever its incarnation.

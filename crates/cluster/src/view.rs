@@ -21,6 +21,7 @@ struct SlotDecision {
     attempt: Option<AttemptId>,
     began: Epoch,
     failover: Epoch,
+    waiting_since: Option<Epoch>,
     /// `None` instead of an empty list, so that a view without replicas is cheap to clone.
     replicas: Option<Arc<[NodeRef]>>,
 }
@@ -139,9 +140,10 @@ impl View {
         next.replication = config.replication;
         next.timelines.clone_from(&config.timelines);
         for change in &config.slots {
-            let SlotsConfig { epoch, attempt, began, failover, .. } = *change;
+            let SlotsConfig { epoch, attempt, began, failover, waiting_since, .. } = *change;
             let replicas = (!change.replicas.is_empty()).then(|| change.replicas.as_slice().into());
-            let decision = SlotDecision { epoch, attempt, began, failover, replicas };
+            let decision =
+                SlotDecision { epoch, attempt, began, failover, waiting_since, replicas };
             let owner = change.owner.as_ref().map(|node| next.intern(node));
             for slot in change.slots.iter() {
                 if change.epoch > next.slots[slot].epoch {
@@ -262,10 +264,10 @@ impl View {
             groups.entry((&self.slots[slot], self.owner_indices[slot])).or_default().insert(slot);
         }
         let config = |((decision, owner), slots): ((&SlotDecision, Option<u16>), _)| {
-            let SlotDecision { epoch, attempt, began, failover, .. } = *decision;
+            let SlotDecision { epoch, attempt, began, failover, waiting_since, .. } = *decision;
             let replicas = decision.replicas.as_deref().unwrap_or_default().to_vec();
             let owner = owner.map(|index| self.owners[usize::from(index)].clone());
-            SlotsConfig { slots, epoch, owner, attempt, began, replicas, failover }
+            SlotsConfig { slots, epoch, owner, attempt, began, replicas, failover, waiting_since }
         };
         groups.into_iter().map(config).collect()
     }

@@ -92,6 +92,7 @@ impl Member {
         let slots = SlotsConfig {
             replicas: Vec::new(),
             failover: Epoch(0),
+            waiting_since: None,
             slots: Slot::all().collect(),
             epoch,
             owner: Some(node.clone()),

@@ -6,8 +6,9 @@
 
 use annulet_ring::{NodeRef, Slot};
 
+use super::node_reports::reported_slots;
 use super::{Coordinator, Decision, SlotRecord, StoreRecovery};
-use crate::message::{Registration, SlotsConfig, find};
+use crate::message::{Registration, find};
 use crate::timeline::Timeline;
 
 impl Coordinator {
@@ -85,7 +86,7 @@ impl Coordinator {
                 || self.departed.iter().any(|it| it.is_persistent && it.node == *node)
         };
         count_slots(registration, |slot, reported| {
-            reported.epoch > self.latest_record(slot).epoch
+            reported.supersedes(self.latest_record(slot))
                 && reported.holders().next().is_some()
                 && reported.holders().all(is_excluded)
         })
@@ -114,9 +115,10 @@ impl Coordinator {
     }
 }
 
-/// Returns whether a slot was promoted or emptied after a timeline began.
+/// Returns whether a slot was promoted or emptied after a timeline began, for a running node.
 fn has_gone_on(record: &SlotRecord, timeline: Timeline) -> bool {
-    record.failover.max(record.began) > timeline.epoch
+    let changed = record.failover.max(record.began);
+    timeline.epoch < changed && changed <= record.served_epoch()
 }
 
 /// Returns whether the record of another history would override `record`, or names a copy on a present node that `record` would have
@@ -127,7 +129,7 @@ fn conflicts(
     is_present: impl Fn(&NodeRef) -> bool,
 ) -> bool {
     let is_discarded = |node: &NodeRef| record.holders().all(|it| it.id != node.id);
-    (other.epoch >= record.epoch && !other.holders().eq(record.holders()))
+    (!record.supersedes(other) && !other.holders().eq(record.holders()))
         || other.holders().any(|it| is_present(it) && is_discarded(it))
 }
 
@@ -141,9 +143,5 @@ fn count_slots(
     registration: &Registration,
     is_selected: impl Fn(Slot, &SlotRecord) -> bool,
 ) -> Option<usize> {
-    let count = |part: &SlotsConfig| {
-        let record = SlotRecord::from(part);
-        part.slots.iter().filter(|&slot| is_selected(slot, &record)).count()
-    };
-    Some(registration.known.iter().map(count).sum()).filter(|&slots| slots > 0)
+    Some(reported_slots(registration, is_selected).len()).filter(|&slots| slots > 0)
 }

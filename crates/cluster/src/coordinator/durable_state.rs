@@ -32,9 +32,24 @@ pub struct SlotRecord {
     /// The epoch at which a replica was last promoted; 0 if none was since `began`.
     #[serde(default)]
     pub failover: Epoch,
+    /// The epoch of the last decision after which a running node had the slot, if none has it since: the later decisions have only
+    /// replaced or removed holders that were down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_since: Option<Epoch>,
 }
 
 impl SlotRecord {
+    /// Returns the epoch of the last decision after which a running node had the slot.
+    pub fn served_epoch(&self) -> Epoch {
+        self.waiting_since.unwrap_or(self.epoch)
+    }
+
+    /// Returns whether this record counts instead of `other` in a recovery (R10). A NameNode on a stale store gives high epochs to slots
+    /// that only wait, and these must not hide the decisions under which the slots were served.
+    pub fn supersedes(&self, other: &Self) -> bool {
+        (self.served_epoch(), self.epoch) > (other.served_epoch(), other.epoch)
+    }
+
     /// Returns the nodes that have a copy of the slot: the owner, then the replicas.
     pub fn holders(&self) -> impl Iterator<Item = &NodeRef> {
         self.owner.iter().chain(&self.replicas)
@@ -43,9 +58,9 @@ impl SlotRecord {
 
 impl From<&SlotsConfig> for SlotRecord {
     fn from(config: &SlotsConfig) -> Self {
-        let SlotsConfig { epoch, attempt, began, failover, .. } = *config;
+        let SlotsConfig { epoch, attempt, began, failover, waiting_since, .. } = *config;
         let (owner, replicas) = (config.owner.clone(), config.replicas.clone());
-        Self { epoch, owner, attempt, began, replicas, failover }
+        Self { epoch, owner, attempt, began, replicas, failover, waiting_since }
     }
 }
 

@@ -100,7 +100,7 @@ impl Coordinator {
             }
             record.owner.take_if(|owner| owner == gone);
             record.replicas.retain(|replica| replica != gone);
-            self.decide(slot, record);
+            self.decide_holders(slot, record);
         }
         self.promote_where_ownerless();
         lost

@@ -13,7 +13,7 @@ use crate::message::{MemberInfo, Registration};
 impl Coordinator {
     /// Returns a part of the registration that this store's NameNode has never decided, if there is one.
     pub(super) fn stale_store_evidence(&self, registration: &Registration) -> Option<String> {
-        let Registration { generation_max, version, epoch_max, known, settings, .. } = registration;
+        let Registration { generation_max, version, epoch_max, settings, .. } = registration;
         if self.is_outranked_by(registration) {
             return Some(format!("has followed generation {generation_max} of another NameNode"));
         }
@@ -29,9 +29,12 @@ impl Coordinator {
         if let Some(name) = self.settings.later_in(settings) {
             return Some(format!("has a newer value of the setting {name}"));
         }
-        let slots = known.iter().flat_map(|part| part.slots.iter().map(|slot| (slot, part.epoch)));
-        let mut later = slots.filter(|&(slot, epoch)| epoch > self.slots.get(slot).epoch);
-        later.next().map(|(slot, epoch)| format!("knows slot {slot} at epoch {epoch}"))
+        let is_later = |slot, reported: &SlotRecord| {
+            let stored = self.slots.get(slot);
+            reported.epoch > stored.epoch || reported.supersedes(stored)
+        };
+        let slot = reported_slots(registration, is_later).iter().next()?;
+        Some(format!("knows a later decision about slot {slot}"))
     }
 
     /// Adopts the members of a report that is ahead of the store and of earlier reports, so that they are waited for and probed. Members that
@@ -69,10 +72,8 @@ impl Coordinator {
         &self,
         registration: &Registration,
     ) -> BTreeSet<NodeRef> {
-        let reported =
-            registration.known.iter().flat_map(|it| it.slots.iter().map(|slot| (slot, it.epoch)));
-        let later = reported.filter(|&(slot, epoch)| epoch > self.latest_record(slot).epoch);
-        let overridden: SlotSet = later.map(|(slot, _)| slot).collect();
+        let overridden =
+            reported_slots(registration, |slot, it| it.supersedes(self.latest_record(slot)));
         let others = Slot::all().filter(|&slot| !overridden.contains(slot));
         let holders: BTreeSet<&NodeRef> =
             others.flat_map(|slot| self.latest_record(slot).holders()).collect();
@@ -82,16 +83,13 @@ impl Coordinator {
     /// Adopts the members of a merged report that hold slots and are missing in the highest topology: after a store was put back, the
     /// nodes may know different histories. A reporter with a data directory also corrects its own incarnation.
     pub(super) fn adopt_holders(&mut self, now_ms: u64, registration: &Registration) {
-        for info in &registration.members {
+        let holders = self.holders_not_overridden_by(registration);
+        for info in registration.members.iter().filter(|it| holders.contains(&it.node)) {
             let is_needed = match self.members.get(&info.node.id) {
-                None => {
-                    self.recovery.owners.contains(&info.node) && self.members.len() < MEMBERS_MAX
+                None => self.members.len() < MEMBERS_MAX,
+                Some(member) => {
+                    registration.has_directory_of(&info.node) && !holders.contains(member.node())
                 }
-                Some(member) if registration.has_directory_of(&info.node) => {
-                    let holders = self.holders_not_overridden_by(registration);
-                    holders.contains(&info.node) && !holders.contains(member.node())
-                }
-                Some(_) => false,
             };
             if is_needed && self.departed.iter().all(|left| left.node != info.node) {
                 self.insert_reported_member(info, now_ms + GRACE_MS);
@@ -146,12 +144,30 @@ impl Coordinator {
         }
         for part in &registration.known {
             let speaks_for_itself = part.owner.as_ref() == Some(&registration.node);
+            let reported = SlotRecord::from(part);
             for slot in part.slots.iter() {
-                let known = self.latest_record(slot).epoch;
-                if part.epoch > known || (part.epoch == known && speaks_for_itself) {
-                    self.recovery.known.insert(slot, SlotRecord::from(part));
+                let known = self.latest_record(slot);
+                if reported.supersedes(known) || (speaks_for_itself && !known.supersedes(&reported))
+                {
+                    self.recovery.known.insert(slot, reported.clone());
+                } else if reported.epoch > known.epoch {
+                    // The node follows the known decision only under a new epoch.
+                    self.recovery.known.insert(slot, known.clone());
                 }
             }
         }
     }
+}
+
+/// Returns the slots whose record in a registration is selected.
+pub(super) fn reported_slots(
+    registration: &Registration,
+    is_selected: impl Fn(Slot, &SlotRecord) -> bool,
+) -> SlotSet {
+    let mut selected = Vec::new();
+    for part in &registration.known {
+        let record = SlotRecord::from(part);
+        selected.extend(part.slots.iter().filter(|&slot| is_selected(slot, &record)));
+    }
+    selected.into_iter().collect()
 }

@@ -184,7 +184,7 @@ impl Coordinator {
             // The former owner stays the first of the holders, and so is promoted among equal copies.
             record.replicas.splice(..0, record.owner.take_if(|owner| owner == old));
             record.replicas.iter_mut().filter(|it| *it == old).for_each(|it| it.clone_from(new));
-            self.decide(slot, record);
+            self.decide_holders(slot, record);
         }
         inherited.len()
     }

@@ -83,6 +83,7 @@ impl SlotTable {
             began: record.began,
             replicas: record.replicas.clone(),
             failover: record.failover,
+            waiting_since: record.waiting_since,
         };
         groups.into_iter().map(config).collect()
     }

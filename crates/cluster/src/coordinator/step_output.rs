@@ -55,12 +55,29 @@ impl Coordinator {
     /// Sets the record of a slot, under the next epoch.
     pub(super) fn decide(&mut self, slot: Slot, record: SlotRecord) {
         let epoch = self.next_epoch(slot);
-        self.slots.set(slot, SlotRecord { epoch, ..record });
+        self.slots.set(slot, SlotRecord { epoch, waiting_since: None, ..record });
+    }
+
+    /// Sets the record of a slot in which a holder was replaced or removed. The slot waits unless another holder runs with it.
+    pub(super) fn decide_holders(&mut self, slot: Slot, record: SlotRecord) {
+        let is_live = |node: &NodeRef| {
+            self.members
+                .get(&node.id)
+                .is_some_and(|it| it.node() == node && it.is_live_holder(slot))
+        };
+        let waiting_since = (!record.holders().any(is_live)).then(|| record.served_epoch());
+        let epoch = self.next_epoch(slot);
+        self.slots.set(slot, SlotRecord { epoch, waiting_since, ..record });
     }
 
     /// Gives a slot, empty, to `owner`: copies of it that nodes hold are void. Empty replicas are in sync at once.
     pub(super) fn assign_empty(&mut self, slot: Slot, owner: Option<NodeRef>) {
-        if self.slots.get(slot).epoch > Epoch::default() {
+        // A member that this NameNode has never heard may be gone for a long time, if the store is stale.
+        let is_absent =
+            |node: &NodeRef| self.members.get(&node.id).is_some_and(|it| it.heard_ms.is_none());
+        let served_epoch = self.slots.get(slot).served_epoch();
+        let waiting_since = owner.as_ref().is_none_or(is_absent).then_some(served_epoch);
+        if waiting_since.is_none() && served_epoch > Epoch::default() {
             self.begin_timeline();
         }
         let epoch = self.next_epoch(slot);
@@ -69,7 +86,14 @@ impl Coordinator {
         let replicas = targets.map(super::Member::node).filter(is_replica).cloned().collect();
         self.slots.set(
             slot,
-            SlotRecord { epoch, owner, began: epoch, replicas, ..SlotRecord::default() },
+            SlotRecord {
+                epoch,
+                owner,
+                began: epoch,
+                replicas,
+                waiting_since,
+                ..SlotRecord::default()
+            },
         );
     }
 
@@ -80,7 +104,14 @@ impl Coordinator {
         record.replicas.retain(|it| *it != replica);
         self.slots.set(
             slot,
-            SlotRecord { epoch, owner: Some(replica), attempt: None, failover: epoch, ..record },
+            SlotRecord {
+                epoch,
+                owner: Some(replica),
+                attempt: None,
+                failover: epoch,
+                waiting_since: None,
+                ..record
+            },
         );
     }
 

@@ -9,8 +9,7 @@ use super::migration_stream::{MigrationStream, ToTarget};
 use super::world::ModelCluster;
 use crate::coordinator::{LinkId, SlotRecord};
 use crate::message::{
-    AbortCause, AttemptId, Config, Refusal, Registration, SlotsAtEpoch, SlotsConfig, ToNameNode,
-    ToNode,
+    AbortCause, AttemptId, Config, Refusal, Registration, SlotsAtEpoch, ToNameNode, ToNode,
 };
 use crate::migration::{MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource};
 use crate::slot::{Slot, SlotEffect, SlotEvent, SlotState};
@@ -184,10 +183,8 @@ impl ModelCluster {
         };
         let change = config.slots.iter().find(|change| change.slots.contains(self.slot));
         if let Some(change) = change {
-            let SlotsConfig { epoch, owner, attempt, began, replicas, failover, .. } =
-                change.clone();
             let boot = self.nodes[n].boot;
-            let record = SlotRecord { epoch, owner, attempt, began, replicas, failover };
+            let record = SlotRecord::from(change);
             self.check_received_decision(boot, record);
             let event = SlotEvent::config(change, &self.nodes[n].me);
             self.slot_event(n, event);

@@ -143,6 +143,7 @@ pub(crate) fn decision(
     SlotsConfig {
         replicas: replicas.iter().map(|it| it.node.me()).collect(),
         failover: Epoch(0),
+        waiting_since: None,
         slots: slots.clone(),
         epoch: Epoch(epoch),
         owner: owner.map(|it| it.node.me()),

@@ -10,6 +10,7 @@ impl Member {
         let slots = SlotsConfig {
             replicas: Vec::new(),
             failover: Epoch(0),
+            waiting_since: None,
             slots: Slot::all().collect(),
             epoch: Epoch(2),
             owner: Some(node.clone()),

@@ -38,6 +38,7 @@ fn config() -> Config {
         version: 42,
         slots: vec![
             SlotsConfig {
+                waiting_since: Some(Epoch(1)),
                 slots: slots(&[0, 1, 2, 16383]),
                 epoch: Epoch(3),
                 owner: Some(node("a:1", u128::MAX)),

@@ -32,6 +32,7 @@ fn slots(text: &str, expected: u64, epoch: u64, owner: Option<&str>) -> Decision
     let record = SlotRecord {
         replicas: Vec::new(),
         failover: Epoch(0),
+        waiting_since: owner.is_none().then_some(Epoch(1)),
         epoch: Epoch(epoch),
         owner: owner.map(node),
         attempt,

@@ -164,7 +164,7 @@ fn a_failover_in_each_history_is_a_fork() {
 }
 
 #[test]
-fn a_report_is_refused_rather_than_emptying_the_slots_of_incarnations_that_cannot_be_members() {
+fn later_incarnations_keep_their_slots_although_the_store_has_named_their_predecessors_again() {
     let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
     let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
     world.hold_after(0);
@@ -183,7 +183,7 @@ fn a_report_is_refused_rather_than_emptying_the_slots_of_incarnations_that_canno
     world.connect("a");
     world.run(LONG_WAIT_MS);
     assert!(world.emptied().is_empty());
-    assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
+    assert_eq!(world.owned("b").len() + world.owned("c").len(), SLOT_COUNT);
 }
 
 #[test]

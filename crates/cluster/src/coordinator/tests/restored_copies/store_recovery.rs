@@ -229,3 +229,52 @@ fn a_node_without_a_configuration_can_apply_the_one_that_ends_the_recovery() {
     world.connect("b");
     assert_eq!(world.process("a").view.version(), world.coordinator.version());
 }
+
+#[test]
+fn a_stale_disk_that_returns_first_to_a_stale_store_does_not_outrank_later_decisions() {
+    for is_store_lost_later in [false, true] {
+        let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+        let (backup, mut c) = (world.stored.clone(), stop(&mut world, "c", 5));
+        world.run(LONG_WAIT_MS);
+        start(&mut world, "d", empty());
+        world.settle();
+        let owned = ["a", "b", "d"].map(|name| world.owned(name));
+        let disks = ["a", "b", "d"].map(|name| (name, stop(&mut world, name, 9)));
+        world.stored = backup;
+        world.restart_name_node();
+        world.hold_after(0);
+        start(&mut world, "c", c.clone());
+        world.run(LONG_WAIT_MS);
+        if is_store_lost_later {
+            c.view = world.process("c").view.clone();
+            c.report.incarnations.push(world.node("c").inc);
+            lose_store(&mut world);
+            start(&mut world, "c", c);
+            // Its versions are from another history than theirs, so the others are refused if it reports first.
+            start(&mut world, "a", disks[0].1.clone());
+            assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
+            lose_store(&mut world);
+        }
+        disks.into_iter().for_each(|(name, disk)| start(&mut world, name, disk));
+        world.connect("c");
+        world.run(LONG_WAIT_MS);
+        assert!(["a", "b", "d"].map(|name| world.owned(name)) == owned, "{is_store_lost_later}");
+        assert!(world.emptied().is_empty());
+    }
+}
+
+#[test]
+fn a_backup_from_before_the_nodes_had_disks_does_not_empty_their_slots() {
+    let mut world = TestCluster::of(&["a"]);
+    let backup = world.stored.clone();
+    world.kill("a");
+    start(&mut world, "a", empty());
+    world.settle();
+    let (began, a) = (world.stored.slots[Slot::FIRST].began, stop(&mut world, "a", 5));
+    world.stored = backup;
+    world.restart_name_node();
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "a", a);
+    world.settle();
+    assert_eq!((world.stored.slots[Slot::FIRST].began, discarded(&world, "a")), (began, 0));
+}
