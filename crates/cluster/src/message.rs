@@ -195,7 +195,7 @@ pub struct SlotsConfig {
     /// The epoch at which a replica was last promoted; 0 if none was since `began`.
     #[serde(default)]
     pub failover: Epoch,
-    /// The epoch of the last decision after which a running node had the slot, if none has it since (R10).
+    /// If this decision has left the slots without a running holder: the epoch of the last one that left them with one (R10).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_since: Option<Epoch>,
 }

@@ -36,6 +36,7 @@ impl Coordinator {
         let mut slots = self.slots_diverged_from_store(registration, is_ahead);
         if is_ahead {
             slots = slots
+                .or_else(|| self.slots_overridden_by_store(registration))
                 .or_else(|| self.slots_diverged_from_reports(registration))
                 .or_else(|| self.slots_with_excluded_holders(registration));
         }
@@ -71,13 +72,26 @@ impl Coordinator {
         count_slots(registration, |slot, reported| {
             let stored = self.slots.get(slot);
             has_gone_on(stored, branch)
-                && (conflicts(stored, reported, |it| is_reporter(registration, it))
+                && (overrides(reported, stored)
+                    || loses_copy(registration, reported, stored)
                     || reported.holders().any(is_unknown))
         })
     }
 
-    /// Counts the slots that would start empty after a recovery: their holders by the report cannot become members, since they were
-    /// declared dead here, or other incarnations of the same nodes keep slots. Returns `None` if there are none.
+    /// Counts the slots that were promoted or emptied in a reported timeline which the store lacks, and in which the store would override
+    /// that at the cost of the node's copy. Returns `None` if there are none.
+    fn slots_overridden_by_store(&self, registration: &Registration) -> Option<usize> {
+        let branch = registration.timelines.first_not_in(&self.timelines)?;
+        count_slots(registration, |slot, reported| {
+            let stored = self.slots.get(slot);
+            has_gone_on(reported, branch)
+                && overrides(stored, reported)
+                && loses_copy(registration, reported, stored)
+        })
+    }
+
+    /// Counts the slots that would start empty after a recovery: their holders by the report cannot become members, since they have
+    /// departed here, or other incarnations of the same nodes keep slots. Returns `None` if there are none.
     fn slots_with_excluded_holders(&self, registration: &Registration) -> Option<usize> {
         let remaining = self.holders_not_overridden_by(registration);
         let is_excluded = |node: &NodeRef| {
@@ -98,7 +112,7 @@ impl Coordinator {
         let StoreRecovery { timelines, known, reporters, version_ahead, .. } = &self.recovery;
         let ours = timelines.first_not_in(&registration.timelines);
         let theirs = registration.timelines.first_not_in(timelines);
-        // Else one side is only behind the other.
+        // A side that lacks a timeline of the other is only behind, unless it has a later version.
         let is_fork = ours.is_some_and(|it| registration.version > it.version)
             || theirs.is_some_and(|it| *version_ahead > it.version);
         if !is_fork {
@@ -106,36 +120,32 @@ impl Coordinator {
         }
         count_slots(registration, |slot, reported| {
             let Some(known) = known.get(&slot) else { return false };
-            let has_reported = |it: &NodeRef| reporters.contains(&it.id);
+            let is_discarded = |node: &NodeRef| {
+                reporters.contains(&node.id) && reported.holders().all(|it| it.id != node.id)
+            };
             (ours.is_some_and(|branch| has_gone_on(known, branch))
-                && conflicts(known, reported, |it| is_reporter(registration, it)))
+                && (overrides(reported, known) || loses_copy(registration, reported, known)))
                 || (theirs.is_some_and(|branch| has_gone_on(reported, branch))
-                    && conflicts(reported, known, has_reported))
+                    && (overrides(known, reported) || known.holders().any(is_discarded)))
         })
     }
 }
 
-/// Returns whether a slot was promoted or emptied after a timeline began, for a running node.
+/// Returns whether a slot was promoted, or emptied for a node that may have served it, after a timeline began.
 fn has_gone_on(record: &SlotRecord, timeline: Timeline) -> bool {
     let changed = record.failover.max(record.began);
-    timeline.epoch < changed && changed <= record.served_epoch()
+    timeline.epoch < changed && changed <= record.effective_epoch()
 }
 
-/// Returns whether the record of another history would override `record`, or names a copy on a present node that `record` would have
-/// discarded.
-fn conflicts(
-    record: &SlotRecord,
-    other: &SlotRecord,
-    is_present: impl Fn(&NodeRef) -> bool,
-) -> bool {
-    let is_discarded = |node: &NodeRef| record.holders().all(|it| it.id != node.id);
-    (!record.supersedes(other) && !other.holders().eq(record.holders()))
-        || other.holders().any(|it| is_present(it) && is_discarded(it))
+/// Returns whether the record of another history would take a slot from the holders in `record`.
+fn overrides(other: &SlotRecord, record: &SlotRecord) -> bool {
+    !record.supersedes(other) && !other.holders().eq(record.holders())
 }
 
-/// Returns whether a node is the one that registers, or has had its data directory.
-fn is_reporter(registration: &Registration, node: &NodeRef) -> bool {
-    *node == registration.node || registration.has_directory_of(node)
+/// Returns whether the registering node has a copy by its own record, which it would have to discard by `record`.
+fn loses_copy(registration: &Registration, reported: &SlotRecord, record: &SlotRecord) -> bool {
+    let is_reporter = |it: &NodeRef| *it == registration.node || registration.has_directory_of(it);
+    reported.holders().any(is_reporter) && !record.holders().any(is_reporter)
 }
 
 /// Counts the slots whose reported record is selected. Returns `None` instead of 0.

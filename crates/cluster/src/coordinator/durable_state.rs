@@ -32,22 +32,21 @@ pub struct SlotRecord {
     /// The epoch at which a replica was last promoted; 0 if none was since `began`.
     #[serde(default)]
     pub failover: Epoch,
-    /// The epoch of the last decision after which a running node had the slot, if none has it since: the later decisions have only
-    /// replaced or removed holders that were down.
+    /// If the latest decision has left the slot without a running holder: the epoch of the last decision that left it with one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_since: Option<Epoch>,
 }
 
 impl SlotRecord {
-    /// Returns the epoch of the last decision after which a running node had the slot.
-    pub fn served_epoch(&self) -> Epoch {
+    /// Returns the epoch of the last decision that left the slot with a running holder.
+    pub fn effective_epoch(&self) -> Epoch {
         self.waiting_since.unwrap_or(self.epoch)
     }
 
     /// Returns whether this record counts instead of `other` in a recovery (R10). A NameNode on a stale store gives high epochs to slots
     /// that only wait, and these must not hide the decisions under which the slots were served.
     pub fn supersedes(&self, other: &Self) -> bool {
-        (self.served_epoch(), self.epoch) > (other.served_epoch(), other.epoch)
+        (self.effective_epoch(), self.epoch) > (other.effective_epoch(), other.epoch)
     }
 
     /// Returns the nodes that have a copy of the slot: the owner, then the replicas.
@@ -136,7 +135,7 @@ pub enum Decision {
     /// The members are those that a node has reported for the topology of this rank, or later ones.
     MembersRank(TopologyRank),
     /// Whether the store is known to be stale, in a cluster with data directories.
-    Stale(bool),
+    StoreStale(bool),
     /// The whole timeline history.
     Timelines(TimelineHistory),
     /// All settings of the whole cluster.
@@ -252,7 +251,7 @@ impl DurableState {
             Decision::Ring(ring) => self.ring = ring.clone(),
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
             Decision::MembersRank(rank) => self.members_rank = *rank,
-            Decision::Stale(is_stale) => self.is_stale = *is_stale,
+            Decision::StoreStale(is_stale) => self.is_stale = *is_stale,
             Decision::Timelines(timelines) => self.timelines.clone_from(timelines),
             Decision::Settings(settings) => self.settings.clone_from(settings),
         }

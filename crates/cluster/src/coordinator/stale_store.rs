@@ -220,7 +220,7 @@ impl Coordinator {
         }
         // Else the next NameNode would take the adopted members for ones without slots, and have their disks erased.
         if self.members.values().any(|it| it.info.is_persistent) {
-            self.persist(Decision::Stale(true));
+            self.persist(Decision::StoreStale(true));
         }
         is_welcome
     }
@@ -321,7 +321,7 @@ impl Coordinator {
             self.recovery.known.len()
         ));
         self.recovery.lost_ms = None;
-        self.persist(Decision::Stale(false));
+        self.persist(Decision::StoreStale(false));
         self.recovery.version_ahead = 0;
         self.recovery.obeyed = true;
         self.recovery.reporters.clear();

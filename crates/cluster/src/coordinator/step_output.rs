@@ -65,19 +65,23 @@ impl Coordinator {
                 .get(&node.id)
                 .is_some_and(|it| it.node() == node && it.is_live_holder(slot))
         };
-        let waiting_since = (!record.holders().any(is_live)).then(|| record.served_epoch());
+        let waiting_since = (!record.holders().any(is_live)).then(|| record.effective_epoch());
         let epoch = self.next_epoch(slot);
         self.slots.set(slot, SlotRecord { epoch, waiting_since, ..record });
     }
 
     /// Gives a slot, empty, to `owner`: copies of it that nodes hold are void. Empty replicas are in sync at once.
     pub(super) fn assign_empty(&mut self, slot: Slot, owner: Option<NodeRef>) {
-        // A member that this NameNode has never heard may be gone for a long time, if the store is stale.
-        let is_absent =
-            |node: &NodeRef| self.members.get(&node.id).is_some_and(|it| it.heard_ms.is_none());
-        let served_epoch = self.slots.get(slot).served_epoch();
-        let waiting_since = owner.as_ref().is_none_or(is_absent).then_some(served_epoch);
-        if waiting_since.is_none() && served_epoch > Epoch::default() {
+        // If the store is stale, a member that this NameNode has never heard may be long gone. One with a data directory may yet
+        // return and store writes, which need a timeline.
+        let is_absent = |node: &NodeRef| {
+            self.members
+                .get(&node.id)
+                .is_some_and(|it| it.heard_ms.is_none() && !it.info.is_persistent)
+        };
+        let effective_epoch = self.slots.get(slot).effective_epoch();
+        let waiting_since = owner.as_ref().is_none_or(is_absent).then_some(effective_epoch);
+        if waiting_since.is_none() && effective_epoch > Epoch::default() {
             self.begin_timeline();
         }
         let epoch = self.next_epoch(slot);

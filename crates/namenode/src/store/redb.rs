@@ -165,7 +165,7 @@ fn write_all(
             Decision::Version(version) => put(path, &mut meta, "version", version)?,
             Decision::EpochFloor(epoch) => put(path, &mut meta, "epoch_floor", epoch)?,
             Decision::MembersRank(rank) => put(path, &mut meta, "members_rank", rank)?,
-            Decision::Stale(is_stale) => put(path, &mut meta, "is_stale", is_stale)?,
+            Decision::StoreStale(is_stale) => put(path, &mut meta, "is_stale", is_stale)?,
             Decision::Timelines(timelines) => put(path, &mut meta, "timelines", timelines)?,
             Decision::Settings(settings) => put(path, &mut meta, "settings", settings)?,
             Decision::Ring(ring) => put(path, &mut meta, "ring", ring)?,

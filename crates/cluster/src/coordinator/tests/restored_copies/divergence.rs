@@ -293,3 +293,61 @@ fn a_node_that_had_no_slots_in_the_backup_and_was_declared_dead_keeps_its_disk()
     }
     assert_eq!(world.owned("b"), slots);
 }
+
+#[test]
+fn a_replica_that_was_promoted_is_refused_when_a_restored_store_has_removed_it() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let (slots, backup) = (world.owned("a"), world.stored.clone());
+    let a = stop(&mut world, "a", 5);
+    world.run(LONG_WAIT_MS);
+    let b = stop(&mut world, "b", 9);
+    world.stored = backup;
+    world.restart_name_node();
+    // It was only cut off. So is b now, which answers probes and therefore keeps its own slots.
+    (world.process("a").running, world.process("a").view) = (true, a.view);
+    world.process("b").running = true;
+    world.connect("a");
+    world.run(LONG_WAIT_MS);
+    world.remove_replica("a", "b", &slots);
+    assert!(world.stored.timelines.is_empty());
+    start(&mut world, "b", b);
+    assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
+}
+
+#[test]
+fn a_diverged_directory_is_still_refused_when_its_node_has_rejoined_with_an_empty_one() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    world.run(LONG_WAIT_MS);
+    let b = stop(&mut world, "b", 9);
+    world.stored = backup;
+    world.restart_name_node();
+    (world.process("a").running, world.process("a").view) = (true, a.view);
+    world.connect("a");
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "b", empty());
+    world.settle();
+    start(&mut world, "b", b);
+    assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
+    assert!(!world.coordinator.are_decisions_paused());
+}
+
+#[test]
+fn a_report_is_refused_rather_than_emptying_the_slots_of_incarnations_that_cannot_be_members() {
+    let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+    let backup = world.stored.clone();
+    let [a, b, c] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
+    world.hold_after(0);
+    start(&mut world, "b", b);
+    start(&mut world, "c", c);
+    world.run(LONG_WAIT_MS);
+    let b = stop(&mut world, "b", 9);
+    world.kill("c");
+    world.stored = backup;
+    world.restart_name_node();
+    start(&mut world, "a", a);
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "b", b);
+    assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
+    assert!(world.emptied().is_empty());
+}
