@@ -101,6 +101,8 @@ impl Receiver<'_> {
                     silence.set(tokio::time::sleep(SILENCE_MAX));
                 }
             }
+            // Before the wait for the lock, which reads nothing more and would count as a difference of the clocks.
+            let received_at = UnixMillis(clock::unix_millis());
             // An earlier connection of the same owner may still be read: the offsets keep the two apart.
             let mut inbound = match inbound.try_lock() {
                 Ok(inbound) => inbound,
@@ -119,7 +121,7 @@ impl Receiver<'_> {
                 if let Some(tail) = TailFrame::decode(parser.args(input)) {
                     // Its sender may have a stream of its own, which must not wait.
                     drop(inbound);
-                    apply_tail(self.node, tail, &mut self.clock);
+                    apply_tail(self.node, tail.records, self.clock.heard(tail.now, received_at));
                     return Ok(());
                 }
                 let frame = RecordsFrame::decode(parser.args(input))
@@ -132,7 +134,7 @@ impl Receiver<'_> {
             // Before the records, which a failover may let survive.
             let pending_at = frame.has_pending_messages.then_some(frame.topology);
             self.node.note_pending_messages(&self.owner, pending_at);
-            let shift = self.clock.heard(frame.now, UnixMillis(clock::unix_millis()));
+            let shift = self.clock.heard(frame.now, received_at);
             self.apply_all(&mut inbound, shift).await?;
             // So every in-sync copy survives what the owner's does. A replica whose disk fails falls silent, and is removed.
             if let Some(log) = self.node.log() {
@@ -311,12 +313,7 @@ fn apply_short_records(
 }
 
 /// Applies those records of a failed owner, from another replica, that continue a copy of this node.
-fn apply_tail(
-    node: &Node,
-    TailFrame { now, mut records }: TailFrame<'_>,
-    offset: &mut ClockOffset,
-) {
-    let shift = offset.heard(now, UnixMillis(clock::unix_millis()));
+fn apply_tail(node: &Node, mut records: &[u8], shift: ClockShift) {
     let applier = Applier::new(shift, false);
     while let Ok(record) = Record::decode(&mut records) {
         if matches!(record.body, RecordBody::Changes(_)) && !is_slow(&record) {
