@@ -30,22 +30,6 @@ impl Coordinator {
         self.persist(Decision::Timelines(self.timelines.clone()));
     }
 
-    /// Assigns the slots again that a member was given empty while it was absent, since it serves them from now on: that belongs into a
-    /// timeline. Slots of which it already knows are left as they are; it may have written to them.
-    pub(super) fn confirm_empty_slots(&mut self, registration: &Registration) {
-        if self.is_store_stale() {
-            return;
-        }
-        let is_unconfirmed = |slot, reported: &SlotRecord| {
-            let stored = self.slots.get(slot);
-            stored.owner.as_ref() == Some(&registration.node)
-                && stored.began > stored.effective_epoch().max(reported.epoch)
-        };
-        for slot in reported_slots(registration, is_unconfirmed).iter() {
-            self.assign_empty(slot, Some(registration.node.clone()));
-        }
-    }
-
     /// Returns why a node must not be accepted: it knows another history of slots that have gone on without it.
     pub(super) fn divergence_reason(&self, registration: &Registration) -> Option<String> {
         let is_ahead = self.stale_store_evidence(registration).is_some();
@@ -161,7 +145,8 @@ fn overrides(other: &SlotRecord, record: &SlotRecord) -> bool {
 /// Returns whether the registering node has a copy by its own record, which it would have to discard by `record`.
 fn loses_copy(registration: &Registration, reported: &SlotRecord, record: &SlotRecord) -> bool {
     let is_reporter = |it: &NodeRef| *it == registration.node || registration.has_directory_of(it);
-    reported.holders().any(is_reporter) && !record.holders().any(is_reporter)
+    reported.holders().any(is_reporter)
+        && (record.began > reported.began || !record.holders().any(is_reporter))
 }
 
 /// Counts the slots whose reported record is selected. Returns `None` instead of 0.

@@ -191,7 +191,6 @@ impl Coordinator {
     fn readmit(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let node = &registration.node;
         let Some(member) = self.members.get_mut(&node.id) else { return };
-        let is_first_contact = member.heard_ms.is_none();
         // The weight may have changed since the process started.
         let MemberInfo { state, weight, .. } = member.info;
         let fresh = MemberInfo { state, weight, ..member_info(registration) };
@@ -202,9 +201,6 @@ impl Coordinator {
         }
         self.abort_where(|batch| batch.source == *node);
         self.attach(now_ms, link, registration);
-        if is_first_contact {
-            self.confirm_empty_slots(registration);
-        }
         // The registration may have been on its way while an owner attached a copy and failed.
         self.request_restored_copies(|it| it == node);
         self.log_info(format!("{node}: reconnected"));

@@ -72,9 +72,13 @@ impl Coordinator {
 
     /// Gives a slot, empty, to `owner`: copies of it that nodes hold are void. Empty replicas are in sync at once.
     pub(super) fn assign_empty(&mut self, slot: Slot, owner: Option<NodeRef>) {
-        // If the store is stale, a member that this NameNode has never heard may be long gone, or have the slot on its disk.
-        let is_absent =
-            |node: &NodeRef| self.members.get(&node.id).is_some_and(|it| it.heard_ms.is_none());
+        // If the store is stale, a member that this NameNode has never heard may be long gone. One with a data directory may yet
+        // return and store writes, which need a timeline.
+        let is_absent = |node: &NodeRef| {
+            self.members
+                .get(&node.id)
+                .is_some_and(|it| it.heard_ms.is_none() && !it.info.is_persistent)
+        };
         let effective_epoch = self.slots.get(slot).effective_epoch();
         let waiting_since = owner.as_ref().is_none_or(is_absent).then_some(effective_epoch);
         if waiting_since.is_none() && effective_epoch > Epoch::default() {

@@ -101,7 +101,7 @@ impl Receiver<'_> {
                     silence.set(tokio::time::sleep(SILENCE_MAX));
                 }
             }
-            // Before the wait for the lock, which reads nothing more and would count as a difference of the clocks.
+            // Taken before waiting for the lock: the frames have arrived, and the wait would be mistaken for a clock difference.
             let received_at = UnixMillis(clock::unix_millis());
             // An earlier connection of the same owner may still be read: the offsets keep the two apart.
             let mut inbound = match inbound.try_lock() {

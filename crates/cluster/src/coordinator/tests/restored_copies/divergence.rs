@@ -353,35 +353,22 @@ fn a_report_is_refused_rather_than_emptying_the_slots_of_incarnations_that_canno
 }
 
 #[test]
-fn slots_that_are_emptied_for_an_absent_node_count_only_when_it_returns_without_knowing_better() {
-    for knows_better in [true, false] {
-        let mut world = TestCluster::of(&["a"]);
-        start(&mut world, "b", empty());
-        world.settle();
-        let (backup, slots, view) =
-            (world.stored.clone(), world.owned("a"), world.process("b").view.clone());
-        start(&mut world, "c", empty());
-        world.settle();
-        world.drain("a", false).unwrap();
-        world.settle();
-        world.kill("a");
-        let [b, c] = ["b", "c"].map(|name| stop(&mut world, name, 5));
-        world.stored = backup;
-        world.restart_name_node();
-        world.process("b").running = !knows_better;
-        world.run(LONG_WAIT_MS);
-        assert!(world.state("a").is_none() && world.stored.timelines.is_empty());
-        if knows_better {
-            start(&mut world, "b", b);
-        } else {
-            world.process("b").view = view;
-            world.connect("b");
-        }
-        start(&mut world, "c", c);
-        world.run(LONG_WAIT_MS);
-        assert_eq!(world.process("c").refusal(), (!knows_better).then_some(Refusal::DataLoss));
-        assert!(
-            slots.iter().all(|slot| (world.stored.slots[slot].began == Epoch(1)) == knows_better)
-        );
-    }
+fn a_node_is_refused_when_slots_on_its_disk_were_emptied_for_it_while_it_was_absent() {
+    let mut world = TestCluster::of(&["a"]);
+    start(&mut world, "b", empty());
+    world.settle();
+    let backup = world.stored.clone();
+    world.drain("a", false).unwrap();
+    world.settle();
+    world.kill("a");
+    let b = stop(&mut world, "b", 5);
+    world.stored = backup;
+    world.restart_name_node();
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "b", b.clone());
+    assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
+    lose_store(&mut world);
+    start(&mut world, "b", b);
+    world.settle();
+    assert!(world.owned("b").len() == SLOT_COUNT && world.emptied().is_empty());
 }
