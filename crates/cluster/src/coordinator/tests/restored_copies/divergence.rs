@@ -36,6 +36,21 @@ fn restored_from_backups(starts: usize) -> (TestCluster, AbandonedHistory) {
     (world, AbandonedHistory { b, c })
 }
 
+/// Returns a cluster that has failed over to `a` on a backup of its store, and the directory of `b`, which had taken over from `a` before.
+fn failed_over_in_both_histories() -> (TestCluster, DataDirectory) {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    world.run(LONG_WAIT_MS);
+    let b = stop(&mut world, "b", 9);
+    world.stored = backup;
+    world.restart_name_node();
+    // It was only cut off.
+    (world.process("a").running, world.process("a").view) = (true, a.view);
+    world.connect("a");
+    world.run(LONG_WAIT_MS);
+    (world, b)
+}
+
 /// Checks that `a` keeps all slots over a restart of the NameNode, and that `b` keeps its disk.
 fn assert_nothing_is_lost(world: &mut TestCluster) {
     assert!(!world.coordinator.are_decisions_paused());
@@ -147,16 +162,7 @@ fn a_late_node_gets_the_slots_that_have_waited_for_it() {
 
 #[test]
 fn a_failover_in_each_history_is_a_fork() {
-    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
-    world.run(LONG_WAIT_MS);
-    let b = stop(&mut world, "b", 9);
-    world.stored = backup;
-    world.restart_name_node();
-    // It was only cut off.
-    (world.process("a").running, world.process("a").view) = (true, a.view);
-    world.connect("a");
-    world.run(LONG_WAIT_MS);
+    let (mut world, b) = failed_over_in_both_histories();
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
     start(&mut world, "b", b);
     world.run(500);
@@ -316,15 +322,7 @@ fn a_replica_that_was_promoted_is_refused_when_a_restored_store_has_removed_it()
 
 #[test]
 fn a_diverged_directory_is_still_refused_when_its_node_has_rejoined_with_an_empty_one() {
-    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
-    world.run(LONG_WAIT_MS);
-    let b = stop(&mut world, "b", 9);
-    world.stored = backup;
-    world.restart_name_node();
-    (world.process("a").running, world.process("a").view) = (true, a.view);
-    world.connect("a");
-    world.run(LONG_WAIT_MS);
+    let (mut world, b) = failed_over_in_both_histories();
     start(&mut world, "b", empty());
     world.settle();
     start(&mut world, "b", b);
