@@ -196,6 +196,7 @@ pub struct SlotsConfig {
     #[serde(default)]
     pub failover: Epoch,
     /// If this decision has left the slots without a running holder: the epoch of the last one that left them with one (R10).
+    /// Slots that are emptied for a node with a data directory count as having a running holder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_since: Option<Epoch>,
 }

@@ -4,7 +4,7 @@
 //! written to the same slot. Neither is newer. They are not merged: the one that the NameNode knows first stays, the directories of the
 //! other one stay unchanged, and the operator chooses.
 
-use annulet_ring::{NodeRef, Slot};
+use annulet_ring::{Epoch, NodeRef, Slot};
 
 use super::node_reports::reported_slots;
 use super::{Coordinator, Decision, SlotRecord, StoreRecovery};
@@ -33,10 +33,12 @@ impl Coordinator {
     /// Returns why a node must not be accepted: it knows another history of slots that have gone on without it.
     pub(super) fn divergence_reason(&self, registration: &Registration) -> Option<String> {
         let is_ahead = self.stale_store_evidence(registration).is_some();
-        let mut slots = self.slots_diverged_from_store(registration, is_ahead);
+        let mut slots = self
+            .slots_diverged_from_store(registration, is_ahead)
+            .or_else(|| self.slots_overridden_by_store(registration));
         if is_ahead {
             slots = slots
-                .or_else(|| self.slots_overridden_by_store(registration))
+                .or_else(|| self.slots_served_since_emptied(registration))
                 .or_else(|| self.slots_diverged_from_reports(registration))
                 .or_else(|| self.slots_with_excluded_holders(registration));
         }
@@ -71,22 +73,51 @@ impl Coordinator {
         };
         count_slots(registration, |slot, reported| {
             let stored = self.slots.get(slot);
-            has_gone_on(stored, branch)
+            was_promoted_or_emptied_since(stored, branch.epoch)
                 && (overrides(reported, stored)
                     || loses_copy(registration, reported, stored)
                     || reported.holders().any(is_unknown))
         })
     }
 
-    /// Counts the slots that were promoted or emptied in a reported timeline which the store lacks, and in which the store would override
-    /// that at the cost of the node's copy. Returns `None` if there are none.
+    /// Counts the slots that were promoted or emptied by a reported decision which the store lacks, and in which the store would override
+    /// that at the cost of the node's copy or its writes. Returns `None` if there are none.
     fn slots_overridden_by_store(&self, registration: &Registration) -> Option<usize> {
-        let branch = registration.timelines.first_not_in(&self.timelines)?;
+        let branch = registration.timelines.first_not_in(&self.timelines);
+        // A node without a data directory is refused only for a timeline, so that clusters without disks refuse none.
+        if branch.is_none() && registration.disk.is_none() {
+            return None;
+        }
         count_slots(registration, |slot, reported| {
             let stored = self.slots.get(slot);
-            has_gone_on(reported, branch)
+            // This epoch never falls within one history, so a higher reported one is a decision that the store lacks, for example
+            // as a backup from the middle of a timeline. A timeline that the store lacks may have branched off even earlier.
+            let stored_epoch = last_promotion_or_emptying(stored);
+            let last_shared_epoch = branch.map_or(stored_epoch, |it| it.epoch.min(stored_epoch));
+            // An owner may lose its writes even if the stored record keeps it as a holder.
+            let is_owner = reported.owner.as_ref().is_some_and(|it| is_reporter(registration, it));
+            was_promoted_or_emptied_since(reported, last_shared_epoch)
                 && overrides(stored, reported)
-                && loses_copy(registration, reported, stored)
+                && (is_owner || loses_copy(registration, reported, stored))
+        })
+    }
+
+    /// Counts the slots that were emptied for an absent node which has since returned and serves them, and that a data directory's report
+    /// would take from it. Such slots still rank as waiting: a new epoch for them would hide the decisions of a later history.
+    /// Returns `None` if there are none.
+    fn slots_served_since_emptied(&self, registration: &Registration) -> Option<usize> {
+        // While the NameNode waits for reports, the later decision about any slot wins (R10).
+        if registration.disk.is_none() || self.are_decisions_paused() {
+            return None;
+        }
+        let has_returned = |node: &NodeRef| {
+            self.members.get(&node.id).is_some_and(|it| it.node() == node && it.heard_ms.is_some())
+        };
+        count_slots(registration, |slot, reported| {
+            let stored = self.slots.get(slot);
+            stored.began > stored.effective_epoch()
+                && stored.owner.as_ref().is_some_and(has_returned)
+                && overrides(reported, stored)
         })
     }
 
@@ -123,18 +154,24 @@ impl Coordinator {
             let is_discarded = |node: &NodeRef| {
                 reporters.contains(&node.id) && reported.holders().all(|it| it.id != node.id)
             };
-            (ours.is_some_and(|branch| has_gone_on(known, branch))
+            (ours.is_some_and(|branch| was_promoted_or_emptied_since(known, branch.epoch))
                 && (overrides(reported, known) || loses_copy(registration, reported, known)))
-                || (theirs.is_some_and(|branch| has_gone_on(reported, branch))
+                || (theirs
+                    .is_some_and(|branch| was_promoted_or_emptied_since(reported, branch.epoch))
                     && (overrides(known, reported) || known.holders().any(is_discarded)))
         })
     }
 }
 
-/// Returns whether a slot was promoted, or emptied for a node that may have served it, after a timeline began.
-fn has_gone_on(record: &SlotRecord, timeline: Timeline) -> bool {
-    let changed = record.failover.max(record.began);
-    timeline.epoch < changed && changed <= record.effective_epoch()
+/// Returns whether a slot was promoted, or emptied for a node that may have served it, after an epoch.
+fn was_promoted_or_emptied_since(record: &SlotRecord, epoch: Epoch) -> bool {
+    epoch < last_promotion_or_emptying(record)
+        && last_promotion_or_emptying(record) <= record.effective_epoch()
+}
+
+/// Returns the epoch at which a slot was last promoted or emptied.
+fn last_promotion_or_emptying(record: &SlotRecord) -> Epoch {
+    record.failover.max(record.began)
 }
 
 /// Returns whether the record of another history would take a slot from the holders in `record`.
@@ -144,9 +181,15 @@ fn overrides(other: &SlotRecord, record: &SlotRecord) -> bool {
 
 /// Returns whether the registering node has a copy by its own record, which it would have to discard by `record`.
 fn loses_copy(registration: &Registration, reported: &SlotRecord, record: &SlotRecord) -> bool {
-    let is_reporter = |it: &NodeRef| *it == registration.node || registration.has_directory_of(it);
+    let is_reporter = |node: &NodeRef| is_reporter(registration, node);
+    // If the slot was emptied since, the copy is void even where its node is still a holder.
     reported.holders().any(is_reporter)
         && (record.began > reported.began || !record.holders().any(is_reporter))
+}
+
+/// Returns whether `node` is the registering process, or an earlier one on its data directory.
+fn is_reporter(registration: &Registration, node: &NodeRef) -> bool {
+    *node == registration.node || registration.has_directory_of(node)
 }
 
 /// Counts the slots whose reported record is selected. Returns `None` instead of 0.

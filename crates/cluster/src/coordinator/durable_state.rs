@@ -33,7 +33,7 @@ pub struct SlotRecord {
     #[serde(default)]
     pub failover: Epoch,
     /// If the latest decision has left the slot without a running holder: the epoch of the last decision that left it with one.
-    /// A slot that is emptied for a node with a data directory counts as having one.
+    /// A slot that is emptied for a node with a data directory counts as having a running holder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_since: Option<Epoch>,
 }

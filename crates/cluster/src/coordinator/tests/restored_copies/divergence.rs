@@ -44,7 +44,7 @@ fn failed_over_in_both_histories() -> (TestCluster, DataDirectory) {
     let b = stop(&mut world, "b", 9);
     world.stored = backup;
     world.restart_name_node();
-    // It was only cut off.
+    // a was only cut off.
     (world.process("a").running, world.process("a").view) = (true, a.view);
     world.connect("a");
     world.run(LONG_WAIT_MS);
@@ -369,4 +369,94 @@ fn a_node_is_refused_when_slots_on_its_disk_were_emptied_for_it_while_it_was_abs
     start(&mut world, "b", b);
     world.settle();
     assert!(world.owned("b").len() == SLOT_COUNT && world.emptied().is_empty());
+}
+
+/// Returns a cluster in which a restored store has emptied the slots of a drained node for `b`, and the directory of `c`, which knows
+/// of the drain. `b` has no data directory, is cut off from the NameNode, and answers probes.
+fn emptied_for_an_absent_node() -> (TestCluster, DataDirectory) {
+    let mut world = TestCluster::of(&["a"]);
+    start(&mut world, "c", empty());
+    world.settle();
+    world.start("b");
+    world.settle();
+    let (backup, view) = (world.stored.clone(), world.process("b").view.clone());
+    let own_slots = world.owned("b");
+    world.drain("a", false).unwrap();
+    world.settle();
+    world.kill("a");
+    let c = stop(&mut world, "c", 5);
+    world.process("b").view = view;
+    world.stored = backup;
+    world.restart_name_node();
+    world.run(LONG_WAIT_MS);
+    assert!(world.owned("b").len() > own_slots.len());
+    (world, c)
+}
+
+#[test]
+fn a_report_does_not_override_emptied_slots_after_their_owner_without_a_disk_has_returned() {
+    for restarts in [false, true] {
+        let (mut world, c) = emptied_for_an_absent_node();
+        let slots = world.owned("b");
+        if restarts {
+            world.restart_name_node();
+        }
+        world.connect("b");
+        world.hold_after(0);
+        world.run(LONG_WAIT_MS);
+        start(&mut world, "c", c);
+        assert_eq!(world.process("c").refusal(), Some(Refusal::DataLoss));
+        assert_eq!(world.owned("b"), slots);
+    }
+}
+
+#[test]
+fn a_promoted_replica_that_was_forgotten_in_a_recovery_takes_no_slot_back() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let a = stop(&mut world, "a", 5);
+    world.run(LONG_WAIT_MS);
+    let b = stop(&mut world, "b", 9);
+    lose_store(&mut world);
+    start(&mut world, "a", a);
+    world.run(LONG_WAIT_MS);
+    forget(&mut world, "b").unwrap();
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "b", b);
+    world.run(500);
+    assert_nothing_is_lost(&mut world);
+}
+
+#[test]
+fn a_promotion_that_a_backup_lacks_is_not_undone_although_the_node_is_a_replica_there() {
+    for is_late in [false, true] {
+        let mut world = persistent(&["c"], 1, ReplicationMode::Sync);
+        world.start("b");
+        world.settle();
+        let slots = world.owned("b");
+        // The backup is from the middle of a timeline.
+        world.coordinator.begin_timeline();
+        let mut backup =
+            DurableState { timelines: world.coordinator.timelines.clone(), ..world.stored.clone() };
+        // If c is late, a NameNode on it has meanwhile decided about the slots of b, for example by aborting a migration.
+        for slot in slots.iter().filter(|_| is_late) {
+            backup.slots[slot].epoch = Epoch(1 << 24);
+        }
+        world.kill("b");
+        world.run(LONG_WAIT_MS);
+        assert_eq!(world.owned("c").len(), SLOT_COUNT);
+        world.stored = backup;
+        world.restart_name_node();
+        // b was only cut off. So is c now, which answers probes.
+        (world.process("b").running, world.process("b").view) = (true, View::default());
+        world.connect("b");
+        world.run(if is_late { LONG_WAIT_MS } else { 0 });
+        world.hold_after(0);
+        world.connect("c");
+        world.connect("b");
+        world.run(LONG_WAIT_MS);
+        match is_late {
+            true => assert_eq!(world.process("c").refusal(), Some(Refusal::DataLoss)),
+            false => assert_eq!(world.owned("c").len(), SLOT_COUNT),
+        }
+    }
 }
