@@ -38,7 +38,7 @@ impl Coordinator {
             .or_else(|| self.slots_overridden_by_store(registration));
         if is_ahead {
             slots = slots
-                .or_else(|| self.slots_served_since_emptied(registration))
+                .or_else(|| self.slots_emptied_for_absent_members(registration))
                 .or_else(|| self.slots_diverged_from_reports(registration))
                 .or_else(|| self.slots_with_excluded_holders(registration));
         }
@@ -90,8 +90,8 @@ impl Coordinator {
         }
         count_slots(registration, |slot, reported| {
             let stored = self.slots.get(slot);
-            // This epoch never falls within one history, so a higher reported one is a decision that the store lacks, for example
-            // as a backup from the middle of a timeline. A timeline that the store lacks may have branched off even earlier.
+            // The epoch of the last promotion or emptying never falls within one history. So if the reported one is higher, the store
+            // lacks that decision, even if it has the same timelines. A timeline that the store lacks may have branched off even earlier.
             let stored_epoch = last_promotion_or_emptying(stored);
             let last_shared_epoch = branch.map_or(stored_epoch, |it| it.epoch.min(stored_epoch));
             // An owner may lose its writes even if the stored record keeps it as a holder.
@@ -102,21 +102,16 @@ impl Coordinator {
         })
     }
 
-    /// Counts the slots that were emptied for an absent node which has since returned and serves them, and that a data directory's report
-    /// would take from it. Such slots still rank as waiting: a new epoch for them would hide the decisions of a later history.
-    /// Returns `None` if there are none.
-    fn slots_served_since_emptied(&self, registration: &Registration) -> Option<usize> {
-        // While the NameNode waits for reports, the later decision about any slot wins (R10).
-        if registration.disk.is_none() || self.are_decisions_paused() {
-            return None;
-        }
-        let has_returned = |node: &NodeRef| {
-            self.members.get(&node.id).is_some_and(|it| it.node() == node && it.heard_ms.is_some())
-        };
+    /// Counts the slots that were emptied for a member without a data directory while that was absent, and that a data directory's report
+    /// would take from it. The member may have returned and served them, which their records do not show. Returns `None` if there are none.
+    fn slots_emptied_for_absent_members(&self, registration: &Registration) -> Option<usize> {
+        registration.disk.as_ref()?;
+        let is_member =
+            |node: &NodeRef| self.members.get(&node.id).is_some_and(|it| it.node() == node);
         count_slots(registration, |slot, reported| {
             let stored = self.slots.get(slot);
             stored.began > stored.effective_epoch()
-                && stored.owner.as_ref().is_some_and(has_returned)
+                && stored.owner.as_ref().is_some_and(is_member)
                 && overrides(reported, stored)
         })
     }

@@ -47,7 +47,7 @@ pub(crate) async fn set_replicas(
 }
 
 /// Follows the advice of `annulet status` to forget a node, if that node has left the cluster by a drain. A NameNode that has lost its
-/// store waits for such a node when an outage has cost the others their record of its departure.
+/// store waits for such a node when an outage has cost the others their record of its departure. Whether that record was lost is not checked.
 pub(crate) async fn forget_departed_nodes(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let Ok(mut wire) = RawClient::connect(NAMENODE).await else { return Ok(()) };

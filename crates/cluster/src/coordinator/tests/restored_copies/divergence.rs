@@ -395,18 +395,16 @@ fn emptied_for_an_absent_node() -> (TestCluster, DataDirectory) {
 
 #[test]
 fn a_report_does_not_override_emptied_slots_after_their_owner_without_a_disk_has_returned() {
-    for restarts in [false, true] {
-        let (mut world, c) = emptied_for_an_absent_node();
-        let slots = world.owned("b");
-        if restarts {
-            world.restart_name_node();
-        }
-        world.connect("b");
-        world.hold_after(0);
-        world.run(LONG_WAIT_MS);
-        start(&mut world, "c", c);
+    let (mut world, c) = emptied_for_an_absent_node();
+    let slots = world.owned("b");
+    world.connect("b");
+    world.hold_after(0);
+    // The second time, c is the first to reach a new NameNode process.
+    for _ in 0..2 {
+        start(&mut world, "c", c.clone());
         assert_eq!(world.process("c").refusal(), Some(Refusal::DataLoss));
         assert_eq!(world.owned("b"), slots);
+        world.restart_name_node();
     }
 }
 
