@@ -109,10 +109,11 @@ impl Coordinator {
         let is_member =
             |node: &NodeRef| self.members.get(&node.id).is_some_and(|it| it.node() == node);
         count_slots(registration, |slot, reported| {
-            let stored = self.slots.get(slot);
-            stored.began > stored.effective_epoch()
-                && stored.owner.as_ref().is_some_and(is_member)
-                && overrides(reported, stored)
+            // If an earlier report has taken the slot already, a refusal would protect nothing.
+            let latest = self.latest_record(slot);
+            latest.began > latest.effective_epoch()
+                && latest.owner.as_ref().is_some_and(is_member)
+                && overrides(reported, latest)
         })
     }
 
