@@ -185,7 +185,8 @@ impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
             match reader.next().map_err(DiskError::io(&path, "read"))? {
                 NextBlock::Block(header, payload) => {
                     while unsynced.pop_front_if(|(end, _)| *end <= header.synced).is_some() {}
-                    unsynced.push_back((header.position + header.length, offset));
+                    // A sync marker is written after the sync that it names, so only a later position shows that it is durable.
+                    unsynced.push_back((header.position + header.length.max(1), offset));
                     self.for_each_record(header, payload, |record, position| match record.slot() {
                         Some(slot) if position < self.checkpoints[slot.index()].load(Relaxed) => {
                             Ok(())

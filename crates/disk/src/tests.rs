@@ -235,3 +235,15 @@ fn a_directory_in_use_or_of_a_later_format_is_refused() {
         .unwrap();
     assert!(matches!(load(folder.path()), Err(DiskError::UnknownFormat { found: 2, .. })));
 }
+
+#[test]
+fn a_sync_marker_that_was_not_synced_itself_is_written_again_at_the_start() {
+    let mut fixture = Fixture::new();
+    fixture.write(1);
+    fixture.log.flush().unwrap();
+    let marker_offset = newest_log(fixture.folder.path()).1.len() as u64;
+    fixture.log.append_sync_marker();
+    fixture.write(1);
+    let (folder, _) = fixture.close();
+    assert_eq!(load(folder.path()).unwrap().1.synced_offset, marker_offset);
+}
