@@ -97,6 +97,10 @@ pub(crate) struct Replication {
     pub(crate) tails_to_share: Mutex<BTreeSet<TailRecipient>>,
     /// By owner: the bytes of the slots of which this node is a replica, at the last measurement.
     pub(crate) replica_bytes: Mutex<BTreeMap<NodeRef, u64>>,
+    /// The unacknowledged records of the streams that were closed last, and the log position from which their replies may be sent.
+    removed_streams: Mutex<ReplyBarrier>,
+    /// That log position, for reading without the lock.
+    removed_streams_log_position: AtomicU64,
     pub(crate) dedup: DedupTable,
     /// Number of full syncs from this node, in slots.
     pub(crate) full_syncs: AtomicU64,
@@ -341,11 +345,14 @@ impl Replication {
         stream
     }
 
-    /// Takes a slot out of a stream. With its last one the stream is closed, and replies wait for it no longer.
+    /// Takes a locked slot out of a stream. With its last one the stream is closed, and replies wait for the log instead.
     fn leave_stream(&self, stream: &Arc<ReplicationStream>, slot: Slot) {
+        // Later replies, also of reads, may show writes that the removed replica lacks (R20).
+        self.log.as_ref().inspect(|log| log.hold_slot_replies(slot));
         let _one_at_a_time = self.streams_opened.lock();
         let mut slots = stream.slots.lock();
         if slots.remove(slot) && slots.is_empty() {
+            self.hold_replies_until_logged(stream);
             let streams = self.streams.load();
             let others = streams.iter().filter(|it| !Arc::ptr_eq(it, stream));
             self.streams.store(Arc::new(others.cloned().collect()));

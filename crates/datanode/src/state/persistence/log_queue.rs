@@ -262,6 +262,11 @@ impl LogQueue {
         self.position().saturating_sub(self.synced.load(SeqCst))
     }
 
+    /// Makes the later replies of a locked slot wait for all records so far, also those of no slot.
+    pub(crate) fn hold_slot_replies(&self, slot: Slot) {
+        self.slot_positions[slot.index()].store(self.position(), Relaxed);
+    }
+
     /// Returns the position that the reply to a command on a locked slot waits for; 0 if none. Reads go on while the disk fails.
     #[inline]
     pub(crate) fn reply_position(&self, slot: Slot, is_write: bool) -> u64 {

@@ -132,6 +132,44 @@ impl Replication {
         self.failed_before.fetch_max(position, SeqCst);
     }
 
+    /// Makes the replies that wait for a stream wait for the log instead, up to the topology that closes the stream. Without that
+    /// record, a removed replica would count as in sync again if this node crashed and the NameNode lost its store (R20). Must be
+    /// called before the stream leaves the list.
+    pub(super) fn hold_replies_until_logged(&self, stream: &ReplicationStream) {
+        let (first, last) = (stream.oldest_unacknowledged(), self.position.load(SeqCst));
+        let Some(log) = self.log.as_ref().filter(|_| first <= last) else { return };
+        let mut removed = self.removed_streams.lock();
+        if log.has_acknowledged(removed.log) {
+            *removed = ReplyBarrier::default();
+        }
+        removed.merge(ReplyBarrier { streams: stream.bit, first, last, log: log.request_sync() });
+        self.removed_streams_log_position.store(removed.log, SeqCst);
+    }
+
+    /// Checks whether the log has the removal of each stream that had not acknowledged a barrier.
+    fn check_removed_streams(&self, barrier: ReplyBarrier) -> Poll<Result<(), NotAcknowledged>> {
+        let log_outcome = self.check_log(self.removed_streams_log_position.load(SeqCst));
+        if log_outcome == Poll::Ready(Ok(())) {
+            return log_outcome;
+        }
+        let removed = *self.removed_streams.lock();
+        let has_waited = barrier.streams & removed.streams != 0
+            && barrier.last >= removed.first
+            && barrier.first <= removed.last;
+        if has_waited { log_outcome } else { Poll::Ready(Ok(())) }
+    }
+
+    /// Checks whether the log, if there is one, has reached a position.
+    #[inline]
+    fn check_log(&self, position: u64) -> Poll<Result<(), NotAcknowledged>> {
+        match self.log.as_ref().filter(|log| !log.has_acknowledged(position)).map(|log| log.fault())
+        {
+            None => Poll::Ready(Ok(())),
+            Some(Some(DiskFault::Failed)) => Poll::Ready(Err(NotAcknowledged::Disk)),
+            Some(Some(DiskFault::Full) | None) => Poll::Pending,
+        }
+    }
+
     /// Returns a barrier without the streams that have acknowledged it.
     pub(super) fn unacknowledged_part(&self, barrier: ReplyBarrier) -> ReplyBarrier {
         let streams = self.streams.load();
@@ -164,14 +202,9 @@ impl Replication {
 
     /// Returns whether a reply may be sent, or never may.
     pub(crate) fn check(&self, barrier: ReplyBarrier) -> Poll<Result<(), NotAcknowledged>> {
-        if let Some(log) = self.log.as_ref().filter(|log| !log.has_acknowledged(barrier.log)) {
-            return match log.fault() {
-                Some(DiskFault::Failed) => Poll::Ready(Err(NotAcknowledged::Disk)),
-                Some(DiskFault::Full) | None => Poll::Pending,
-            };
-        }
-        if barrier.streams == 0 {
-            return Poll::Ready(Ok(()));
+        let log_outcome = self.check_log(barrier.log);
+        if barrier.streams == 0 || log_outcome != Poll::Ready(Ok(())) {
+            return log_outcome;
         }
         let is_acknowledged = self.is_acknowledged(barrier);
         // Read second: a barrier that has passed because this node learned of its replacement sees that here.
@@ -179,7 +212,8 @@ impl Replication {
             return Poll::Ready(Err(NotAcknowledged::Replica));
         }
         if is_acknowledged {
-            return Poll::Ready(Ok(()));
+            // Also read second: a stream enters `removed_streams` before it leaves the list.
+            return self.check_removed_streams(barrier);
         }
         match self
             .streams

@@ -161,9 +161,14 @@ impl ReplicationStream {
         self.backlog_bytes.fetch_sub(bytes, Relaxed);
     }
 
+    /// Returns the position of the oldest record that is not acknowledged; `u64::MAX` if there is none.
+    pub(super) fn oldest_unacknowledged(&self) -> u64 {
+        self.oldest_position.load(SeqCst)
+    }
+
     /// Returns whether all records of this stream up to `position` are acknowledged.
     pub(super) fn has_acknowledged(&self, position: u64) -> bool {
-        self.oldest_position.load(SeqCst) > position
+        self.oldest_unacknowledged() > position
     }
 
     pub(crate) fn extend_lease(&self, until_ms: u64) {

@@ -179,3 +179,27 @@ fn a_barrier_fails_without_a_yield_when_the_disk_has_failed() {
     );
     assert_eq!(outcome, Poll::Ready(Err(NotAcknowledged::Disk)));
 }
+
+#[test]
+fn the_removal_of_a_replica_releases_no_reply_before_the_log_has_it() {
+    let log = Arc::new(LogQueue::default());
+    let replication = Replication::with_log(Arc::clone(&log));
+    let stream = replication.join_stream(&node_ref(0), SLOTS[0]);
+    replication.slot(SLOTS[0]).streams.push(Arc::clone(&stream));
+    let write = || {
+        replication.append_to_streams(&mut replication.slot(SLOTS[0]), |out| out.bytes.push(0));
+        replication.slot_barrier(SLOTS[0])
+    };
+    let acknowledged = write();
+    stream.take_unsent(&mut VecDeque::new(), &mut Vec::new());
+    stream.acknowledge(stream.backlog_bytes(), u64::MAX);
+    let waiting = write();
+
+    log.append(annulet_disk::Record::Topology(b"without the replica"));
+    replication.leave_stream(&stream, SLOTS[0]);
+    assert_eq!(replication.check(acknowledged), Poll::Ready(Ok(())));
+    assert!(replication.check(waiting).is_pending());
+    assert_eq!(log.reply_position(SLOTS[0], false), log.position(), "a later read waits too");
+    log.report(log.position(), 0, None);
+    assert_eq!(replication.check(waiting), Poll::Ready(Ok(())));
+}
