@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::object::{ObjectState, Operation};
+use crate::object::{Command, ObjectState, Operation};
 use crate::raw_client::RawReply;
 
 /// Upper bound for the configurations of one search. A search that reaches it fails.
@@ -33,6 +33,8 @@ struct Search<'a> {
     key: String,
     replied: &'a [(&'a Operation, &'a RawReply)],
     unknown: &'a [&'a Operation],
+    /// The ids of the unknown stream additions whose values no reply shows. They are interchangeable.
+    unobserved: BTreeSet<usize>,
     /// The sets of unknown operations with which each prefix was reached.
     visited: BTreeMap<Prefix, Vec<BTreeSet<usize>>>,
     configurations: usize,
@@ -46,7 +48,13 @@ pub(super) fn linearize(
 ) -> Result<(), String> {
     let Some((first, _)) = replied.first() else { return Ok(()) };
     let key = first.object.key();
-    let mut search = Search { key, replied, unknown, visited: BTreeMap::new(), configurations: 0 };
+    let is_unobserved = |operation: &&&Operation| {
+        let Command::StreamAdd { value } = operation.command else { return false };
+        replied.iter().all(|(_, reply)| !reply.to_string().contains(&format!("\"{value}\"")))
+    };
+    let unobserved = unknown.iter().filter(is_unobserved).map(|it| it.id).collect();
+    let mut search =
+        Search { key, replied, unknown, unobserved, visited: BTreeMap::new(), configurations: 0 };
     let (mut stack, mut furthest) = (vec![Configuration::default()], Prefix::default());
     while !stack.is_empty() && !search.is_exhausted() {
         let mut explored = Vec::new();
@@ -118,8 +126,14 @@ impl Search<'_> {
 
     /// Pushes the configurations in which one more operation with an unknown outcome has taken effect.
     fn push_unknown(&mut self, from: &Configuration, stack: &mut Vec<Configuration>) {
+        let mut has_tried_unobserved = false;
         for operation in self.unknown {
             if !from.applied.contains(&operation.id) && self.is_minimal(&from.prefix, operation) {
+                if self.unobserved.contains(&operation.id)
+                    && std::mem::replace(&mut has_tried_unobserved, true)
+                {
+                    continue;
+                }
                 let mut to = from.clone();
                 to.prefix.state.apply(operation.command, &self.key);
                 to.applied.insert(operation.id);
