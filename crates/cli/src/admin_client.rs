@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulet_client::{CallError, Connection, ServerError, Value};
 use annulet_cluster::coordinator::DepartedRow;
-use annulet_net::clock;
+use annulet_net::{clock, leader};
 use serde::de::DeserializeOwned;
 
 use crate::args::AdminArgs;
@@ -40,7 +40,7 @@ impl AdminClient {
     pub(crate) async fn connect(args: &AdminArgs) -> CliResult<Self> {
         let address = &args.namenode;
         let secret = secret::for_admin_command(args.secret_file.as_deref())?;
-        let connection = Connection::connect(address, CONNECT_TIMEOUT).await;
+        let connection = leader::connect(address, CONNECT_TIMEOUT).await.map(Connection::over);
         let connection = connection.map_err(|error| unreachable(address, &error))?;
         let mut connection = connection.with_call_timeout(CALL_TIMEOUT);
         if let Some(secret) = secret {
@@ -177,6 +177,10 @@ fn is_unknown_command(error: &ServerError) -> bool {
 fn unreachable(address: &str, error: &io::Error) -> CliError {
     let reason = match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        // Starting a NameNode would not help, and one without etcd would do harm.
+        io::ErrorKind::ResourceBusy => {
+            return CliError::Failed(format!("no NameNode at {address} leads: {error}"));
+        }
         io::ErrorKind::TimedOut => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
         _ => error.to_string(),
     };

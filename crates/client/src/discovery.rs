@@ -3,7 +3,10 @@
 mod poll;
 mod subscription;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+
+use annulet_net::leader;
 
 use crate::options::Options;
 use crate::router::Router;
@@ -22,7 +25,7 @@ enum DiscoveredServer {
     DataNode { topology: Topology, is_sharded: bool, namenode: Option<NameNode> },
 }
 
-/// The address of a NameNode.
+/// The address of a NameNode, or of several with commas.
 #[derive(Debug, Clone)]
 pub(crate) struct NameNode {
     address: String,
@@ -63,18 +66,24 @@ pub(crate) async fn find(
 ) -> Result<SeedAddresses, Error> {
     let mut tried = Vec::new();
     let mut sources = SeedAddresses::default();
-    let mut untried = addresses.into_iter();
-    for address in untried.by_ref() {
+    let mut untried = VecDeque::from(addresses);
+    let entries = |list: &str| leader::split(list).map(str::to_owned).collect::<Vec<_>>();
+    while let Some(address) = untried.pop_front() {
         let found = match identify(&address, &shared.options).await {
             Ok(found) => found,
             Err(error) => {
                 tried.push((address.clone(), error.to_string()));
                 // It may be either kind, and it may return.
                 sources.namenodes.push(NameNode::at(address.clone()));
-                sources.datanodes.push(address);
+                sources.datanodes.extend(entries(&address));
                 continue;
             }
         };
+        // A list is for NameNodes. Of DataNodes it has to be known which one has answered.
+        if matches!(found, DiscoveredServer::DataNode { .. }) && address.contains(',') {
+            entries(&address).into_iter().rev().for_each(|entry| untried.push_front(entry));
+            continue;
+        }
         let (DiscoveredServer::NameNode(topology) | DiscoveredServer::DataNode { topology, .. }) =
             &found;
         // The NameNode shows a port that is off as empty, CLUSTER SLOTS as port 0.
@@ -87,6 +96,8 @@ pub(crate) async fn find(
         match found {
             DiscoveredServer::NameNode(topology) => {
                 sources.namenodes.insert(0, NameNode::at(address));
+                // DataNodes need not be asked while the subscription is being opened. If that fails, it resets the flag.
+                shared.set_listening(true);
                 accept(shared, topology);
             }
             DiscoveredServer::DataNode { topology, is_sharded, namenode } => {
@@ -104,7 +115,7 @@ pub(crate) async fn find(
         }
         for address in untried {
             sources.namenodes.push(NameNode::at(address.clone()));
-            sources.datanodes.push(address);
+            sources.datanodes.extend(entries(&address));
         }
         return Ok(sources);
     }
@@ -113,7 +124,7 @@ pub(crate) async fn find(
 
 /// Finds out which kind of server listens at an address.
 async fn identify(address: &str, options: &Options) -> Result<DiscoveredServer, CallError> {
-    let mut connection = connect(address, options).await?;
+    let mut connection = connect_to_leader(address, options).await?;
     match connection.call(&["TOPOLOGY"]).await {
         Ok(document) => {
             let topology = document.as_bytes().and_then(Topology::from_json);
@@ -136,9 +147,18 @@ async fn ask_namenode(namenode: Option<&NameNode>, options: &Options) -> Option<
     }
 }
 
-/// Connects to a NameNode or a DataNode, to ask about the cluster.
+/// Connects to the leader among the NameNodes at `addresses`, or to the DataNode there.
+async fn connect_to_leader(addresses: &str, options: &Options) -> Result<Connection, CallError> {
+    let stream = leader::connect(addresses, options.connect_timeout).await?;
+    authenticate(Connection::over(stream), options).await
+}
+
+/// Connects to a DataNode, to ask about the cluster.
 async fn connect(address: &str, options: &Options) -> Result<Connection, CallError> {
-    let connection = Connection::connect(address, options.connect_timeout).await?;
+    authenticate(Connection::connect(address, options.connect_timeout).await?, options).await
+}
+
+async fn authenticate(connection: Connection, options: &Options) -> Result<Connection, CallError> {
     let mut connection = connection.with_call_timeout(options.connect_timeout);
     if let Some(secret) = &options.secret {
         match connection.prove(secret).await {

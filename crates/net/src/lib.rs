@@ -1,12 +1,14 @@
 //! Sockets, clocks and random numbers: no other crate opens a socket, reads a clock or draws a random number.
 //!
-//! Other crates get time, randomness and connections from here, so that the simulator can replace them.
+//! Other crates get time, randomness and connections from here, so that the simulator can replace them. The one exception is
+//! the NameNode's client of etcd, which the simulator replaces as a whole.
 
 pub mod backoff;
 pub mod clock;
 pub mod frames;
 pub mod fs;
 pub mod http;
+pub mod leader;
 pub mod limiter;
 pub mod log;
 pub mod process;

@@ -19,6 +19,7 @@ pub use self::system::{
 };
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Whether a host or the host of `host:port` is a loopback name: `localhost`, `127.0.0.1`, `[::1]`.
@@ -37,14 +38,26 @@ pub fn listen(address: &str) -> io::Result<TcpListener> {
     reserve(address)?.listen()
 }
 
+/// Returns the IP addresses of `address` ("host:port"): at least one.
+///
+/// # Errors
+/// When the host is unknown.
+pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let resolved: Vec<SocketAddr> = system::lookup_host(address).await?.collect();
+    match resolved.is_empty() {
+        true => Err(io::Error::new(io::ErrorKind::NotFound, format!("{address}: no such host"))),
+        false => Ok(resolved),
+    }
+}
+
 /// Connects to `address` ("host:port") within `timeout`.
 ///
 /// # Errors
 /// The error of the last address; `TimedOut` after `timeout`.
 pub async fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
     let attempt = async {
-        let mut last = io::Error::new(io::ErrorKind::NotFound, format!("{address}: no such host"));
-        for resolved in system::lookup_host(address).await? {
+        let mut last = io::Error::from(io::ErrorKind::NotFound);
+        for resolved in resolve(address).await? {
             match TcpStream::connect(resolved).await {
                 Ok(stream) => return tune(&stream).map(|()| stream),
                 Err(error) => last = error,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulet_net::Backoff;
 
-use super::{NameNode, SeedAddresses, accept, connect};
+use super::{NameNode, SeedAddresses, accept, connect_to_leader};
 use crate::state::ClientState;
 use crate::topology::{ApplyResult, Message, Topology};
 use crate::{CallError, Connection, ReplyError};
@@ -75,7 +75,7 @@ async fn follow(
 }
 
 async fn subscribe(shared: &Arc<ClientState>, address: &str) -> Result<Connection, CallError> {
-    let mut connection = connect(address, &shared.options).await?;
+    let mut connection = connect_to_leader(address, &shared.options).await?;
     connection.subscribe(CHANNEL).await?;
     Ok(connection)
 }

@@ -194,6 +194,7 @@ async fn without_a_namenode_datanodes_are_asked_and_a_redirect_makes_the_client_
     let said = std::sync::Arc::new(std::sync::Mutex::new(String::new()));
     let (named, moved) = (said.clone(), owner.address.clone());
     let seed = FakeNode::start(move |asked| match asked.text().as_str() {
+        "PING" => send("+PONG\r\n"),
         "CLUSTER SLOTS" => slots(&named.lock().unwrap()),
         "INFO" => FakeResponse::Send(wire::bulk(b"# Server\r\nredis_mode:cluster\r\n")),
         text if text.starts_with("SET") => {
@@ -223,6 +224,7 @@ async fn datanode_of(namenode: &str) -> FakeNode {
     let info = format!("annulet_cluster_id:c\r\nannulet_namenode:{namenode}\r\n");
     let owner = itself.clone();
     let node = FakeNode::start(move |asked| match asked.text().as_str() {
+        "PING" => send("+PONG\r\n"),
         "CLUSTER SLOTS" => slots(&owner.lock().expect("no panic")),
         "INFO" => FakeResponse::Send(wire::bulk(info.as_bytes())),
         _ => send("-ERR unknown command\r\n"),

@@ -40,8 +40,8 @@ annulet_net::settings! {
         cluster_announce: Option<String> = None, string;
         /// `host` or `host:port` where others reach the peer port; by default derived like `cluster_announce`.
         peer_announce: Option<String> = None, string;
-        /// `host:port` of the NameNode.
-        namenode: String = "127.0.0.1:7000".into(), string;
+        /// `host:port` of the NameNode, or of several with commas.
+        namenode: String = "127.0.0.1:7000".into(), annulet_net::leader::parse_addresses;
         /// Worker threads that serve clients; 0 = one per core.
         threads | io_threads: usize = 0, integer::<usize>(0..=u16::MAX.into());
         /// Share of the slots relative to other nodes.

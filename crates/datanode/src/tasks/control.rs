@@ -14,7 +14,9 @@ use annulet_cluster::view::ViewUpdateError;
 use annulet_disk::ClusterIdentity;
 use annulet_net::secret::ClientHandshake;
 use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
-use annulet_net::{Backoff, FrameError, FrameReader, FrameWriter, clock, process, task, tcp};
+use annulet_net::{
+    Backoff, FrameError, FrameReader, FrameWriter, clock, leader, process, task, tcp,
+};
 use annulet_resp::{Args, Limits};
 use annulet_ring::SlotSet;
 use annulet_store::DetachedEntries;
@@ -36,8 +38,8 @@ use crate::util::rate_meter::RateMeter;
 /// First and longest pause between attempts to reach the NameNode.
 const RETRY_FIRST_MS: u64 = 100;
 const RETRY_MAX_MS: u64 = 2_000;
-/// How long a connection to the NameNode may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// How long the search for the leading NameNode may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_000);
 /// How long the NameNode may take to answer a registration: it may have to probe an earlier holder of the id.
 const REGISTER_TIMEOUT: Duration = Duration::from_millis(5_000);
 /// A link that takes no message for this long is closed.
@@ -162,7 +164,7 @@ impl ControlLink<'_> {
     async fn open(&mut self) -> Result<(Reader, Writer, Duration), DisconnectReason> {
         let broken = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let disk = self.disk_report().await?;
-        let stream: TcpStream = tcp::connect(&self.node.config.namenode, CONNECT_TIMEOUT)
+        let stream: TcpStream = leader::connect(&self.node.config.namenode, CONNECT_TIMEOUT)
             .await
             .map_err(|error| broken(&error))?;
         if let Some(reason) = self.unreachable_address_reason(&stream) {

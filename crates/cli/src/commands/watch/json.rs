@@ -9,6 +9,8 @@ use crate::output::print;
 
 /// The channel on which the NameNode publishes the topology.
 const CHANNEL: &str = "topology";
+/// After this time without a message the NameNode is sent a PING.
+const PING_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 /// First and longest pause before connecting again.
 const RECONNECT_FIRST_MS: u64 = 100;
 const RECONNECT_MS_MAX: u64 = 5_000;
@@ -40,10 +42,16 @@ async fn follow(args: &AdminArgs, namenode: &mut AdminClient, backoff: &mut Back
         return lost(error);
     }
     loop {
-        let push = match namenode.connection().next_push().await {
-            Ok(push) => push,
-            Err(error) => return lost(error),
-        };
+        let push =
+            match tokio::time::timeout(PING_INTERVAL, namenode.connection().next_push()).await {
+                Ok(Ok(push)) => push,
+                Ok(Err(error)) => return lost(error),
+                // A NameNode whose machine is lost closes no connection, and another one may lead by now.
+                Err(_) => match namenode.connection().call(&["PING"]).await {
+                    Ok(_) => continue,
+                    Err(error) => return lost(error),
+                },
+            };
         let Some(message) = push.as_message() else { continue };
         backoff.reset();
         if let Err(error) = print(&String::from_utf8_lossy(&message.payload)) {
