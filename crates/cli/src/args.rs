@@ -4,6 +4,7 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 
 use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode};
+use annulet_net::leader::parse_addresses;
 use annulet_net::settings::SettingsTable;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 
@@ -103,6 +104,9 @@ pub(crate) struct NamenodeArgs {
     /// Directory for the file that says which node owns which slots [default: ./annulet-data]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
+    /// Members of an etcd, with commas, to use instead of that file; further NameNodes on it are stand-bys
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) etcd: Option<String>,
     #[command(flatten)]
     pub(crate) other: SettingFlags<annulet_namenode::Config>,
 }
@@ -115,8 +119,8 @@ pub(crate) struct DatanodeArgs {
     /// Address for clients; the other ports of the node are 100, 200, 300 and 400 higher [default: 127.0.0.1:7001]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     pub(crate) listen: Option<String>,
-    /// The NameNode to register with [default: 127.0.0.1:7000]
-    #[arg(long, value_name = "HOST:PORT", env = "ANNULET_NAMENODE", value_parser = host_port)]
+    /// The NameNode to register with; several with commas [default: 127.0.0.1:7000]
+    #[arg(long, value_name = "HOST:PORT", env = "ANNULET_NAMENODE", value_parser = parse_addresses)]
     pub(crate) namenode: Option<String>,
     /// Worker threads; 0 = one per core [default: 0]
     #[arg(long, value_name = "N", alias = "io-threads")]
@@ -197,7 +201,7 @@ pub(crate) struct AdminArgs {
         value_name = "HOST:PORT",
         env = "ANNULET_NAMENODE",
         default_value = "127.0.0.1:7000",
-        value_parser = host_port
+        value_parser = parse_addresses
     )]
     pub(crate) namenode: String,
     /// File with the cluster secret; ANNULET_SECRET may have the secret itself

@@ -28,6 +28,8 @@ pub(crate) fn start(filter: &str) -> CliResult {
         .log_internal_errors(false)
         .with_ansi(Style::of_stderr().has_colours())
         .with_writer(std::io::stderr);
+    // The HTTP client for etcd logs the bytes of its requests, with password and token.
+    let filter = filter.with_targets(["ureq", "ureq_proto"].map(|name| (name, LevelFilter::OFF)));
     tracing_subscriber::registry().with(lines).with(filter).init();
     Ok(())
 }

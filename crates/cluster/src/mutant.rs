@@ -40,11 +40,13 @@ pub enum Mutant {
     M17,
     /// The target of a migration answers READY before its copy is durable.
     M18,
+    /// A NameNode writes to etcd without the fence, so also after another one has taken over.
+    M19,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -58,11 +60,17 @@ impl Mutant {
         Self::M14,
         Self::M17,
         Self::M18,
+        Self::M19,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.
     pub fn needs_data_dir(self) -> bool {
         matches!(self, Self::M17 | Self::M18)
+    }
+
+    /// Whether the mutant matters only to NameNodes on etcd.
+    pub fn needs_etcd(self) -> bool {
+        self == Self::M19
     }
 }
 

@@ -107,6 +107,21 @@ impl Command {
         matches!(self, Self::Hello { .. } | Self::Auth(_) | Self::Quit | Self::Register(_))
     }
 
+    /// Returns whether a stand-by refuses the command. It refuses PING, by which callers find the leader.
+    pub(crate) fn needs_leader(&self) -> bool {
+        !matches!(
+            self,
+            Self::Hello { .. }
+                | Self::Auth(_)
+                | Self::Info(_)
+                | Self::ClientId
+                | Self::ClientName
+                | Self::Accepted
+                | Self::Commands
+                | Self::Quit
+        )
+    }
+
     /// Returns the command's name in lower case, for errors.
     pub(crate) fn name(&self) -> &'static str {
         match self {

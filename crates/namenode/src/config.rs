@@ -1,12 +1,14 @@
 //! The settings of a NameNode. `config/namenode.toml` states every key with its default.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use annulet_cluster::coordinator::Options;
 use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode, ReplicationPolicy};
+use annulet_net::leader::parse_addresses;
 use annulet_net::secret::Secret;
-use annulet_net::settings::{duration, integer, path, string};
-use annulet_net::tcp;
+use annulet_net::settings::{boolean, duration, integer, path, string};
+use annulet_net::{process, tcp};
 
 annulet_net::settings! {
     /// The settings of a NameNode. Values are checked when they are parsed.
@@ -17,6 +19,26 @@ annulet_net::settings! {
         metrics_listen: Option<String> = None, string;
         /// The directory of the store.
         data_dir: PathBuf = "./annulet-data".into(), path;
+        /// `host:port` of etcd's members, with commas. With it the store is in etcd, and further NameNodes are stand-bys.
+        etcd: Option<String> = None, parse_addresses;
+        /// The common beginning of this cluster's keys in etcd.
+        etcd_prefix: String = "/annulet".into(), string;
+        /// The leader's lease in etcd, in seconds.
+        etcd_lease_s: u64 = 2, integer::<u64>(2..=600);
+        /// Whether the leader compacts the history of all keys in etcd.
+        etcd_compact: bool = true, boolean;
+        /// The user name for etcd.
+        etcd_user: Option<String> = None, string;
+        /// File with the password of `etcd_user`.
+        etcd_password_file: Option<PathBuf> = None, path;
+        /// PEM file with the authorities of etcd's certificates. With it, etcd is reached over TLS.
+        etcd_ca_cert_file: Option<PathBuf> = None, path;
+        /// PEM file with the client certificate for etcd.
+        etcd_cert_file: Option<PathBuf> = None, path;
+        /// PEM file with the key of `etcd_cert_file`.
+        etcd_key_file: Option<PathBuf> = None, path;
+        /// `host:port` at which stand-bys tell others to reach this NameNode; by default `listen`, or the host name.
+        announce: Option<String> = None, single_address;
         /// How long a new cluster waits after the first registration, in milliseconds, so that nodes that are started
         /// together share the slots from the beginning.
         bootstrap_ms | formation_ms: u64 = Options::default().bootstrap_ms, duration(0);
@@ -63,6 +85,14 @@ impl Config {
         Ok(secret.or_else(|| self.password_secret.clone()))
     }
 
+    /// Returns the address at which others reach the NameNode that listens on `local`.
+    pub(crate) fn announced_address(&self, local: SocketAddr) -> String {
+        self.announce.clone().unwrap_or_else(|| match local.ip().is_unspecified() {
+            true => format!("{}:{}", process::host_name(), local.port()),
+            false => local.to_string(),
+        })
+    }
+
     pub(crate) fn options(&self) -> Options {
         Options {
             bootstrap_ms: self.bootstrap_ms,
@@ -74,6 +104,11 @@ impl Config {
             },
         }
     }
+}
+
+fn single_address(text: &str) -> Result<String, String> {
+    let address = parse_addresses(text).ok().filter(|it| !it.contains(','));
+    address.ok_or_else(|| "expected HOST:PORT".to_owned())
 }
 
 fn replication_mode(text: &str) -> Result<String, String> {

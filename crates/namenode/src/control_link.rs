@@ -1,10 +1,9 @@
 //! A control link: the connection of one DataNode after it has registered.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_cluster::coordinator::Event;
+use annulet_cluster::coordinator::{Event, LinkId};
 use annulet_cluster::message::{Registration, ToNameNode, ToNode};
 use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use annulet_net::{FrameReader, FrameWriter};
@@ -12,7 +11,6 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
 
 use crate::event_loop::{self, LoopInput};
-use crate::server::ServerState;
 
 /// Capacity of a node's queue of messages. When it is full the link is closed; the node connects again and gets the
 /// whole configuration instead.
@@ -25,24 +23,24 @@ const KEEPALIVE_HEARTBEATS: Range<u64> = 5..150;
 
 /// Serves the link until it ends.
 pub(crate) async fn run(
-    shared: &Arc<ServerState>,
+    inbox: &mpsc::Sender<LoopInput>,
+    link: LinkId,
     mut reader: FrameReader<OwnedReadHalf>,
     writer: FrameWriter<OwnedWriteHalf>,
     registration: Registration,
 ) {
-    let link = shared.next_link();
     let node = registration.node.clone();
     let (outgoing, messages) = mpsc::channel(LINK_MESSAGES_MAX);
-    if shared.inbox.send(LoopInput::Open { link, registration, outgoing }).await.is_err() {
+    if inbox.send(LoopInput::Open { link, registration, outgoing }).await.is_err() {
         return;
     }
     let heartbeats = Notify::new();
     tokio::select! {
         () = write(writer, messages, &heartbeats) => {}
-        reason = read(shared, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "control link closed"),
+        reason = read(inbox, &mut reader, link, &heartbeats) => tracing::debug!(%node, %reason, "control link closed"),
     }
     // Fails only when the event loop has stopped.
-    let _ = shared.inbox.send(LoopInput::Event(Event::LinkLost { link })).await;
+    let _ = inbox.send(LoopInput::Event(Event::LinkLost { link })).await;
 }
 
 /// Sends the messages for the node until there are no more.
@@ -83,9 +81,9 @@ async fn write(
 
 /// Passes the node's messages to the event loop. Returns why the link has ended.
 async fn read(
-    shared: &ServerState,
+    inbox: &mpsc::Sender<LoopInput>,
     reader: &mut FrameReader<OwnedReadHalf>,
-    link: annulet_cluster::coordinator::LinkId,
+    link: LinkId,
     heartbeats: &Notify,
 ) -> String {
     loop {
@@ -104,7 +102,7 @@ async fn read(
         if let ToNameNode::Heartbeat { .. } = message {
             heartbeats.notify_one();
         }
-        if shared.inbox.send(LoopInput::Event(Event::Message { link, message })).await.is_err() {
+        if inbox.send(LoopInput::Event(Event::Message { link, message })).await.is_err() {
             return "the NameNode is shutting down".to_owned();
         }
     }

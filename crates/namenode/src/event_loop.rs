@@ -200,7 +200,7 @@ impl EventLoop {
     /// Handles inputs until the NameNode stops.
     ///
     /// # Errors
-    /// When another process has written to the store; the NameNode must end then.
+    /// When another process has written to the store, or has taken over.
     pub(crate) async fn run(
         mut self,
         mut inbox: mpsc::Receiver<LoopInput>,
@@ -317,7 +317,9 @@ impl EventLoop {
         loop {
             match task::on_disk(|| self.store.apply(decisions)).await {
                 Ok(()) => break,
-                Err(error @ StoreError::EpochConflict(_)) => return Err(error),
+                Err(error @ (StoreError::EpochConflict(_) | StoreError::Fenced)) => {
+                    return Err(error);
+                }
                 Err(error) if !self.publisher.is_degraded() => {
                     self.publisher.set_degraded(true);
                     tracing::error!(%error, "degraded: the store is not writable; topology changes are paused, DataNodes keep serving");

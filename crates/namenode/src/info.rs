@@ -7,31 +7,55 @@ use annulet_net::http::Response;
 use annulet_net::{clock, process};
 use annulet_resp::metrics::{Exposition, InfoWriter, Metric};
 
-use crate::publisher::TopologySummary;
+use crate::election::ElectionState;
+use crate::publisher::{TopologyPublisher, TopologySummary};
 use crate::server::ServerState;
 
-/// One row of the table.
+/// One row of the table, for every NameNode.
 type MetricRow = Metric<MetricsSnapshot>;
+/// One row of the table that only the leader has.
+type ClusterRow = Metric<ClusterSnapshot>;
 
 /// The metrics of a NameNode at one time.
 pub(crate) struct MetricsSnapshot {
     shared: Arc<ServerState>,
+    /// `None` without etcd.
+    election: Option<ElectionState>,
+    /// `None` on a stand-by.
+    cluster: Option<ClusterSnapshot>,
+}
+
+/// The metrics of the cluster at one time.
+struct ClusterSnapshot {
+    publisher: Arc<TopologyPublisher>,
     summary: TopologySummary,
 }
 
 impl MetricsSnapshot {
     pub(crate) fn new(shared: &Arc<ServerState>) -> Self {
-        Self { shared: Arc::clone(shared), summary: shared.publisher.summary() }
+        let publisher = shared.leader().map(|it| it.publisher);
+        let cluster =
+            publisher.map(|publisher| ClusterSnapshot { summary: publisher.summary(), publisher });
+        Self { shared: Arc::clone(shared), election: shared.election(), cluster }
     }
 }
 
-/// The headings of INFO and the rows below them.
-const SECTIONS: [(&str, &[MetricRow]); 2] = [("Server", SERVER), ("Cluster", CLUSTER)];
+const ELECTION: &[Metric<ElectionState>] = &[
+    Metric::<ElectionState>::gauge("etcd_available", |it| u64::from(it.has_lease()))
+        .exported("annulet_namenode_etcd_available", "Whether etcd renews this NameNode's lease"),
+    Metric::<ElectionState>::text("leader_address", |it| {
+        it.namenodes.first().cloned().unwrap_or_default()
+    }),
+    Metric::<ElectionState>::gauge("standbys", |it| it.namenodes.len().saturating_sub(1) as u64)
+        .exported("annulet_namenode_standbys", "NameNodes that can take over from the leader"),
+];
 
 const SERVER: &[MetricRow] = &[
     MetricRow::unlisted(|_| 1.0).exported("annulet_namenode_up", "Whether the NameNode answers"),
     MetricRow::fixed("annulet_version", env!("CARGO_PKG_VERSION")),
     MetricRow::fixed("role", "namenode"),
+    MetricRow::gauge("is_leader", |it| u64::from(it.cluster.is_some()))
+        .exported("annulet_namenode_leader", "Whether this NameNode leads; else it is a stand-by"),
     MetricRow::gauge("process_id", |_| process::id().into()),
     MetricRow::gauge("tcp_port", |it| it.shared.local_address.port().into()),
     MetricRow::gauge("uptime_in_seconds", |it| {
@@ -49,50 +73,50 @@ const SERVER: &[MetricRow] = &[
     MetricRow::text("os", |_| process::operating_system()),
 ];
 
-const CLUSTER: &[MetricRow] = &[
-    MetricRow::text("cluster_id", |it| it.shared.publisher.cluster_id()),
-    MetricRow::gauge("generation", |it| it.summary.generation.0)
-        .exported("annulet_cluster_generation", "Starts of the NameNode"),
-    MetricRow::gauge("version", |it| it.summary.version)
+const CLUSTER: &[ClusterRow] = &[
+    ClusterRow::text("cluster_id", |it| it.publisher.cluster_id()),
+    ClusterRow::gauge("generation", |it| it.summary.generation.0)
+        .exported("annulet_cluster_generation", "Starts of the NameNode, and changes of leader"),
+    ClusterRow::gauge("version", |it| it.summary.version)
         .exported("annulet_cluster_topology_version", "Version of the topology"),
-    MetricRow::gauge("members", |it| it.summary.members as u64)
+    ClusterRow::gauge("members", |it| it.summary.members as u64)
         .exported("annulet_cluster_members", "Members of the cluster"),
-    MetricRow::gauge("slots_assigned", |it| it.summary.progress.slots_assigned as u64)
+    ClusterRow::gauge("slots_assigned", |it| it.summary.progress.slots_assigned as u64)
         .exported("annulet_cluster_slots_assigned", "Slots that have an owner, of 16384"),
-    MetricRow::gauge("migrations_planned", |it| it.summary.progress.moves.planned as u64)
+    ClusterRow::gauge("migrations_planned", |it| it.summary.progress.moves.planned as u64)
         .alias("moves_planned")
         .exported("annulet_cluster_migrations_planned", "Slots waiting to migrate"),
-    MetricRow::gauge("migrations_in_progress", |it| it.summary.progress.moves.under_way as u64)
+    ClusterRow::gauge("migrations_in_progress", |it| it.summary.progress.moves.under_way as u64)
         .alias("moves_under_way")
         .exported("annulet_cluster_migrations_in_progress", "Slots that are migrating"),
-    MetricRow::gauge("migrations_done", |it| it.summary.progress.moves.done as u64)
+    ClusterRow::gauge("migrations_done", |it| it.summary.progress.moves.done as u64)
         .alias("moves_done")
         .exported("annulet_cluster_migrations_done", "Slots migrated under the current plan"),
-    MetricRow::gauge("migrations_total", |it| it.summary.progress.moves.total as u64)
+    ClusterRow::gauge("migrations_total", |it| it.summary.progress.moves.total as u64)
         .alias("moves_total"),
-    MetricRow::counter("dead_nodes", |it| it.summary.progress.losses.dead_nodes)
+    ClusterRow::counter("dead_nodes", |it| it.summary.progress.losses.dead_nodes)
         .exported("annulet_cluster_dead_nodes_total", "Members that were declared dead"),
-    MetricRow::counter("lost_keys", |it| it.summary.progress.losses.lost_keys)
+    ClusterRow::counter("lost_keys", |it| it.summary.progress.losses.lost_keys)
         .exported("annulet_cluster_lost_keys_total", "Keys in the last heartbeats of dead members"),
-    MetricRow::counter("lost_slots", |it| it.summary.progress.losses.lost_slots)
+    ClusterRow::counter("lost_slots", |it| it.summary.progress.losses.lost_slots)
         .exported("annulet_cluster_lost_slots_total", "Slots whose last copy was lost"),
-    MetricRow::gauge("replicas", |it| it.summary.progress.replication.replicas as u64)
+    ClusterRow::gauge("replicas", |it| it.summary.progress.replication.replicas as u64)
         .exported("annulet_cluster_replicas", "Replicas that each slot should have"),
-    MetricRow::gauge("under_replicated_slots", |it| {
+    ClusterRow::gauge("under_replicated_slots", |it| {
         it.summary.progress.replication.under_replicated_slots as u64
     })
     .exported("annulet_cluster_under_replicated_slots", "Slots with too few in-sync replicas"),
-    MetricRow::gauge("unavailable_slots", |it| {
+    ClusterRow::gauge("unavailable_slots", |it| {
         it.summary.progress.replication.unavailable_slots as u64
     })
     .exported("annulet_cluster_unavailable_slots", "Slots that wait for a failed node"),
-    MetricRow::gauge("watchers", |it| it.shared.publisher.watchers() as u64)
+    ClusterRow::gauge("watchers", |it| it.publisher.watchers() as u64)
         .exported("annulet_cluster_watchers", "Subscribers of the topology"),
-    MetricRow::gauge("looks_settled", |it| u64::from(it.summary.progress.looks_settled)).exported(
+    ClusterRow::gauge("looks_settled", |it| u64::from(it.summary.progress.looks_settled)).exported(
         "annulet_cluster_settled",
         "Whether every member is reachable and no slot has to migrate",
     ),
-    MetricRow::gauge("degraded", |it| u64::from(it.shared.publisher.is_degraded()))
+    ClusterRow::gauge("degraded", |it| u64::from(it.publisher.is_degraded()))
         .exported("annulet_namenode_degraded", "Whether the store is not writable"),
 ];
 
@@ -107,11 +131,21 @@ pub(crate) fn text(snapshot: &MetricsSnapshot, wanted: &[String]) -> String {
             })
     };
     let mut lines = InfoWriter::default();
-    for (heading, rows) in SECTIONS.iter().filter(|(heading, _)| is_wanted(heading)) {
-        lines.heading(heading);
-        rows.iter().for_each(|row| row.write_line(snapshot, 0, &mut lines));
+    if is_wanted("Server") {
+        write_section("Server", SERVER, snapshot, &mut lines);
+    }
+    if let Some(election) = snapshot.election.as_ref().filter(|_| is_wanted("Election")) {
+        write_section("Election", ELECTION, election, &mut lines);
+    }
+    if let Some(cluster) = snapshot.cluster.as_ref().filter(|_| is_wanted("Cluster")) {
+        write_section("Cluster", CLUSTER, cluster, &mut lines);
     }
     lines.as_str().to_owned()
+}
+
+fn write_section<S>(heading: &str, rows: &[Metric<S>], source: &S, lines: &mut InfoWriter) {
+    lines.heading(heading);
+    rows.iter().for_each(|row| row.write_line(source, 0, lines));
 }
 
 /// Returns the function that answers the requests of the metrics port by path.
@@ -120,11 +154,19 @@ pub(crate) fn pages(shared: &Arc<ServerState>) -> impl Fn(&str) -> Option<Respon
     move |path| match path {
         "/metrics" => {
             let (snapshot, mut exposition) = (MetricsSnapshot::new(&shared), Exposition::default());
-            let rows = SECTIONS.iter().flat_map(|(_, rows)| rows.iter());
-            rows.for_each(|row| row.write_sample(&snapshot, 0, &mut exposition));
+            SERVER.iter().for_each(|row| row.write_sample(&snapshot, 0, &mut exposition));
+            if let Some(election) = &snapshot.election {
+                ELECTION.iter().for_each(|row| row.write_sample(election, 0, &mut exposition));
+            }
+            if let Some(cluster) = &snapshot.cluster {
+                CLUSTER.iter().for_each(|row| row.write_sample(cluster, 0, &mut exposition));
+            }
             Some(Response::ok(exposition.into_text()))
         }
-        "/readyz" if shared.publisher.is_degraded() => {
+        "/readyz" if shared.election().is_some_and(|it| !it.has_lease()) => {
+            Some(Response::unavailable("etcd is not available; see the log\n"))
+        }
+        "/readyz" if shared.leader().is_some_and(|it| it.publisher.is_degraded()) => {
             Some(Response::unavailable("the store is not writable; see the log\n"))
         }
         "/healthz" | "/readyz" => Some(Response::ok("ok\n")),

@@ -11,12 +11,17 @@
 //!
 //! One thread owns the coordinator and the store and handles inputs in groups. Requests for the topology are answered
 //! with the latest published one, so that they work even while the store accepts no writes.
+//!
+//! With its store in etcd, a NameNode runs that thread only while it is the elected leader. As a stand-by it names the leader.
 
 mod command;
 mod config;
 mod control_link;
+mod election;
+pub mod etcd;
 mod event_loop;
 mod info;
+mod leader;
 mod publisher;
 mod server;
 mod session;
@@ -25,4 +30,4 @@ mod watcher;
 
 pub use config::Config;
 pub use server::{NameNode, StartError};
-pub use store::{MemoryStore, MetaStore, RedbStore, StoreError};
+pub use store::{EtcdKeys, LogHead, MemoryStore, MetaStore, RedbStore, StoreError};

@@ -1,28 +1,28 @@
-//! A running NameNode: its port, its sessions, and the thread behind them.
+//! A running NameNode: its port, its sessions, and the leader behind them.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use annulet_cluster::coordinator::{Coordinator, Decision, DurableState, Event, LinkId};
+use annulet_cluster::coordinator::{LinkId, Options};
 use annulet_net::secret::Secret;
-use annulet_net::tcp::{TcpListener, TcpStream};
-use annulet_net::{ConnectionLimiter, clock, http, process, random, task, tcp};
+use annulet_net::tcp::{ReservedPort, TcpListener, TcpStream};
+use annulet_net::{ConnectionLimiter, clock, http, process, task, tcp};
 use annulet_resp::{Error, Reply, Version};
-use annulet_ring::Generation;
 use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::event_loop::{EffectDispatcher, EventLoop, INBOX_INPUTS_MAX, LoopInput};
-use crate::publisher::TopologyPublisher;
+use crate::election::{Election, ElectionState};
+use crate::etcd::Etcd;
+use crate::leader::{Leader, LeaderHandle};
 use crate::{Config, MetaStore, StoreError, info, session};
 
-/// How often the machine gets a tick.
-const TICK: Duration = Duration::from_millis(50);
+/// How long a refused client may take to read the error.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(50);
 /// The largest number of unauthenticated connections.
 const UNAUTHENTICATED_MAX: usize = 512;
 /// Pause after an accept that failed, mostly because there are no file descriptors.
@@ -45,8 +45,12 @@ pub enum StartError {
 /// State that all sessions share.
 #[derive(Debug)]
 pub(crate) struct ServerState {
-    pub(crate) inbox: mpsc::Sender<LoopInput>,
-    pub(crate) publisher: Arc<TopologyPublisher>,
+    /// `None` on a stand-by.
+    leader: Mutex<Option<LeaderHandle>>,
+    /// Changes when the leader steps down. That ends all sessions, so none of them meets two leaders.
+    step_downs: watch::Sender<()>,
+    /// `None` without etcd.
+    election: Option<watch::Receiver<ElectionState>>,
     pub(crate) local_address: SocketAddr,
     /// The cluster secret, if there is one.
     pub(crate) secret: Option<Secret>,
@@ -64,6 +68,42 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
+    /// Returns the leader in this process; `None` on a stand-by.
+    pub(crate) fn leader(&self) -> Option<LeaderHandle> {
+        self.leader.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_leader(&self, leader: Option<&Leader>) {
+        *self.leader.lock().unwrap_or_else(PoisonError::into_inner) =
+            leader.map(|it| it.handle.clone());
+        match leader.map(|it| &it.handle.publisher) {
+            Some(publisher) => tracing::info!(
+                "NameNode of cluster {}, generation {}, on {}",
+                publisher.cluster_id(),
+                publisher.summary().generation,
+                self.local_address
+            ),
+            None => self.step_downs.send_replace(()),
+        }
+    }
+
+    /// Returns what this NameNode knows of the election; `None` without etcd.
+    pub(crate) fn election(&self) -> Option<ElectionState> {
+        self.election.as_ref().map(|it| it.borrow().clone())
+    }
+
+    /// Returns the error with which a stand-by answers requests for the leader.
+    pub(crate) fn not_leader_error(&self) -> Error {
+        let election = self.election().unwrap_or_default();
+        Error::Other(match (election.namenodes.first(), &election.error) {
+            (Some(leader), _) if election.has_lease() && election.elected.is_none() => {
+                format!("NOTLEADER {leader} is the leader; this NameNode is a stand-by")
+            }
+            (_, Some(error)) => format!("NOTLEADER no leader is known: {error}"),
+            (_, None) => "NOTLEADER no leader is known: an election is under way".to_owned(),
+        })
+    }
+
     pub(crate) fn next_link(&self) -> LinkId {
         LinkId(self.links.fetch_add(1, Ordering::Relaxed) + 1)
     }
@@ -92,38 +132,50 @@ impl NameNode {
     /// # Errors
     /// When the address is taken, the store cannot be used, or a setting is invalid.
     pub async fn start(config: Config, store: Box<dyn MetaStore>) -> Result<Self, StartError> {
-        let secret = config.cluster_secret().map_err(StartError::Config)?;
-        // The port first: if it is taken, the store is not touched.
-        let listener = tcp::listen(&config.listen)?;
-        let metrics = config.metrics_listen.as_ref();
-        let metrics = metrics.map(|address| tcp::reserve(address)).transpose()?;
-        let local_address = listener.local_addr()?;
-        let (stop, stopped) = watch::channel(false);
-        let (inbox, inputs) = mpsc::channel(INBOX_INPUTS_MAX);
-        let dispatcher = EffectDispatcher::new(inbox.clone(), stopped.clone());
-        let options = config.options();
-        let (event_loop, publisher) = task::blocking(move || {
-            let mut store = store;
-            let stored = next_generation(store.as_mut())?;
-            let mut coordinator = Coordinator::new(stored, options, random::u64(), clock::boot_millis());
-            if store.was_emptied() {
-                tracing::warn!("the store exists but is empty: waiting for nodes that know the cluster; a new one begins if none comes");
-                coordinator.await_running_nodes(clock::boot_millis());
+        // The ports first: if one is taken, the store is not touched.
+        let ports = Ports::open(&config)?;
+        let mut leader = Leader::start(config.options(), store).await?;
+        Self::serve(&config, ports, None, |shared, mut stopped| {
+            shared.set_leader(Some(&leader));
+            async move {
+                tokio::select! {
+                    result = leader.run() => result,
+                    () = stop_request(&mut stopped) => leader.stop().await,
+                }
             }
-            let publisher =
-                Arc::new(TopologyPublisher::new(coordinator.cluster_id().to_owned(), &coordinator.full_config()));
-            Ok::<_, StoreError>((
-                EventLoop { coordinator, store, replication_counted_at: None, publisher: Arc::clone(&publisher), dispatcher },
-                publisher,
-            ))
         })
-        .await
-        .map_err(io::Error::other)??;
-        tracing::info!(
-            "NameNode of cluster {}, generation {}, on {local_address}",
-            event_loop.coordinator.cluster_id(),
-            event_loop.coordinator.generation()
-        );
+    }
+
+    /// Starts a NameNode with its store in etcd, on the current runtime. It is a stand-by until it is elected.
+    ///
+    /// # Errors
+    /// When the address is taken, the embedded store in `data_dir` cannot be read, or a setting is invalid.
+    pub fn start_on_etcd(config: &Config, etcd: Arc<dyn Etcd>) -> Result<Self, StartError> {
+        let ports = Ports::open(config)?;
+        let address = config.announced_address(ports.listener.local_addr()?);
+        let (election, mut ended) = Election::start(config, etcd, address, ports.secret.as_ref())?;
+        let options = config.options();
+        Self::serve(config, ports, Some(election.state.clone()), |shared, mut stopped| async move {
+            let result = tokio::select! {
+                result = &mut ended => return result.unwrap_or(Ok(())),
+                error = lead_when_elected(&shared, election, options) => Err(error),
+                () = stop_request(&mut stopped) => Ok(()),
+            };
+            // The election's handle is dropped, so the lease is being revoked, and a stand-by need not wait for it.
+            shared.set_leader(None);
+            result.and(ended.await.unwrap_or(Ok(())))
+        })
+    }
+
+    /// Accepts connections for as long as the future runs that `role` returns. That has to end when it is told to stop.
+    fn serve<F: Future<Output = Result<(), StoreError>> + Send + 'static>(
+        config: &Config,
+        ports: Ports,
+        election: Option<watch::Receiver<ElectionState>>,
+        role: impl FnOnce(Arc<ServerState>, watch::Receiver<bool>) -> F,
+    ) -> Result<Self, StartError> {
+        let Ports { listener, metrics, secret } = ports;
+        let local_address = listener.local_addr()?;
         let ceiling = process::connections_max();
         let unauthenticated_max = UNAUTHENTICATED_MAX.min(ceiling / 4);
         let authenticated_max = config.maxclients.min(ceiling - unauthenticated_max);
@@ -133,8 +185,9 @@ impl NameNode {
             );
         }
         let shared = Arc::new(ServerState {
-            inbox,
-            publisher,
+            leader: Mutex::new(None),
+            step_downs: watch::Sender::new(()),
+            election,
             local_address,
             secret,
             auth_timeout: Duration::from_millis(config.auth_timeout_ms),
@@ -145,11 +198,12 @@ impl NameNode {
             authenticated: AtomicUsize::new(0),
             authenticated_max,
         });
+        let (stop, stopped) = watch::channel(false);
+        let role = role(Arc::clone(&shared), stopped);
         if let Some(port) = metrics {
             http::serve(port, stop.subscribe(), info::pages(&shared))?;
         }
-        let ended = spawn_event_loop(event_loop, inputs)?;
-        let server = tokio::spawn(serve(shared, listener, ended, stopped));
+        let server = task::spawn(accept_during(role, shared, listener));
         Ok(Self { local_address, stop, server })
     }
 
@@ -158,7 +212,7 @@ impl NameNode {
         self.local_address
     }
 
-    /// Waits until the NameNode ends by itself, which happens only when another process has written to its store.
+    /// Waits until the NameNode ends by itself, which happens only when its store cannot be used any more.
     ///
     /// # Errors
     /// The reason.
@@ -182,63 +236,68 @@ impl Drop for NameNode {
     }
 }
 
-/// Reads the store, or gives a new one its identity, and stores the generation of this start.
-fn next_generation(store: &mut dyn MetaStore) -> Result<DurableState, StoreError> {
-    let mut decisions = Vec::new();
-    let mut stored = match store.load()? {
-        Some(stored) => stored,
-        None => {
-            decisions.push(Decision::Identity {
-                cluster_id: format!("{:032x}", random::u128()),
-                hash_seed: random::u64(),
-            });
-            DurableState::default()
-        }
-    };
-    decisions.push(Decision::Generation(Generation(stored.generation.0 + 1)));
-    store.apply(&decisions)?;
-    for decision in &decisions {
-        stored.apply(decision)?;
+/// The ports of a NameNode that is about to start, and the secret that protects them.
+struct Ports {
+    listener: TcpListener,
+    metrics: Option<ReservedPort>,
+    secret: Option<Secret>,
+}
+
+impl Ports {
+    fn open(config: &Config) -> Result<Self, StartError> {
+        let secret = config.cluster_secret().map_err(StartError::Config)?;
+        let listener = tcp::listen(&config.listen)?;
+        let metrics = config.metrics_listen.as_deref().map(tcp::reserve).transpose()?;
+        Ok(Self { listener, metrics, secret })
     }
-    Ok(stored)
 }
 
-/// Starts the machine on a thread of its own, since it waits for the disk.
-fn spawn_event_loop(
-    event_loop: EventLoop,
-    inputs: mpsc::Receiver<LoopInput>,
-) -> io::Result<oneshot::Receiver<Result<(), StoreError>>> {
-    let (ended, end) = oneshot::channel();
-    task::thread("naming", move || async move {
-        // Fails only when the server is dropped.
-        let _ = ended.send(event_loop.run(inputs).await);
-    })?;
-    Ok(end)
+async fn stop_request(stopped: &mut watch::Receiver<bool>) {
+    // An error means that the NameNode was dropped.
+    let _ = stopped.wait_for(|stop| *stop).await;
 }
 
-/// Accepts connections until the NameNode stops or the machine ends.
-async fn serve(
+/// Leads whenever this NameNode is elected. Returns the error that another election would not cure.
+async fn lead_when_elected(
+    shared: &ServerState,
+    mut election: Election,
+    options: Options,
+) -> StoreError {
+    loop {
+        let lease = election.won().await;
+        let lead = async {
+            let mut leader = Leader::start(options.clone(), election.store(lease)).await?;
+            shared.set_leader(Some(&leader));
+            Ok::<_, StartError>(leader.run().await?)
+        };
+        // The event loop is not waited for: it may be in a request to etcd, and what it decides reaches no connection any more.
+        let reason = tokio::select! {
+            () = election.lost(lease) => "its key in etcd is gone, or its lease was not renewed in time".to_owned(),
+            result = lead => match result {
+                Err(StartError::Store(error @ (StoreError::EtcdCorrupt { .. } | StoreError::EtcdFormat { .. } | StoreError::EpochConflict(_)))) => return error,
+                Err(error) => error.to_string(),
+                Ok(()) => "its event loop has ended".to_owned(),
+            },
+        };
+        shared.set_leader(None);
+        election.resign(lease);
+        tracing::warn!("the leader steps down: {reason}; DataNodes keep serving");
+    }
+}
+
+/// Accepts connections until `role` ends, and returns its result.
+async fn accept_during(
+    role: impl Future<Output = Result<(), StoreError>>,
     shared: Arc<ServerState>,
     listener: TcpListener,
-    ended: oneshot::Receiver<Result<(), StoreError>>,
-    mut stopped: watch::Receiver<bool>,
 ) -> Result<(), StoreError> {
     let mut sessions = JoinSet::new();
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut ended = ended;
+    let mut role = std::pin::pin!(role);
     let result = loop {
         tokio::select! {
             stream = accept(&listener) => admit(&shared, &mut sessions, stream),
             Some(_) = sessions.join_next() => {}
-            // A busy machine reads the time with each group; it does not need the tick.
-            _ = ticks.tick() => drop(shared.inbox.try_send(LoopInput::Event(Event::Tick))),
-            result = &mut ended => break result.unwrap_or(Ok(())),
-            () = async { drop(stopped.wait_for(|stop| *stop).await) } => {
-                // Wakes the machine, which checks after each group whether to stop.
-                drop(shared.inbox.try_send(LoopInput::Event(Event::Tick)));
-                break (&mut ended).await.unwrap_or(Ok(()));
-            }
+            result = &mut role => break result,
         }
     };
     sessions.shutdown().await;
@@ -268,11 +327,13 @@ fn admit(shared: &Arc<ServerState>, sessions: &mut JoinSet<()>, stream: TcpStrea
         stream.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
     let permit = shared.unauthenticated.acquire(address);
     let revoked = permit.revoked();
+    let mut step_downs = shared.step_downs.subscribe();
     let shared = Arc::clone(shared);
     sessions.spawn(async move {
         tokio::select! {
             biased;
             () = revoked => {}
+            _ = step_downs.changed() => {}
             () = session::run(shared, stream, permit) => {}
         }
     });
@@ -282,5 +343,5 @@ async fn refuse(mut stream: TcpStream) {
     let mut text = BytesMut::new();
     Reply::new(&mut text, Version::Resp2).error(&Error::TooManyClients);
     // The error is sent only if the client reads it at once.
-    let _ = tokio::time::timeout(TICK, stream.write_all(&text)).await;
+    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, stream.write_all(&text)).await;
 }

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use crate::command::{CHANNEL, Command};
 use crate::event_loop::{LoopInput, StateQuery};
 use crate::info::MetricsSnapshot;
-use crate::publisher::WATCHER_CHANGES_MAX;
+use crate::publisher::{TopologyPublisher, WATCHER_CHANGES_MAX};
 use crate::server::ServerState;
 use crate::watcher::TopologyWatcher;
 use crate::{control_link, info};
@@ -126,7 +126,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
                     SessionAction::Close
                 }
             },
-            Some(news) = next_topology_message(&mut session.watcher, &session.shared) => {
+            Some(news) = next_topology_message(&mut session.watcher) => {
                 session.send_pending_changes(&news);
                 SessionAction::Continue
             }
@@ -148,20 +148,25 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
             SessionAction::Continue => {}
             SessionAction::Close => return,
             SessionAction::ControlLink(registration) => {
-                return control_link::run(&session.shared, reader, session.writer, *registration)
-                    .await;
+                let Some(leader) = session.shared.leader() else { return };
+                let link = session.shared.next_link();
+                return control_link::run(
+                    &leader.inbox,
+                    link,
+                    reader,
+                    session.writer,
+                    *registration,
+                )
+                .await;
             }
         }
     }
 }
 
 /// Waits for the next message to the watcher; forever, while there is none.
-async fn next_topology_message(
-    watcher: &mut Option<TopologyWatcher>,
-    shared: &ServerState,
-) -> Option<Bytes> {
+async fn next_topology_message(watcher: &mut Option<TopologyWatcher>) -> Option<Bytes> {
     match watcher {
-        Some(watcher) => watcher.next(&shared.publisher).await,
+        Some(watcher) => watcher.next().await,
         None => std::future::pending().await,
     }
 }
@@ -227,6 +232,12 @@ impl Session {
 
     async fn answer(&mut self, command: Result<Command, Error>) -> SessionAction {
         match command {
+            // Before authentication, since that is how callers find the leader.
+            Ok(command) if command.needs_leader() && self.shared.leader().is_none() => {
+                let error = self.shared.not_leader_error();
+                self.reply().error(&error);
+                SessionAction::Continue
+            }
             Ok(command)
                 if !self.handshake.is_authenticated() && !command.is_allowed_before_auth() =>
             {
@@ -280,10 +291,14 @@ impl Session {
                 self.reply().verbatim("txt", &text);
             }
             Command::Topology => {
-                let (_, document) = self.shared.publisher.document();
+                let Some(leader) = self.shared.leader() else { return SessionAction::Close };
+                let (_, document) = leader.publisher.document();
                 self.reply().bulk(&document);
             }
-            Command::Subscribe => self.subscribe(),
+            Command::Subscribe => match self.shared.leader() {
+                Some(leader) => self.subscribe(leader.publisher),
+                None => return SessionAction::Close,
+            },
             Command::Unsubscribe => self.unsubscribe(),
             Command::Nodes => self.read(StateQuery::Nodes).await,
             Command::Departed => self.read(StateQuery::Departed).await,
@@ -397,9 +412,9 @@ impl Session {
         reply.array(0);
     }
 
-    fn subscribe(&mut self) {
+    fn subscribe(&mut self, publisher: Arc<TopologyPublisher>) {
         self.confirm("subscribe", 1);
-        let (watcher, document) = TopologyWatcher::new(&self.shared.publisher);
+        let (watcher, document) = TopologyWatcher::new(publisher);
         self.watcher = Some(watcher);
         self.send_message(&document);
     }
@@ -422,7 +437,7 @@ impl Session {
         self.send_message(first);
         for _ in 1..WATCHER_CHANGES_MAX {
             let watcher = self.watcher.as_mut();
-            match watcher.and_then(|watcher| watcher.next_ready(&self.shared.publisher)) {
+            match watcher.and_then(|watcher| watcher.next_ready()) {
                 Some(news) => self.send_message(&news),
                 None => return,
             }
@@ -448,7 +463,8 @@ impl Session {
     async fn status(&mut self) {
         let (answer, status) = oneshot::channel();
         match self.ask(LoopInput::Status { answer }, status).await {
-            Ok(status) => {
+            Ok(mut status) => {
+                status.namenodes = self.shared.election().unwrap_or_default().namenodes;
                 let document = crate::publisher::json(&status);
                 self.reply().bulk(&document);
             }
@@ -459,14 +475,14 @@ impl Session {
     /// Sends a question to the machine and waits for its answer, within [`ANSWER_TIMEOUT`].
     async fn ask<T>(&self, input: LoopInput, answer: oneshot::Receiver<T>) -> Result<T, Error> {
         let exchange = async {
-            self.shared.inbox.send(input).await.ok()?;
+            self.shared.leader()?.inbox.send(input).await.ok()?;
             answer.await.ok()
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, exchange).await {
             Ok(Some(answer)) => Ok(answer),
             Ok(None) => Err(Error::Other("ERR the NameNode is shutting down".to_owned())),
             Err(_) => Err(Error::Other(
-                "ERR the NameNode is degraded: its store is not writable; is the disk full? see its log".to_owned(),
+                "ERR the NameNode is degraded: its store is not writable; is the disk full, or etcd down? see its log".to_owned(),
             )),
         }
     }

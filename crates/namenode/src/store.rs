@@ -1,12 +1,16 @@
 //! The durable store of decisions. Nothing is published before it is stored here.
 
+mod etcd;
 mod redb;
 
 use std::path::PathBuf;
 
 use annulet_cluster::coordinator::{Decision, DurableState, EpochConflict};
 
+pub use self::etcd::{EtcdKeys, LogHead};
+pub(crate) use self::etcd::{EtcdStore, EtcdStoreOptions};
 pub use self::redb::RedbStore;
+use crate::etcd::EtcdError;
 
 /// Why the store cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -36,10 +40,59 @@ pub enum StoreError {
         /// The error of the system.
         reason: String,
     },
+    /// Another NameNode has taken over, or may do so; this one must step down.
+    #[error("this NameNode is no longer the leader in etcd")]
+    Fenced,
+    /// A request to etcd has failed.
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    /// The content of etcd is not valid.
+    #[error(
+        "the keys below {prefix} in etcd cannot be used: {reason}; choose another etcd_prefix for all NameNodes: they find their cluster by the DataNodes that run"
+    )]
+    EtcdCorrupt {
+        /// The common beginning of the keys.
+        prefix: String,
+        /// What is wrong with the keys.
+        reason: String,
+    },
+    /// Another release has written the state in etcd.
+    #[error(
+        "the state in etcd has format {found} and this release reads {supported}; run the same release on all NameNodes"
+    )]
+    EtcdFormat {
+        /// The format in etcd.
+        found: u64,
+        /// The format of this release.
+        supported: u32,
+    },
+    /// The keys in etcd were created by a NameNode with another cluster secret.
+    #[error(
+        "the state in etcd belongs to a cluster with another secret; nothing was changed; check the secret, or choose another etcd_prefix; if you have changed the secret on purpose, run \"etcdctl del {key}\""
+    )]
+    OtherSecret {
+        /// The key with the fingerprint of the secret.
+        key: String,
+    },
+    /// The state in the file has moved to etcd.
+    #[error("{} shows that this cluster has moved to etcd; start with --etcd; to leave etcd, stop all its NameNodes and delete that file", path.display())]
+    MovedToEtcd {
+        /// The renamed file.
+        path: PathBuf,
+    },
+    /// The file and etcd both have a state, and the one in etcd does not continue the one in the file.
+    #[error("{} has {ours}, but etcd has {theirs}; nothing was changed; to use the file, choose another etcd_prefix; to use etcd, choose another data_dir", path.display())]
+    ImportConflict {
+        /// The file.
+        path: PathBuf,
+        /// The cluster and the generation in the file.
+        ours: String,
+        /// The cluster and the generation in etcd.
+        theirs: String,
+    },
 }
 
-/// The store of a NameNode. It is a file now; the trait also fits a shared store (etcd), where a group is one
-/// transaction.
+/// The store of a NameNode: a file, or keys in etcd.
 pub trait MetaStore: Send {
     /// Returns the stored state, or `None` when the store is new.
     ///
@@ -55,8 +108,8 @@ pub trait MetaStore: Send {
     /// Applies a group of decisions in order, all or none. They are durable when this returns.
     ///
     /// # Errors
-    /// [`StoreError::EpochConflict`] when a slot is at another epoch than its decision requires. After any other error
-    /// nothing was applied, and the same group may be tried again.
+    /// [`StoreError::EpochConflict`] when a slot is at another epoch than its decision requires, and [`StoreError::Fenced`] when
+    /// another NameNode has taken over. After any other error the outcome is unknown: the next call must repeat the group.
     fn apply(&mut self, decisions: &[Decision]) -> Result<(), StoreError>;
 }
 

@@ -11,6 +11,7 @@ use crate::publisher::{EncodedChange, TopologyPublisher};
 /// A subscription.
 #[derive(Debug)]
 pub(crate) struct TopologyWatcher {
+    publisher: Arc<TopologyPublisher>,
     changes: broadcast::Receiver<Arc<EncodedChange>>,
     /// The version that was sent last.
     version: u64,
@@ -18,32 +19,32 @@ pub(crate) struct TopologyWatcher {
 
 impl TopologyWatcher {
     /// Subscribes, and returns the whole document, which is sent first.
-    pub(crate) fn new(publisher: &TopologyPublisher) -> (Self, Bytes) {
+    pub(crate) fn new(publisher: Arc<TopologyPublisher>) -> (Self, Bytes) {
         let changes = publisher.subscribe();
         let (version, document) = publisher.document();
-        (Self { changes, version }, document)
+        (Self { publisher, changes, version }, document)
     }
 
     /// Waits for the next message: a change, or the whole document if the watcher was too slow for the changes. `None`
     /// when the NameNode stops. Cancel safe.
-    pub(crate) async fn next(&mut self, publisher: &TopologyPublisher) -> Option<Bytes> {
+    pub(crate) async fn next(&mut self) -> Option<Bytes> {
         loop {
             match self.changes.recv().await {
                 Ok(change) if change.to_version <= self.version => {}
                 Ok(change) => return Some(self.message_for(&change)),
-                Err(RecvError::Lagged(_)) => return Some(self.resync(publisher)),
+                Err(RecvError::Lagged(_)) => return Some(self.resync()),
                 Err(RecvError::Closed) => return None,
             }
         }
     }
 
     /// Returns the next message without waiting; `None` when the watcher is up to date.
-    pub(crate) fn next_ready(&mut self, publisher: &TopologyPublisher) -> Option<Bytes> {
+    pub(crate) fn next_ready(&mut self) -> Option<Bytes> {
         loop {
             match self.changes.try_recv() {
                 Ok(change) if change.to_version <= self.version => {}
                 Ok(change) => return Some(self.message_for(&change)),
-                Err(TryRecvError::Lagged(_)) => return Some(self.resync(publisher)),
+                Err(TryRecvError::Lagged(_)) => return Some(self.resync()),
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return None,
             }
         }
@@ -54,8 +55,8 @@ impl TopologyWatcher {
         change.json.clone()
     }
 
-    fn resync(&mut self, publisher: &TopologyPublisher) -> Bytes {
-        let (watcher, document) = Self::new(publisher);
+    fn resync(&mut self) -> Bytes {
+        let (watcher, document) = Self::new(Arc::clone(&self.publisher));
         *self = watcher;
         document
     }
@@ -85,9 +86,9 @@ mod tests {
         }
     }
 
-    fn start() -> TopologyPublisher {
+    fn start() -> Arc<TopologyPublisher> {
         let whole = Config { from_version: None, version: 0, ..change(0) };
-        TopologyPublisher::new("c".to_owned(), &whole)
+        Arc::new(TopologyPublisher::new("c".to_owned(), &whole))
     }
 
     fn number(json: &[u8], key: &str) -> Option<u64> {
@@ -100,11 +101,11 @@ mod tests {
         runtime.block_on(async {
             let publisher = start();
             publisher.publish(&change(0), 5);
-            let (mut watcher, document) = TopologyWatcher::new(&publisher);
+            let (mut watcher, document) = TopologyWatcher::new(Arc::clone(&publisher));
             assert_eq!(number(&document, "version"), Some(1));
             for version in 1..10 {
                 publisher.publish(&change(version), 5);
-                let told = watcher.next(&publisher).await.unwrap();
+                let told = watcher.next().await.unwrap();
                 assert_eq!(number(&told, "from_version"), Some(version));
                 assert_eq!(number(&told, "to_version"), Some(version + 1));
                 assert_eq!(number(&told, "committed_us"), Some(5));
@@ -120,9 +121,10 @@ mod tests {
             let changes = publisher.subscribe();
             publisher.publish(&change(0), 5);
             let (version, _) = publisher.document();
-            let mut watcher = TopologyWatcher { changes, version };
+            let mut watcher =
+                TopologyWatcher { publisher: Arc::clone(&publisher), changes, version };
             publisher.publish(&change(1), 5);
-            let told = watcher.next(&publisher).await.unwrap();
+            let told = watcher.next().await.unwrap();
             assert_eq!(number(&told, "from_version"), Some(1));
         });
     }
@@ -132,15 +134,15 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let publisher = start();
-            let (mut watcher, _) = TopologyWatcher::new(&publisher);
+            let (mut watcher, _) = TopologyWatcher::new(Arc::clone(&publisher));
             let last = 3 * WATCHER_CHANGES_MAX as u64;
             for version in 0..last {
                 publisher.publish(&change(version), 5);
             }
-            let told = watcher.next(&publisher).await.unwrap();
+            let told = watcher.next().await.unwrap();
             assert_eq!(number(&told, "version"), Some(last), "one whole document");
             publisher.publish(&change(last), 5);
-            let told = watcher.next(&publisher).await.unwrap();
+            let told = watcher.next().await.unwrap();
             assert_eq!(number(&told, "from_version"), Some(last), "and then changes again");
         });
     }
@@ -150,12 +152,12 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let publisher = start();
-            let (mut watcher, _) = TopologyWatcher::new(&publisher);
-            assert_eq!(watcher.next_ready(&publisher), None);
+            let (mut watcher, _) = TopologyWatcher::new(Arc::clone(&publisher));
+            assert_eq!(watcher.next_ready(), None);
             (0..3).for_each(|version| publisher.publish(&change(version), 5));
-            let first = watcher.next(&publisher).await.unwrap();
+            let first = watcher.next().await.unwrap();
             assert_eq!(number(&first, "to_version"), Some(1));
-            let rest: Vec<_> = std::iter::from_fn(|| watcher.next_ready(&publisher)).collect();
+            let rest: Vec<_> = std::iter::from_fn(|| watcher.next_ready()).collect();
             let told: Vec<_> = rest.iter().map(|json| number(json, "to_version")).collect();
             assert_eq!(told, [Some(2), Some(3)]);
         });

@@ -138,6 +138,11 @@ pub fn cpu_seconds() -> (f64, f64) {
     read().unwrap_or_default()
 }
 
+/// Returns the name of this machine.
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
 /// Returns name, release and machine of the operating system.
 pub fn operating_system() -> String {
     let uname = rustix::system::uname();

@@ -145,6 +145,14 @@ impl Secret {
         constant_time_eq(&self.text, text)
     }
 
+    /// Returns a value by which two processes can tell whether they have the same secret, without showing it.
+    pub fn fingerprint(&self, salt: &str) -> String {
+        let mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("a key of any length is good");
+        // No proof begins like this: it has a length there.
+        let bytes = mac.chain_update("fingerprint ").chain_update(salt).finalize().into_bytes();
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
     fn mac(&self, side: HandshakeRole, nonces: &NoncePair, identity: &[u8]) -> Hmac<Sha256> {
         let mut mac =
             Hmac::<Sha256>::new_from_slice(&self.key).expect("a key of any length is good");

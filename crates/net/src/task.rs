@@ -82,6 +82,14 @@ where
     Ok(())
 }
 
+/// Spawns a task that may call [`thread`], which in the simulation only local tasks can. Must be called inside a tokio runtime.
+pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    #[cfg(annulet_sim)]
+    return tokio::task::spawn_local(task);
+    #[cfg(not(annulet_sim))]
+    tokio::spawn(task)
+}
+
 /// Runs long work on a background thread. Must be called inside a tokio runtime.
 #[cfg(not(annulet_sim))]
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
@@ -122,7 +130,7 @@ pub fn on_new_thread<T: Send + 'static>(
     Some(work())
 }
 
-/// Runs work that waits for the disk, on this thread.
+/// Runs work that waits for the disk or for etcd, on this thread.
 #[cfg(not(annulet_sim))]
 pub async fn on_disk<T>(work: impl FnOnce() -> T) -> T {
     work()

@@ -1,7 +1,10 @@
 //! `annulet namenode`: the NameNode in this process.
 
 use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
 
+use annulet_namenode::etcd::Gateway;
 use annulet_namenode::{Config, NameNode, RedbStore, StartError};
 use annulet_net::tcp;
 
@@ -13,6 +16,9 @@ use crate::output::announce;
 use crate::secret;
 use crate::signals::{HangupAction, StopSignals};
 
+/// How long a NameNode may take to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     let config: Config = settings(args)?;
     let cannot_start = |error: &dyn Display| CliError::Failed(format!("cannot start: {error}"));
@@ -21,9 +27,18 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     // Checked first, so that a NameNode that cannot start leaves nothing on disk.
     config.cluster_secret().map_err(CliError::Usage)?;
     drop(tcp::reserve(&config.listen).map_err(|error| cannot_start(&error))?);
-    let store = RedbStore::open(&config.data_dir).map_err(|error| cannot_start(&error))?;
     let banner = banner(&config, &program());
-    let mut namenode = match NameNode::start(config, Box::new(store)).await {
+    let (started, location) = match config.etcd {
+        Some(_) => {
+            let etcd = Gateway::new(&config).map_err(CliError::Usage)?;
+            (NameNode::start_on_etcd(&config, Arc::new(etcd)), "in etcd")
+        }
+        None => {
+            let store = RedbStore::open(&config.data_dir).map_err(|error| cannot_start(&error))?;
+            (NameNode::start(config, Box::new(store)).await, "on disk")
+        }
+    };
+    let mut namenode = match started {
         Ok(namenode) => namenode,
         Err(StartError::Config(reason)) => return Err(CliError::Usage(reason)),
         Err(error @ (StartError::Listen(_) | StartError::Store(_))) => {
@@ -34,7 +49,9 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     tokio::select! {
         ended = namenode.ended() => ended.map_err(|error| CliError::Failed(format!("stopped: {error}"))),
         signal = signals.next() => {
-            tracing::info!("{signal}: stopped; the cluster metadata is on disk");
+            // With etcd this gives up the lease. Nothing is lost if it takes too long.
+            let _ = tokio::time::timeout(STOP_TIMEOUT, namenode.stop()).await;
+            tracing::info!("{signal}: stopped; the cluster metadata is {location}");
             Ok(())
         }
     }
@@ -42,7 +59,11 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.
 fn settings(args: &NamenodeArgs) -> CliResult<Config> {
-    let flags = [("listen", args.listen.clone()), ("data_dir", args.data_dir.clone())];
+    let flags = [
+        ("listen", args.listen.clone()),
+        ("data_dir", args.data_dir.clone()),
+        ("etcd", args.etcd.clone()),
+    ];
     let flags = [&flags, &args.other.values[..]].concat();
     let config = config::load("NAMENODE", args.config.as_deref(), &flags)?;
     let secret = secret::load(args.secret_file.as_deref())?;
@@ -50,7 +71,11 @@ fn settings(args: &NamenodeArgs) -> CliResult<Config> {
 }
 
 fn banner(config: &Config, annulet: &str) -> String {
-    let (listen, data_dir) = (&config.listen, config.data_dir.display());
+    let listen = &config.listen;
+    let data_dir = match &config.etcd {
+        Some(etcd) => format!("etcd at {etcd}, below {}", config.etcd_prefix),
+        None => config.data_dir.display().to_string(),
+    };
     let (host, port) = listen.rsplit_once(':').unwrap_or((listen, "7000"));
     let is_every_address = matches!(host, "0.0.0.0" | "[::]");
     let hint = match (tcp::names_loopback(listen), is_every_address) {
@@ -88,6 +113,7 @@ mod tests {
             config: None,
             listen: Some("127.0.0.1:9".to_owned()),
             data_dir: Some("d".to_owned()),
+            etcd: None,
             secret_file: None,
         };
         let config = settings(&args).expect("good");

@@ -101,7 +101,8 @@ pub struct TopologyRank {
 }
 
 /// One change of the stored state. A group of them is applied as a whole or not at all.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Decision {
     /// The identity of the cluster; stored once, when the store is new.
     Identity {
@@ -219,6 +220,49 @@ impl Default for DurableState {
 }
 
 impl DurableState {
+    /// Returns decisions that turn the state of a new store into this one.
+    pub fn to_decisions(&self) -> Vec<Decision> {
+        // Names every field, so that a new one cannot be forgotten.
+        let Self {
+            cluster_id,
+            hash_seed,
+            generation,
+            version,
+            epoch_floor,
+            members_rank,
+            is_stale,
+            timelines,
+            ring,
+            members,
+            departed,
+            slots,
+            settings,
+        } = self;
+        let mut decisions = vec![
+            Decision::Identity { cluster_id: cluster_id.clone(), hash_seed: *hash_seed },
+            Decision::Generation(*generation),
+            Decision::Version(*version),
+            Decision::EpochFloor(*epoch_floor),
+            Decision::MembersRank(*members_rank),
+            Decision::StoreStale(*is_stale),
+            Decision::Timelines(timelines.clone()),
+            Decision::Ring(ring.clone()),
+            Decision::Settings(settings.clone()),
+        ];
+        decisions.extend(members.values().cloned().map(Decision::MemberPut));
+        decisions.extend(departed.iter().cloned().map(Decision::Departed));
+        let mut groups: BTreeMap<&SlotRecord, SlotSet> = BTreeMap::new();
+        for slot in Slot::all() {
+            groups.entry(&slots[slot]).or_default().insert(slot);
+        }
+        decisions.extend(groups.into_iter().map(|(record, slots)| Decision::Slots {
+            slots,
+            expected: Epoch::default(),
+            record: record.clone(),
+        }));
+        decisions
+    }
+
     /// Applies a decision.
     ///
     /// # Errors

@@ -47,6 +47,9 @@ pub struct Status {
     /// The settings that CONFIG SET has changed for the cluster.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
+    /// With etcd: the addresses of all NameNodes, the leader first and then the stand-bys in the order in which they would take over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub namenodes: Vec<String>,
 }
 
 /// One unsharded database as `STATUS` shows it.
@@ -190,6 +193,7 @@ impl Coordinator {
         }
         reasons.extend(unprobed);
         let status = Status {
+            namenodes: Vec::new(),
             settled: reasons.is_empty(),
             reasons,
             warnings: self.warnings(),

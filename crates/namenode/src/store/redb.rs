@@ -20,6 +20,8 @@ use super::{MetaStore, StoreError};
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "namenode.redb";
+/// Name of the file after its state has moved to etcd.
+const RETIRED_FILE_NAME: &str = "namenode.redb.imported";
 /// Version of the format; files with another one are refused.
 const FORMAT: u32 = 1;
 
@@ -51,12 +53,38 @@ impl RedbStore {
         };
         fs::create_dir_all(data_dir).map_err(unavailable)?;
         let path = data_dir.join(FILE_NAME);
+        // A new store would take the cluster over from its nodes, beside the leader on etcd.
+        let retired = data_dir.join(RETIRED_FILE_NAME);
+        if retired.exists() && !path.exists() {
+            return Err(StoreError::MovedToEtcd { path: retired });
+        }
         let was_emptied = fs::metadata(&path).is_ok_and(|file| file.len() == 0);
         let mut store = Self { path, was_emptied, database: None };
         store.database()?;
         // Makes the file's name durable too.
         File::open(data_dir).and_then(|directory| directory.sync_all()).map_err(unavailable)?;
         Ok(store)
+    }
+
+    /// Opens the store in `data_dir` if there is one.
+    pub(crate) fn open_existing(data_dir: &Path) -> Result<Option<Self>, StoreError> {
+        let path = data_dir.join(FILE_NAME);
+        let exists = path.try_exists().map_err(unavailable(&path))?;
+        exists.then(|| Self::open(data_dir)).transpose()
+    }
+
+    /// Returns the file.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Renames the file after its state has moved to etcd, so that it is never taken for the present state. Returns the new name.
+    pub(crate) fn retire(&self) -> Result<PathBuf, StoreError> {
+        let retired = self.path.with_file_name(RETIRED_FILE_NAME);
+        fs::rename(&self.path, &retired).map_err(unavailable(&self.path))?;
+        let directory = File::open(retired.parent().unwrap_or(Path::new(".")));
+        directory.and_then(|it| it.sync_all()).map_err(unavailable(&retired))?;
+        Ok(retired)
     }
 
     fn database(&mut self) -> Result<&Database, StoreError> {

@@ -20,6 +20,13 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         "cluster {}  topology version {}  NameNode generation {}\n",
         status.cluster_id, status.version, status.generation
     );
+    match status.namenodes.as_slice() {
+        [] => {}
+        [leader] => text += &format!("leader {leader}  no stand-by\n"),
+        [leader, standbys @ ..] => {
+            text += &format!("leader {leader}  stand-by {}\n", standbys.join(", "))
+        }
+    }
     if status.settled {
         text += &format!("{}\n", style.paint("settled", Colour::Green));
     } else {

@@ -1,0 +1,120 @@
+//! The part of etcd's API that NameNodes use: transactions, leases and compaction (<https://etcd.io/docs/v3.5/learning/api/>).
+
+mod gateway;
+#[cfg(any(test, annulet_sim))]
+mod memory;
+
+use std::fmt;
+use std::ops::Range;
+
+pub use self::gateway::Gateway;
+#[cfg(any(test, annulet_sim))]
+pub use self::memory::MemoryEtcd;
+
+/// The id of a lease. Keys that are attached to a lease are deleted when it expires or is revoked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LeaseId(pub i64);
+
+/// A condition of a transaction.
+#[derive(Debug, Clone)]
+pub enum Compare {
+    /// The key exists.
+    Exists(String),
+    /// The key does not exist.
+    Missing(String),
+    /// The key exists and has this value.
+    Equal {
+        /// The key.
+        key: String,
+        /// The value.
+        value: Vec<u8>,
+    },
+}
+
+/// An operation of a transaction.
+#[derive(Debug, Clone)]
+pub enum Operation {
+    /// Reads the keys in a range.
+    Read(Range<String>),
+    /// Sets a key.
+    Put {
+        /// The key.
+        key: String,
+        /// The value.
+        value: Vec<u8>,
+        /// The lease to which the key is attached.
+        lease: Option<LeaseId>,
+    },
+    /// Deletes the keys in a range.
+    Delete(Range<String>),
+}
+
+impl Operation {
+    /// Returns an operation that reads one key.
+    pub fn get(key: &str) -> Self {
+        Self::Read(key.to_owned()..format!("{key}\0"))
+    }
+}
+
+/// Operations that run atomically and are linearizable.
+#[derive(Debug, Clone, Default)]
+pub struct Transaction {
+    /// The conditions.
+    pub compare: Vec<Compare>,
+    /// What runs if all conditions hold.
+    pub success: Vec<Operation>,
+    /// What runs otherwise.
+    pub failure: Vec<Operation>,
+}
+
+/// The outcome of a transaction.
+#[derive(Debug, Clone, Default)]
+pub struct Response {
+    /// Whether all conditions held.
+    pub succeeded: bool,
+    /// The revision of etcd after the transaction.
+    pub revision: i64,
+    /// What all reads have found, each in the order of the keys.
+    pub entries: Vec<KeyValue>,
+}
+
+/// A key with its value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyValue {
+    /// The key.
+    pub key: String,
+    /// The value.
+    pub value: Vec<u8>,
+    /// The revision at which the key was created.
+    pub create_revision: i64,
+}
+
+/// Why a request has failed. It may have run nevertheless, or may still run.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EtcdError {
+    /// etcd cannot be reached or cannot serve now.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The settings do not fit this etcd: credentials, certificates or the protocol.
+    #[error("{0}")]
+    Misconfigured(String),
+}
+
+/// A client of etcd. Each call blocks for a limited time, and returns an [`EtcdError`] if it has no answer by then.
+#[allow(clippy::missing_errors_doc)]
+pub trait Etcd: fmt::Debug + Send + Sync {
+    /// Runs a transaction.
+    fn transaction(&self, transaction: &Transaction) -> Result<Response, EtcdError>;
+
+    /// Creates a lease that lasts at least `ttl_s` seconds.
+    fn grant_lease(&self, ttl_s: u64) -> Result<LeaseId, EtcdError>;
+
+    /// Renews a lease, and returns for how many seconds; 0 if it has ended.
+    fn renew_lease(&self, lease: LeaseId) -> Result<u64, EtcdError>;
+
+    /// Ends a lease. One that has ended already is no error.
+    fn revoke_lease(&self, lease: LeaseId) -> Result<(), EtcdError>;
+
+    /// Discards the history of all keys before a revision. One that is discarded already is no error.
+    fn compact(&self, revision: i64) -> Result<(), EtcdError>;
+}

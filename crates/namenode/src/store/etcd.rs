@@ -1,0 +1,306 @@
+//! The store in etcd: a checkpoint and a log of the decisions since, written by one leader at a time (R22).
+//!
+//! The log is a sequence of JSON arrays of [`Decision`]s, the first of which is the checkpoint. etcd limits the size of a request, so the
+//! log is cut into numbered chunks. The key `head` says which chunks count: writing it commits a group. Every transaction requires that
+//! the leader's key in the election exists, and that `head` is as this leader has last seen it.
+
+use std::sync::Arc;
+
+use annulet_cluster::coordinator::{Decision, DurableState};
+use annulet_cluster::message::ClusterId;
+use annulet_cluster::mutant::{self, Mutant};
+use annulet_net::LogRateLimiter;
+use annulet_ring::Generation;
+use serde::{Deserialize, Serialize};
+
+use super::{MetaStore, StoreError};
+use crate::etcd::{Compare, Etcd, Operation, Response, Transaction};
+use crate::publisher::json;
+
+/// Version of the format; a store with another one is refused.
+const FORMAT: u32 = 1;
+/// The largest chunk, in bytes. etcd accepts 1.5 MB in a request by default.
+const CHUNK_BYTES_MAX: usize = if cfg!(annulet_sim) { 2 << 10 } else { 256 << 10 };
+/// Chunks that are read with one request.
+const READ_CHUNKS_MAX: u64 = 32;
+/// A new checkpoint is written when the log has this many chunks...
+const LOG_CHUNKS_MAX: u64 = if cfg!(annulet_sim) { 40 } else { 1000 };
+/// ...or more bytes than this and than twice its checkpoint.
+const LOG_BYTES_MAX: usize = 2 << 20;
+
+/// The names of a cluster's keys in etcd.
+#[derive(Debug, Clone)]
+pub struct EtcdKeys {
+    /// Ends with a slash.
+    prefix: String,
+}
+
+impl EtcdKeys {
+    /// Creates the names below `prefix`.
+    pub fn new(prefix: &str) -> Self {
+        Self { prefix: format!("{}/", prefix.trim_end_matches('/')) }
+    }
+
+    /// Returns the key that says which chunks of the log count.
+    pub fn head(&self) -> String {
+        format!("{}head", self.prefix)
+    }
+
+    /// Returns the key with the fingerprint of the cluster secret.
+    pub(crate) fn secret_fingerprint(&self) -> String {
+        format!("{}secret-fingerprint", self.prefix)
+    }
+
+    /// Returns the key of a chunk of the log.
+    pub fn chunk(&self, number: u64) -> String {
+        format!("{}log/{number:020}", self.prefix)
+    }
+
+    /// Returns the key of the NameNode that has this lease. The names are in the order of the numbers.
+    pub(crate) fn candidate(&self, lease: u64) -> String {
+        format!("{}election/{lease:016x}", self.prefix)
+    }
+
+    fn corrupt(&self, reason: impl std::fmt::Display) -> StoreError {
+        StoreError::EtcdCorrupt { prefix: self.prefix.clone(), reason: reason.to_string() }
+    }
+}
+
+/// The value of the key `head`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogHead {
+    format: u32,
+    /// The cluster.
+    pub cluster_id: ClusterId,
+    /// The generation of the latest leader.
+    pub generation: Generation,
+    /// The number of the chunk with which the checkpoint begins.
+    pub first: u64,
+    /// The number after the last chunk. Chunks from there on are left over from a group that was not committed.
+    pub end: u64,
+    /// The election key of the writer, so that two leaders never write the same value.
+    writer: String,
+}
+
+impl LogHead {
+    /// Parses the value of the key `head`.
+    ///
+    /// # Errors
+    /// When it is no head, or has another format.
+    pub fn parse(keys: &EtcdKeys, value: &[u8]) -> Result<Self, StoreError> {
+        let malformed = |error| keys.corrupt(format!("the key head is malformed: {error}"));
+        let head: serde_json::Value = serde_json::from_slice(value).map_err(malformed)?;
+        match head["format"].as_u64().filter(|&it| it != u64::from(FORMAT)) {
+            Some(found) => Err(StoreError::EtcdFormat { found, supported: FORMAT }),
+            None => serde_json::from_value(head).map_err(malformed),
+        }
+    }
+}
+
+/// The committed log.
+#[derive(Debug, Clone, Default)]
+struct Log {
+    /// The value of the key `head`; `None` if the store is new.
+    head: Option<Vec<u8>>,
+    chunks: std::ops::Range<u64>,
+    bytes: usize,
+    checkpoint_bytes: usize,
+}
+
+/// The store of one leader. After [`StoreError::Fenced`] it is of no further use.
+#[derive(Debug)]
+pub(crate) struct EtcdStore {
+    etcd: Arc<dyn Etcd>,
+    keys: EtcdKeys,
+    /// The leader's key in the election. No NameNode creates it a second time.
+    fence: String,
+    options: EtcdStoreOptions,
+    /// The state after the committed log; before the first commit to a new store, the state to import.
+    state: Option<DurableState>,
+    log: Log,
+    /// The revision of the last checkpoint, or else of the load.
+    revision: i64,
+    was_emptied: bool,
+}
+
+/// How an [`EtcdStore`] starts and is maintained.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct EtcdStoreOptions {
+    /// The state with which an empty etcd is filled.
+    pub(crate) import: Option<Arc<DurableState>>,
+    /// Whether this process has seen a state in etcd, so that an empty one has lost it.
+    pub(crate) had_state: bool,
+    /// Whether etcd's history is compacted with each checkpoint.
+    pub(crate) compacts: bool,
+}
+
+impl EtcdStore {
+    /// Creates the store of the leader whose key in the election is `fence`.
+    pub(crate) fn new(
+        etcd: Arc<dyn Etcd>,
+        keys: EtcdKeys,
+        fence: String,
+        options: EtcdStoreOptions,
+    ) -> Self {
+        Self {
+            etcd,
+            keys,
+            fence,
+            options,
+            state: None,
+            log: Log::default(),
+            revision: 0,
+            was_emptied: false,
+        }
+    }
+
+    /// Runs operations if this NameNode still leads and nothing else has written. Else the response has the present head.
+    fn fenced(&self, operations: Vec<Operation>) -> Result<Response, StoreError> {
+        let key = self.keys.head();
+        let failure = vec![Operation::get(&key)];
+        let is_unchanged = match self.log.head.clone() {
+            Some(value) => Compare::Equal { key, value },
+            None => Compare::Missing(key),
+        };
+        let compare = match mutant::is(Mutant::M19) {
+            true => Vec::new(),
+            false => vec![Compare::Exists(self.fence.clone()), is_unchanged],
+        };
+        Ok(self.etcd.transaction(&Transaction { compare, success: operations, failure })?)
+    }
+
+    /// Reads the committed chunks.
+    fn read_log(&self) -> Result<Vec<u8>, StoreError> {
+        let mut bytes = Vec::new();
+        for first in self.log.chunks.clone().step_by(READ_CHUNKS_MAX as usize) {
+            let end = self.log.chunks.end.min(first.saturating_add(READ_CHUNKS_MAX));
+            let response =
+                self.fenced(vec![Operation::Read(self.keys.chunk(first)..self.keys.chunk(end))])?;
+            if !response.succeeded {
+                return Err(StoreError::Fenced);
+            }
+            if !response
+                .entries
+                .iter()
+                .map(|it| it.key.clone())
+                .eq((first..end).map(|it| self.keys.chunk(it)))
+            {
+                return Err(self
+                    .keys
+                    .corrupt(format!("a key from log/{first} to log/{} is missing", end - 1)));
+            }
+            response.entries.iter().for_each(|it| bytes.extend(&it.value));
+        }
+        Ok(bytes)
+    }
+
+    /// Discards etcd's history up to the previous checkpoint: else it would keep every chunk that was ever written.
+    fn compact(&mut self, checkpoint_revision: i64) {
+        static LOG: LogRateLimiter = LogRateLimiter::new();
+        let previous = std::mem::replace(&mut self.revision, checkpoint_revision);
+        if self.options.compacts
+            && let Err(error) = self.etcd.compact(previous)
+            && LOG.check().is_some()
+        {
+            tracing::warn!(%error, "etcd's history is not compacted; if etcd does that itself, set etcd_compact = false");
+        }
+    }
+}
+
+impl MetaStore for EtcdStore {
+    fn load(&mut self) -> Result<Option<DurableState>, StoreError> {
+        let success = vec![Operation::get(&self.keys.head())];
+        let mut response =
+            self.etcd.transaction(&Transaction { success, ..Transaction::default() })?;
+        self.revision = response.revision;
+        let Some(entry) = response.entries.pop() else {
+            self.was_emptied = self.options.had_state;
+            self.state = self.options.import.take().map(Arc::unwrap_or_clone);
+            return Ok(self.state.clone());
+        };
+        let head = LogHead::parse(&self.keys, &entry.value)?;
+        self.log = Log { head: Some(entry.value), chunks: head.first..head.end, ..Log::default() };
+        let bytes = self.read_log()?;
+        let mut state = DurableState::default();
+        let mut groups = serde_json::Deserializer::from_slice(&bytes).into_iter::<Vec<Decision>>();
+        while let Some(group) = groups.next() {
+            for decision in group.map_err(|error| self.keys.corrupt(error))? {
+                state.apply(&decision).map_err(|error| self.keys.corrupt(error))?;
+            }
+            if self.log.checkpoint_bytes == 0 {
+                self.log.checkpoint_bytes = groups.byte_offset();
+            }
+        }
+        if (&state.cluster_id, state.generation) != (&head.cluster_id, head.generation) {
+            return Err(self.keys.corrupt("the log does not match the key head"));
+        }
+        self.log.bytes = bytes.len();
+        self.state = Some(state);
+        Ok(self.state.clone())
+    }
+
+    fn was_emptied(&self) -> bool {
+        self.was_emptied
+    }
+
+    /// Nothing here changes before the commit is confirmed, so a retry sends the same transactions. A transaction that is delayed
+    /// beyond the commit finds another head, and does nothing.
+    fn apply(&mut self, decisions: &[Decision]) -> Result<(), StoreError> {
+        let mut state = self.state.clone().unwrap_or_default();
+        decisions.iter().try_for_each(|decision| state.apply(decision))?;
+        let old = &self.log;
+        let is_checkpoint = old.head.is_none()
+            || old.chunks.end - old.chunks.start >= LOG_CHUNKS_MAX
+            || old.bytes > LOG_BYTES_MAX.max(2 * old.checkpoint_bytes);
+        let mut bytes = Vec::new();
+        if is_checkpoint {
+            bytes.extend(json(&self.state.clone().unwrap_or_default().to_decisions()));
+        }
+        bytes.extend(json(&decisions));
+        let end = old.chunks.end + bytes.len().div_ceil(CHUNK_BYTES_MAX) as u64;
+        let first = if is_checkpoint { old.chunks.end } else { old.chunks.start };
+        let head = LogHead {
+            format: FORMAT,
+            cluster_id: state.cluster_id.clone(),
+            generation: state.generation,
+            first,
+            end,
+            writer: self.fence.clone(),
+        };
+        let head = json(&head).to_vec();
+        let mut revision = self.revision;
+        for (number, chunk) in (old.chunks.end..).zip(bytes.chunks(CHUNK_BYTES_MAX)) {
+            let put =
+                |key, value: &[u8]| Operation::Put { key, value: value.to_vec(), lease: None };
+            let mut operations = vec![put(self.keys.chunk(number), chunk)];
+            if number + 1 == end {
+                operations.push(put(self.keys.head(), &head));
+                let obsolete = self.keys.chunk(0)..self.keys.chunk(first);
+                operations
+                    .extend((is_checkpoint && first > 0).then_some(Operation::Delete(obsolete)));
+            }
+            let response = self.fenced(operations)?;
+            revision = response.revision;
+            match response.succeeded {
+                true => {}
+                // An earlier try, which got no answer, has committed the group.
+                false if response.entries.iter().any(|it| it.value == head) => break,
+                false => return Err(StoreError::Fenced),
+            }
+        }
+        self.log = Log {
+            head: Some(head),
+            chunks: first..end,
+            bytes: if is_checkpoint { bytes.len() } else { old.bytes + bytes.len() },
+            checkpoint_bytes: if is_checkpoint { bytes.len() } else { old.checkpoint_bytes },
+        };
+        self.state = Some(state);
+        if is_checkpoint && first > 0 {
+            self.compact(revision);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;
