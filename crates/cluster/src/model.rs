@@ -5,7 +5,8 @@
 //! [`crate::view::View`] are those of the product; sockets, tables and clocks are replaced by queues, short lists and a
 //! number. Clients write, and there is a limited number of faults: links and streams break, and each end notices it
 //! separately; processes die and return empty; the NameNode dies before or after a decision is durable, declares a
-//! running node dead, or receives a message twice; timeouts end.
+//! running node dead, or receives a message twice; timeouts end; a stand-by takes over while the former
+//! leader goes on.
 //!
 //! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it. [`replication`] is a second
 //! model, of replicas and failover.

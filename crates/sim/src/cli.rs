@@ -48,6 +48,9 @@ struct Args {
     /// Whether the DataNodes have data directories; by default the seed chooses, and with --mutants the mutant.
     #[arg(long, value_name = "true|false")]
     data_dirs: Option<bool>,
+    /// Whether there are two NameNodes on etcd; by default the seed chooses, and with --mutants the mutant.
+    #[arg(long, value_name = "true|false")]
+    etcd: Option<bool>,
     /// Print a line for each seed, not only for those with violations.
     #[arg(long)]
     verbose: bool,
@@ -69,13 +72,14 @@ pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
     let chosen: Vec<Mutant> = args.mutants.concat();
     let faults: Vec<FaultKind> = args.faults.iter().flatten().copied().collect();
-    let Args { replicas, replication, data_dirs, .. } = args;
-    let mut options = RunOptions { faults, replicas, replication, data_dirs };
+    let Args { replicas, replication, data_dirs, etcd, .. } = args;
+    let mut options = RunOptions { faults, replicas, replication, data_dirs, etcd };
     let outcome = match args.seed {
         Some(seed) => {
             let mutant = chosen.first().copied();
             mutant::choose(mutant);
             options.data_dirs = data_dirs.or(mutant.map(Mutant::needs_data_dir));
+            options.etcd = etcd.or(mutant.map(Mutant::needs_etcd));
             one(seed, &options, (!args.report).then_some(&args.trace))
         }
         None => {
@@ -173,6 +177,7 @@ fn all(seeds: &SeedRunner, verbose: bool) -> io::Result<bool> {
         .faults
         .iter()
         .filter(|kind| !kind.needs_data_dir() || seeds.options.data_dirs != Some(false))
+        .filter(|kind| !kind.needs_etcd() || seeds.options.etcd != Some(false))
         .filter(|kind| !has_fired(kind))
         .map(|kind| kind.name())
         .collect();

@@ -18,13 +18,12 @@ use migrations::ActiveMigrations;
 pub(crate) use migrations::MigrationStage;
 use outage::PendingOutage;
 
+use crate::etcd::EtcdBackup;
 use crate::plan::NODES_MAX;
-use crate::world::{NAMENODE_HOST, Process, SimCluster, TICK, node_host, node_name};
+use crate::world::{Process, SimCluster, TICK, node_host, node_name};
 
 /// The stream of random numbers for victims and times.
 const FAULT_STREAM: u64 = 0xfa_0172;
-/// Name of the NameNode's host.
-const NAMENODE_NAME: &str = "n";
 /// The largest duration of most faults, in milliseconds.
 const SHORT_MS_MAX: u64 = 600;
 const LONG_MS_MAX: u64 = 4000;
@@ -88,6 +87,25 @@ enum FaultRepair {
     Resume { host: u32 },
     Disk,
     DataDisk { host: u32 },
+    Etcd { kind: FaultKind, host: u32 },
+}
+
+/// An earlier state of the NameNodes' store.
+#[derive(Default)]
+struct StoreBackup {
+    /// `None`: the store is empty.
+    stored: Option<DurableState>,
+    /// The keys of that state, in a run with etcd.
+    etcd: EtcdBackup,
+}
+
+impl StoreBackup {
+    fn restore(self, world: &SimCluster) {
+        if let Some(etcd) = &world.etcd {
+            etcd.state().restore(self.etcd);
+        }
+        world.disk.content().restore_backup(self.stored);
+    }
 }
 
 /// The faults of a run.
@@ -101,7 +119,7 @@ pub(crate) struct FaultInjector {
     busy: BTreeSet<(String, String)>,
     latency_max: Duration,
     /// Earlier states of the NameNode's disk.
-    copies: Vec<DurableState>,
+    copies: Vec<StoreBackup>,
     /// Number of faults by kind and moment.
     pub(crate) fired: BTreeMap<(FaultKind, MigrationStage), u64>,
 }
@@ -133,7 +151,9 @@ impl FaultInjector {
         self.repair_due(sim, world);
         // A copy may be needed later; any time is suitable.
         if self.random.below(400) == 0 {
-            self.copies.extend(world.disk.content().stored.clone());
+            let etcd = world.etcd.as_ref().map(|it| it.state().backup()).unwrap_or_default();
+            let stored = world.disk.content().stored.clone();
+            self.copies.extend(stored.is_some().then_some(StoreBackup { stored, etcd }));
         }
         let due = self.to_come.iter().take_while(|fault| fault.at <= since).count();
         if due == 0 {
@@ -197,8 +217,8 @@ impl FaultInjector {
         match kind {
             FaultKind::Delay | FaultKind::Hold | FaultKind::Cut | FaultKind::OneWayCut => {
                 let other = match to_namenode {
-                    true => NAMENODE_NAME.to_owned(),
-                    false => self.other_end(nodes, node),
+                    true => world.leader().name.to_owned(),
+                    false => self.other_end(world, nodes, node),
                 };
                 let ends = match self.random.percent(50) {
                     true => (node_name(node), other),
@@ -209,7 +229,7 @@ impl FaultInjector {
             FaultKind::Stop => {
                 let name = node_name(node);
                 let mut is_stopped = false;
-                for other in hosts(nodes).into_iter().filter(|other| *other != name) {
+                for other in hosts(world, nodes).into_iter().filter(|other| *other != name) {
                     is_stopped |=
                         self.begin_link(sim, world, (name.clone(), other), FaultKind::Hold, until);
                 }
@@ -217,7 +237,7 @@ impl FaultInjector {
             }
             FaultKind::Pause => self.pause(world, node, until),
             FaultKind::Drift => {
-                self.drift();
+                self.drift(world);
                 true
             }
             FaultKind::Crash if world.persistence.is_none() => {
@@ -235,18 +255,27 @@ impl FaultInjector {
             FaultKind::LostStore => {
                 // A node that has not joined yet would start another cluster with the empty NameNode.
                 let has_joined = |&node: &usize| world.joined.borrow().contains(&node_host(node));
-                let has_crashed = nodes.iter().all(has_joined)
-                    && self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until);
+                let has_crashed =
+                    nodes.iter().all(has_joined) && self.crash_leader(sim, world, until);
                 if has_crashed {
-                    world.disk.content().restore_backup(None);
+                    StoreBackup::default().restore(world);
                 }
                 has_crashed
             }
-            FaultKind::NameNodeCrash => self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until),
+            FaultKind::NameNodeCrash => self.crash_leader(sim, world, until),
             FaultKind::StaleStore => self.restore_backup(sim, world, until),
             FaultKind::DiskFull => {
                 world.disk.content().full = true;
                 self.repairs.push((until, FaultRepair::Disk));
+                true
+            }
+            FaultKind::NameNodePause
+            | FaultKind::EtcdCut
+            | FaultKind::EtcdOutage
+            | FaultKind::EtcdTimeouts => {
+                let host = world.leader().number;
+                set_etcd_fault(world, kind, host, true);
+                self.repairs.push((until, FaultRepair::Etcd { kind, host }));
                 true
             }
             FaultKind::Clock => {
@@ -281,9 +310,11 @@ impl FaultInjector {
     }
 
     /// Gives the boot clock of every host a new rate, including the hosts that join later. The extremes are frequent.
-    fn drift(&mut self) {
+    fn drift(&mut self, world: &SimCluster) {
         let max = i64::from(DRIFT_PPM_MAX);
-        for host in (0..NODES_MAX).map(node_host).chain([NAMENODE_HOST]) {
+        for host in
+            (0..NODES_MAX).map(node_host).chain(world.namenodes().iter().map(|it| it.number))
+        {
             let drift_ppm = (self.random.below(4 * max as u64) as i64 - 2 * max).clamp(-max, max);
             tracing::warn!(host, drift_ppm, "a boot clock drifts");
             sim::set_drift_ppm(host, drift_ppm);
@@ -295,19 +326,24 @@ impl FaultInjector {
         if self.copies.is_empty() {
             return false;
         }
-        let copy = self.copies.swap_remove(self.random.below(self.copies.len() as u64) as usize);
+        let backup = self.copies.swap_remove(self.random.below(self.copies.len() as u64) as usize);
+        let Some(copy) = &backup.stored else { return false };
         // The backup of a store that had just been lost is as good as none: a new node would start another cluster with it.
         let is_foreign =
             world.disk.content().stored.as_ref().is_none_or(|it| it.cluster_id != copy.cluster_id);
-        if is_foreign && copy.members.is_empty()
-            || !self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until)
-        {
+        if is_foreign && copy.members.is_empty() || !self.crash_leader(sim, world, until) {
             return false;
         }
         let (generation, version) = (copy.generation.0, copy.version);
         tracing::warn!(generation, version, "the store is restored from a backup");
-        world.disk.content().restore_backup(Some(copy));
+        backup.restore(world);
         true
+    }
+
+    /// Kills the NameNode that leads.
+    fn crash_leader(&mut self, sim: &mut Sim<'_>, world: &SimCluster, until: Duration) -> bool {
+        let host = world.leader();
+        self.crash(sim, world, host.number, host.name, until)
     }
 
     fn crash(
@@ -389,6 +425,7 @@ impl FaultInjector {
                 FaultRepair::Start { name } => sim.bounce(name.as_str()),
                 FaultRepair::Resume { host } => sim::resume(host),
                 FaultRepair::Disk => world.disk.content().full = false,
+                FaultRepair::Etcd { kind, host } => set_etcd_fault(world, kind, host, false),
                 FaultRepair::DataDisk { host } => {
                     with_disk(host, |disk| disk.faults = DiskFaults::default());
                 }
@@ -397,20 +434,33 @@ impl FaultInjector {
     }
 
     /// Returns another host: in half of the cases the NameNode.
-    fn other_end(&mut self, nodes: &[usize], node: usize) -> String {
-        let mut others = hosts(nodes);
+    fn other_end(&mut self, world: &SimCluster, nodes: &[usize], node: usize) -> String {
+        let mut others = hosts(world, nodes);
         others.retain(|name| *name != node_name(node));
         match self.random.percent(40) {
-            true => NAMENODE_NAME.to_owned(),
+            true => world.leader().name.to_owned(),
             false => others.swap_remove(self.random.below(others.len() as u64) as usize),
         }
     }
 }
 
+/// Begins or ends a fault of etcd, or of the NameNode on `host`.
+fn set_etcd_fault(world: &SimCluster, kind: FaultKind, host: u32, is_on: bool) {
+    let Some(mut etcd) = world.etcd.as_ref().map(|it| it.state()) else { return };
+    match (kind, is_on) {
+        (FaultKind::NameNodePause, true) => sim::pause(host),
+        (FaultKind::NameNodePause, false) => sim::resume(host),
+        (FaultKind::EtcdCut, true) => _ = etcd.cut_off.insert(host),
+        (FaultKind::EtcdCut, false) => _ = etcd.cut_off.remove(&host),
+        (FaultKind::EtcdOutage, _) => etcd.is_down = is_on,
+        _ => etcd.is_overloaded = is_on,
+    }
+}
+
 /// Returns the hosts between which there may be faults.
-fn hosts(nodes: &[usize]) -> Vec<String> {
+fn hosts(world: &SimCluster, nodes: &[usize]) -> Vec<String> {
     let nodes = nodes.iter().map(|&index| node_name(index));
-    nodes.chain([NAMENODE_NAME.to_owned()]).collect()
+    nodes.chain(world.namenodes().iter().map(|it| it.name.to_owned())).collect()
 }
 
 fn ordered(ends: &(String, String)) -> (String, String) {

@@ -9,6 +9,7 @@
 //! | `plan` | derives a run from its seed: latencies, replicas, joins, drains, faults |
 //! | `world` | the hosts with their software, and the state that they share with the run |
 //! | `disk` | the NameNode's store, and the history of its decisions |
+//! | `etcd` | the etcd of runs with two NameNodes |
 //! | `faults` | causes faults and ends them |
 //! | `workload` | clients whose writes can all be found again |
 //! | `object` | operations on keys of all types, and the sequential model that their histories must fit |
@@ -21,6 +22,7 @@
 
 mod check;
 mod disk;
+mod etcd;
 mod faults;
 mod history;
 mod object;

@@ -1,5 +1,6 @@
 //! Derives the plan of a run from its seed: network latency, replicas, joins and drains, and faults.
 
+mod etcd;
 mod persistence;
 
 use std::time::Duration;
@@ -89,6 +90,8 @@ pub struct RunOptions {
     pub replication: Option<ReplicationMode>,
     /// Whether the DataNodes have data directories; `None`: the seed chooses.
     pub data_dirs: Option<bool>,
+    /// Whether there are two NameNodes on etcd; `None`: the seed chooses.
+    pub etcd: Option<bool>,
 }
 
 /// The plan of a run. Times count from the moment at which the clients begin.
@@ -102,6 +105,8 @@ pub(crate) struct RunPlan {
     pub(crate) replication: ReplicationPolicy,
     /// How the DataNodes use their data directories; `None`: they have none.
     pub(crate) persistence: Option<PersistencePlan>,
+    /// Whether there are two NameNodes, with their store in etcd.
+    pub(crate) has_etcd: bool,
     /// Whether the only event is one crash of a settled cluster with synchronous replicas.
     pub(crate) is_single_crash: bool,
     /// Joins, and the requests of an administrator.
@@ -132,12 +137,17 @@ impl RunPlan {
     pub(crate) fn new(seed: u64, options: &RunOptions) -> Self {
         let mut plan = Self::without_persistence(seed, options);
         plan.add_persistence(seed, options);
+        plan.add_etcd(seed, options);
         plan
     }
 
     /// Creates the part of the plan that does not depend on data directories.
     fn without_persistence(seed: u64, options: &RunOptions) -> Self {
-        let kinds = options.faults.iter().copied().filter(|kind| !kind.needs_data_dir());
+        let kinds = options
+            .faults
+            .iter()
+            .copied()
+            .filter(|kind| !kind.needs_data_dir() && !kind.needs_etcd());
         let mut plan = Self::without_replicas(seed, &kinds.collect::<Vec<_>>());
         let mut random = Random::new(seed, REPLICATION_STREAM);
         let replicas = options.replicas.unwrap_or([0, 0, 1, 1, 2][random.below(5) as usize]);
@@ -229,6 +239,7 @@ impl RunPlan {
             latency_max,
             replication,
             persistence: None,
+            has_etcd: false,
             is_single_crash,
             changes,
             faults,

@@ -121,8 +121,10 @@ impl Simulation<'_> {
     }
 
     fn whole(&mut self) {
-        let world = Rc::clone(&self.world);
-        self.sim.host("n", move || world::namenode(Rc::clone(&world)));
+        for &host in self.world.namenodes() {
+            let world = Rc::clone(&self.world);
+            self.sim.host(host.name, move || world::namenode(Rc::clone(&world), host));
+        }
         for index in 0..self.plan.initial_nodes {
             self.start_node(index);
         }
@@ -253,6 +255,9 @@ impl Simulation<'_> {
         }
         let now = self.sim.elapsed();
         sim::set_now(now);
+        if let Some(etcd) = &self.world.etcd {
+            etcd.state().step(now);
+        }
         self.checks.step(&self.world, now);
         self.faults.begin_outages(&mut self.sim, &self.world, &self.nodes);
         self.supervise();
@@ -271,7 +276,12 @@ impl Simulation<'_> {
         }
         for (host, reason) in ended {
             let node = self.nodes.iter().copied().find(|&index| node_host(index) == host);
-            let name = node.map_or_else(|| "n".to_owned(), node_name);
+            let namenode = self.world.namenodes().iter().find(|it| it.number == host);
+            let name =
+                node.map(node_name).or(namenode.map(|it| it.name.to_owned())).unwrap_or_default();
+            if namenode.is_some() && self.world.etcd.is_some() {
+                self.checks.violated(format!("R22: the NameNode {name} has ended: {reason}"));
+            }
             self.sim.crash(name.as_str());
             if reason.starts_with(LEFT) {
                 self.world.drained.borrow_mut().insert(name);

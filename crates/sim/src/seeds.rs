@@ -86,6 +86,9 @@ impl SeedRunner {
         if let Some(data_dirs) = self.options.data_dirs {
             command.args(["--data-dirs", &data_dirs.to_string()]);
         }
+        if let Some(etcd) = self.options.etcd {
+            command.args(["--etcd", &etcd.to_string()]);
+        }
         if let Some(mutant) = self.mutant {
             command.args(["--mutants", &format!("{mutant:?}")]);
         }

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::replication::ReplicationPolicy;
@@ -17,6 +18,7 @@ use tokio::task::LocalSet;
 
 use crate::check::{self, DurabilityChecker};
 use crate::disk::Disk;
+use crate::etcd::{self, SimEtcd};
 use crate::history::History;
 use crate::object::ObjectHistory;
 use crate::plan::{NODES_MAX, PersistencePlan, RunPlan};
@@ -28,10 +30,9 @@ pub(crate) const TICK: Duration = Duration::from_millis(1);
 const SKEW_MS_MAX: u64 = 3_600_000;
 /// The stream of random numbers from which errors of wall clocks are drawn.
 const SKEW_STREAM: u64 = 0x5e_c0de;
-/// Host and port of the NameNode.
-pub(crate) const NAMENODE: &str = "n:7000";
-/// Number of the NameNode's host.
-pub(crate) const NAMENODE_HOST: u32 = 1;
+/// The hosts of the NameNodes. The second exists only in runs with etcd.
+const NAMENODES: [NameNodeHost; 2] =
+    [NameNodeHost { number: 1, name: "n" }, NameNodeHost { number: 2, name: "m" }];
 /// Number of the first DataNode's host.
 const NODE_HOST_FIRST: u32 = 10;
 /// The beginning of the error with which a DataNode ends after leaving the cluster.
@@ -39,11 +40,26 @@ pub(crate) const LEFT: &str = "has left: ";
 /// Workers of each DataNode: more than one, so that several threads' state is involved.
 const WORKERS: usize = 2;
 
+/// The host of a NameNode.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NameNodeHost {
+    pub(crate) number: u32,
+    pub(crate) name: &'static str,
+}
+
+impl NameNodeHost {
+    pub(crate) fn address(self) -> String {
+        format!("{}:7000", self.name)
+    }
+}
+
 /// The state that all software of a run shares with the run itself.
 #[derive(Debug)]
 pub(crate) struct SimCluster {
     pub(crate) seed: u64,
     pub(crate) disk: Disk,
+    /// `None`: there is one NameNode, with its store on `disk`.
+    pub(crate) etcd: Option<SimEtcd>,
     pub(crate) history: RefCell<History>,
     pub(crate) objects: RefCell<ObjectHistory>,
     /// Names of the hosts that a fault has affected, so that their nodes may be dead or seem so.
@@ -111,11 +127,29 @@ pub(crate) struct Process {
 }
 
 impl SimCluster {
+    /// Returns the hosts of the NameNodes of this run.
+    pub(crate) fn namenodes(&self) -> &'static [NameNodeHost] {
+        &NAMENODES[..1 + usize::from(self.etcd.is_some())]
+    }
+
+    /// Returns the addresses of all NameNodes, with commas.
+    pub(crate) fn namenode_addresses(&self) -> String {
+        self.namenodes().iter().map(|it| it.address()).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the host of the elected NameNode, or else of the first one.
+    pub(crate) fn leader(&self) -> NameNodeHost {
+        let name = self.etcd.as_ref().and_then(|it| it.state().leader());
+        NAMENODES.into_iter().find(|it| Some(it.name) == name.as_deref()).unwrap_or(NAMENODES[0])
+    }
+
     pub(crate) fn new(seed: u64, plan: &RunPlan) -> Rc<Self> {
         let RunPlan { initial_nodes, replication, persistence, .. } = *plan;
+        let disk = Disk::new(replication);
         Rc::new(Self {
             seed,
-            disk: Disk::new(replication),
+            etcd: plan.has_etcd.then(|| SimEtcd::new(seed, disk.clone())),
+            disk,
             history: RefCell::default(),
             objects: RefCell::default(),
             hit: RefCell::default(),
@@ -206,25 +240,33 @@ pub(crate) fn node_host(index: usize) -> u32 {
     NODE_HOST_FIRST + index as u32
 }
 
-/// Runs the software of the NameNode's host.
-pub(crate) async fn namenode(world: Rc<SimCluster>) -> turmoil::Result {
-    world.boot(NAMENODE_HOST);
+/// Runs the software of a NameNode's host.
+pub(crate) async fn namenode(world: Rc<SimCluster>, host: NameNodeHost) -> turmoil::Result {
+    world.boot(host.number);
     let config = annulet_namenode::Config {
         listen: "0.0.0.0:7000".to_owned(),
+        announce: Some(host.address()),
+        etcd_prefix: etcd::PREFIX.to_owned(),
+        // No real file is there, so nothing is imported.
+        data_dir: "/nonexistent".into(),
         bootstrap_nodes: world.initial_nodes,
         replicas: world.replication.replicas,
         replication: world.replication.mode.to_string(),
         ..annulet_namenode::Config::default()
     };
-    let ended = match NameNode::start(config, Box::new(world.disk.clone())).await {
+    let started = match world.etcd.clone() {
+        Some(etcd) => NameNode::start_on_etcd(&config, Arc::new(etcd)),
+        None => NameNode::start(config, Box::new(world.disk.clone())).await,
+    };
+    let ended = match started {
         Ok(mut namenode) => {
-            world.change(NAMENODE_HOST, |process| process.ready = true);
+            world.change(host.number, |process| process.ready = true);
             format!("{:?}", namenode.ended().await)
         }
         Err(error) => error.to_string(),
     };
     tracing::error!(%ended, "the NameNode has ended");
-    world.change(NAMENODE_HOST, |process| process.ended = Some(ended));
+    world.change(host.number, |process| process.ended = Some(ended));
     // turmoil does not simulate a host whose software has returned; the run ends it like a crash.
     pending().await
 }
@@ -251,7 +293,7 @@ async fn serve(
     let mut config = Config {
         listen: "0.0.0.0:7001".to_owned(),
         announce: Some(node_name(index)),
-        namenode: NAMENODE.to_owned(),
+        namenode: world.namenode_addresses(),
         protected_mode: false,
         ..Config::default()
     };

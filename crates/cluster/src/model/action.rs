@@ -26,6 +26,8 @@ pub(super) struct FaultBudget {
     pub(super) false_deaths: u8,
     /// Deaths of the NameNode.
     pub(super) name_node_crashes: u8,
+    /// Takeovers by a stand-by while the leader still runs.
+    pub(super) takeovers: u8,
     /// Batches that reach a timeout.
     pub(super) timeouts: u8,
     /// Repeated requests of batches in doubt.
@@ -49,6 +51,7 @@ pub(super) const NOTHING: FaultBudget = FaultBudget {
     crashes: 0,
     false_deaths: 0,
     name_node_crashes: 0,
+    takeovers: 0,
     timeouts: 0,
     queries: 0,
     repeats: 0,
@@ -93,6 +96,12 @@ pub(super) enum Action {
     NameNodeStart,
     /// The NameNode starts with a backup of its store that was made before the first migration.
     NameNodeStartOnBackup,
+    /// The leader's lease ends, and a stand-by takes over. The former leader keeps its links.
+    Takeover,
+    /// The former leader notices that, and closes its links.
+    StepDown,
+    /// A DataNode connects to the former leader.
+    ConnectToDeposed(usize),
     /// Pauses end.
     Wait,
 }
@@ -106,6 +115,9 @@ impl ModelCluster {
 
     fn ordinary_actions(&self, actions: &mut Vec<Action>) {
         let up = self.name_node.is_some();
+        if self.deposed.is_some() {
+            actions.push(Action::StepDown);
+        }
         for (n, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.running) {
             if self.budget.writes > 0 && node.slot.access(true) == Access::Run {
                 actions.push(Action::Write(n));
@@ -159,7 +171,7 @@ impl ModelCluster {
             if budget.cuts > 0 && link.node_open && link.name_open {
                 actions.extend([Action::Cut(link.id), Action::CutAtNameNode(link.id)]);
             }
-            if up && link.name_open && !link.up.is_empty() {
+            if up && link.name_open && !link.is_deposed && !link.up.is_empty() {
                 if budget.name_node_crashes > 0 {
                     actions.push(Action::UpThenCrash(link.id));
                     if mutant::is(Mutant::M10) {
@@ -185,6 +197,9 @@ impl ModelCluster {
                     actions.push(Action::Tick(n, outgoing.batch.attempt()));
                 }
             }
+            if budget.cuts > 0 && node.link.is_none() && self.deposed.is_some() {
+                actions.push(Action::ConnectToDeposed(n));
+            }
             if budget.crashes > 0 {
                 actions.push(Action::Crash(n));
             }
@@ -194,6 +209,9 @@ impl ModelCluster {
         }
         if budget.name_node_crashes > 0 && up {
             actions.push(Action::NameNodeCrash);
+        }
+        if budget.takeovers > 0 && up && self.deposed.is_none() {
+            actions.push(Action::Takeover);
         }
         if budget.restores > 0 && !up {
             actions.push(Action::NameNodeStartOnBackup);
@@ -264,6 +282,16 @@ impl ModelCluster {
                 self.restored = true;
                 self.forget();
                 self.name_node_start();
+            }
+            Action::Takeover => {
+                self.spend(|budget| &mut budget.takeovers);
+                self.take_over();
+            }
+            Action::StepDown => self.step_down(),
+            Action::ConnectToDeposed(n) => {
+                self.spend(|budget| &mut budget.cuts);
+                self.connect_link(n);
+                self.links.last_mut().into_iter().for_each(|link| link.is_deposed = true);
             }
             Action::Wait => {
                 self.spend(|budget| &mut budget.waits);

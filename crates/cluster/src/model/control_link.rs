@@ -80,6 +80,8 @@ pub(super) struct ControlLink {
     pub(super) down: VecDeque<HashedRc<ToNode>>,
     pub(super) node_open: bool,
     pub(super) name_open: bool,
+    /// Whether the other end is a NameNode from which another one has taken over.
+    pub(super) is_deposed: bool,
 }
 
 impl ControlLink {
@@ -91,6 +93,7 @@ impl ControlLink {
             down: VecDeque::new(),
             node_open: true,
             name_open: true,
+            is_deposed: false,
         }
     }
 }

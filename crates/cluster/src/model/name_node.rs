@@ -13,6 +13,7 @@ use crate::coordinator::{
     ProbeId, ProbeOutcome, SlotRecord,
 };
 use crate::message::{Load, ToNameNode, ToNode};
+use crate::mutant::{self, Mutant};
 
 /// Rounds of probes until a death must be declared, including those of the time after a start.
 const PROBE_ROUNDS_MAX: usize = 40;
@@ -50,9 +51,51 @@ pub(super) fn options() -> Options {
 impl ModelCluster {
     /// The NameNode receives a message, stores its decision and publishes it.
     pub(super) fn take_up(&mut self, id: LinkId) {
-        if let Some(event) = self.pop_up(id) {
-            self.name_node_step(event);
+        let is_deposed = self.links.iter().any(|link| link.id == id && link.is_deposed);
+        match self.pop_up(id) {
+            Some(event) if is_deposed => self.deposed_step(event),
+            Some(event) => self.name_node_step(event),
+            None => {}
         }
+    }
+
+    /// Starts a second NameNode on the store while the first one runs.
+    pub(super) fn take_over(&mut self) {
+        self.deposed = self.name_node.take();
+        self.probes.clear();
+        self.links.iter_mut().for_each(|link| link.is_deposed = true);
+        self.name_node_start();
+    }
+
+    /// The former leader handles an event. This also stands for an earlier write of unknown outcome that reaches the store only now.
+    /// One that had reached it in time is [`Self::take_up_and_crash`].
+    fn deposed_step(&mut self, event: Event) {
+        let Some(coordinator) = self.deposed.take() else { return };
+        let (coordinator, effects) = self.decide(&coordinator, event);
+        let writes = effects.iter().any(|effect| matches!(effect, Effect::Persist(_)));
+        if writes && !mutant::is(Mutant::M19) {
+            return self.step_down();
+        }
+        self.deposed = Some(coordinator);
+        self.persist(&effects);
+        // Its probes could only lead to further writes.
+        let probes = std::mem::take(&mut self.probes);
+        self.perform(&effects);
+        self.probes = probes;
+    }
+
+    pub(super) fn step_down(&mut self) {
+        self.deposed = None;
+        self.close_links(true);
+    }
+
+    /// Closes the NameNode's end of all links of the former leader, or of the present one.
+    fn close_links(&mut self, is_deposed: bool) {
+        for link in self.links.iter_mut().filter(|link| link.is_deposed == is_deposed) {
+            (link.name_open, link.is_deposed) = (false, false);
+            link.up.clear();
+        }
+        self.links.retain(|link| link.node_open || link.name_open);
     }
 
     /// The NameNode dies while it handles a message: its decision is stored and not published, or published and not
@@ -248,11 +291,7 @@ impl ModelCluster {
     pub(super) fn name_node_crash(&mut self) {
         self.name_node = None;
         self.probes.clear();
-        for link in &mut self.links {
-            link.name_open = false;
-            link.up.clear();
-        }
-        self.links.retain(|link| link.node_open);
+        self.close_links(false);
     }
 
     pub(super) fn name_node_start(&mut self) {
@@ -328,6 +367,7 @@ impl ModelCluster {
         let working = self
             .links
             .iter()
+            .filter(|link| !link.is_deposed)
             .filter(|link| link.node_open && link.name_open && self.nodes[link.node].welcomed);
         let beats: Vec<Event> = working
             .map(|link| {

@@ -26,12 +26,13 @@ const BACKUP: FaultBudget = FaultBudget {
 /// A kind of fault and its limit.
 type FaultKind = (&'static str, fn(&mut FaultBudget) -> &mut u8);
 
-const KINDS: [FaultKind; 9] = [
+const KINDS: [FaultKind; 10] = [
     ("a link breaks", |budget| &mut budget.cuts),
     ("a stream breaks", |budget| &mut budget.stream_cuts),
     ("a node dies", |budget| &mut budget.crashes),
     ("a node is declared dead that lives", |budget| &mut budget.false_deaths),
     ("the NameNode dies", |budget| &mut budget.name_node_crashes),
+    ("a stand-by takes over from a leader that runs", |budget| &mut budget.takeovers),
     ("the time of a batch is over", |budget| &mut budget.timeouts),
     ("a batch in doubt asks again", |budget| &mut budget.queries),
     ("a message comes twice", |budget| &mut budget.repeats),
@@ -172,6 +173,7 @@ fn every_mutant_is_found() {
         (Mutant::M11, one(FaultBudget { crashes: 1, ..NOTHING }), "I"),
         (Mutant::M12, one(FaultBudget { crashes: 1, ..NOTHING }), "I"),
         (Mutant::M13, QUIET, "I8"),
+        (Mutant::M19, FaultBudget { faults: 2, takeovers: 1, cuts: 1, ..NOTHING }, "R1"),
     ];
     for (mutant, budget, invariant) in mutants {
         mutant::choose(Some(mutant));

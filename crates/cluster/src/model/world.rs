@@ -72,6 +72,8 @@ pub(super) struct ModelCluster {
     pub(super) streams_made: u32,
     pub(super) incarnations: u8,
     pub(super) name_node: Option<HashedRc<Coordinator>>,
+    /// A former leader that does not know yet that `name_node` has taken over.
+    pub(super) deposed: Option<HashedRc<Coordinator>>,
     pub(super) stored: HashedRc<DurableState>,
     /// A backup of the store from before the first migration.
     pub(super) copy: HashedRc<DurableState>,
@@ -135,6 +137,7 @@ impl ModelCluster {
             name_node: Some(HashedRc::new(coordinator)),
             copy: HashedRc::new(stored.clone()),
             restored: false,
+            deposed: None,
             stored: HashedRc::new(stored),
             name_nodes: 1,
             probes: Vec::new(),

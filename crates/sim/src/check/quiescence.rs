@@ -7,13 +7,14 @@ use annulet_cluster::message::MemberState;
 use annulet_cluster::slot::SlotState;
 use annulet_ring::{NodeRef, Slot};
 
-use crate::world::{NAMENODE_HOST, SimCluster};
+use crate::world::SimCluster;
 
 /// Whether every slot is at its owner by the ring, that node serves it, it has as many replicas as it should
 /// and can have, and no other node has any of its entries.
 pub(crate) fn is_settled(world: &SimCluster) -> bool {
     let processes = world.processes.borrow();
-    if !processes.get(&NAMENODE_HOST).is_some_and(|process| process.ready) {
+    if !world.namenodes().iter().all(|host| processes.get(&host.number).is_some_and(|it| it.ready))
+    {
         return false;
     }
     // A node with a data directory has its ports open while it answers `-LOADING`.

@@ -1,6 +1,6 @@
 //! The kinds of faults.
 
-/// The kinds of faults. Those from `PowerLoss` on need data directories.
+/// The kinds of faults. Those from `PowerLoss` to `LostStore` need data directories, and the later ones etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     /// A link becomes slow.
@@ -42,11 +42,19 @@ pub enum FaultKind {
     SlowDisk,
     /// The NameNode dies and returns without its store.
     LostStore,
+    /// The leading NameNode is paused for a while: it neither reads nor writes, and its boot clock jumps at the end.
+    NameNodePause,
+    /// The leading NameNode cannot reach etcd for a while.
+    EtcdCut,
+    /// etcd has no quorum for a while.
+    EtcdOutage,
+    /// Half of the requests to etcd time out for a while, with an unknown outcome.
+    EtcdTimeouts,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 23] = [
         Self::Delay,
         Self::Hold,
         Self::Stop,
@@ -66,11 +74,20 @@ impl FaultKind {
         Self::DiskError,
         Self::SlowDisk,
         Self::LostStore,
+        Self::NameNodePause,
+        Self::EtcdCut,
+        Self::EtcdOutage,
+        Self::EtcdTimeouts,
     ];
 
     /// Whether the fault occurs only in runs with data directories.
     pub fn needs_data_dir(self) -> bool {
-        self >= Self::PowerLoss
+        (Self::PowerLoss..=Self::LostStore).contains(&self)
+    }
+
+    /// Whether the fault occurs only in runs with etcd.
+    pub fn needs_etcd(self) -> bool {
+        self > Self::LostStore
     }
 
     /// Whether the fault ends the processes of DataNodes.
@@ -100,6 +117,10 @@ impl FaultKind {
             Self::DiskError => "disk-error",
             Self::SlowDisk => "slow-disk",
             Self::LostStore => "lost-store",
+            Self::NameNodePause => "namenode-pause",
+            Self::EtcdCut => "etcd-cut",
+            Self::EtcdOutage => "etcd-outage",
+            Self::EtcdTimeouts => "etcd-timeouts",
         }
     }
 }

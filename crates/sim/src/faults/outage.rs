@@ -5,9 +5,9 @@ use std::time::Duration;
 use annulet_net::fs::sim::{Breakpoint, DiskFaults, with_disk};
 use turmoil::Sim;
 
-use super::{Fault, FaultInjector, FaultKind, FaultRepair, NAMENODE_NAME, hosts};
+use super::{Fault, FaultInjector, FaultKind, FaultRepair, hosts};
 use crate::check;
-use crate::world::{NAMENODE_HOST, SimCluster, node_host, node_name};
+use crate::world::{SimCluster, node_host, node_name};
 
 /// How long an outage waits for its breakpoint.
 const BREAKPOINT_WAIT: Duration = Duration::from_millis(1_000);
@@ -81,7 +81,9 @@ impl FaultInjector {
             }
             if self.random.percent(70) {
                 let until = now + self.random_duration();
-                self.crash(sim, world, NAMENODE_HOST, NAMENODE_NAME, until);
+                for host in world.namenodes() {
+                    self.crash(sim, world, host.number, host.name, until);
+                }
             }
         }
     }
@@ -101,7 +103,7 @@ impl FaultInjector {
         tracing::warn!(node = name, is_power_loss, is_at_breakpoint, ?until, "an outage");
         // A host without power does not close its connections.
         if is_power_loss && self.random.percent(30) {
-            for other in hosts(nodes).into_iter().filter(|other| *other != name) {
+            for other in hosts(world, nodes).into_iter().filter(|other| *other != name) {
                 self.begin_link(sim, world, (name.clone(), other), FaultKind::Cut, until);
             }
         }

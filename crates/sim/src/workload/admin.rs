@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::raw_client::{RawClient, RawReply};
-use crate::world::{NAMENODE, SimCluster, node_name};
+use crate::world::{SimCluster, node_name};
 
 /// Pause before a request that has failed is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -14,7 +14,7 @@ pub(crate) async fn drain(world: Rc<SimCluster>, host: u32, index: usize) -> tur
     world.boot_client(host);
     let id = format!("{}:7001", node_name(index));
     while !world.stop.get() {
-        if let Ok(mut wire) = RawClient::connect(NAMENODE).await {
+        if let Ok(mut wire) = RawClient::connect(&world.leader().address()).await {
             let answer = wire.call(&["DRAIN", &id]).await;
             tracing::info!(%id, ?answer, "drain");
             if matches!(answer, Ok(RawReply::Simple(_))) {
@@ -50,7 +50,7 @@ pub(crate) async fn set_replicas(
 /// store waits for such a node when an outage has cost the others their record of its departure. Whether that record was lost is not checked.
 pub(crate) async fn forget_departed_nodes(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
-    let Ok(mut wire) = RawClient::connect(NAMENODE).await else { return Ok(()) };
+    let Ok(mut wire) = RawClient::connect(&world.leader().address()).await else { return Ok(()) };
     let Ok(RawReply::Bulk(status)) = wire.call(&["STATUS"]).await else { return Ok(()) };
     let status = String::from_utf8_lossy(&status);
     let drained = world.drained.borrow().clone();
@@ -68,7 +68,7 @@ pub(crate) async fn forget_failed_nodes(world: Rc<SimCluster>, host: u32) -> tur
     world.boot_client(host);
     while !world.stop.get() {
         for node in world.started_nodes().iter().filter(|it| world.hit.borrow().contains(*it)) {
-            let Ok(mut wire) = RawClient::connect(NAMENODE).await else { break };
+            let Ok(mut wire) = RawClient::connect(&world.leader().address()).await else { break };
             let is_new = world.forgotten.borrow_mut().insert(node.clone());
             match wire.call(&["FORGET", &format!("{node}:7001")]).await {
                 Ok(RawReply::Error(_)) if is_new => _ = world.forgotten.borrow_mut().remove(node),

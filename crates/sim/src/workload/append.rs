@@ -10,7 +10,7 @@ use super::stable_keys::{STABLE_KEYS, stable_key};
 use super::{APPEND_KEYS, append_key, appending, library, outcome, think};
 use crate::history::Outcome;
 use crate::raw_client::{RawClient, RawReply};
-use crate::world::{NAMENODE, SimCluster, node_name};
+use crate::world::{SimCluster, node_name};
 
 /// The largest number of requests in a pipeline.
 const PIPELINE_REQUESTS_MAX: u64 = 12;
@@ -20,7 +20,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) async fn by_library(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
-    let Some(client) = library(&world, NAMENODE).await else { return Ok(()) };
+    let Some(client) = library(&world, &world.namenode_addresses()).await else { return Ok(()) };
     let mut count = 0;
     while !world.stop.get() {
         count += 1;
