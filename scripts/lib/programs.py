@@ -83,6 +83,11 @@ def haproxy():
     return ["env", f"LD_LIBRARY_PATH={libraries}", folder / "usr" / "sbin" / "haproxy"]
 
 
+def etcd():
+    """The path of etcd: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
+    return shutil.which("etcd") or _downloaded("etcd-server", _from_debian) / "usr" / "bin" / "etcd"
+
+
 def commit():
     """The abbreviated hash of the commit that is checked out; None outside a repository."""
     with contextlib.suppress(Failed):

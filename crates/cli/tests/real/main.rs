@@ -26,6 +26,7 @@ mod drain_clients;
 mod drain_limits;
 mod drain_port;
 mod error_replies;
+mod etcd;
 mod failover;
 mod forwarding;
 mod half_open_connections;

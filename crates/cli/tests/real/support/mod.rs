@@ -2,6 +2,7 @@
 
 pub(crate) mod background;
 pub(crate) mod cluster;
+pub(crate) mod etcd;
 pub(crate) mod load;
 pub(crate) mod ports;
 pub(crate) mod process;

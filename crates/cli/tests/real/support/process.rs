@@ -28,16 +28,21 @@ impl Process {
         arguments: &[&str],
         variables: &[(&str, &str)],
     ) -> Self {
+        Self::spawn(directory, name, annulet().args(arguments).envs(variables.iter().copied()))
+    }
+
+    /// Starts any program; its output goes to files in `directory`.
+    pub(crate) fn spawn(directory: &Path, name: &str, command: &mut Command) -> Self {
         let (output, log) = (file(directory, name, "out"), file(directory, name, "log"));
-        let child = annulet()
-            .args(arguments)
-            .envs(variables.iter().copied())
+        let child = command
             .current_dir(directory)
             .stdin(Stdio::null())
             .stdout(File::create(&output).expect("a file for its output"))
             .stderr(File::create(&log).expect("a file for its log"))
             .spawn()
-            .expect("the annulet binary starts");
+            .unwrap_or_else(|error| {
+                panic!("{name} does not start: {error}; scripts/test installs it")
+            });
         Self { child, name: name.to_owned(), output, log }
     }
 
