@@ -139,6 +139,8 @@ pub(crate) struct FakeNodeState {
     pub(crate) leaving: Option<ToNode>,
     pub(crate) drained: bool,
     pub(crate) refused: Option<String>,
+    /// Bytes of the configurations that were received.
+    pub(crate) config_bytes: usize,
 }
 
 /// A fake DataNode: answers probes, commits every migration at once, and reconnects when its link breaks.
@@ -277,6 +279,9 @@ impl Link {
                 frame = reader.next() => match frame {
                     Ok(Some(frame)) => {
                         let message = ToNode::decode(frame.name(), frame.get(1).unwrap_or_default());
+                        if let Ok(ToNode::Config(_)) = message {
+                            self.seen.lock().expect("no panic").config_bytes += frame.iter().map(<[u8]>::len).sum::<usize>();
+                        }
                         self.obey(message.expect("a message"), &mut outbox);
                     }
                     _ => return,
@@ -292,7 +297,11 @@ impl Link {
 
     fn heartbeat(&self, sequence: u64) -> ToNameNode {
         let version = self.seen.lock().expect("no panic").view.version();
-        ToNameNode::Heartbeat { sequence, version, load: Load { keys: 5, ..Load::default() } }
+        ToNameNode::Heartbeat {
+            sequence,
+            version,
+            load: Load { keys: 5, replicates_synchronously: true, ..Load::default() },
+        }
     }
 
     fn obey(&self, message: ToNode, outbox: &mut Vec<ToNameNode>) {
