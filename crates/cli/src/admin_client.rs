@@ -181,6 +181,9 @@ fn unreachable(address: &str, error: &io::Error) -> CliError {
         io::ErrorKind::ResourceBusy => {
             return CliError::Failed(format!("no NameNode at {address} leads: {error}"));
         }
+        io::ErrorKind::InvalidData => {
+            return CliError::Failed(format!("{address} is {NOT_A_NAMENODE}"));
+        }
         io::ErrorKind::TimedOut => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
         _ => error.to_string(),
     };

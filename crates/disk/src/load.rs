@@ -176,7 +176,7 @@ impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
     fn load_log(&self, start: u64, is_newest: bool) -> Result<LogEnd, DiskError> {
         let path = self.directory.log_path(start);
         let mut reader = self.reader(&path, start)?;
-        // The blocks that no later header has named as durable: the position after each, and its offset.
+        // The blocks that no later header has named as durable: the lowest durable position that would prove each, and its offset.
         let mut unsynced = VecDeque::new();
         let torn_tail = loop {
             let offset = reader.offset;

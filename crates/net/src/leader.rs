@@ -151,9 +151,10 @@ async fn wait_until_leading(
                 let _ = findings.send(Finding::Standby { address, answer: answer.into() }).await;
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
+            _ if line.starts_with('-') => return Err(io::Error::other(&line[1..])),
             _ => {
-                let unknown = "the answer is not from a NameNode of this release; name one with --namenode HOST:PORT";
-                return Err(io::Error::other(line.strip_prefix('-').unwrap_or(unknown)));
+                let reason = "the answer is not from a NameNode of this release; name one with --namenode HOST:PORT";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }
         }
     }

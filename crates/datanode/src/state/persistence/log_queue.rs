@@ -64,7 +64,7 @@ pub(crate) struct LogQueue {
     synced: AtomicU64,
     /// A position up to which some task waits for the log to be durable.
     sync_requested: AtomicU64,
-    /// By slot: the position after its latest record.
+    /// By slot: the position for which its replies wait, usually that after its latest record.
     slot_positions: Box<[AtomicU64]>,
     /// By slot: the term of this node's copy plus 1; 0 if it has none. Written under the slot's lock.
     terms: Box<[AtomicU64]>,
