@@ -12,7 +12,7 @@ use annulet_net::sim;
 use turmoil::{Builder, Sim};
 
 use crate::check::{self, Checkers, ExcusedLosses};
-use crate::faults::{FaultInjector, FaultKind};
+use crate::faults::FaultInjector;
 use crate::object::Completion;
 use crate::plan::{ClusterChange, RunOptions, RunPlan};
 use crate::raw_client::RawClient;
@@ -29,8 +29,6 @@ const FORMATION_MAX: Duration = Duration::from_secs(20);
 /// The longest time in which a cluster settles after the last fault (I25). The longest pause between two attempts of a
 /// move is 60 s.
 const SETTLE_MAX: Duration = Duration::from_secs(90);
-/// After this time an administrator looks at a cluster that has not settled.
-const OPERATOR_DELAY: Duration = Duration::from_secs(30);
 /// The longest time in which clients end their requests: no call takes longer than 10 s.
 const CLIENTS_END_MAX: Duration = Duration::from_secs(15);
 /// The longest time in which nodes free the state of interrupted work: a target waits 15 s for a source whose
@@ -182,19 +180,7 @@ impl Simulation<'_> {
 
     /// Runs until the cluster is settled (I25). False after a violation.
     fn settle(&mut self) -> bool {
-        let late = self.sim.elapsed() + OPERATOR_DELAY;
-        // Only after these faults may a recovery wait for a node that has left.
-        let fired = || self.faults.fired.keys().map(|(kind, _)| *kind);
-        let needs_operator = Cell::new(
-            fired().any(|it| matches!(it, FaultKind::StaleStore | FaultKind::LostStore))
-                && fired().any(FaultKind::is_outage),
-        );
-        self.until(SETTLE_MAX, "I25: the cluster is settled", |run| {
-            if run.sim.elapsed() > late && needs_operator.take() {
-                run.client(workload::forget_departed_nodes);
-            }
-            check::is_settled(&run.world)
-        })
+        self.until(SETTLE_MAX, "I25: the cluster is settled", |run| check::is_settled(&run.world))
     }
 
     /// Checks that all replicas have the content of their owners (I14).
@@ -283,9 +269,7 @@ impl Simulation<'_> {
                 self.checks.violated(format!("R22: the NameNode {name} has ended: {reason}"));
             }
             self.sim.crash(name.as_str());
-            if reason.starts_with(LEFT) {
-                self.world.drained.borrow_mut().insert(name);
-            } else {
+            if !reason.starts_with(LEFT) {
                 if self.world.persistence.is_some()
                     && node.is_some()
                     && let Some(violation) = check::check_start_error(host, &reason)

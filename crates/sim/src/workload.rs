@@ -18,7 +18,7 @@ use annulet_net::sim::Random;
 use crate::history::{Outcome, Reply};
 use crate::world::SimCluster;
 
-pub(crate) use admin::{drain, forget_departed_nodes, forget_failed_nodes, set_replicas};
+pub(crate) use admin::{drain, forget_failed_nodes, set_replicas};
 pub(crate) use append::{by_library, by_pipeline};
 pub(crate) use counter::{COUNTERS, REGISTER_PREFIX, by_raw_client, counter_key};
 pub(crate) use expire::{EXPIRING_PREFIX, expire, millis_of};

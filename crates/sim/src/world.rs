@@ -70,8 +70,6 @@ pub(crate) struct SimCluster {
     pub(crate) crashed: RefCell<BTreeMap<NodeRef, Duration>>,
     /// The hosts of the nodes for which the NameNode has or may have accepted `FORGET`.
     pub(crate) forgotten: RefCell<BTreeSet<String>>,
-    /// The hosts whose DataNodes have ended after a drain.
-    pub(crate) drained: RefCell<BTreeSet<String>>,
     /// The errors and broken connections that commands on one slot have met.
     pub(crate) client_errors: RefCell<Vec<ClientError>>,
     /// The NameNode's options for replicas.
@@ -156,7 +154,6 @@ impl SimCluster {
             joined: RefCell::default(),
             crashed: RefCell::default(),
             forgotten: RefCell::default(),
-            drained: RefCell::default(),
             client_errors: RefCell::default(),
             replication,
             persistence,

@@ -46,23 +46,6 @@ pub(crate) async fn set_replicas(
     Ok(())
 }
 
-/// Follows the advice of `annulet status` to forget a node, if that node has left the cluster by a drain. A NameNode that has lost its
-/// store waits for such a node when an outage has cost the others their record of its departure. Whether that record was lost is not checked.
-pub(crate) async fn forget_departed_nodes(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
-    world.boot_client(host);
-    let Ok(mut wire) = RawClient::connect(&world.leader().address()).await else { return Ok(()) };
-    let Ok(RawReply::Bulk(status)) = wire.call(&["STATUS"]).await else { return Ok(()) };
-    let status = String::from_utf8_lossy(&status);
-    let drained = world.drained.borrow().clone();
-    for id in drained.iter().map(|node| format!("{node}:7001")) {
-        if status.contains(&format!("paused until {id} is back")) {
-            let answer = wire.call(&["FORGET", &id]).await;
-            tracing::info!(id, ?answer, "forget");
-        }
-    }
-    Ok(())
-}
-
 /// Keeps asking the NameNode to forget each node that a fault has affected. It refuses unless the node has failed.
 pub(crate) async fn forget_failed_nodes(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
