@@ -358,11 +358,9 @@ fn etcd_is_reached_with_tls_and_a_password_and_wrong_ones_end_the_start() {
         let mut refused = cluster
             .spawn_namenode(namenode, &right.replace(from, to).split(' ').collect::<Vec<_>>());
         assert!(!refused.wait_for_exit(ELECTION_TIMEOUT).success());
-        assert!(
-            refused.log().contains(error) && !refused.log().contains("authenticate"),
-            "{}",
-            refused.log()
-        );
+        assert!(refused.log().contains(error), "{}", refused.log());
+        // The HTTP client would dump each request in lines of 16 bytes, so only its first word is sure to be in one piece.
+        assert!(!refused.log().contains("POST"), "a request is logged: {}", refused.log());
     }
     cluster.start_namenode(namenode, &right.split(' ').collect::<Vec<_>>());
     cluster.add_node();
