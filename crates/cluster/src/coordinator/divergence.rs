@@ -118,7 +118,7 @@ impl Coordinator {
     }
 
     /// Counts the slots that would start empty after a recovery: their holders by the report cannot become members, since they have
-    /// departed here, or other incarnations of the same nodes keep slots. Returns `None` if there are none.
+    /// departed here without a successor, or other incarnations of the same nodes keep slots. Returns `None` if there are none.
     fn slots_with_excluded_holders(&self, registration: &Registration) -> Option<usize> {
         let remaining = self.holders_not_overridden_by(registration);
         let is_excluded = |node: &NodeRef| {
@@ -129,7 +129,9 @@ impl Coordinator {
         count_slots(registration, |slot, reported| {
             reported.supersedes(self.latest_record(slot))
                 && reported.holders().next().is_some()
-                && reported.holders().all(is_excluded)
+                && reported
+                    .holders()
+                    .all(|it| is_excluded(it) && self.successor_with_copy(slot, it).is_none())
         })
     }
 

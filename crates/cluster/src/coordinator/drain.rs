@@ -2,7 +2,7 @@
 
 use annulet_ring::NodeId;
 
-use super::{AdminReply, Coordinator, Effect, LinkId, RequestId};
+use super::{AdminReply, Coordinator, DepartedNode, Effect, LinkId, RequestId};
 use crate::message::{MemberState, ToNode};
 
 impl Coordinator {
@@ -126,7 +126,7 @@ impl Coordinator {
             let info = member.info.clone();
             self.members.remove(id);
             self.links.remove(&link);
-            self.remove_member(&info, false);
+            self.remove_member(&DepartedNode::drained(&info));
             self.log_info(format!("{node}: drained; it has left the cluster"));
         }
         self.send(link, ToNode::Drained);

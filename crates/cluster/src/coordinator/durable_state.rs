@@ -1,9 +1,9 @@
 //! The durable state of the NameNode, and the decisions that change it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
-use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
+use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use crate::message::{AttemptId, ClusterId, MemberInfo, SlotsConfig};
@@ -54,6 +54,13 @@ impl SlotRecord {
     pub fn holders(&self) -> impl Iterator<Item = &NodeRef> {
         self.owner.iter().chain(&self.replicas)
     }
+
+    /// Makes a process that has loaded the copy of the holder `old` from disk a replica in its place.
+    pub(super) fn replace_holder(&mut self, old: &NodeRef, new: &NodeRef) {
+        // The former owner stays the first of the holders, and so is promoted among equal copies.
+        self.replicas.splice(..0, self.owner.take_if(|owner| owner == old));
+        self.replicas.iter_mut().filter(|it| *it == old).for_each(|it| it.clone_from(new));
+    }
 }
 
 impl From<&SlotsConfig> for SlotRecord {
@@ -86,6 +93,22 @@ pub struct DepartedNode {
     /// Whether the node had a data directory.
     #[serde(default)]
     pub is_persistent: bool,
+    /// The process that has replaced the node, if it has inherited the copies in the node's data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<Incarnation>,
+}
+
+impl DepartedNode {
+    /// Returns the record of a member that has left after a drain.
+    pub(super) fn drained(info: &MemberInfo) -> Self {
+        Self { dead: false, ..Self::dead(info) }
+    }
+
+    /// Returns the record of a member that was declared dead.
+    pub(super) fn dead(info: &MemberInfo) -> Self {
+        let (node, is_persistent) = (info.node.clone(), info.is_persistent);
+        Self { node, dead: true, is_persistent, successor: None }
+    }
 }
 
 /// Orders the topologies that nodes report. The epoch comes first, as it does for their slots: a NameNode that has not noticed that its
@@ -136,6 +159,8 @@ pub enum Decision {
     EpochFloor(Epoch),
     /// The members are those that a node has reported for the topology of this rank, or later ones.
     MembersRank(TopologyRank),
+    /// The members that the recovery in progress need not wait for, by the topology of that rank.
+    FormerMembers(BTreeSet<NodeId>),
     /// Whether the store is known to be stale, in a cluster with data directories.
     StoreStale(bool),
     /// The whole timeline history.
@@ -182,6 +207,8 @@ pub struct DurableState {
     pub epoch_floor: Epoch,
     /// The highest topology whose members were adopted from a node's report.
     pub members_rank: TopologyRank,
+    /// During a recovery: the members that have left by that topology, or were about to.
+    pub former_members: BTreeSet<NodeId>,
     /// Whether a recovery with data directories has begun and not ended: the next NameNode has to wait for the reports again.
     pub is_stale: bool,
     /// The timeline history.
@@ -208,6 +235,7 @@ impl Default for DurableState {
             version: 0,
             epoch_floor: Epoch::default(),
             members_rank: TopologyRank::default(),
+            former_members: BTreeSet::new(),
             is_stale: false,
             timelines: TimelineHistory::default(),
             ring: Ring::new(),
@@ -230,6 +258,7 @@ impl DurableState {
             version,
             epoch_floor,
             members_rank,
+            former_members,
             is_stale,
             timelines,
             ring,
@@ -244,6 +273,7 @@ impl DurableState {
             Decision::Version(*version),
             Decision::EpochFloor(*epoch_floor),
             Decision::MembersRank(*members_rank),
+            Decision::FormerMembers(former_members.clone()),
             Decision::StoreStale(*is_stale),
             Decision::Timelines(timelines.clone()),
             Decision::Ring(ring.clone()),
@@ -296,6 +326,7 @@ impl DurableState {
             Decision::Ring(ring) => self.ring = ring.clone(),
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
             Decision::MembersRank(rank) => self.members_rank = *rank,
+            Decision::FormerMembers(ids) => self.former_members.clone_from(ids),
             Decision::StoreStale(is_stale) => self.is_stale = *is_stale,
             Decision::Timelines(timelines) => self.timelines.clone_from(timelines),
             Decision::Settings(settings) => self.settings.clone_from(settings),

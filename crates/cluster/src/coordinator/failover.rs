@@ -7,7 +7,7 @@
 
 use annulet_ring::{NodeId, NodeRef, SLOT_COUNT, SlotSet, without_crashed};
 
-use super::{AdminReply, Coordinator, Effect, Member, RequestId, SlotRecord};
+use super::{AdminReply, Coordinator, DepartedNode, Effect, Member, RequestId, SlotRecord};
 use crate::mutant::{self, Mutant};
 
 /// How often the slots of a failed member are checked for a copy that has returned, in milliseconds.
@@ -169,7 +169,7 @@ impl Coordinator {
             self.links.remove(&link);
             self.then(Effect::CloseLink(link));
         }
-        self.remove_member(&member.info, true);
+        self.remove_member(&DepartedNode::dead(&member.info));
         self.abort_migrations_of(&node);
         let mut lost = self.release_copies(&node);
         let last_copies = lost.len();

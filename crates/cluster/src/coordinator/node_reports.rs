@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 
 use super::{
-    Coordinator, Decision, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember,
-    TopologyRank,
+    Coordinator, Decision, DepartedNode, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord,
+    StoredMember, TopologyRank,
 };
-use crate::message::{MemberInfo, Registration};
+use crate::message::{MemberInfo, MemberState, Registration, find};
 
 impl Coordinator {
     /// Returns a part of the registration that this store's NameNode has never decided, if there is one.
@@ -48,8 +48,6 @@ impl Coordinator {
         }
         self.recovery.members_rank = rank;
         self.persist(Decision::MembersRank(rank));
-        let is_former = |id: &&NodeId| crate::message::find(members, id).is_none();
-        self.recovery.former_members = self.members.keys().filter(is_former).cloned().collect();
         let remaining = self.holders_not_overridden_by(registration);
         for info in members {
             let member = self.members.get(&info.node.id);
@@ -65,6 +63,22 @@ impl Coordinator {
             }
             self.insert_reported_member(info, now_ms + GRACE_MS);
         }
+        // A drained node may have left and erased its directory before the others had synced the topology without it.
+        let holds_slots = |node: &NodeRef| {
+            known.iter().any(|it| it.owner.as_ref() == Some(node) || it.replicas.contains(node))
+        };
+        let is_former = |node: &&NodeRef| {
+            find(members, &node.id).is_none_or(|it| {
+                it.node == **node && it.state == MemberState::Draining && !holds_slots(node)
+            })
+        };
+        let former = self.members.values().map(Member::node).filter(is_former);
+        self.set_former_members(former.map(|it| it.id.clone()).collect());
+    }
+
+    pub(super) fn set_former_members(&mut self, ids: BTreeSet<NodeId>) {
+        self.persist(Decision::FormerMembers(ids.clone()));
+        self.recovery.former_members = ids;
     }
 
     /// Returns the holders of the slots about which a report has no later decision.
@@ -103,7 +117,7 @@ impl Coordinator {
             let (old, link) = (old.info.clone(), old.link);
             // A process that is told that it is dead erases its data directory, and a report alone must not cause that.
             if !old.is_persistent {
-                self.remove_member(&old, true);
+                self.remove_member(&DepartedNode::dead(&old));
             }
             self.recovery.reporters.remove(&old.node.id);
             if let Some(link) = link {

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use annulet_ring::{NodeId, NodeRef};
 
 use super::failure_detector::ProbePurpose;
+use super::restored_copies::has_current_directory;
 use super::{
-    Coordinator, Decision, Effect, HealthCheck, LinkId, MEMBERS_MAX, Member, ProbeOutcome,
-    StoredMember, WEIGHT_MAX,
+    Coordinator, Decision, DepartedNode, Effect, HealthCheck, LinkId, MEMBERS_MAX, Member,
+    ProbeOutcome, StoredMember, WEIGHT_MAX,
 };
 use crate::message::{MemberInfo, MemberState, PROTOCOL_VERSION, Refusal, Registration, ToNode};
 
@@ -336,7 +337,9 @@ impl Coordinator {
             self.links.remove(&old_link);
             self.then(Effect::CloseLink(old_link));
         }
-        self.remove_member(&member.info, true);
+        let successor =
+            has_current_directory(registration, &member).then_some(registration.node.inc);
+        self.remove_member(&DepartedNode { successor, ..DepartedNode::dead(&member.info) });
         self.abort_migrations_of(&old);
         let inherited = self.inherit_copies(&member, registration);
         let mut slots = self.release_copies(&old);

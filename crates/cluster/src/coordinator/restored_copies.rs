@@ -35,7 +35,7 @@ pub(super) struct ForgetOutcome {
 }
 
 /// Returns whether a new process has the data directory of a member, with all that the member is known to have synced.
-fn has_current_directory(registration: &Registration, old: &Member) -> bool {
+pub(super) fn has_current_directory(registration: &Registration, old: &Member) -> bool {
     let position = registration.disk.as_ref().and_then(|disk| disk.log_position);
     registration.has_directory_of(old.node()) && position.is_none_or(|it| it >= old.synced_position)
 }
@@ -181,12 +181,24 @@ impl Coordinator {
         self.abort_where(|batch| batch.slots.intersects(&inherited));
         for slot in inherited.iter() {
             let mut record = self.slots.get(slot).clone();
-            // The former owner stays the first of the holders, and so is promoted among equal copies.
-            record.replicas.splice(..0, record.owner.take_if(|owner| owner == old));
-            record.replicas.iter_mut().filter(|it| *it == old).for_each(|it| it.clone_from(new));
+            record.replace_holder(old, new);
             self.decide_holders(slot, record);
         }
         inherited.len()
+    }
+
+    /// Returns the member that has inherited the copy of a slot from a departed process, also over several restarts, if the slot still waits.
+    pub(super) fn successor_with_copy(&self, slot: Slot, departed: &NodeRef) -> Option<&NodeRef> {
+        let record = self.slots.get(slot);
+        let replica = record.replicas.iter().find(|it| it.id == departed.id && *it != departed)?;
+        let mut incarnation = departed.inc;
+        // The list is in the order of the departures.
+        for it in self.departed.iter().filter(|it| it.node.id == departed.id) {
+            if it.node.inc == incarnation {
+                incarnation = it.successor?;
+            }
+        }
+        (replica.inc == incarnation && record.waiting_since.is_some()).then_some(replica)
     }
 
     /// Asks the selected members which of their reported copies from disk are unchanged. One without a link reports when it returns.

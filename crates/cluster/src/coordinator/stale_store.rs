@@ -59,7 +59,7 @@ pub(super) struct StoreRecovery {
     pub(super) version_ahead: u64,
     /// The highest topology whose members were adopted from a report.
     pub(super) members_rank: TopologyRank,
-    /// The members that this topology does not have.
+    /// The members that this topology does not have, or has as draining without any copy.
     pub(super) former_members: BTreeSet<NodeId>,
     /// The members that an administrator has given up while decisions are missing.
     pub(super) forgotten: BTreeSet<NodeId>,
@@ -78,7 +78,6 @@ struct ReportCounts {
 impl StoreRecovery {
     /// Creates the state for a start. A recovery that an earlier start has not finished begins again, since reports are not stored.
     pub(super) fn new(now_ms: u64, stored: &DurableState) -> Self {
-        let members_rank = stored.members_rank;
         Self {
             started_ms: now_ms,
             awaits_members: !stored.is_stale && !stored.members.is_empty(),
@@ -91,12 +90,8 @@ impl StoreRecovery {
             lost_ms: stored.is_stale.then_some(now_ms),
             version_ahead: 0,
             version_seen: 0,
-            // That topology is adopted once more, since `former_members` is not stored.
-            members_rank: TopologyRank {
-                version: members_rank.version.saturating_sub(1),
-                ..members_rank
-            },
-            former_members: BTreeSet::new(),
+            members_rank: stored.members_rank,
+            former_members: stored.former_members.clone(),
             forgotten: BTreeSet::new(),
         }
     }
@@ -326,8 +321,15 @@ impl Coordinator {
         self.recovery.obeyed = true;
         self.recovery.reporters.clear();
         self.recovery.owners.clear();
+        self.set_former_members(BTreeSet::new());
         self.skip_epochs(EPOCHS_SKIPPED_BY_RECOVERY);
         for (slot, mut record) in std::mem::take(&mut self.recovery.known) {
+            // A holder may have restarted, and been replaced here, before the report that names it arrived.
+            for holder in record.clone().holders() {
+                if let Some(successor) = self.successor_with_copy(slot, holder) {
+                    record.replace_holder(holder, successor);
+                }
+            }
             let lives = |owner: &NodeRef| {
                 self.members.get(&owner.id).is_some_and(|member| member.node() == owner)
             };

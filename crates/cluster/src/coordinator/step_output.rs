@@ -144,14 +144,12 @@ impl Coordinator {
     }
 
     /// Removes a member for good and keeps its incarnation from returning.
-    pub(super) fn remove_member(&mut self, info: &MemberInfo, dead: bool) {
+    pub(super) fn remove_member(&mut self, departed: &DepartedNode) {
         self.output.members_changed = true;
-        let departed =
-            DepartedNode { node: info.node.clone(), dead, is_persistent: info.is_persistent };
         durable_state::record_departure(&mut self.departed, departed.clone());
-        self.persist(Decision::MemberGone(info.node.id.clone()));
-        self.persist(Decision::Departed(departed));
-        self.request_restored_copies(|it| *it != info.node);
+        self.persist(Decision::MemberGone(departed.node.id.clone()));
+        self.persist(Decision::Departed(departed.clone()));
+        self.request_restored_copies(|it| *it != departed.node);
     }
 
     /// Stores a decision that is not published.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use annulet_cluster::message::{Config as Topology, SlotsConfig};
+use annulet_cluster::message::{Config as Topology, MemberState, SlotsConfig};
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
 };
@@ -117,7 +117,13 @@ impl Node {
         let before = self.view();
         let view = before.apply(topology)?;
         // Logged before any write that it allows, so that a NameNode which has lost its store learns it from this disk (R10).
-        self.log().inspect(|log| log.append(Record::Topology(topology.encode().as_bytes())));
+        if let Some(log) = self.log() {
+            log.append(Record::Topology(topology.encode().as_bytes()));
+            // A drained node erases its directory, so that a recovery must not wait for it.
+            if view.members().iter().any(|it| it.state == MemberState::Draining) {
+                log.request_sync();
+            }
+        }
         let me = self.me();
         let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
         self.channels.set_members(&me, &members);

@@ -458,3 +458,47 @@ fn a_promotion_that_a_backup_lacks_is_not_undone_although_the_node_is_a_replica_
         }
     }
 }
+
+/// Returns a cluster on a backup of its store, and the directories of `a` and `b`. In the lost history `b` was the only holder of the
+/// slots that it owns, and was down before it could learn that.
+fn last_holder_in_a_lost_history() -> (TestCluster, [DataDirectory; 2], SlotSet) {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let (backup, slots) = (world.stored.clone(), world.owned("b"));
+    let view = world.process("b").view.clone();
+    world.hold_after(0);
+    world.remove_replica("b", "a", &slots);
+    world.process("b").view = view;
+    let directories = ["a", "b"].map(|name| stop(&mut world, name, 5));
+    world.stored = backup;
+    world.restart_name_node();
+    (world, directories, slots)
+}
+
+#[test]
+fn a_slot_goes_to_the_process_that_has_inherited_the_copy_of_its_reported_holder() {
+    for restarts in 1..=2 {
+        let (mut world, [a, mut b], slots) = last_holder_in_a_lost_history();
+        for restart in 1..=restarts {
+            start(&mut world, "b", b.clone());
+            world.run(LONG_WAIT_MS);
+            if restart < restarts {
+                b = stop(&mut world, "b", 5);
+            }
+        }
+        world.restart_name_node();
+        start(&mut world, "a", a);
+        world.connect("b");
+        world.run(LONG_WAIT_MS);
+        assert_eq!((world.process("a").refusal(), world.owned("b")), (None, slots));
+        assert!(world.emptied().is_empty());
+    }
+}
+
+#[test]
+fn a_process_with_another_directory_does_not_stand_in_for_a_reported_holder() {
+    let (mut world, [a, _], _) = last_holder_in_a_lost_history();
+    start(&mut world, "b", empty());
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "a", a);
+    assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
+}

@@ -278,3 +278,80 @@ fn a_backup_from_before_the_nodes_had_disks_does_not_empty_their_slots() {
     world.settle();
     assert_eq!((world.stored.slots[Slot::FIRST].began, discarded(&world, "a")), (began, 0));
 }
+
+/// Returns a cluster from which `c` has been drained, a backup of its store from before, and the directories of `a` and `b` by the last
+/// topology in which `c` was a member.
+fn drained_after_a_backup() -> (TestCluster, DurableState, [DataDirectory; 2]) {
+    let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+    let backup = world.stored.clone();
+    // That holds the drain at its last step.
+    world.process("c").load.serves_clients = true;
+    world.run(1000);
+    world.drain("c", false).unwrap();
+    world.run(LONG_WAIT_MS);
+    assert_eq!(world.state("c"), Some(MemberState::Draining));
+    let views = ["a", "b"].map(|name| world.process(name).view.clone());
+    world.process("c").load.serves_clients = false;
+    world.settle();
+    assert_eq!(world.state("c"), None);
+    world.kill("c");
+    let directories = ["a", "b"].map(|name| stop(&mut world, name, 5));
+    let mut views = views.into_iter();
+    (world, backup, directories.map(|it| DataDirectory { view: views.next().unwrap(), ..it }))
+}
+
+#[test]
+fn a_drained_node_is_not_waited_for_although_a_power_loss_has_cut_its_departure_from_the_logs() {
+    for has_backup in [true, false] {
+        let (mut world, backup, [a, b]) = drained_after_a_backup();
+        world.stored = backup;
+        if has_backup {
+            world.restart_name_node()
+        } else {
+            lose_store(&mut world)
+        }
+        start(&mut world, "a", a);
+        start(&mut world, "b", b);
+        world.run(LONG_WAIT_MS);
+        world.settle();
+        world.assert_replicated(&["a", "b"], 1);
+        assert!(world.emptied().is_empty());
+    }
+}
+
+#[test]
+fn a_draining_node_that_is_still_a_replica_is_waited_for() {
+    let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+    world.hold_after(0);
+    world.drain("c", false).unwrap();
+    while !world.owned("c").is_empty() {
+        world.run(100);
+        let commit = world.withheld.pop_front().unwrap();
+        world.step(commit);
+    }
+    let [a, b, c] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
+    assert!(!c.report.copies.is_empty());
+    lose_store(&mut world);
+    start(&mut world, "a", a);
+    start(&mut world, "b", b);
+    world.run(LONG_WAIT_MS);
+    assert!(world.coordinator.are_decisions_paused());
+}
+
+#[test]
+fn a_drained_node_is_not_waited_for_when_only_an_earlier_name_node_has_heard_of_its_departure() {
+    let (mut world, backup, [a, b]) = drained_after_a_backup();
+    world.stored = backup;
+    world.restart_name_node();
+    // The process still has the last topology in memory.
+    world.process("a").running = true;
+    world.connect("a");
+    world.kill("a");
+    world.restart_name_node();
+    start(&mut world, "a", a);
+    start(&mut world, "b", b);
+    world.run(LONG_WAIT_MS);
+    world.settle();
+    world.assert_replicated(&["a", "b"], 1);
+    assert!(world.emptied().is_empty() && world.stored.former_members.is_empty());
+}
