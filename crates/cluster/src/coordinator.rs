@@ -54,8 +54,8 @@ use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
 pub use durable_state::{
-    DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, SlotRecord,
-    StoredMember, TopologyRank, record_departure,
+    DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, ReportedDeparture,
+    SlotRecord, StoredMember, TopologyRank, record_departure,
 };
 pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
 pub use node_losses::{LossTotals, NodeLoss};

@@ -290,6 +290,12 @@ pub struct Load {
     /// Whether the node has a log and `fsync always`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub syncs_always: bool,
+    /// Whether the node has a log in which the topology of this heartbeat is not durable yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unsynced_topology: bool,
+    /// Whether clients get `-LOADING`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_loading: bool,
 }
 
 /// The memory of the keys that a node cannot evict. Slots are placed by it.

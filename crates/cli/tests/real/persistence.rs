@@ -409,3 +409,17 @@ fn a_node_that_stops_lets_its_async_replicas_catch_up() {
         run(b, &format!("STRLEN {}", keys[&a])) == Value::Integer(12_000_001)
     });
 }
+
+#[test]
+fn lastsave_gives_the_oldest_snapshot_and_bgrewriteaof_renews_all() {
+    let cluster = Cluster::start_with(2, &[DATA_DIRS]);
+    let [a, b] = cluster.ports().try_into().expect("two nodes");
+    let last_save = |port| run(port, "LASTSAVE").integer();
+    let oldest = last_save(b + CLUSTER);
+    wait::until("a has a later snapshot than b", WITHIN, || {
+        run(a + CLUSTER, "SAVE") == Value::ok() && last_save(a + CLUSTER) > oldest
+    });
+    assert_eq!(last_save(a), oldest);
+    assert_eq!(run(a, "BGREWRITEAOF").text(), "Background append only file rewriting started");
+    wait::until("both have a later snapshot", WITHIN, || last_save(a) > oldest);
+}

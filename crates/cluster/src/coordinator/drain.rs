@@ -84,7 +84,7 @@ impl Coordinator {
     }
 
     /// Lets members leave that hold no slots any more, as soon as every other connected member has applied the
-    /// configuration that says so: after that no one asks them for a key.
+    /// configuration that says so: after that no one asks them for a key. One with a data directory also waits until another such member, if there is one, has synced it.
     pub(super) fn finish_drains(&mut self) {
         let version = self.version + u64::from(self.output.is_topology_change());
         let mut emptied = Vec::new();
@@ -98,11 +98,13 @@ impl Coordinator {
             }
         }
         for (id, version) in emptied {
-            let mut others = self
-                .members
-                .iter()
-                .filter(|(other, member)| **other != id && member.link.is_some());
-            if others.all(|(_, member)| member.acknowledged >= version) {
+            let others = || self.members.values().filter(|it| it.node().id != id);
+            let connected = || others().filter(|it| it.link.is_some());
+            // Else a NameNode that loses its store would wait for the data directory of a node that has left (R10).
+            let is_durable = !self.members[&id].info.is_persistent
+                || others().all(|it| !it.info.is_persistent)
+                || connected().any(|it| it.info.is_persistent && !it.load.has_unsynced_topology);
+            if is_durable && connected().all(|it| it.acknowledged >= version) {
                 self.finish_drain(&id);
             }
         }

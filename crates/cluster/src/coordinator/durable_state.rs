@@ -1,6 +1,6 @@
 //! The durable state of the NameNode, and the decisions that change it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
@@ -111,6 +111,16 @@ impl DepartedNode {
     }
 }
 
+/// What a reported topology shows of a member that a stale store still has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReportedDeparture {
+    /// The topology lacks the member.
+    Left,
+    /// The member drains, and has no in-sync copy. It may have left before the others had synced the topology without it.
+    Draining,
+}
+
 /// Orders the topologies that nodes report. The epoch comes first, as it does for their slots: a NameNode that has not noticed that its
 /// store was stale has issued the same versions again, but higher epochs.
 #[derive(
@@ -159,8 +169,8 @@ pub enum Decision {
     EpochFloor(Epoch),
     /// The members are those that a node has reported for the topology of this rank, or later ones.
     MembersRank(TopologyRank),
-    /// The members that the recovery in progress need not wait for, by the topology of that rank.
-    FormerMembers(BTreeSet<NodeId>),
+    /// During a recovery: the members that have left by the topology of that rank, or were about to.
+    FormerMembers(BTreeMap<NodeId, ReportedDeparture>),
     /// Whether the store is known to be stale, in a cluster with data directories.
     StoreStale(bool),
     /// The whole timeline history.
@@ -208,7 +218,7 @@ pub struct DurableState {
     /// The highest topology whose members were adopted from a node's report.
     pub members_rank: TopologyRank,
     /// During a recovery: the members that have left by that topology, or were about to.
-    pub former_members: BTreeSet<NodeId>,
+    pub former_members: BTreeMap<NodeId, ReportedDeparture>,
     /// Whether a recovery with data directories has begun and not ended: the next NameNode has to wait for the reports again.
     pub is_stale: bool,
     /// The timeline history.
@@ -235,7 +245,7 @@ impl Default for DurableState {
             version: 0,
             epoch_floor: Epoch::default(),
             members_rank: TopologyRank::default(),
-            former_members: BTreeSet::new(),
+            former_members: BTreeMap::new(),
             is_stale: false,
             timelines: TimelineHistory::default(),
             ring: Ring::new(),
@@ -326,7 +336,7 @@ impl DurableState {
             Decision::Ring(ring) => self.ring = ring.clone(),
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
             Decision::MembersRank(rank) => self.members_rank = *rank,
-            Decision::FormerMembers(ids) => self.former_members.clone_from(ids),
+            Decision::FormerMembers(members) => self.former_members.clone_from(members),
             Decision::StoreStale(is_stale) => self.is_stale = *is_stale,
             Decision::Timelines(timelines) => self.timelines.clone_from(timelines),
             Decision::Settings(settings) => self.settings.clone_from(settings),

@@ -1,12 +1,12 @@
 //! Compares registrations with the store, and learns from them if the store is stale (R10).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 
 use super::{
-    Coordinator, Decision, DepartedNode, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord,
-    StoredMember, TopologyRank,
+    Coordinator, Decision, DepartedNode, Effect, GRACE_MS, MEMBERS_MAX, Member, ReportedDeparture,
+    SlotRecord, StoredMember, TopologyRank,
 };
 use crate::message::{MemberInfo, MemberState, Registration, find};
 
@@ -63,22 +63,24 @@ impl Coordinator {
             }
             self.insert_reported_member(info, now_ms + GRACE_MS);
         }
-        // A drained node may have left and erased its directory before the others had synced the topology without it.
         let holds_slots = |node: &NodeRef| {
             known.iter().any(|it| it.owner.as_ref() == Some(node) || it.replicas.contains(node))
         };
-        let is_former = |node: &&NodeRef| {
-            find(members, &node.id).is_none_or(|it| {
-                it.node == **node && it.state == MemberState::Draining && !holds_slots(node)
-            })
+        let departure = |node: &NodeRef| match find(members, &node.id) {
+            None => Some(ReportedDeparture::Left),
+            Some(it) => {
+                (it.node == *node && it.state == MemberState::Draining && !holds_slots(node))
+                    .then_some(ReportedDeparture::Draining)
+            }
         };
-        let former = self.members.values().map(Member::node).filter(is_former);
-        self.set_former_members(former.map(|it| it.id.clone()).collect());
+        let former =
+            self.members.iter().filter_map(|(id, it)| Some((id.clone(), departure(it.node())?)));
+        self.set_former_members(former.collect());
     }
 
-    pub(super) fn set_former_members(&mut self, ids: BTreeSet<NodeId>) {
-        self.persist(Decision::FormerMembers(ids.clone()));
-        self.recovery.former_members = ids;
+    pub(super) fn set_former_members(&mut self, members: BTreeMap<NodeId, ReportedDeparture>) {
+        self.persist(Decision::FormerMembers(members.clone()));
+        self.recovery.former_members = members;
     }
 
     /// Returns the holders of the slots about which a report has no later decision.

@@ -17,7 +17,7 @@ use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Slot};
 
 use super::{
     Coordinator, Decision, DurableState, Effect, GRACE_MS, LinkId, Member, RECOVERY_WAIT_MS,
-    SlotRecord, TopologyRank,
+    ReportedDeparture, SlotRecord, TopologyRank,
 };
 use crate::message::Registration;
 use crate::settings::Settings;
@@ -59,8 +59,8 @@ pub(super) struct StoreRecovery {
     pub(super) version_ahead: u64,
     /// The highest topology whose members were adopted from a report.
     pub(super) members_rank: TopologyRank,
-    /// The members that this topology does not have, or has as draining without any copy.
-    pub(super) former_members: BTreeSet<NodeId>,
+    /// The members that have left by this topology, or were about to.
+    pub(super) former_members: BTreeMap<NodeId, ReportedDeparture>,
     /// The members that an administrator has given up while decisions are missing.
     pub(super) forgotten: BTreeSet<NodeId>,
 }
@@ -246,9 +246,14 @@ impl Coordinator {
 
     /// Returns the members with a data directory that have not reported.
     fn awaited_disks(&self) -> impl Iterator<Item = &NodeId> {
-        let StoreRecovery { reporters, former_members, owners, .. } = &self.recovery;
+        let StoreRecovery { reporters, former_members, owners, forgotten, .. } = &self.recovery;
         let persistent = self.members.values().filter(|it| it.info.is_persistent).map(Member::node);
-        let has_left = |node: &NodeRef| former_members.contains(&node.id) && !owners.contains(node);
+        let has_left = |node: &NodeRef| match former_members.get(&node.id) {
+            None => false,
+            // It may have the last stale copy of a slot of a forgotten member.
+            Some(ReportedDeparture::Draining) if !forgotten.is_empty() => false,
+            Some(ReportedDeparture::Left | ReportedDeparture::Draining) => !owners.contains(node),
+        };
         persistent.filter(move |it| !reporters.contains(&it.id) && !has_left(it)).map(|it| &it.id)
     }
 
@@ -321,7 +326,7 @@ impl Coordinator {
         self.recovery.obeyed = true;
         self.recovery.reporters.clear();
         self.recovery.owners.clear();
-        self.set_former_members(BTreeSet::new());
+        self.set_former_members(BTreeMap::new());
         self.skip_epochs(EPOCHS_SKIPPED_BY_RECOVERY);
         for (slot, mut record) in std::mem::take(&mut self.recovery.known) {
             // A holder may have restarted, and been replaced here, before the report that names it arrived.

@@ -293,6 +293,10 @@ impl Coordinator {
                 reasons.push(format!(
                     "{id} has no link to this NameNode, so no slot can migrate to or from it"
                 ));
+            } else if member.load.is_loading
+                || (member.info.is_persistent && member.acknowledged == 0)
+            {
+                reasons.push(format!("{id} is loading"));
             }
             match member.info.state {
                 MemberState::Joining => reasons.push(format!("{id} is joining")),

@@ -368,7 +368,9 @@ async fn open(
         let syncing = Arc::clone(&node);
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
         node.channels.snapshots_received().await;
-        node.is_loading.store(false, Ordering::Relaxed);
+        if node.is_loading.swap(false, Ordering::Relaxed) {
+            node.heartbeat_requested.notify_one();
+        }
         accept_clients(&node, clients)
     };
     let outcome = early.await.map_err(|error| error.to_string());

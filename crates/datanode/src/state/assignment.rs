@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use annulet_cluster::message::{Config as Topology, MemberState, SlotsConfig};
+use annulet_cluster::message::{Config as Topology, SlotsConfig};
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
 };
 use annulet_cluster::view::{View, ViewUpdateError};
-use annulet_disk::Record;
 use annulet_net::{clock, random};
 use annulet_ring::{Incarnation, NodeRef, Slot};
 use annulet_store::DetachedEntries;
@@ -117,13 +116,7 @@ impl Node {
         let before = self.view();
         let view = before.apply(topology)?;
         // Logged before any write that it allows, so that a NameNode which has lost its store learns it from this disk (R10).
-        if let Some(log) = self.log() {
-            log.append(Record::Topology(topology.encode().as_bytes()));
-            // A drained node erases its directory, so that a recovery must not wait for it.
-            if view.members().iter().any(|it| it.state == MemberState::Draining) {
-                log.request_sync();
-            }
-        }
+        self.persistence.as_ref().inspect(|it| it.log_topology(topology, &view));
         let me = self.me();
         let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
         self.channels.set_members(&me, &members);

@@ -11,12 +11,13 @@
 mod log_queue;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use annulet_cluster::message::{CopyVersion, DiskReport};
+use annulet_cluster::message::{Config as Topology, CopyVersion, DiskReport, MemberState};
 use annulet_cluster::slot::SlotState;
 use annulet_cluster::view::View;
-use annulet_disk::{DataDirectory, DiskUsage, Identity, LoadProgress, LogEnd};
+use annulet_disk::{DataDirectory, DiskUsage, Identity, LoadProgress, LogEnd, Record};
 use annulet_net::clock;
 use annulet_ring::Slot;
 use parking_lot::Mutex;
@@ -36,6 +37,8 @@ pub(crate) struct Persistence {
     pub(crate) log_end: Mutex<Option<LogEnd>>,
     /// The topology that an earlier process has applied last.
     pub(crate) loaded_view: Mutex<Arc<View>>,
+    /// The log position after the latest topology.
+    pub(crate) topology_position: AtomicU64,
     pub(crate) snapshots: Mutex<SnapshotStatus>,
     /// Wakes the snapshot writer.
     pub(crate) snapshot_requested: Notify,
@@ -134,9 +137,25 @@ impl Persistence {
             load_progress: LoadProgress::default(),
             log_end: Mutex::default(),
             loaded_view: Mutex::default(),
+            topology_position: AtomicU64::new(0),
             snapshots: Mutex::new(status),
             snapshot_requested: Notify::new(),
         }
+    }
+
+    /// Appends a topology to the log. `view` is its result.
+    pub(crate) fn log_topology(&self, topology: &Topology, view: &View) {
+        self.log.append(Record::Topology(topology.encode().as_bytes()));
+        self.topology_position.store(self.log.position(), SeqCst);
+        // The end of a drain waits for this sync.
+        if view.members().iter().any(|it| it.state == MemberState::Draining) {
+            self.log.request_sync();
+        }
+    }
+
+    /// Returns whether the latest topology in the log is not durable yet.
+    pub(crate) fn has_unsynced_topology(&self) -> bool {
+        self.log.synced() < self.topology_position.load(SeqCst)
     }
 
     /// Asks for a snapshot that starts after this call. Several requests may share one.

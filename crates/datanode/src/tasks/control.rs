@@ -380,6 +380,8 @@ impl ControlLink<'_> {
         let command_rate = self.command_rate.follow(node.stats.commands(), clock::boot_millis());
         node.stats.pace.store(command_rate, Relaxed);
         let databases = node.stats.databases.lock().clone();
+        // Read first: a topology is in the log before it is in the view, so `has_unsynced_topology` covers this version.
+        let version = node.view().version();
         let load = Load {
             keys: stats::get(&node.stats.keys),
             used_bytes: stats::get(&node.stats.used_bytes),
@@ -401,13 +403,18 @@ impl ControlLink<'_> {
             disk_error: node.log().and_then(LogQueue::error),
             synced_position: node.log().map_or(0, LogQueue::synced),
             syncs_always: node.log().is_some_and(|log| log.policy() == FsyncPolicy::Always),
+            has_unsynced_topology: node
+                .persistence
+                .as_ref()
+                .is_some_and(|it| it.has_unsynced_topology()),
+            is_loading: node.is_loading(),
             unreachable: node.unreachable.ids(),
             is_full: unsharded_db_sizes::is_full(node, &databases),
             databases,
             crossslot_errors: node.stats.errors.recent("CROSSSLOT", clock::boot_millis()),
             oom_errors: node.stats.errors.recent("OOM", clock::boot_millis()),
         };
-        ToNameNode::Heartbeat { sequence, version: node.view().version(), load }
+        ToNameNode::Heartbeat { sequence, version, load }
     }
 
     /// Applies a configuration on the thread for work that locks slots.

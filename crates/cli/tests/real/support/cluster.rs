@@ -187,11 +187,9 @@ impl Cluster {
     pub(crate) fn wait_until_loaded(&mut self) {
         for (&port, process) in &mut self.nodes {
             wait_open(process, port);
-            wait::until("the node has loaded its data", OPEN_TIMEOUT, || {
-                info(port, "loading") == 0
-            });
         }
         self.settle();
+        assert!(self.nodes.keys().all(|&port| info(port, "loading") == 0));
     }
 
     /// Kills all processes at once, and starts them again.

@@ -377,3 +377,11 @@ fn new_replicas_wait_for_a_restart_only_if_they_would_fill_the_other_members() {
         assert!(is_settled_after(&mut world, RESTART_WAIT_MS));
     }
 }
+
+#[test]
+fn a_cluster_is_not_settled_while_a_node_is_loading() {
+    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+    world.process("a").load.is_loading = true;
+    world.run(1000);
+    assert_eq!(world.status().reasons, ["a is loading"]);
+}

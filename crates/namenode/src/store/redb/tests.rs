@@ -71,7 +71,9 @@ fn groups() -> Vec<Vec<Decision>> {
                 is_persistent: true,
                 successor: Some(node("c").inc),
             }),
-            Decision::FormerMembers([node("b").id].into()),
+            Decision::FormerMembers(
+                [(node("b").id, annulet_cluster::coordinator::ReportedDeparture::Draining)].into(),
+            ),
             Decision::EpochFloor(Epoch(40)),
             Decision::MembersRank(annulet_cluster::coordinator::TopologyRank {
                 epoch: Epoch(3),

@@ -495,10 +495,13 @@ fn a_slot_goes_to_the_process_that_has_inherited_the_copy_of_its_reported_holder
 }
 
 #[test]
-fn a_process_with_another_directory_does_not_stand_in_for_a_reported_holder() {
-    let (mut world, [a, _], _) = last_holder_in_a_lost_history();
-    start(&mut world, "b", empty());
+fn a_replica_that_has_not_inherited_its_copy_does_not_stand_in_for_a_reported_holder() {
+    let (mut world, [a, b], _) = last_holder_in_a_lost_history();
+    start(&mut world, "b", b);
     world.run(LONG_WAIT_MS);
+    // As if it had become a replica by replication.
+    world.stored.departed.iter_mut().for_each(|it| it.successor = None);
+    world.restart_name_node();
     start(&mut world, "a", a);
     assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
 }

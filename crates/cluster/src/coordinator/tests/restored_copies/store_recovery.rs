@@ -355,3 +355,58 @@ fn a_drained_node_is_not_waited_for_when_only_an_earlier_name_node_has_heard_of_
     world.assert_replicated(&["a", "b"], 1);
     assert!(world.emptied().is_empty() && world.stored.former_members.is_empty());
 }
+
+#[test]
+fn a_draining_node_with_a_stale_copy_is_waited_for_once_the_last_holder_is_forgotten() {
+    let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+    let stale = stop(&mut world, "a", 5);
+    world.run(1000);
+    stop(&mut world, "b", 9);
+    start(&mut world, "a", stale.clone());
+    start(&mut world, "c", empty());
+    world.run(1000);
+    world.drain("a", false).unwrap();
+    world.run(1000);
+    let [mut a, c] = ["a", "c"].map(|name| stop(&mut world, name, 5));
+    a.report.copies = stale.report.copies;
+    lose_store(&mut world);
+    start(&mut world, "c", c);
+    world.run(LONG_WAIT_MS);
+    forget(&mut world, "b").unwrap();
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "a", a);
+    world.settle();
+    assert!(world.emptied().is_empty());
+}
+
+#[test]
+fn a_node_with_a_data_directory_leaves_only_when_another_has_synced_that_it_is_empty() {
+    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+    world.start("memory");
+    world.settle();
+    world.process("a").load.has_unsynced_topology = true;
+    world.drain("b", false).unwrap();
+    world.run(LONG_WAIT_MS);
+    assert_eq!((world.owned("b").len(), world.state("b")), (0, Some(MemberState::Draining)));
+    world.process("a").load.has_unsynced_topology = false;
+    world.settle();
+    assert_eq!(world.state("b"), None);
+}
+
+#[test]
+fn a_node_with_a_data_directory_does_not_leave_while_no_other_is_connected() {
+    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+    world.process("b").load.serves_clients = true;
+    world.run(1000);
+    world.drain("b", false).unwrap();
+    world.run(LONG_WAIT_MS);
+    stop(&mut world, "a", 5);
+    // It is only cut off, and answers probes.
+    world.process("a").running = true;
+    world.process("b").load.serves_clients = false;
+    world.run(LONG_WAIT_MS);
+    assert_eq!((world.owned("b").len(), world.state("b")), (0, Some(MemberState::Draining)));
+    world.connect("a");
+    world.settle();
+    assert_eq!(world.state("b"), None);
+}
