@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use annulet_ring::Slot;
-use support::{Client, FakeNode};
+use support::{Client, FakeNode, ViewCache, leading_number};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -31,11 +31,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err("usage: scale NAMENODE NODES WATCHERS".into());
     };
     let mut admin = Client::connect(address).await;
-    let mut running = Vec::new();
+    let (mut running, views) = (Vec::new(), ViewCache::default());
     for number in 0..nodes.parse()? {
-        running.push(FakeNode::start(address, &format!("node-{number}"), "127.0.0.1:0").await);
+        let id = format!("node-{number}");
+        running.push(FakeNode::start_with_cache(address, &id, "127.0.0.1:0", Some(views.clone())));
     }
     let before = settle(&mut admin, running.len()).await;
+    until(|| running.iter().all(|it| it.seen.lock().expect("no panic").view.version() >= before))
+        .await;
     let watchers: Vec<Arc<Watcher>> = (0..watchers.parse()?).map(|_| Arc::default()).collect();
     for watcher in &watchers {
         tokio::spawn(watch(address.clone(), Arc::clone(watcher)));
@@ -130,11 +133,8 @@ async fn watch(address: String, watcher: Arc<Watcher>) -> std::io::Result<()> {
         {
             bulk.resize(length + 2, 0);
             stream.read_exact(&mut bulk).await?;
-            let start = String::from_utf8_lossy(&bulk[..length.min(160)]);
-            let version = start.split_once("\"to_version\":").or(start.split_once("\"version\":"));
-            if let Some(version) =
-                version.and_then(|(_, rest)| rest.split(',').next()?.parse().ok())
-            {
+            let keys = ["\"to_version\":", "\"version\":"];
+            if let Some(version) = keys.iter().find_map(|key| leading_number(&bulk, key)) {
                 watcher.bytes.fetch_add(length as u64, Relaxed);
                 watcher.version.store(version, Relaxed);
             }

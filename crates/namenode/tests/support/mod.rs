@@ -133,14 +133,23 @@ impl Client {
 /// The state of a fake DataNode, as tests see it.
 #[derive(Debug, Default)]
 pub(crate) struct FakeNodeState {
-    pub(crate) view: View,
+    pub(crate) view: Arc<View>,
     pub(crate) welcomes: u32,
     pub(crate) migrations: u32,
     pub(crate) leaving: Option<ToNode>,
     pub(crate) drained: bool,
     pub(crate) refused: Option<String>,
-    /// Bytes of the configurations that were received.
+    /// Bytes of the configurations that were received; counted only with a [`ViewCache`].
     pub(crate) config_bytes: usize,
+}
+
+/// The views of several fake nodes, by version. With it, only one of hundreds of nodes has to parse and apply a configuration.
+pub(crate) type ViewCache = Arc<Mutex<std::collections::BTreeMap<u64, Arc<View>>>>;
+
+/// Returns the number after a key such as `"version":` near the start of a JSON message, without parsing the rest.
+pub(crate) fn leading_number(json: &[u8], key: &str) -> Option<u64> {
+    let start = String::from_utf8_lossy(&json[..json.len().min(160)]);
+    start.split_once(key)?.1.split(',').next()?.parse().ok()
 }
 
 /// A fake DataNode: answers probes, commits every migration at once, and reconnects when its link breaks.
@@ -154,6 +163,16 @@ pub(crate) struct FakeNode {
 impl FakeNode {
     /// Starts a node whose peer port is `peer`, or any free one.
     pub(crate) async fn start(name_node: &str, id: &str, peer: &str) -> Self {
+        Self::start_with_cache(name_node, id, peer, None)
+    }
+
+    /// Starts a node that shares its views with others.
+    pub(crate) fn start_with_cache(
+        name_node: &str,
+        id: &str,
+        peer: &str,
+        views: Option<ViewCache>,
+    ) -> Self {
         let node =
             NodeRef { id: NodeId::new(id).expect("an id"), inc: Incarnation(random::u128()) };
         let listener = tcp::listen(peer).expect("a free port");
@@ -166,6 +185,7 @@ impl FakeNode {
             peer,
             seen: Arc::clone(&seen),
             said,
+            views,
         };
         let tasks =
             vec![tokio::spawn(answer_probes(listener, node.clone())), tokio::spawn(link.run())];
@@ -210,6 +230,7 @@ struct Link {
     peer: String,
     seen: Arc<Mutex<FakeNodeState>>,
     said: mpsc::Receiver<ToNameNode>,
+    views: Option<ViewCache>,
 }
 
 impl Link {
@@ -277,13 +298,7 @@ impl Link {
             }
             tokio::select! {
                 frame = reader.next() => match frame {
-                    Ok(Some(frame)) => {
-                        let message = ToNode::decode(frame.name(), frame.get(1).unwrap_or_default());
-                        if let Ok(ToNode::Config(_)) = message {
-                            self.seen.lock().expect("no panic").config_bytes += frame.iter().map(<[u8]>::len).sum::<usize>();
-                        }
-                        self.obey(message.expect("a message"), &mut outbox);
-                    }
+                    Ok(Some(frame)) => self.receive(frame.name(), frame.get(1).unwrap_or_default(), &mut outbox),
                     _ => return,
                 },
                 Some(message) = self.said.recv() => outbox.push(message),
@@ -304,16 +319,30 @@ impl Link {
         }
     }
 
+    fn receive(&self, verb: &[u8], body: &[u8], outbox: &mut Vec<ToNameNode>) {
+        let mut obey = || self.obey(ToNode::decode(verb, body).expect("a message"), outbox);
+        let Some(views) = self.views.as_ref().filter(|_| verb == b"CONFIG") else { return obey() };
+        let version = leading_number(body, "\"version\":").expect("a version");
+        let mut views = views.lock().expect("no panic");
+        let view = views.entry(version).or_insert_with(|| {
+            obey();
+            Arc::clone(&self.seen.lock().expect("no panic").view)
+        });
+        let mut seen = self.seen.lock().expect("no panic");
+        seen.view = Arc::clone(view);
+        seen.config_bytes += body.len();
+    }
+
     fn obey(&self, message: ToNode, outbox: &mut Vec<ToNameNode>) {
         let mut seen = self.seen.lock().expect("no panic");
         match message {
             ToNode::Welcome { config, .. } => {
                 seen.welcomes += 1;
                 if let Some(config) = config {
-                    seen.view = seen.view.apply(&config).expect("a usable configuration");
+                    seen.view = seen.view.apply(&config).expect("a usable configuration").into();
                 }
             }
-            ToNode::Config(config) => seen.view = seen.view.apply(&config).expect("no gap"),
+            ToNode::Config(config) => seen.view = seen.view.apply(&config).expect("no gap").into(),
             ToNode::Migrate { attempt, target, slots, .. } => {
                 seen.migrations += 1;
                 let at = |slot| SlotsAtEpoch {
