@@ -283,13 +283,9 @@ fn node_weight(text: &str) -> Result<(String, u32), String> {
 
 /// Checks that the text is `host:port`.
 pub(crate) fn host_port(text: &str) -> Result<String, String> {
-    match text.rsplit_once(':') {
-        Some((host, port))
-            if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) =>
-        {
-            Ok(text.to_owned())
-        }
-        _ => Err("expected HOST:PORT, as in 127.0.0.1:7000".to_owned()),
+    match annulet_net::leader::is_host_and_port(text) {
+        true => Ok(text.to_owned()),
+        false => Err("expected HOST:PORT, as in 127.0.0.1:7000".to_owned()),
     }
 }
 

@@ -20,7 +20,11 @@ pub(crate) fn start(filter: &str) -> CliResult {
     if !names_a_level(filter) {
         return Err(wrong(&"no such level"));
     }
-    let filter: Targets = filter.replace(' ', "").parse().map_err(|error| wrong(&error))?;
+    // The HTTP client for etcd logs the bytes of its requests, with password and token.
+    let filter = filter.replace(' ', "");
+    let parts = filter.split(',').filter(|part| !part.starts_with("ureq"));
+    let filter = parts.chain(["ureq=off"]).collect::<Vec<_>>().join(",");
+    let filter: Targets = filter.parse().map_err(|error| wrong(&error))?;
     let lines = tracing_subscriber::fmt::layer()
         .compact()
         .with_target(false)
@@ -28,8 +32,6 @@ pub(crate) fn start(filter: &str) -> CliResult {
         .log_internal_errors(false)
         .with_ansi(Style::of_stderr().has_colours())
         .with_writer(std::io::stderr);
-    // The HTTP client for etcd logs the bytes of its requests, with password and token.
-    let filter = filter.with_targets(["ureq", "ureq_proto"].map(|name| (name, LevelFilter::OFF)));
     tracing_subscriber::registry().with(lines).with(filter).init();
     Ok(())
 }

@@ -27,6 +27,8 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(50);
 const UNAUTHENTICATED_MAX: usize = 512;
 /// Pause after an accept that failed, mostly because there are no file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Pause after an elected NameNode could not begin to lead, since it may be elected again at once.
+const FAILED_START_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Why a NameNode cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -279,9 +281,13 @@ async fn lead_when_elected(
                 Ok(()) => "its event loop has ended".to_owned(),
             },
         };
+        let has_led = shared.leader().is_some();
         shared.set_leader(None);
         election.resign(lease);
         tracing::warn!("the leader steps down: {reason}; DataNodes keep serving");
+        if !has_led {
+            tokio::time::sleep(FAILED_START_BACKOFF).await;
+        }
     }
 }
 

@@ -74,10 +74,10 @@ pub enum StoreError {
         /// The key with the fingerprint of the secret.
         key: String,
     },
-    /// The state in the file has moved to etcd.
-    #[error("{} shows that this cluster has moved to etcd; start with --etcd; to leave etcd, stop all its NameNodes and delete that file", path.display())]
+    /// The data directory is that of a NameNode on etcd.
+    #[error("{} shows that this NameNode has its store in etcd; start with --etcd; to leave etcd, stop all its NameNodes and delete that file", path.display())]
     MovedToEtcd {
-        /// The renamed file.
+        /// The marker file.
         path: PathBuf,
     },
     /// The file and etcd both have a state, and the one in etcd does not continue the one in the file.

@@ -37,7 +37,8 @@ pub fn parse_addresses(text: &str) -> Result<String, String> {
     }
 }
 
-fn is_host_and_port(address: &str) -> bool {
+/// Returns whether an address has the form `host:port`, with a port other than 0.
+pub fn is_host_and_port(address: &str) -> bool {
     address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok_and(|port| port > 0)
     })
@@ -66,6 +67,14 @@ enum Candidate {
 /// As soon as all addresses have failed, or after `timeout` if one is silent or a stand-by (`ResourceBusy`). With several addresses, the text
 /// has the reason for each.
 pub async fn connect(addresses: &str, timeout: Duration) -> io::Result<TcpStream> {
+    search(addresses, timeout, |name| async move { tcp::resolve(&name).await }).await
+}
+
+async fn search<F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static>(
+    addresses: &str,
+    timeout: Duration,
+    resolver: impl Fn(String) -> F,
+) -> io::Result<TcpStream> {
     let (findings, mut found) = mpsc::channel(CANDIDATES_MAX);
     // Dropping the set ends all tasks.
     let mut tasks = JoinSet::new();
@@ -79,7 +88,7 @@ pub async fn connect(addresses: &str, timeout: Duration) -> io::Result<TcpStream
             if names.len() < CANDIDATES_MAX && !names.contains(&name) {
                 names.push(name.clone());
                 candidates.entry(name.clone()).or_insert(Candidate::Pending);
-                tasks.spawn(resolve(name, findings.clone()));
+                tasks.spawn(resolve(name.clone(), resolver(name), findings.clone()));
             }
         }
         if candidates.values().all(|it| matches!(it, Candidate::Failed(_))) {
@@ -118,8 +127,12 @@ pub async fn connect(addresses: &str, timeout: Duration) -> io::Result<TcpStream
     Err(search_error(candidates, timeout))
 }
 
-async fn resolve(name: String, findings: mpsc::Sender<Finding>) {
-    let addresses = tcp::resolve(&name).await;
+async fn resolve(
+    name: String,
+    lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>,
+    findings: mpsc::Sender<Finding>,
+) {
+    let addresses = lookup.await;
     // Fails only when the search is over.
     let _ = findings.send(Finding::Resolved { name, addresses }).await;
 }

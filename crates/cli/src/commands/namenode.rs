@@ -31,6 +31,12 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     let (started, location) = match config.etcd {
         Some(_) => {
             let etcd = Gateway::new(&config).map_err(CliError::Usage)?;
+            if let Err(error) = RedbStore::mark_as_using_etcd(&config.data_dir) {
+                tracing::warn!(
+                    "cannot write to {}: {error}; a start without --etcd would not be refused, and would make a second leader",
+                    config.data_dir.display()
+                );
+            }
             (NameNode::start_on_etcd(&config, Arc::new(etcd)), "in etcd")
         }
         None => {

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::metrics::page;
 use crate::support::cluster::{
-    LONG_FORWARD_TIMEOUT, ONE_REPLICA, Variable, address, assert_holds, fill, info, info_text,
-    owners, text,
+    DATA_DIRS, LONG_FORWARD_TIMEOUT, ONE_REPLICA, Variable, address, assert_holds, fill, info,
+    info_text, owners, text,
 };
 use crate::support::etcd::{ELECTION_TIMEOUT, EtcdCluster, is_leader, list, try_post};
 use crate::support::load::ClusterChange;
@@ -33,7 +34,7 @@ enum Fault {
 }
 
 /// Causes a fault in the middle of a join, under load on the first of three nodes with one replica. Checks that the join completes and
-/// nothing is lost. Returns how long after etcd was available a NameNode led.
+/// nothing is lost. Returns for how long after etcd was available no NameNode led.
 fn join_with(fault: Fault, variables: &[Variable]) -> Duration {
     let mut cluster = EtcdCluster::start(3, 3, &[variables, &[ONE_REPLICA]].concat());
     let first = cluster.nodes[0];
@@ -59,8 +60,17 @@ fn join_with(fault: Fault, variables: &[Variable]) -> Duration {
     }
     cluster.etcd_leader();
     let available = Instant::now();
-    cluster.leader();
-    let takeover = available.elapsed();
+    // A leader that has lost etcd steps down only when its lease ends.
+    let mut takeover = Duration::ZERO;
+    wait::until("a NameNode leads under a lease from after the fault", ELECTION_TIMEOUT, || {
+        let mut running =
+            cluster.namenodes.into_iter().filter(|it| cluster.processes.contains_key(it));
+        let has_leader = running.any(is_leader);
+        if !has_leader {
+            takeover = available.elapsed();
+        }
+        has_leader && available.elapsed() > LEASE
+    });
     cluster.settle();
     if fault == Fault::LeaderPaused {
         victims[0].signal(Signal::CONT);
@@ -89,7 +99,7 @@ fn join_with(fault: Fault, variables: &[Variable]) -> Duration {
 
 #[test]
 fn clients_do_not_notice_that_the_leader_is_killed_during_a_join() {
-    join_with(Fault::LeaderKilled, &[LONG_FORWARD_TIMEOUT]);
+    join_with(Fault::LeaderKilled, &[LONG_FORWARD_TIMEOUT, DATA_DIRS]);
 }
 
 #[test]
@@ -233,11 +243,13 @@ fn a_running_cluster_moves_from_the_embedded_store_to_etcd() {
     cluster.start_namenode(second, &[]);
     cluster.wait_for_standby();
     cluster.take(first).kill();
-    let data_dir = format!("data-{first}");
-    let arguments = ["namenode", "--listen", &address(first), "--data-dir", &data_dir];
-    let mut without_etcd = Process::start(cluster.directory.path(), "embedded", &arguments, &[]);
-    assert_eq!(without_etcd.wait_for_exit(ELECTION_TIMEOUT).code(), Some(1));
-    assert!(without_etcd.log().contains("has moved to etcd"), "{}", without_etcd.log());
+    // Neither the directory of the imported store nor that of a stand-by starts a NameNode without etcd.
+    for data_dir in [first, second].map(|it| format!("data-{it}")) {
+        let arguments = ["namenode", "--listen", &address(first), "--data-dir", &data_dir];
+        let mut refused = Process::start(cluster.directory.path(), "embedded", &arguments, &[]);
+        assert_eq!(refused.wait_for_exit(ELECTION_TIMEOUT).code(), Some(1));
+        assert!(refused.log().contains("has its store in etcd"), "{}", refused.log());
+    }
     cluster.start_namenode(first, &[]);
     assert_eq!(cluster.leader(), second);
     cluster.settle();
@@ -279,6 +291,52 @@ fn the_state_of_another_cluster_is_not_overwritten_and_another_prefix_is_free() 
         assert_eq!((&topology["cluster_id"], &topology["generation"]), (&id, &json!(2)));
         cluster.take(port).kill();
     }
+}
+
+#[test]
+fn a_store_that_has_gone_on_without_etcd_is_neither_imported_nor_retired() {
+    let mut cluster = EtcdCluster::start_etcd(1, &[]);
+    let [moved, stayed] = cluster.namenodes;
+    let file = |port| cluster.directory.path().join(format!("data-{port}/namenode.redb"));
+    let (original, duplicate) = (file(moved), file(stayed));
+    cluster.start_embedded_namenode(moved);
+    cluster.take(moved).kill();
+    std::fs::create_dir(duplicate.parent().expect("a directory")).expect("a new directory");
+    std::fs::copy(original, &duplicate).expect("a file");
+    cluster.start_namenode(moved, &[]);
+    cluster.leader();
+    cluster.start_embedded_namenode(stayed);
+    cluster.take(stayed).kill();
+
+    let mut refused = cluster.spawn_namenode(stayed, &[]);
+    assert_eq!(refused.wait_for_exit(ELECTION_TIMEOUT).code(), Some(1));
+    assert!(refused.log().contains("at generation 2, but etcd has"), "{}", refused.log());
+    assert!(duplicate.exists());
+}
+
+#[test]
+fn metrics_show_leader_and_standbys_and_no_namenode_is_ready_without_etcd() {
+    let mut cluster = EtcdCluster::start_etcd(1, &[]);
+    let metrics = cluster.namenodes.map(|it| it + 1);
+    for (port, metrics) in cluster.namenodes.into_iter().zip(metrics) {
+        cluster.start_namenode(port, &["--metrics-listen", &address(metrics)]);
+        cluster.leader();
+    }
+    wait::until("one leads, and both are ready", ELECTION_TIMEOUT, || {
+        let mut leaders =
+            metrics.map(|it| page(it, "/metrics").1.contains("annulet_namenode_leader 1\n"));
+        leaders.sort_unstable();
+        leaders == [false, true]
+            && metrics.iter().all(|&it| {
+                page(it, "/metrics").1.contains("annulet_namenode_standbys 1\n")
+                    && page(it, "/readyz").0 == 200
+            })
+    });
+    cluster.take(cluster.members[0]).kill();
+    wait::until("neither is ready", ELECTION_TIMEOUT, || {
+        metrics.iter().all(|&it| page(it, "/readyz").0 == 503)
+    });
+    assert_eq!(metrics.map(|it| page(it, "/healthz").0), [200, 200]);
 }
 
 #[test]
@@ -348,7 +406,7 @@ fn etcd_is_reached_with_tls_and_a_password_and_wrong_ones_end_the_start() {
     };
     restart_etcd(&mut cluster);
 
-    let right = "--etcd-ca-cert-file ca.crt --etcd-cert-file client.crt --etcd-key-file client.key --etcd-user annulet --etcd-password-file right --etcd-prefix /annulet --log-level trace";
+    let right = "--etcd-ca-cert-file ca.crt --etcd-cert-file client.crt --etcd-key-file client.key --etcd-user annulet --etcd-password-file right --etcd-prefix /annulet --log-level trace,ureq_proto::util=trace";
     for (from, to, error) in [
         ("ca.crt", "foreign.crt", "invalid peer certificate"),
         ("client.key", "foreign.key", "is not the PEM key of"),

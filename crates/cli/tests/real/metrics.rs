@@ -14,7 +14,7 @@ use crate::unsharded::UNSHARDED;
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the status and the text of a page.
-fn page(port: u16, path: &str) -> (u16, String) {
+pub(crate) fn page(port: u16, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the metrics port is open");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").expect("a request");
     let mut reply = String::new();

@@ -202,7 +202,7 @@ impl EtcdStore {
             && let Err(error) = self.etcd.compact(previous)
             && LOG.check().is_some()
         {
-            tracing::warn!(%error, "etcd's history is not compacted; if etcd does that itself, set etcd_compact = false");
+            tracing::warn!(%error, "etcd's history is not compacted, so etcd will fill up; newer releases of etcd let only the role root compact: start etcd with --auto-compaction-retention 1h, and set etcd_compact = false");
         }
     }
 }

@@ -22,6 +22,8 @@ use super::{MetaStore, StoreError};
 const FILE_NAME: &str = "namenode.redb";
 /// Name of the file after its state has moved to etcd.
 const RETIRED_FILE_NAME: &str = "namenode.redb.imported";
+/// Name of the empty file that shows that a NameNode with this data directory has run on etcd.
+const ETCD_MARKER_FILE_NAME: &str = "uses-etcd";
 /// Version of the format; files with another one are refused.
 const FORMAT: u32 = 1;
 
@@ -54,9 +56,9 @@ impl RedbStore {
         fs::create_dir_all(data_dir).map_err(unavailable)?;
         let path = data_dir.join(FILE_NAME);
         // A new store would take the cluster over from its nodes, beside the leader on etcd.
-        let retired = data_dir.join(RETIRED_FILE_NAME);
-        if retired.exists() && !path.exists() {
-            return Err(StoreError::MovedToEtcd { path: retired });
+        let marker = data_dir.join(ETCD_MARKER_FILE_NAME);
+        if marker.exists() && !path.exists() {
+            return Err(StoreError::MovedToEtcd { path: marker });
         }
         let was_emptied = fs::metadata(&path).is_ok_and(|file| file.len() == 0);
         let mut store = Self { path, was_emptied, database: None };
@@ -64,6 +66,16 @@ impl RedbStore {
         // Makes the file's name durable too.
         File::open(data_dir).and_then(|directory| directory.sync_all()).map_err(unavailable)?;
         Ok(store)
+    }
+
+    /// Marks `data_dir` as that of a NameNode on etcd, so that [`Self::open`] creates no store in it.
+    ///
+    /// # Errors
+    /// When the directory cannot be written.
+    pub fn mark_as_using_etcd(data_dir: &Path) -> std::io::Result<()> {
+        fs::create_dir_all(data_dir)?;
+        File::create(data_dir.join(ETCD_MARKER_FILE_NAME))?;
+        File::open(data_dir)?.sync_all()
     }
 
     /// Opens the store in `data_dir` if there is one.
@@ -194,7 +206,7 @@ fn write_all(
             Decision::Version(version) => put(path, &mut meta, "version", version)?,
             Decision::EpochFloor(epoch) => put(path, &mut meta, "epoch_floor", epoch)?,
             Decision::MembersRank(rank) => put(path, &mut meta, "members_rank", rank)?,
-            Decision::FormerMembers(ids) => put(path, &mut meta, "former_members", ids)?,
+            Decision::FormerMembers(members) => put(path, &mut meta, "former_members", members)?,
             Decision::StoreStale(is_stale) => put(path, &mut meta, "is_stale", is_stale)?,
             Decision::Timelines(timelines) => put(path, &mut meta, "timelines", timelines)?,
             Decision::Settings(settings) => put(path, &mut meta, "settings", settings)?,

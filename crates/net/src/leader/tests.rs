@@ -37,6 +37,15 @@ async fn silent_addresses_closed_ports_and_standbys_do_not_hide_the_leader() {
 }
 
 #[tokio::test]
+async fn all_addresses_of_a_dns_name_are_asked() {
+    let leader = server(&["+PONG"]);
+    let all = [&server(&[]), &server(&["-NOTLEADER no leader is known"]), &leader];
+    let resolved: Vec<SocketAddr> = all.iter().map(|it| it.parse().unwrap()).collect();
+    let stream = search("namenodes:7000", LONG, |_| std::future::ready(Ok(resolved.clone()))).await;
+    assert_eq!(stream.unwrap().peer_addr().unwrap().to_string(), leader);
+}
+
+#[tokio::test]
 async fn a_standby_leads_to_a_leader_that_is_not_listed() {
     let leader = server(&["+PONG"]);
     assert_eq!(found(&server(&[&format!("-NOTLEADER {leader} is the leader")])).await, leader);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
-use super::cluster::{Variable, address, info, text, wait_open};
+use super::cluster::{DATA_DIRS, Variable, address, info, text, wait_open};
 use super::ports::{NODES_MAX, PortRange};
 use super::process::{self, Process};
 use super::resp::Client;
@@ -148,7 +148,11 @@ impl EtcdCluster {
     /// Starts a DataNode with this `--namenode`, and returns its port.
     pub(crate) fn add_node_by(&mut self, namenodes: &str) -> u16 {
         let port = self.namenodes[0] + 1 + self.nodes.len() as u16;
-        let all = ["datanode", "--listen", &address(port), "--namenode", namenodes];
+        let (listen, data_dir) = (address(port), format!("data-{port}"));
+        let mut all = vec!["datanode", "--listen", &listen, "--namenode", namenodes];
+        if self.variables.contains(&DATA_DIRS) {
+            all.extend(["--data-dir", &data_dir]);
+        }
         let process = Process::start(
             self.directory.path(),
             &format!("datanode-{port}"),
