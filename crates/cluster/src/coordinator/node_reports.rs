@@ -96,19 +96,33 @@ impl Coordinator {
         holders.into_iter().cloned().collect()
     }
 
-    /// Adopts the members of a merged report that hold slots and are missing in the highest topology: after a store was put back, the
-    /// nodes may know different histories. A reporter with a data directory also corrects its own incarnation.
+    /// Makes the holders of the latest decisions members, or their slots would start empty. They may be missing in the highest topology:
+    /// after a store was put back, the nodes may know different histories. A holder replaces another incarnation only if that holds
+    /// nothing, and the holder's data directory has been reported.
     pub(super) fn adopt_holders(&mut self, now_ms: u64, registration: &Registration) {
+        if let Some(disk) = &registration.disk {
+            self.recovery
+                .directories
+                .insert(registration.node.id.clone(), disk.incarnations.clone());
+        }
         let holders = self.holders_not_overridden_by(registration);
-        for info in registration.members.iter().filter(|it| holders.contains(&it.node)) {
-            let is_needed = match self.members.get(&info.node.id) {
-                None => self.members.len() < MEMBERS_MAX,
-                Some(member) => {
-                    registration.has_directory_of(&info.node) && !holders.contains(member.node())
+        for holder in &holders {
+            let reported = find(&registration.members, &holder.id).filter(|it| it.node == *holder);
+            let has_directory = self
+                .recovery
+                .directories
+                .get(&holder.id)
+                .is_some_and(|it| it.contains(&holder.inc));
+            let info = match self.members.get(&holder.id) {
+                None if self.members.len() < MEMBERS_MAX => reported,
+                Some(member) if has_directory && !holders.contains(member.node()) => {
+                    reported.or(Some(&member.info))
                 }
+                None | Some(_) => None,
             };
-            if is_needed && self.departed.iter().all(|left| left.node != info.node) {
-                self.insert_reported_member(info, now_ms + GRACE_MS);
+            if let Some(info) = info.filter(|_| self.departed.iter().all(|it| it.node != *holder)) {
+                let info = MemberInfo { node: holder.clone(), ..info.clone() };
+                self.insert_reported_member(&info, now_ms + GRACE_MS);
             }
         }
     }

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Slot};
+use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Slot};
 
 use super::{
     Coordinator, Decision, DurableState, Effect, GRACE_MS, LinkId, Member, RECOVERY_WAIT_MS,
@@ -43,6 +43,8 @@ pub(super) struct StoreRecovery {
     pub(super) obeyed: bool,
     /// While decisions are missing: the members that have reported.
     pub(super) reporters: BTreeSet<NodeId>,
+    /// While decisions are missing: the processes that have used the data directory of each node, by its latest report.
+    pub(super) directories: BTreeMap<NodeId, Vec<Incarnation>>,
     /// The latest reported decisions that are not in the store.
     pub(super) known: BTreeMap<Slot, SlotRecord>,
     /// The latest reported settings.
@@ -83,6 +85,7 @@ impl StoreRecovery {
             awaits_members: !stored.is_stale && !stored.members.is_empty(),
             obeyed: false,
             reporters: BTreeSet::new(),
+            directories: BTreeMap::new(),
             known: BTreeMap::new(),
             settings: Settings::default(),
             timelines: TimelineHistory::default(),
@@ -90,7 +93,11 @@ impl StoreRecovery {
             lost_ms: stored.is_stale.then_some(now_ms),
             version_ahead: 0,
             version_seen: 0,
-            members_rank: stored.members_rank,
+            // That topology is adopted once more, since a lower report may have corrected a member before it arrives.
+            members_rank: TopologyRank {
+                version: stored.members_rank.version.saturating_sub(1),
+                ..stored.members_rank
+            },
             former_members: stored.former_members.clone(),
             forgotten: BTreeSet::new(),
         }
@@ -325,6 +332,7 @@ impl Coordinator {
         self.recovery.version_ahead = 0;
         self.recovery.obeyed = true;
         self.recovery.reporters.clear();
+        self.recovery.directories.clear();
         self.recovery.owners.clear();
         self.set_former_members(BTreeMap::new());
         self.skip_epochs(EPOCHS_SKIPPED_BY_RECOVERY);

@@ -410,3 +410,26 @@ fn a_node_with_a_data_directory_does_not_leave_while_no_other_is_connected() {
     world.settle();
     assert_eq!(world.state("b"), None);
 }
+
+#[test]
+fn a_reported_holder_becomes_the_member_again_after_a_restart_during_the_recovery() {
+    for is_highest_topology_lost in [false, true] {
+        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+        let (slots, before) = (world.owned("b"), stop(&mut world, "b", 5));
+        start(&mut world, "b", before.clone());
+        world.settle();
+        // A power loss cuts the topologies that name the second process of b from its log.
+        let b = DataDirectory { view: before.view, ..stop(&mut world, "b", 5) };
+        let a = stop(&mut world, "a", 5);
+        lose_store(&mut world);
+        start(&mut world, "a", a.clone());
+        world.kill("a");
+        world.stored.members_rank.version += 2 * u64::from(is_highest_topology_lost);
+        world.restart_name_node();
+        start(&mut world, "b", b);
+        start(&mut world, "a", a);
+        world.connect("b");
+        world.settle();
+        assert!(world.owned("b") == slots && world.emptied().is_empty());
+    }
+}
