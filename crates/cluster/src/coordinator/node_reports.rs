@@ -98,13 +98,8 @@ impl Coordinator {
 
     /// Makes the holders of the latest decisions members, or their slots would start empty. They may be missing in the highest topology:
     /// after a store was put back, the nodes may know different histories. A holder replaces another incarnation only if that holds
-    /// nothing, and the holder's data directory has been reported.
+    /// nothing by the decisions merged so far, and either the holder's data directory has been reported, or the other's report is among them.
     pub(super) fn adopt_holders(&mut self, now_ms: u64, registration: &Registration) {
-        if let Some(disk) = &registration.disk {
-            self.recovery
-                .directories
-                .insert(registration.node.id.clone(), disk.incarnations.clone());
-        }
         let holders = self.holders_not_overridden_by(registration);
         for holder in &holders {
             let reported = find(&registration.members, &holder.id).filter(|it| it.node == *holder);
@@ -114,14 +109,24 @@ impl Coordinator {
                 .get(&holder.id)
                 .is_some_and(|it| it.contains(&holder.inc));
             let info = match self.members.get(&holder.id) {
-                None if self.members.len() < MEMBERS_MAX => reported,
-                Some(member) if has_directory && !holders.contains(member.node()) => {
-                    reported.or(Some(&member.info))
+                None => reported.filter(|_| self.members.len() < MEMBERS_MAX).cloned(),
+                Some(member) if holders.contains(member.node()) => None,
+                Some(member) if has_directory => reported.cloned().or(Some(MemberInfo {
+                    node: holder.clone(),
+                    state: MemberState::Active,
+                    is_persistent: true,
+                    ..member.info.clone()
+                })),
+                // It has reported from an old directory.
+                Some(member)
+                    if member.info.is_persistent
+                        && self.recovery.reporters.contains(&holder.id) =>
+                {
+                    reported.filter(|it| it.is_persistent).cloned()
                 }
-                None | Some(_) => None,
+                Some(_) => None,
             };
             if let Some(info) = info.filter(|_| self.departed.iter().all(|it| it.node != *holder)) {
-                let info = MemberInfo { node: holder.clone(), ..info.clone() };
                 self.insert_reported_member(&info, now_ms + GRACE_MS);
             }
         }

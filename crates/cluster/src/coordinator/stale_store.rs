@@ -93,7 +93,7 @@ impl StoreRecovery {
             lost_ms: stored.is_stale.then_some(now_ms),
             version_ahead: 0,
             version_seen: 0,
-            // That topology is adopted once more, since a lower report may have corrected a member before it arrives.
+            // One below the stored rank, so that the highest topology is adopted again: a lower report may replace one of its members first.
             members_rank: TopologyRank {
                 version: stored.members_rank.version.saturating_sub(1),
                 ..stored.members_rank
@@ -216,9 +216,15 @@ impl Coordinator {
             self.merge_report(registration);
         }
         self.recovery.owners = self.latest_owners();
+        let id = &registration.node.id;
+        if let Some(disk) = &registration.disk
+            && (is_welcome || self.members.contains_key(id))
+        {
+            self.recovery.directories.insert(id.clone(), disk.incarnations.clone());
+        }
         self.adopt_holders(now_ms, registration);
         if is_welcome {
-            self.recovery.reporters.insert(registration.node.id.clone());
+            self.recovery.reporters.insert(id.clone());
         }
         // Else the next NameNode would take the adopted members for ones without slots, and have their disks erased.
         if self.members.values().any(|it| it.info.is_persistent) {
