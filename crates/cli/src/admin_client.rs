@@ -12,8 +12,8 @@ use crate::args::AdminArgs;
 use crate::error::{CliError, CliResult};
 use crate::secret;
 
-/// Timeout for opening a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for opening a connection; longer than a change of leader with the default lease.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a reply; the NameNode probes its members for some of them.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,8 +40,7 @@ impl AdminClient {
     pub(crate) async fn connect(args: &AdminArgs) -> CliResult<Self> {
         let address = &args.namenode;
         let secret = secret::for_admin_command(args.secret_file.as_deref())?;
-        let connection = leader::connect(address, CONNECT_TIMEOUT).await.map(Connection::over);
-        let connection = connection.map_err(|error| unreachable(address, &error))?;
+        let connection = connect_to_leader(address).await?;
         let mut connection = connection.with_call_timeout(CALL_TIMEOUT);
         if let Some(secret) = secret {
             connection.prove(&secret).await.map_err(|error| {
@@ -168,6 +167,15 @@ pub(crate) enum DepartureReason {
     Died,
     /// The NameNode does not know, or cannot be asked.
     Unknown,
+}
+
+/// Opens a connection to the leader among the NameNodes at `address`, and waits for an election that is under way.
+///
+/// # Errors
+/// When none answers or leads; the text says what to do.
+pub(crate) async fn connect_to_leader(address: &str) -> CliResult<Connection> {
+    let stream = leader::connect(address, CONNECT_TIMEOUT).await;
+    stream.map(Connection::over).map_err(|error| unreachable(address, &error))
 }
 
 fn is_unknown_command(error: &ServerError) -> bool {

@@ -20,7 +20,7 @@ annulet_net::settings! {
         /// The directory of the store.
         data_dir: PathBuf = "./annulet-data".into(), path;
         /// `host:port` of etcd's members, with commas. With it the store is in etcd, and further NameNodes are stand-bys.
-        etcd: Option<String> = None, parse_addresses;
+        etcd: Option<String> = None, etcd_addresses;
         /// The common beginning of this cluster's keys in etcd.
         etcd_prefix: String = "/annulet".into(), string;
         /// The leader's lease in etcd, in seconds.
@@ -104,6 +104,12 @@ impl Config {
             },
         }
     }
+}
+
+fn etcd_addresses(text: &str) -> Result<String, String> {
+    let expected =
+        "expected HOST:PORT without http://, as in 127.0.0.1:2379, or several with commas";
+    parse_addresses(text).map_err(|_| expected.to_owned())
 }
 
 fn single_address(text: &str) -> Result<String, String> {

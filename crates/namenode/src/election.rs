@@ -25,6 +25,8 @@ const ERROR_LOG_INTERVAL_MS: u64 = 10_000;
 pub(crate) struct ElectionState {
     /// The addresses of all NameNodes at the last successful poll, the leader first.
     pub(crate) namenodes: Vec<String>,
+    /// Whether the oldest key has this NameNode's address: its own, or that of its previous process until that lease expires.
+    pub(crate) is_own_address_first: bool,
     /// This NameNode's lease, if its key was the oldest at the last successful poll.
     pub(crate) elected: Option<LeaseId>,
     /// The boot time in milliseconds until which this NameNode's lease lasts for certain.
@@ -239,10 +241,14 @@ impl Candidate {
         let namenodes: Vec<String> = candidates.iter().map(|it| sanitize(&it.value)).collect();
         let is_standby = position.is_some_and(|it| it > 0);
         if is_standby && self.state.borrow().namenodes.first() != namenodes.first() {
-            tracing::info!("stand-by; the leader is {}", namenodes[0]);
+            match namenodes[0] == self.address {
+                true => tracing::info!("waiting for the lease of the previous process to expire"),
+                false => tracing::info!("stand-by; the leader is {}", namenodes[0]),
+            }
         }
         self.state.send_modify(|state| {
             state.lease_until_ms = sent_ms.saturating_add(ttl_s.saturating_mul(1000));
+            state.is_own_address_first = namenodes.first() == Some(&self.address);
             state.namenodes = namenodes;
             state.elected = (position == Some(0)).then_some(lease.id);
         });

@@ -98,7 +98,7 @@ impl ServerState {
     pub(crate) fn not_leader_error(&self) -> Error {
         let election = self.election().unwrap_or_default();
         Error::Other(match (election.namenodes.first(), &election.error) {
-            (Some(leader), _) if election.has_lease() && election.elected.is_none() => {
+            (Some(leader), _) if election.has_lease() && !election.is_own_address_first => {
                 format!("NOTLEADER {leader} is the leader; this NameNode is a stand-by")
             }
             (_, Some(error)) => format!("NOTLEADER no leader is known: {error}"),

@@ -75,7 +75,7 @@ pub enum StoreError {
         key: String,
     },
     /// The data directory is that of a NameNode on etcd.
-    #[error("{} shows that this NameNode has its store in etcd; start with --etcd; to leave etcd, stop all its NameNodes and delete that file", path.display())]
+    #[error("{} shows that this NameNode has its store in etcd, or was about to move it there; start with --etcd; to do without etcd, stop all its NameNodes and delete that file", path.display())]
     MovedToEtcd {
         /// The marker file.
         path: PathBuf,

@@ -93,7 +93,9 @@ fn banner(config: &Config, annulet: &str) -> String {
             "{annulet} datanode --listen {host}:7001 --namenode {listen}\n(on another machine: --listen with the address of that one)"
         ),
     };
-    format!("annulet NameNode on {listen}, data in {data_dir}\nadd a node: {hint}")
+    let standbys =
+        if config.etcd.is_some() { "\n(give --namenode all NameNodes, with commas)" } else { "" };
+    format!("annulet NameNode on {listen}, data in {data_dir}\nadd a node: {hint}{standbys}")
 }
 
 #[cfg(test)]

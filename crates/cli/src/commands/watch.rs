@@ -6,7 +6,7 @@ mod json;
 use annulet_client::{Change, Client, Error, Options};
 use annulet_net::clock;
 
-use crate::admin_client::{AdminClient, DepartureReason};
+use crate::admin_client::{AdminClient, DepartureReason, connect_to_leader};
 use crate::args::AdminArgs;
 use crate::error::{CliError, CliResult};
 use crate::output::{Colour, Style, print, time_of_day};
@@ -53,10 +53,12 @@ async fn connect(args: &AdminArgs) -> CliResult<Client> {
     if let Some(secret) = secret::for_admin_command(args.secret_file.as_deref())? {
         options = options.cluster_secret(secret);
     }
+    // The library would give up before an election has ended.
+    connect_to_leader(&args.namenode).await?;
     options.connect([&args.namenode]).await.map_err(|error| connect_error(&args.namenode, &error))
 }
 
-/// Returns the error when there is cannot watch the topology at `address`, with what to do.
+/// Returns the error for a topology at `address` that cannot be watched, with what to do.
 fn connect_error(address: &str, error: &Error) -> CliError {
     let reason = match error {
         Error::NoCluster { tried } => tried.iter().map(|(_, reason)| reason.clone()).collect(),

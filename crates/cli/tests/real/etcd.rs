@@ -226,6 +226,18 @@ fn a_standby_names_the_leader_and_watchers_go_on_when_it_takes_over() {
 }
 
 #[test]
+fn a_watch_that_starts_while_no_namenode_leads_says_so() {
+    let mut cluster = EtcdCluster::start_etcd(1, &[]);
+    let namenode = cluster.namenodes[0];
+    cluster.take(cluster.members[0]).kill();
+    cluster.start_namenode(namenode, &[]);
+    let arguments = ["watch", "--namenode", &address(namenode)];
+    let output = process::annulet().args(arguments).output().expect("it starts");
+    assert!(text(&output).contains("leads: no leader is known"), "{}", text(&output));
+    assert!(!text(&output).contains("annulet namenode"), "{}", text(&output));
+}
+
+#[test]
 fn a_running_cluster_moves_from_the_embedded_store_to_etcd() {
     let mut cluster = EtcdCluster::start_etcd(1, &[]);
     let [first, second] = cluster.namenodes;
@@ -243,6 +255,8 @@ fn a_running_cluster_moves_from_the_embedded_store_to_etcd() {
     cluster.start_namenode(second, &[]);
     cluster.wait_for_standby();
     cluster.take(first).kill();
+    // As after a crash between the import and the renaming.
+    std::fs::rename(file.with_extension("redb.imported"), &file).expect("the retired file");
     // Neither the directory of the imported store nor that of a stand-by starts a NameNode without etcd.
     for data_dir in [first, second].map(|it| format!("data-{it}")) {
         let arguments = ["namenode", "--listen", &address(first), "--data-dir", &data_dir];
@@ -251,6 +265,7 @@ fn a_running_cluster_moves_from_the_embedded_store_to_etcd() {
         assert!(refused.log().contains("has its store in etcd"), "{}", refused.log());
     }
     cluster.start_namenode(first, &[]);
+    wait::until("the file is retired again", ELECTION_TIMEOUT, || !file.exists());
     assert_eq!(cluster.leader(), second);
     cluster.settle();
 

@@ -47,19 +47,23 @@ impl RedbStore {
     /// Opens the store in `data_dir`, and creates both if they are missing.
     ///
     /// # Errors
-    /// When another process uses it, or it cannot be opened.
+    /// When another process uses it, it cannot be opened, or a NameNode on etcd has used the directory.
     pub fn open(data_dir: &Path) -> Result<Self, StoreError> {
+        // This NameNode would lead beside the leader on etcd: with a new store, or with one that was imported but not yet renamed.
+        let marker = data_dir.join(ETCD_MARKER_FILE_NAME);
+        if marker.exists() {
+            return Err(StoreError::MovedToEtcd { path: marker });
+        }
+        Self::open_ignoring_marker(data_dir)
+    }
+
+    fn open_ignoring_marker(data_dir: &Path) -> Result<Self, StoreError> {
         let unavailable = |error: std::io::Error| StoreError::Unavailable {
             path: data_dir.to_owned(),
             reason: error.to_string(),
         };
         fs::create_dir_all(data_dir).map_err(unavailable)?;
         let path = data_dir.join(FILE_NAME);
-        // A new store would take the cluster over from its nodes, beside the leader on etcd.
-        let marker = data_dir.join(ETCD_MARKER_FILE_NAME);
-        if marker.exists() && !path.exists() {
-            return Err(StoreError::MovedToEtcd { path: marker });
-        }
         let was_emptied = fs::metadata(&path).is_ok_and(|file| file.len() == 0);
         let mut store = Self { path, was_emptied, database: None };
         store.database()?;
@@ -68,7 +72,7 @@ impl RedbStore {
         Ok(store)
     }
 
-    /// Marks `data_dir` as that of a NameNode on etcd, so that [`Self::open`] creates no store in it.
+    /// Marks `data_dir` as that of a NameNode on etcd, so that [`Self::open`] refuses it.
     ///
     /// # Errors
     /// When the directory cannot be written.
@@ -78,11 +82,11 @@ impl RedbStore {
         File::open(data_dir)?.sync_all()
     }
 
-    /// Opens the store in `data_dir` if there is one.
+    /// Opens the store in `data_dir` if there is one, to import it into etcd.
     pub(crate) fn open_existing(data_dir: &Path) -> Result<Option<Self>, StoreError> {
         let path = data_dir.join(FILE_NAME);
         let exists = path.try_exists().map_err(unavailable(&path))?;
-        exists.then(|| Self::open(data_dir)).transpose()
+        exists.then(|| Self::open_ignoring_marker(data_dir)).transpose()
     }
 
     /// Returns the file.

@@ -138,6 +138,9 @@ impl EtcdCluster {
     pub(crate) fn start_embedded_namenode(&mut self, port: u16) {
         let all = ["namenode", "--listen", &address(port), "--data-dir", &format!("data-{port}")];
         self.put(port, Process::start(self.directory.path(), "embedded", &all, &self.variables));
+        wait::until("its store is written", ELECTION_TIMEOUT, || {
+            self.processes[&port].log().contains("NameNode of cluster")
+        });
     }
 
     /// Starts a DataNode that knows both NameNodes, and returns its port.
