@@ -82,6 +82,17 @@ fn redis_cli_with_c_follows_the_slots_through_a_join_and_a_drain() {
     assert_holds(second, "k", KEYS);
 }
 
+#[test]
+fn a_new_node_gets_no_slot_before_its_cluster_port_is_open() {
+    let mut cluster = Cluster::start(3);
+    // The new node waits for the subscriptions of this one before it opens its ports.
+    let (silent, new) = (cluster.ports()[0], cluster.next_port());
+    cluster.node(silent).pause();
+    let _process = cluster.start_process(new, &[]);
+    wait::until("it has a slot", Duration::from_secs(30), || cluster.owners().contains(&Some(new)));
+    assert!(Client::try_connect(new + CLUSTER).is_ok());
+}
+
 /// Runs one redis-cli session that reads all keys and writes some, wherever they are.
 fn one_session(port: u16, keys: usize) {
     let lines = (0..keys).map(|number| format!("get k:{number}\nset own:{number} v{number}\n"));

@@ -39,6 +39,8 @@ const GREETING_LIMITS: Limits = Limits {
 };
 /// How long a caller waits if this node has not joined the cluster yet.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(900);
+/// How long a migration waits for the client ports of a new node to open; less than its source waits for an answer.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 static REFUSED: LogRateLimiter = LogRateLimiter::new();
 static REVOKED: LogRateLimiter = LogRateLimiter::new();
@@ -99,7 +101,13 @@ async fn pass_on(
 ) -> Result<(), String> {
     let inbound = InboundGuard::new(node);
     match greeting.purpose {
-        LinkPurpose::Migration => migration::target::start(node, socket).await,
+        LinkPurpose::Migration => {
+            // Cluster clients are redirected here as soon as the first slot has migrated.
+            let mut changes = node.changes();
+            let opened = changes.wait_for(|_| node.has_opened_ports.load(Ordering::Relaxed));
+            drop(tokio::time::timeout(OPEN_TIMEOUT, opened).await);
+            migration::target::start(node, socket).await
+        }
         LinkPurpose::Lease => {
             // A node that leaves does not wait for this connection.
             drop(inbound);

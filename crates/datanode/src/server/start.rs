@@ -387,6 +387,8 @@ fn accept_clients(node: &Arc<Node>, ports: Vec<ClientPort>) -> io::Result<()> {
             session::serve(node, worker, stream, mode)
         });
     }
+    node.has_opened_ports.store(true, Ordering::Relaxed);
+    node.changed();
     Ok(())
 }
 

@@ -89,6 +89,8 @@ pub(crate) struct Node {
     pub(crate) drain: watch::Sender<DrainState>,
     /// Whether the node still serves clients.
     pub(crate) client_ports: watch::Sender<ClientPortState>,
+    /// Whether the client ports have begun to listen. Setting it is a [change](Self::changes).
+    pub(crate) has_opened_ports: AtomicBool,
     /// Set once, when the node stops: all tasks end.
     pub(crate) stop: watch::Sender<bool>,
     /// The state of the link to the NameNode.
@@ -183,6 +185,7 @@ impl Node {
             control,
             drain: watch::Sender::new(DrainState::default()),
             client_ports: watch::Sender::default(),
+            has_opened_ports: AtomicBool::new(false),
             stop: watch::Sender::new(false),
             control_link: watch::Sender::new(ControlLinkState::New),
             peers_inbound: AtomicUsize::new(0),

@@ -65,6 +65,7 @@ impl Member {
     /// Creates a member that accepts copies.
     pub(crate) fn serving(number: u16, config: Config) -> Member {
         let (member, peer) = Member::new(number, config);
+        member.node.has_opened_ports.store(true, std::sync::atomic::Ordering::Relaxed);
         crate::server::handshake::listen(&member.node, peer);
         member
     }
