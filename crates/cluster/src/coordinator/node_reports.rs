@@ -108,21 +108,20 @@ impl Coordinator {
                 .directories
                 .get(&holder.id)
                 .is_some_and(|it| it.contains(&holder.inc));
+            let has_reported = self.recovery.reporters.contains(&holder.id);
             let info = match self.members.get(&holder.id) {
                 None => reported.filter(|_| self.members.len() < MEMBERS_MAX).cloned(),
                 Some(member) if holders.contains(member.node()) => None,
-                Some(member) if has_directory => reported.cloned().or(Some(MemberInfo {
-                    node: holder.clone(),
-                    state: MemberState::Active,
-                    is_persistent: true,
-                    ..member.info.clone()
-                })),
-                // It has reported from an old directory.
-                Some(member)
-                    if member.info.is_persistent
-                        && self.recovery.reporters.contains(&holder.id) =>
-                {
-                    reported.filter(|it| it.is_persistent).cloned()
+                Some(member) if has_directory || (member.info.is_persistent && has_reported) => {
+                    // Unless this report says otherwise, the holder may have keys on a disk.
+                    let unreported = MemberInfo {
+                        node: holder.clone(),
+                        state: MemberState::Active,
+                        is_persistent: true,
+                        ..member.info.clone()
+                    };
+                    Some(reported.cloned().unwrap_or(unreported))
+                        .filter(|it| has_directory || it.is_persistent)
                 }
                 Some(_) => None,
             };

@@ -214,6 +214,7 @@ impl Coordinator {
         let is_welcome = self.is_known_process(now_ms, registration);
         if is_welcome {
             self.merge_report(registration);
+            self.recovery.reporters.insert(registration.node.id.clone());
         }
         self.recovery.owners = self.latest_owners();
         let id = &registration.node.id;
@@ -223,6 +224,8 @@ impl Coordinator {
             self.recovery.directories.insert(id.clone(), disk.incarnations.clone());
         }
         self.adopt_holders(now_ms, registration);
+        // A holder may have replaced the member. Then this report counts only if it is from the holder's data directory.
+        let is_welcome = is_welcome && self.is_known_process(now_ms, registration);
         if is_welcome {
             self.recovery.reporters.insert(id.clone());
         }

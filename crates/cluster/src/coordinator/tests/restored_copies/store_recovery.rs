@@ -436,25 +436,35 @@ fn a_reported_holder_becomes_the_member_again_after_a_restart_during_the_recover
 
 #[test]
 fn an_old_directory_does_not_displace_a_holder_after_a_restart_during_the_recovery() {
-    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-    let (backup, slots, old) = (world.stored.clone(), world.owned("b"), stop(&mut world, "b", 5));
-    start(&mut world, "b", old.clone());
-    world.settle();
-    let (a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
-    world.stored = backup;
-    world.restart_name_node();
-    start(&mut world, "b", b.clone());
-    world.kill("b");
-    // No later report has the highest topology.
-    world.stored.members_rank.version += 2;
-    world.restart_name_node();
-    start(&mut world, "b", old);
-    world.connect("b");
-    start(&mut world, "a", a);
-    world.run(2 * RECOVERY_WAIT_MS);
-    assert!(world.emptied().is_empty());
-    world.kill("b");
-    start(&mut world, "b", b);
-    world.settle();
-    assert!(world.owned("b") == slots && world.emptied().is_empty());
+    for is_old_directory_last in [false, true] {
+        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+        let (backup, slots, old) =
+            (world.stored.clone(), world.owned("b"), stop(&mut world, "b", 5));
+        start(&mut world, "b", old.clone());
+        world.settle();
+        let (a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
+        world.stored = backup;
+        world.restart_name_node();
+        start(&mut world, "b", b.clone());
+        world.kill("b");
+        // No later report has the highest topology.
+        world.stored.members_rank.version += 2;
+        world.restart_name_node();
+        start(&mut world, "b", old.clone());
+        world.connect("b");
+        if is_old_directory_last {
+            world.kill("b");
+            world.restart_name_node();
+        }
+        start(&mut world, "a", a);
+        if is_old_directory_last {
+            start(&mut world, "b", old);
+        }
+        world.run(2 * RECOVERY_WAIT_MS);
+        assert!(world.emptied().is_empty());
+        world.kill("b");
+        start(&mut world, "b", b);
+        world.settle();
+        assert!(world.owned("b") == slots && world.emptied().is_empty());
+    }
 }
