@@ -27,8 +27,13 @@ fn start(port: u16, script: &str, key: &str) -> Client {
 
 #[test]
 fn only_the_database_of_a_script_is_busy_and_a_forced_kill_rolls_it_back() {
-    let cluster = Cluster::start(2);
-    let mut script = start(cluster.ports()[0] + UNSHARDED, ENDLESS, "k");
+    let mut cluster = Cluster::start(2);
+    // On a loaded machine a script can be busy before its first write. The count is too long for a worker, so it logs only when offloaded.
+    let logs = "for i = 1, 1e7 do end redis.log(redis.LOG_WARNING, 'has written') while";
+    let mut script = start(cluster.ports()[0] + UNSHARDED, &ENDLESS.replace("while", logs), "k");
+    wait::until("the script has written", WAIT, || {
+        cluster.ports().into_iter().any(|port| cluster.node(port).log().contains("has written"))
+    });
     for port in cluster.ports() {
         let mut client = Client::connect(port + UNSHARDED);
         for command in
@@ -37,7 +42,8 @@ fn only_the_database_of_a_script_is_busy_and_a_forced_kill_rolls_it_back() {
             let reply = client.call(&command.split(' ').collect::<Vec<_>>());
             assert!(has_code(&reply, "BUSY "), "{command}: {reply:?}");
         }
-        assert!(has_code(&client.call(&["SCRIPT", "KILL"]), "UNKILLABLE "));
+        let refusal = client.call(&["SCRIPT", "KILL"]);
+        assert!(has_code(&refusal, "UNKILLABLE "), "{refusal:?}");
         for db in 1..16 {
             client.call(&["SELECT", &db.to_string()]);
             assert_eq!(client.call(&["EVAL", "for i = 1, 3e6 do end return 1", "0"]).integer(), 1);
