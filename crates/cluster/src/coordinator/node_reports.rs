@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
 
 use super::{
-    Coordinator, Decision, DepartedNode, Effect, GRACE_MS, MEMBERS_MAX, Member, ReportedDeparture,
-    SlotRecord, StoredMember, TopologyRank,
+    Coordinator, DEPARTED_NODES_MAX, Decision, DepartedNode, Effect, GRACE_MS, MEMBERS_MAX, Member,
+    ReportedDeparture, SlotRecord, StoredMember, TopologyRank,
 };
 use crate::message::{MemberInfo, MemberState, Registration, find};
 
@@ -29,6 +29,9 @@ impl Coordinator {
         if let Some(name) = self.settings.later_in(settings) {
             return Some(format!("has a newer value of the setting {name}"));
         }
+        if let Some(member) = self.unknown_member(registration) {
+            return Some(format!("knows the member {}", member.node));
+        }
         let is_later = |slot, reported: &SlotRecord| {
             let stored = self.slots.get(slot);
             reported.epoch > stored.epoch || reported.supersedes(stored)
@@ -37,12 +40,26 @@ impl Coordinator {
         Some(format!("knows a later decision about slot {slot}"))
     }
 
+    /// Returns a reported member with a data directory whose id has never been a member's here. The report's version does not show
+    /// that, if a restored store has issued the same versions again for nodes that joined.
+    fn unknown_member<'r>(&self, registration: &'r Registration) -> Option<&'r MemberInfo> {
+        // The store does not know all former members if it has dropped the oldest, or was recovered from a later topology.
+        if self.departed.len() >= DEPARTED_NODES_MAX
+            || topology_rank(registration) <= self.recovery.members_rank
+        {
+            return None;
+        }
+        registration.members.iter().filter(|it| it.is_persistent).find(|member| {
+            let id = &member.node.id;
+            !self.members.contains_key(id) && self.departed.iter().all(|it| it.node.id != *id)
+        })
+    }
+
     /// Adopts the members of a report that is ahead of the store and of earlier reports, so that they are waited for and probed. Members that
     /// are missing there stay: they answer, or fail their health checks.
     pub(super) fn adopt_members(&mut self, now_ms: u64, registration: &Registration) {
-        let Registration { version, members, known, .. } = registration;
-        let epoch = known.iter().map(|part| part.epoch).max().unwrap_or_default();
-        let rank = TopologyRank { epoch, version: *version };
+        let (Registration { members, known, .. }, rank) =
+            (registration, topology_rank(registration));
         if rank <= self.recovery.members_rank {
             return;
         }
@@ -191,6 +208,12 @@ impl Coordinator {
             }
         }
     }
+}
+
+/// Returns the rank of the topology in a registration.
+fn topology_rank(registration: &Registration) -> TopologyRank {
+    let epoch = registration.known.iter().map(|part| part.epoch).max().unwrap_or_default();
+    TopologyRank { epoch, version: registration.version }
 }
 
 /// Returns the slots whose record in a registration is selected.

@@ -5,7 +5,7 @@
 //! check, or [`RECOVERY_WAIT_MS`] have passed.
 //!
 //! A registration shows that the store is stale if the node has followed a NameNode that started later than this
-//! one, or knows a version, an epoch, a timeline or an owner that was never issued here. From then on nothing is decided and no
+//! one, or knows a version, an epoch, a timeline, a member or an owner that was never issued here. From then on nothing is decided and no
 //! configuration is sent; nodes serve as before. When enough members have reported what they know
 //! ([`Coordinator::finish_recovery`]), the latest decision about each slot holds again, under an epoch, a version and a
 //! generation above all that were reported. Members with a data directory are all waited for: one that is down may have the only record

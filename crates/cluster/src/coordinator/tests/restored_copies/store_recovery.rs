@@ -468,3 +468,26 @@ fn an_old_directory_does_not_displace_a_holder_after_a_restart_during_the_recove
         assert!(world.owned("b") == slots && world.emptied().is_empty());
     }
 }
+
+#[test]
+fn a_stale_store_waits_for_a_member_that_only_a_report_names() {
+    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+    let (backup, before) = (world.stored.clone(), world.process("a").view.clone());
+    start(&mut world, "c", empty());
+    world.settle();
+    let (slots, c, mut a) = (world.owned("c"), stop(&mut world, "c", 9), stop(&mut world, "a", 5));
+    // A power loss has left the source with the topology that names its target, and without the commits.
+    let (version, members) = (before.version() + 1, a.view.members().to_vec());
+    a.view = View::default().apply(&Config { version, members, ..before.to_config() }).unwrap();
+    a.report.copies =
+        Slot::all().map(|it| (it, CopyVersion { term: before.began(it), sequence: 5 })).collect();
+    // The restored store has issued that version again, for another node's join.
+    world.stored = DurableState { version, ..backup };
+    world.restart_name_node();
+    start(&mut world, "a", a);
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert!(world.coordinator.are_decisions_paused());
+    start(&mut world, "c", c);
+    world.settle();
+    assert!(world.owned("c") == slots && world.emptied().is_empty());
+}
