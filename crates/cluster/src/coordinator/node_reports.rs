@@ -40,19 +40,23 @@ impl Coordinator {
         Some(format!("knows a later decision about slot {slot}"))
     }
 
-    /// Returns a reported member with a data directory whose id has never been a member's here. The report's version does not show
-    /// that, if a restored store has issued the same versions again for nodes that joined.
+    /// Returns a reported persistent member of which this store has no record, and to which slots may have migrated. Versions alone miss
+    /// this case: a restored store reuses version numbers when nodes join.
     fn unknown_member<'r>(&self, registration: &'r Registration) -> Option<&'r MemberInfo> {
-        // The store does not know all former members if it has dropped the oldest, or was recovered from a later topology.
+        // Absence proves nothing if `departed` has been truncated, or if the report is no newer than the topology from which the store was
+        // recovered.
         if self.departed.len() >= DEPARTED_NODES_MAX
             || topology_rank(registration) <= self.recovery.members_rank
         {
             return None;
         }
-        registration.members.iter().filter(|it| it.is_persistent).find(|member| {
+        let unknown = registration.members.iter().filter(|it| it.is_persistent).find(|member| {
             let id = &member.node.id;
             !self.members.contains_key(id) && self.departed.iter().all(|it| it.node.id != *id)
-        })
+        })?;
+        // Once every slot has gone on from the reported decision, waiting for that member would save nothing.
+        let is_current = |slot, reported: &SlotRecord| !self.slots.get(slot).supersedes(reported);
+        (!reported_slots(registration, is_current).is_empty()).then_some(unknown)
     }
 
     /// Adopts the members of a report that is ahead of the store and of earlier reports, so that they are waited for and probed. Members that
@@ -131,13 +135,13 @@ impl Coordinator {
                 Some(member) if holders.contains(member.node()) => None,
                 Some(member) if has_directory || (member.info.is_persistent && has_reported) => {
                     // Unless this report says otherwise, the holder may have keys on a disk.
-                    let unreported = MemberInfo {
+                    let assumed_info = MemberInfo {
                         node: holder.clone(),
                         state: MemberState::Active,
                         is_persistent: true,
                         ..member.info.clone()
                     };
-                    Some(reported.cloned().unwrap_or(unreported))
+                    Some(reported.cloned().unwrap_or(assumed_info))
                         .filter(|it| has_directory || it.is_persistent)
                 }
                 Some(_) => None,

@@ -214,6 +214,7 @@ impl Coordinator {
         let is_welcome = self.is_known_process(now_ms, registration);
         if is_welcome {
             self.merge_report(registration);
+            // `adopt_holders` reads this.
             self.recovery.reporters.insert(registration.node.id.clone());
         }
         self.recovery.owners = self.latest_owners();
@@ -227,6 +228,7 @@ impl Coordinator {
         // A holder may have replaced the member. Then this report counts only if it is from the holder's data directory.
         let is_welcome = is_welcome && self.is_known_process(now_ms, registration);
         if is_welcome {
+            // Replacing the member has removed it from the reporters.
             self.recovery.reporters.insert(id.clone());
         }
         // Else the next NameNode would take the adopted members for ones without slots, and have their disks erased.

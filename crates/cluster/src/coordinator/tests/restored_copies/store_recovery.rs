@@ -491,3 +491,24 @@ fn a_stale_store_waits_for_a_member_that_only_a_report_names() {
     world.settle();
     assert!(world.owned("c") == slots && world.emptied().is_empty());
 }
+
+#[test]
+fn an_old_directory_that_names_an_unknown_member_does_not_make_a_recovered_store_stale() {
+    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+    let a = stop(&mut world, "a", 5);
+    // They get no slots, since those wait for the first node.
+    ["x", "y"].into_iter().for_each(|name| start(&mut world, name, empty()));
+    world.run(LONG_WAIT_MS);
+    let (x, _) = (stop(&mut world, "x", 0), stop(&mut world, "y", 0));
+    lose_store(&mut world);
+    start(&mut world, "a", a);
+    world.settle();
+    // The cluster runs on, beyond the version of the old directory.
+    world.stored.version += x.view.version();
+    world.restart_name_node();
+    world.connect("a");
+    world.settle();
+    start(&mut world, "x", x);
+    world.run(LONG_WAIT_MS);
+    assert!(!world.coordinator.are_decisions_paused() && !world.owned("x").is_empty());
+}
