@@ -6,7 +6,7 @@
 
 use annulet_ring::{Epoch, NodeRef, Slot};
 
-use super::node_reports::reported_slots;
+use super::node_reports::{is_reporter, reported_slots};
 use super::{Coordinator, Decision, SlotRecord, StoreRecovery};
 use crate::message::{Registration, find};
 use crate::timeline::Timeline;
@@ -183,11 +183,6 @@ fn loses_copy(registration: &Registration, reported: &SlotRecord, record: &SlotR
     // If the slot was emptied since, the copy is void even where its node is still a holder.
     reported.holders().any(is_reporter)
         && (record.began > reported.began || !record.holders().any(is_reporter))
-}
-
-/// Returns whether `node` is the registering process, or an earlier one on its data directory.
-fn is_reporter(registration: &Registration, node: &NodeRef) -> bool {
-    *node == registration.node || registration.has_directory_of(node)
 }
 
 /// Counts the slots whose reported record is selected. Returns `None` instead of 0.

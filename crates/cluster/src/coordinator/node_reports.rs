@@ -51,12 +51,15 @@ impl Coordinator {
             return None;
         }
         let unknown = registration.members.iter().filter(|it| it.is_persistent).find(|member| {
-            let id = &member.node.id;
-            !self.members.contains_key(id) && self.departed.iter().all(|it| it.node.id != *id)
+            !self.members.contains_key(&member.node.id)
+                && self.departed.iter().all(|it| it.node != member.node)
         })?;
-        // Once every slot has gone on from the reported decision, waiting for that member would save nothing.
-        let is_current = |slot, reported: &SlotRecord| !self.slots.get(slot).supersedes(reported);
-        (!reported_slots(registration, is_current).is_empty()).then_some(unknown)
+        // Only the source of a migration counts, and only until the slot has gone on from the reported decision.
+        let may_have_migrated = |slot, reported: &SlotRecord| {
+            reported.owner.as_ref().is_some_and(|it| is_reporter(registration, it))
+                && !self.slots.get(slot).supersedes(reported)
+        };
+        (!reported_slots(registration, may_have_migrated).is_empty()).then_some(unknown)
     }
 
     /// Adopts the members of a report that is ahead of the store and of earlier reports, so that they are waited for and probed. Members that
@@ -212,6 +215,11 @@ impl Coordinator {
             }
         }
     }
+}
+
+/// Returns whether `node` is the registering process, or an earlier one on its data directory.
+pub(super) fn is_reporter(registration: &Registration, node: &NodeRef) -> bool {
+    *node == registration.node || registration.has_directory_of(node)
 }
 
 /// Returns the rank of the topology in a registration.

@@ -471,25 +471,36 @@ fn an_old_directory_does_not_displace_a_holder_after_a_restart_during_the_recove
 
 #[test]
 fn a_stale_store_waits_for_a_member_that_only_a_report_names() {
-    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
-    let (backup, before) = (world.stored.clone(), world.process("a").view.clone());
-    start(&mut world, "c", empty());
-    world.settle();
-    let (slots, c, mut a) = (world.owned("c"), stop(&mut world, "c", 9), stop(&mut world, "a", 5));
-    // A power loss has left the source with the topology that names its target, and without the commits.
-    let (version, members) = (before.version() + 1, a.view.members().to_vec());
-    a.view = View::default().apply(&Config { version, members, ..before.to_config() }).unwrap();
-    a.report.copies =
-        Slot::all().map(|it| (it, CopyVersion { term: before.began(it), sequence: 5 })).collect();
-    // The restored store has issued that version again, for another node's join.
-    world.stored = DurableState { version, ..backup };
-    world.restart_name_node();
-    start(&mut world, "a", a);
-    world.run(2 * RECOVERY_WAIT_MS);
-    assert!(world.coordinator.are_decisions_paused());
-    start(&mut world, "c", c);
-    world.settle();
-    assert!(world.owned("c") == slots && world.emptied().is_empty());
+    for reuses_id in [false, true] {
+        let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+        if reuses_id {
+            start(&mut world, "c", empty());
+            world.settle();
+            world.drain("c", false).unwrap();
+            world.settle();
+            world.kill("c");
+        }
+        let (backup, before) = (world.stored.clone(), world.process("a").view.clone());
+        start(&mut world, "c", empty());
+        world.settle();
+        let (slots, c, mut a) =
+            (world.owned("c"), stop(&mut world, "c", 9), stop(&mut world, "a", 5));
+        // A power loss has left the source with the topology that names its target, and without the commits.
+        let (version, members) = (before.version() + 1, a.view.members().to_vec());
+        a.view = View::default().apply(&Config { version, members, ..before.to_config() }).unwrap();
+        a.report.copies = Slot::all()
+            .map(|it| (it, CopyVersion { term: before.began(it), sequence: 5 }))
+            .collect();
+        // The restored store has issued that version again, for another node's join.
+        world.stored = DurableState { version, ..backup };
+        world.restart_name_node();
+        start(&mut world, "a", a);
+        world.run(2 * RECOVERY_WAIT_MS);
+        assert!(world.coordinator.are_decisions_paused());
+        start(&mut world, "c", c);
+        world.settle();
+        assert!(world.owned("c") == slots && world.emptied().is_empty());
+    }
 }
 
 #[test]
@@ -511,4 +522,21 @@ fn an_old_directory_that_names_an_unknown_member_does_not_make_a_recovered_store
     start(&mut world, "x", x);
     world.run(LONG_WAIT_MS);
     assert!(!world.coordinator.are_decisions_paused() && !world.owned("x").is_empty());
+}
+
+#[test]
+fn a_node_without_slots_that_has_joined_a_restored_backup_does_not_make_the_current_store_stale() {
+    let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
+    let (mut current, a) = (world.stored.clone(), world.process("a").view.clone());
+    world.hold_after(0);
+    ["x", "y"].into_iter().for_each(|name| start(&mut world, name, empty()));
+    let (x, _) = (stop(&mut world, "x", 0), stop(&mut world, "y", 0));
+    world.process("a").view = a;
+    current.version = x.view.version();
+    world.stored = current;
+    world.restart_name_node();
+    world.connect("a");
+    start(&mut world, "x", x);
+    world.run(LONG_WAIT_MS);
+    assert!(!world.coordinator.are_decisions_paused());
 }
