@@ -84,6 +84,12 @@ pub(crate) struct DevArgs {
     /// When the log is synced to disk [default: everysec]
     #[arg(long, value_name = "WHEN", requires = "data_dir", value_parser = FSYNC_POLICIES)]
     pub(crate) fsync: Option<String>,
+    /// Directory to which cold values go at maxmemory, instead of being evicted
+    #[arg(long, value_name = "DIR", requires = "spill_max")]
+    pub(crate) spill_dir: Option<String>,
+    /// Disk space that each DataNode may take there, as in 20gb
+    #[arg(long, value_name = "SIZE", requires = "spill_dir")]
+    pub(crate) spill_max: Option<String>,
 }
 
 /// The most DataNodes of `annulet dev`.
@@ -143,6 +149,12 @@ pub(crate) struct DatanodeArgs {
     /// When the log is synced to disk [default: everysec]
     #[arg(long, alias = "appendfsync", value_name = "WHEN", value_parser = FSYNC_POLICIES)]
     pub(crate) fsync: Option<String>,
+    /// Directory to which cold values go at maxmemory, instead of being evicted
+    #[arg(long, value_name = "DIR")]
+    pub(crate) spill_dir: Option<String>,
+    /// Disk space that this node may take there, as in 20gb
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) spill_max: Option<String>,
     #[command(flatten)]
     pub(crate) other: SettingFlags<annulet_datanode::Config>,
 }

@@ -83,7 +83,9 @@ fn copy(server: &Harness, slot: Slot) -> Vec<u8> {
     if !entries.is_exporting() {
         entries.start_export();
     }
-    while entries.export_chunk(usize::MAX, &mut stream) == Ok(ExportProgress::More) {}
+    while entries.export_chunk(usize::MAX, &mut stream, &mut Default::default())
+        == Ok(ExportProgress::More)
+    {}
     stream
 }
 

@@ -121,7 +121,10 @@ fn words(form: usize, keys: [usize; 2], number: usize, count: usize) -> Vec<Stri
 fn copy(source: &Harness, target: &Harness, bytes_max: usize) -> ExportProgress {
     let mut frame = Vec::new();
     let mut entries = source.keyspace.lock(slot());
-    let progress = entries.entries().export_chunk(bytes_max, &mut frame).expect("the log has room");
+    let progress = entries
+        .entries()
+        .export_chunk(bytes_max, &mut frame, &mut Default::default())
+        .expect("the log has room");
     let applied = target.keyspace.lock(slot()).entries().apply(&frame, ClockShift::NONE);
     applied.expect("what was sent is right");
     progress

@@ -12,6 +12,7 @@ mod table;
 use std::net::{IpAddr, Ipv6Addr};
 
 use annulet_cluster::message::Addresses;
+use annulet_disk::SPILL_FILE_BYTES_MIN;
 use annulet_net::secret::{Secret, SecretError};
 use annulet_ring::{InvalidNodeId, NodeId};
 
@@ -110,6 +111,16 @@ pub enum ConfigError {
         /// The setting's value.
         value: String,
     },
+    /// `spill_max` is set, and `spill_dir` is not.
+    #[error(
+        "spill_max has no effect without spill_dir: no value would go to disk; add --spill-dir DIR"
+    )]
+    SpillMaxWithoutDir,
+    /// `spill_dir` is set, and `spill_max` is missing or too small.
+    #[error(
+        "spill_dir needs spill_max, the disk space that this node may take: at least 32mb, as in --spill-max 20gb"
+    )]
+    SpillMaxTooSmall,
     /// The file with the cluster secret cannot be read, or the secret is too short.
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -167,6 +178,11 @@ impl Config {
     pub fn resolve(&self) -> Result<ResolvedAddresses, ConfigError> {
         if self.data_dir.is_none() && self.fsync != Self::default().fsync {
             return Err(ConfigError::FsyncWithoutDataDir { value: self.fsync.clone() });
+        }
+        match (&self.spill_dir, self.spill_max) {
+            (None, 1..) => return Err(ConfigError::SpillMaxWithoutDir),
+            (Some(_), ..SPILL_FILE_BYTES_MIN) => return Err(ConfigError::SpillMaxTooSmall),
+            (None, 0) | (Some(_), _) => {}
         }
         let listen = self.listen()?;
         let announce = self.announce(&listen)?;

@@ -10,6 +10,7 @@
 //! milliseconds ends with `NeedsOffload` and has changed nothing; a script or transaction is rolled back for that.
 //! [`offload::run`] then takes the same steps on a background thread, with the slots unlocked: a read works on a snapshot of its
 //! values, anything else checks the entries of its slots out, which makes the slots *busy*.
+//! A command that needs a spilled value ends with `NeedsOffload` too, but only the read from disk leaves the worker: see [`load`].
 //!
 //! Invariants
 //! - A slot is locked for milliseconds at most, and never across an `await`. Several are locked in ascending order.
@@ -26,6 +27,7 @@ pub(crate) mod blocking;
 pub(crate) mod call;
 pub(crate) mod gather;
 mod invoke;
+mod load;
 mod locked_slots;
 pub(crate) mod offload;
 pub(crate) mod run;

@@ -17,7 +17,7 @@ pub enum DiskError {
         source: io::Error,
     },
     /// Another process has locked the directory.
-    #[error("{}: the data directory is in use by another process; stop that one, or give each node a directory of its own", path.display())]
+    #[error("{}: the directory is in use by another process; stop that one, or give each node a directory of its own", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,

@@ -4,6 +4,7 @@
 //! - [`DataDirectory`]: the lock, the [`Identity`], and [loading](DataDirectory::load).
 //! - [`LogWriter`]: appends [records](Record) to the write-ahead log.
 //! - [`SnapshotWriter`]: replaces one of the snapshot files.
+//! - [`open_value_store`]: the spill file, which is no part of the data directory.
 //!
 //! A *position* counts the bytes of all records that were ever logged. A snapshot names the position at which each of its slots was
 //! complete, and loading applies the log from there on.
@@ -20,6 +21,7 @@ mod load;
 mod log;
 mod record;
 mod snapshot;
+mod spill_file;
 #[cfg(test)]
 mod tests;
 
@@ -29,3 +31,4 @@ pub use load::{LoadProgress, LogEnd, TornTail};
 pub use log::{LogWriter, PendingSync};
 pub use record::Record;
 pub use snapshot::{SNAPSHOT_FILES, SnapshotWriter, slots_of_snapshot};
+pub use spill_file::{SPILL_FILE_BYTES_MIN, open_value_store};

@@ -14,5 +14,5 @@ use self::sim as system;
 
 pub use self::system::{
     DirectoryLock, File, available_bytes, create_directory, list, lock_directory, remove, rename,
-    sync_directory,
+    size, sync_directory,
 };

@@ -51,6 +51,9 @@ struct Args {
     /// Whether there are two NameNodes on etcd; by default the seed chooses, and with --mutants the mutant.
     #[arg(long, value_name = "true|false")]
     etcd: Option<bool>,
+    /// Whether the DataNodes spill every value after every command; by default the seed chooses, and with --mutants they do not.
+    #[arg(long, value_name = "true|false")]
+    spill: Option<bool>,
     /// Print a line for each seed, not only for those with violations.
     #[arg(long)]
     verbose: bool,
@@ -72,14 +75,15 @@ pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
     let chosen: Vec<Mutant> = args.mutants.concat();
     let faults: Vec<FaultKind> = args.faults.iter().flatten().copied().collect();
-    let Args { replicas, replication, data_dirs, etcd, .. } = args;
-    let mut options = RunOptions { faults, replicas, replication, data_dirs, etcd };
+    let Args { replicas, replication, data_dirs, etcd, spill, .. } = args;
+    let mut options = RunOptions { faults, replicas, replication, data_dirs, etcd, spill };
     let outcome = match args.seed {
         Some(seed) => {
             let mutant = chosen.first().copied();
             mutant::choose(mutant);
             options.data_dirs = data_dirs.or(mutant.map(Mutant::needs_data_dir));
             options.etcd = etcd.or(mutant.map(Mutant::needs_etcd));
+            options.spill = spill.or(mutant.map(|_| false));
             one(seed, &options, (!args.report).then_some(&args.trace))
         }
         None => {

@@ -15,6 +15,10 @@ use crate::faults::{Fault, FaultKind, FaultTarget, MigrationStage};
 const PLAN_STREAM: u64 = 0x9a_4711;
 /// The stream of random numbers for the part of the plan that concerns replicas.
 const REPLICATION_STREAM: u64 = 0x4e_911c;
+/// The stream of random numbers that decides about spilling.
+const SPILL_STREAM: u64 = 0x59_1110;
+/// Percentage of seeds in which values are spilled.
+const SPILL_PERCENT: u64 = 20;
 
 /// The largest number of DataNodes of a run.
 pub(crate) const NODES_MAX: usize = 5;
@@ -92,6 +96,8 @@ pub struct RunOptions {
     pub data_dirs: Option<bool>,
     /// Whether there are two NameNodes on etcd; `None`: the seed chooses.
     pub etcd: Option<bool>,
+    /// Whether the DataNodes spill every value after every command; `None`: the seed chooses.
+    pub spill: Option<bool>,
 }
 
 /// The plan of a run. Times count from the moment at which the clients begin.
@@ -107,6 +113,8 @@ pub(crate) struct RunPlan {
     pub(crate) persistence: Option<PersistencePlan>,
     /// Whether there are two NameNodes, with their store in etcd.
     pub(crate) has_etcd: bool,
+    /// Whether the DataNodes spill every value after every command.
+    pub(crate) spills: bool,
     /// Whether the only event is one crash of a settled cluster with synchronous replicas.
     pub(crate) is_single_crash: bool,
     /// Joins, and the requests of an administrator.
@@ -240,6 +248,7 @@ impl RunPlan {
             replication,
             persistence: None,
             has_etcd: false,
+            spills: options.spill.unwrap_or(Random::new(seed, SPILL_STREAM).percent(SPILL_PERCENT)),
             is_single_crash,
             changes,
             faults,

@@ -394,7 +394,8 @@ impl Simulation<'_> {
             Some(_) => ", fsync everysec",
             None => "",
         };
-        format!("{replicas}{} {mode} replicas{fsync}", change.unwrap_or_default())
+        let spill = if self.plan.spills { ", spilling" } else { "" };
+        format!("{replicas}{} {mode} replicas{fsync}{spill}", change.unwrap_or_default())
     }
 
     fn report(&mut self) -> Report {

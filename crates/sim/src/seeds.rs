@@ -89,6 +89,9 @@ impl SeedRunner {
         if let Some(etcd) = self.options.etcd {
             command.args(["--etcd", &etcd.to_string()]);
         }
+        if let Some(spill) = self.options.spill {
+            command.args(["--spill", &spill.to_string()]);
+        }
         if let Some(mutant) = self.mutant {
             command.args(["--mutants", &format!("{mutant:?}")]);
         }

@@ -76,6 +76,8 @@ pub(crate) struct SimCluster {
     pub(crate) replication: ReplicationPolicy,
     /// How the DataNodes use their data directories; `None`: they have none.
     pub(crate) persistence: Option<PersistencePlan>,
+    /// Whether the DataNodes spill every value after every command.
+    spills: bool,
     pub(crate) durability: RefCell<DurabilityChecker>,
     pub(crate) processes: RefCell<BTreeMap<u32, Process>>,
     /// Number of nodes of the new cluster.
@@ -142,7 +144,7 @@ impl SimCluster {
     }
 
     pub(crate) fn new(seed: u64, plan: &RunPlan) -> Rc<Self> {
-        let RunPlan { initial_nodes, replication, persistence, .. } = *plan;
+        let RunPlan { initial_nodes, replication, persistence, spills, .. } = *plan;
         let disk = Disk::new(replication);
         Rc::new(Self {
             seed,
@@ -157,6 +159,7 @@ impl SimCluster {
             client_errors: RefCell::default(),
             replication,
             persistence,
+            spills,
             durability: RefCell::default(),
             processes: RefCell::default(),
             initial_nodes,
@@ -298,6 +301,10 @@ async fn serve(
         config.data_dir = Some("data".into());
         config.fsync = if plan.syncs_always { "always" } else { "everysec" }.to_owned();
         config.compaction_min_size = plan.compaction_min_size;
+    }
+    if world.spills {
+        config.spill_dir = Some("spill".into());
+        (config.spill_max, config.spill_min_value_size, config.spill_eagerly) = (1 << 30, 0, true);
     }
     let node = DataNode::start(config, Workers::start(WORKERS)?)?;
     world.change(node_host(index), |process| process.inspector = Some(node.inspector()));

@@ -6,13 +6,15 @@
 //! ```
 //!
 //! The value is a string. With the flag MEMBERS it is a type byte and the packed bytes of a small collection. A large
-//! entry has the same first eight bytes, followed by a [`LargeEntry`].
+//! entry has the same first eight bytes, followed by a [`LargeEntry`]. So has the stub of a [spilled] value.
 //!
 //! Invariants: an entry has one owner, and its database and key never change. Other threads may share its large value,
 //! which is then copied before it changes.
 
 mod allocation;
 mod entry_ref;
+mod spilled;
+mod value_store;
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -24,6 +26,8 @@ use crate::primitives::{DATABASES, Db, UnixMillis};
 use crate::value::{AnyCollection, Type};
 
 pub use entry_ref::{EntryRef, Value};
+pub use spilled::{SPILLED_VALUE_BYTES_MAX, SpillArea, SpilledValue, UnreadableValue, ValuePin};
+pub use value_store::{MemoryValueStore, StoredValue, ValueStore};
 
 /// Above this many bytes of key and value, the value has its own allocation, which can grow under APPEND and be shared
 /// with replies. Below it, rebuilding the whole entry is cheap.
@@ -68,6 +72,22 @@ impl Entry {
             }
             _ => Entry::large(header, LargeValue::Collection(members)),
         }
+    }
+
+    /// Makes an entry with the value of another one. A large or spilled value is shared, not copied.
+    pub(crate) fn with_value_of(header: EntryHeader<'_>, source: &Entry) -> Entry {
+        match (source.shared_value(), source.value()) {
+            (Some(value), _) => Entry::from_shared(header, Arc::clone(value)),
+            (None, Value::Spilled(value)) => Entry::stub(header, value.clone()),
+            (None, value) => match value.collection() {
+                Some(members) => Entry::of_collection(header, members),
+                None => Entry::new(header, source.string()),
+            },
+        }
+    }
+
+    fn stub(header: EntryHeader<'_>, value: SpilledValue) -> Entry {
+        Entry::large(header, LargeValue::Spilled(value))
     }
 
     /// Makes a string entry whose value is the concatenation of two parts.
@@ -148,6 +168,7 @@ impl Entry {
             BlockView::Large(large) => match &large.value {
                 LargeValue::String(string) => Value::String(string),
                 LargeValue::Collection(members) => Value::Large(members),
+                LargeValue::Spilled(value) => Value::Spilled(value),
             },
         }
     }
@@ -163,6 +184,25 @@ impl Entry {
         match self.0.view() {
             BlockView::Large(LargeEntry { value: LargeValue::String(value), .. }) => Some(value),
             BlockView::Packed(_) | BlockView::Large(_) => None,
+        }
+    }
+
+    /// Returns the value of a stub.
+    #[inline]
+    pub(crate) fn spilled(&self) -> Option<&SpilledValue> {
+        match self.0.view() {
+            BlockView::Large(LargeEntry { value: LargeValue::Spilled(value), .. }) => Some(value),
+            BlockView::Packed(_) | BlockView::Large(_) => None,
+        }
+    }
+
+    /// Returns the memory of the value alone, in bytes.
+    pub(crate) fn value_bytes(&self) -> u64 {
+        match self.0.view() {
+            BlockView::Packed(bytes) => {
+                (bytes.len() - FieldOffsets::of(self.0.tag(), bytes).value) as u64
+            }
+            BlockView::Large(large) => large.value.allocated_bytes() as u64,
         }
     }
 
@@ -291,7 +331,7 @@ impl Entry {
             BlockView::Large(large) => match &mut large.value {
                 // A value that is shared with a reply is copied first.
                 LargeValue::String(value) => Arc::make_mut(value),
-                LargeValue::Collection(_) => return,
+                LargeValue::Collection(_) | LargeValue::Spilled(_) => return,
             },
         };
         value[offset..offset + part.len()].copy_from_slice(part);
@@ -329,6 +369,7 @@ impl Entry {
         match &large.value {
             LargeValue::String(value) => Arc::strong_count(value) > 1,
             LargeValue::Collection(members) => members.is_shared(),
+            LargeValue::Spilled(_) => false,
         }
     }
 

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use annulet_ring::{SLOT_COUNT, Slot};
 use dashmap::{DashMap, RwLockWriteGuard};
 
-use crate::entry::Entry;
+use crate::entry::{Entry, SpillArea};
 use crate::log::ChangeSink;
 use crate::log::backlog::{LogLimits, SlotLogBudget};
 use crate::primitives::key_hash::KeyHasher;
@@ -59,16 +59,21 @@ impl<S> Keyspace<S> {
     }
 
     /// Sets the limits for logged writes of slots that are being exported.
-    pub fn with_log_limits(self, limits: LogLimits) -> Keyspace<S> {
-        Keyspace {
-            shared: SharedState { backlogs: SlotLogBudget::new(limits), ..self.shared },
-            ..self
-        }
+    pub fn with_log_limits(mut self, limits: LogLimits) -> Keyspace<S> {
+        self.shared.backlogs = SlotLogBudget::new(limits);
+        self
     }
 
     /// Sets the receiver of the changes of [replicated](SlotGuard::set_replicated) and of [persistent](SlotGuard::set_persistent) slots.
-    pub fn with_change_sink(self, sink: Arc<dyn ChangeSink>) -> Keyspace<S> {
-        Keyspace { shared: SharedState { sink: Some(sink), ..self.shared }, ..self }
+    pub fn with_change_sink(mut self, sink: Arc<dyn ChangeSink>) -> Keyspace<S> {
+        self.shared.sink = Some(sink);
+        self
+    }
+
+    /// Sets where an [`Evictor::spiller`] moves cold values.
+    pub fn with_spill_area(mut self, area: Option<Arc<SpillArea>>) -> Keyspace<S> {
+        self.shared.spill_area = area;
+        self
     }
 
     /// Returns the bytes that wait in the logs of all slots.

@@ -1,8 +1,9 @@
-//! The keyspace of one node, slot by slot. Synchronous, without I/O: time and seeds are arguments.
+//! The keyspace of one node, slot by slot. Synchronous, without I/O of its own: time and seeds are arguments.
 //!
 //! - [`Keyspace`]: a concurrent map with 16384 shards, one per slot; [`Keyspace::lock`] returns a [`SlotGuard`].
 //! - [`Entries`]: reads and writes of the entries of one locked slot.
 //! - [`Effect`]: the binary encoding of writes, for migrating and replicating slots.
+//! - [`SpillArea`]: values on disk, in a [`ValueStore`] that the caller provides.
 //!
 //! Layers, each of which imports only from later ones: `keyspace`, `slot`, `log`, `table`, `entry`, `value`, `primitives`.
 //!
@@ -21,6 +22,10 @@ mod table;
 pub mod value;
 
 pub use entry::{EntryRef, Value};
+pub use entry::{
+    MemoryValueStore, SPILLED_VALUE_BYTES_MAX, SpillArea, SpilledValue, StoredValue,
+    UnreadableValue, ValuePin, ValueStore,
+};
 pub use keyspace::{
     EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, KeyHash, Keyspace,
 };
@@ -31,7 +36,7 @@ pub use primitives::cpu_cache::prefetch_value;
 pub use primitives::{ClockShift, ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
 pub use slot::{
     ChangeKind, CollectionEditor, Entries, ExportProgress, KeyChange, OwnedEntries, ScanStep,
-    SlotGuard, WatchToken, WrongType,
+    SlotGuard, SpilledEntries, WatchToken, WrongType,
 };
 pub use slot::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use table::DetachedEntries;

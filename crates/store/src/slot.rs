@@ -33,6 +33,7 @@ mod replicate;
 mod scan;
 pub(crate) mod shared;
 mod snapshot;
+mod spill;
 mod undo;
 mod watch;
 
@@ -43,4 +44,5 @@ pub use entries::Entries;
 pub use export::ExportProgress;
 pub use guard::SlotGuard;
 pub use scan::ScanStep;
+pub use spill::SpilledEntries;
 pub use watch::{ChangeKind, KeyChange, WatchToken};

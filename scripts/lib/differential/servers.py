@@ -3,6 +3,10 @@ from .. import programs
 from ..resp import Connection
 from ..servers import UNSHARDED_OFFSET, Cluster, start_redis
 
+# Each process runs in a folder of its own.
+SPILL_EAGERLY = {"ANNULET_DATANODE__SPILL_DIR": ".", "ANNULET_DATANODE__SPILL_MAX": "8gb",
+                 "ANNULET_DATANODE__SPILL_MIN_VALUE_SIZE": 0, "ANNULET_DATANODE__SPILL_EAGERLY": "true"}
+
 
 class ServerPair:
     """annulet and the reference server (the oracle), both empty."""
@@ -17,8 +21,9 @@ class ServerPair:
         if options.control:
             self.name, self.annulet_ports = self.oracle_name, [start_redis(processes, oracle, "--hz", 500).port]
         else:
-            cluster = Cluster(processes, programs.annulet(options.annulet), options.nodes, threads=2)
-            self.name = f"annulet (nodes: {options.nodes})"
+            cluster = Cluster(processes, programs.annulet(options.annulet), options.nodes, threads=2,
+                              env=SPILL_EAGERLY if options.spill else None)
+            self.name = f"annulet (nodes: {options.nodes}{', spilling' * options.spill})"
             self.annulet_ports = [port + UNSHARDED_OFFSET * self.unsharded for port in cluster.nodes]
 
     def __str__(self):

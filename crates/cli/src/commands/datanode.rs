@@ -85,6 +85,8 @@ fn settings(args: &DatanodeArgs) -> CliResult<Config> {
         ("announce", args.announce.clone()),
         ("data_dir", args.data_dir.clone()),
         ("fsync", args.fsync.clone()),
+        ("spill_dir", args.spill_dir.clone()),
+        ("spill_max", args.spill_max.clone()),
         ("weight", args.weight.map(|weight| weight.to_string())),
     ];
     let flags = [&flags, &args.other.values[..]].concat();

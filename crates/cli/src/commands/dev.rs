@@ -131,7 +131,8 @@ fn node_directory(directory: &Path, number: u16) -> PathBuf {
 async fn start(args: &DevArgs) -> CliResult<(NameNode, Vec<DataNode>)> {
     let namenode = namenode_address(args);
     let secret = secret::load(None)?;
-    let common: Config = config::load("DATANODE", None, &[])?;
+    let flags = [("spill_dir", args.spill_dir.clone()), ("spill_max", args.spill_max.clone())];
+    let common: Config = config::load("DATANODE", None, &flags)?;
     let defaults: annulet_namenode::Config = config::load("NAMENODE", None, &[])?;
     let settings = annulet_namenode::Config {
         replicas: args.replicas.map_or(defaults.replicas, usize::from),
@@ -164,6 +165,7 @@ async fn start(args: &DevArgs) -> CliResult<(NameNode, Vec<DataNode>)> {
             id: args.data_dir.as_ref().map(|_| format!("node-{number}")),
             data_dir: args.data_dir.as_ref().map(|it| node_directory(it, number)),
             fsync: args.fsync.clone().unwrap_or_else(|| common.fsync.clone()),
+            spill_dir: common.spill_dir.as_ref().map(|it| node_directory(it, number)),
             cluster_listen: for_node(&common.cluster_listen),
             unsharded_listen: for_node(&common.unsharded_listen),
             peer_listen: for_node(&common.peer_listen),
@@ -233,6 +235,8 @@ mod tests {
             replication: None,
             data_dir: None,
             fsync: None,
+            spill_dir: None,
+            spill_max: None,
         };
         let text = banner(&args, &addresses, "127.0.0.1:8000", "annulet");
         for part in [

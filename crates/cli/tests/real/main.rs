@@ -55,6 +55,7 @@ mod ring_wraparound;
 mod scan;
 mod settings;
 mod slow_readers;
+mod spill;
 mod stalled_migration;
 mod status;
 mod topology_watch;

@@ -43,14 +43,14 @@ fn write_all_types(port: u16, suffix: &str) {
 }
 
 /// Writes all types to both keyspaces, before and after `between`.
-fn write_twice(port: u16, between: impl FnOnce()) {
+pub(crate) fn write_twice(port: u16, between: impl FnOnce()) {
     [port, port + UNSHARDED].into_iter().for_each(|port| write_all_types(port, "1"));
     between();
     [port, port + UNSHARDED].into_iter().for_each(|port| write_all_types(port, "2"));
 }
 
 /// Returns what [`write_twice`] has written.
-fn read_all_types(port: u16) -> Vec<Value> {
+pub(crate) fn read_all_types(port: u16) -> Vec<Value> {
     let lines = "DBSIZE;GET text#;PEXPIRETIME timed#;PTTL kept#;PEXPIRETIME later#;GET {l}b#;HMGET hash# a b c d;HPEXPIRETIME hash# FIELDS 2 a b;\
          HLEN bighash#;HGET bighash# 599;SMISMEMBER set# a b c;SCARD bigset#;SISMEMBER bigset# m599;LRANGE list# 0 -1;LRANGE biglist# 0 -1;\
          ZRANGE zset# 0 -1 WITHSCORES;ZRANGE bigzset# 0 -1 WITHSCORES;XINFO STREAM stream#;XRANGE stream# - +;XINFO GROUPS stream#;XPENDING stream# g;PFCOUNT hll#";

@@ -410,5 +410,12 @@ fn load_warnings(id: &NodeId, load: &Load, is_replicated: bool) -> impl Iterator
     let crossslot = load.crossslot_errors.map(|RecentErrors { count, seconds_ago }| {
         format!("{id} refused commands (CROSSSLOT errors: {count}, the latest {seconds_ago} s ago); job queues, locks and scripts need the unsharded port")
     });
-    [full, oom, crossslot].into_iter().flatten()
+    let spill = load.spill.as_deref();
+    let unwritable = spill.and_then(|it| it.write_error.as_ref()).map(|error| {
+        format!("{id} cannot spill more values ({error}), so its eviction policy applies; raise spill-max, free disk space or add a node")
+    });
+    let unreadable = spill.map(|it| it.read_errors).filter(|count| *count > 0).map(|count| {
+        format!("{id} could not read spilled values (errors: {count}); check its disk, and restart it if replicas or a data directory have its keys")
+    });
+    [full, oom, crossslot, unwritable, unreadable].into_iter().flatten()
 }

@@ -4,6 +4,7 @@ mod cost;
 mod events;
 mod nested;
 mod slot;
+mod spill;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,6 +22,8 @@ use crate::util::random::Random;
 
 pub(crate) use cost::Cost;
 use nested::NestedState;
+use spill::LoadState;
+pub(crate) use spill::unreadable;
 
 pub use nested::{NestedProgress, PubSubMessage, Supervisor};
 pub use slot::SlotContext;
@@ -43,6 +46,8 @@ pub struct Context<'a> {
     nested: ColdBox<NestedState<'a>>,
     /// Collects events, while keyspace notifications are on.
     events: ColdBox<EventCollector>,
+    /// Set once the command has met a spilled value.
+    load_state: ColdBox<LoadState>,
 }
 
 /// The value of a key, to be stored under another one.
@@ -71,6 +76,7 @@ impl<'a> Context<'a> {
             maxmemory: 0,
             nested: ColdBox::default(),
             events: ColdBox::default(),
+            load_state: ColdBox::default(),
         }
     }
 
@@ -87,6 +93,7 @@ impl<'a> Context<'a> {
             maxmemory: 0,
             nested: ColdBox::default(),
             events: ColdBox::default(),
+            load_state: ColdBox::default(),
         }
     }
 

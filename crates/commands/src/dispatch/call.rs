@@ -30,6 +30,8 @@ pub(super) fn call(
         Err(Error::CrossSlot)
     } else if spec.is_slow_with(args) && cx.budget(Cost::Unknown).is_err() {
         Err(Error::NeedsOffload)
+    } else if let Err(error) = cx.load_values(spec, args) {
+        Err(error)
     } else if spec.flags.contains(Flags::WRITE) {
         cx.nested_write(spec.keys.positions(args).map(|at| args.at(at)), |cx| {
             run(cx, spec, args, reply)
@@ -58,7 +60,7 @@ pub(super) fn call(
 }
 
 /// Runs a command on the slots of a context, without blocking. A script or a transaction has to run within
-/// [`Context::atomically`].
+/// [`Context::atomically`]. If values may be spilled, [`Context::load_values`] has to be called first.
 #[inline(always)]
 pub fn run(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match spec.run {

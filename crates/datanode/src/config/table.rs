@@ -9,6 +9,7 @@ use annulet_commands::EventClasses;
 use annulet_net::process;
 use annulet_net::secret::Secret;
 use annulet_net::settings::{boolean, duration, integer, path, string};
+use annulet_store::SPILLED_VALUE_BYTES_MAX;
 
 use super::eviction_policy::EvictionPolicy;
 use super::fsync_policy::FsyncPolicy;
@@ -59,6 +60,15 @@ annulet_net::settings! {
         compaction_min_size | auto_aof_rewrite_min_size: u64 = 64 * 1024 * 1024, size::limit;
         /// The incarnation whose data directory an empty or outdated `data_dir` may replace, although it has the last copy of some slots.
         accept_data_loss: Option<String> = None, incarnation;
+
+        /// Directory to which cold values go at `maxmemory`, instead of being evicted.
+        spill_dir: Option<PathBuf> = None, path;
+        /// Bytes of disk space that the spilled values may take.
+        spill_max: u64 = 0, size::limit;
+        /// Values that take fewer bytes stay in memory.
+        spill_min_value_size: u64 = 512, integer::<u64>(0..=SPILLED_VALUE_BYTES_MAX as i64);
+        /// For tests: spills every value after every command, whatever memory is free.
+        spill_eagerly: bool = false, boolean;
 
         /// Password of the user `default`; without one, clients need none.
         requirepass: Option<Password> = None, Password::parse;

@@ -10,6 +10,7 @@ use super::locked_slots::LockedSlots;
 use crate::exec::invoke::Invocation;
 use crate::state::busy_slots::busy_error;
 use crate::state::memory;
+use crate::state::memory::spill::{self, SpillRoom};
 use crate::state::node::{Node, SlotLock};
 use crate::state::persistence::DiskFault;
 use crate::state::stats::CallReport;
@@ -177,13 +178,18 @@ fn lock_all<'n>(
     if guards.len() == slots.len() { Ok(guards) } else { Err(UNAVAILABLE) }
 }
 
-/// Evicts keys for a command. Returns whether the node is still full.
+/// Evicts keys for a command, or makes it wait for the spiller. Returns whether the node is still full.
 #[cold]
 fn evict(node: &Node, call: &Call<'_>, slots: &[Slot]) -> Result<bool, Refusal> {
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
     drop(lock_all(node, call, slots)?);
-    let is_full = !memory::evict_to_fit(node, call.db, Some(call.args))
-        || node.replication.is_replica_out_of_memory(slots, call.db.kind());
+    let fits = match spill::room_for_write(node) {
+        SpillRoom::Available => true,
+        SpillRoom::Pending if memory::is_below_limit(node, call.db, Some(call.args)) => true,
+        SpillRoom::Pending => return Err(UNAVAILABLE),
+        SpillRoom::Exhausted => memory::evict_to_fit(node, call.db, Some(call.args)),
+    };
+    let is_full = !fits || node.replication.is_replica_out_of_memory(slots, call.db.kind());
     // Scripts and transactions decide by their own commands and flags, before their first write.
     if is_full && !call.spec.runs_other_commands() && !call.is_blocked {
         return Err(Refusal::OutOfMemory);

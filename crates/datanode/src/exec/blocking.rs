@@ -14,15 +14,16 @@ use std::time::Duration;
 
 use annulet_commands::{BlockingSpec, Run};
 use annulet_net::clock;
-use annulet_resp::{OwnedArgs, Reply};
+use annulet_resp::{Error, OwnedArgs, Reply};
 use annulet_ring::Slot;
-use annulet_store::KeyChange;
+use annulet_store::{KeyChange, SpilledValue};
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun, OwnedCall, RequestHead, Slots};
+use super::load::PinnedValues;
 use super::locked_slots::LockedSlots;
 use super::{offload, run};
 use crate::exec::invoke::Invocation;
@@ -82,7 +83,7 @@ async fn wait_for_element(
     budget_ms: u64,
 ) -> WaitOutcome {
     let mut changes = node.changes();
-    let mut turn = None;
+    let (mut turn, mut pinned) = (None, PinnedValues::default());
     let is_retry = request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let has_disk_fault = || node.log().is_some_and(|log| log.fault().is_some());
@@ -95,16 +96,23 @@ async fn wait_for_element(
         let mut invocation = Invocation::new(node);
         let admitted =
             admit(&mut invocation, &call, &[slot], |locked| match locked.replay(&call) {
-                Some(reply) => Ok(Completion { reply, report: CallReport::default() }),
+                Some(reply) => Arrival::Served(Completion { reply, report: CallReport::default() }),
                 None => run_or_enqueue(locked, request.clone()),
             });
         invocation.finish();
         match admitted {
-            Ok(Ok(mut done)) => {
+            Ok(Arrival::Served(mut done)) => {
                 done.report.barrier = invocation.report.barrier;
                 return WaitOutcome::Reply(done);
             }
-            Ok(Err(waiter)) => break waiter,
+            Ok(Arrival::Enqueued(waiter)) => break waiter,
+            Ok(Arrival::Missing(values)) => match pinned.add(node, &call, values).await {
+                Ok(()) if request.cancellation.is_cancelled() => return WaitOutcome::NotRun,
+                Ok(()) => continue,
+                Err(error) => {
+                    return WaitOutcome::Reply(Completion::error(&error, CallReport::rejected()));
+                }
+            },
             Err(Refusal::NotRun(NotRun::Unavailable))
                 if refuses_writes || node.will_reopen(slot) || node.is_open(slot) => {}
             Err(refusal) => {
@@ -117,6 +125,7 @@ async fn wait_for_element(
                 return answered.map_or(WaitOutcome::NotRun, |()| WaitOutcome::Reply(done));
             }
         }
+        pinned = PinnedValues::default();
         tokio::select! {
             biased;
             () = request.cancellation.cancelled() => return WaitOutcome::NotRun,
@@ -129,7 +138,7 @@ async fn wait_for_element(
             _ = changes.changed(), if turn.is_some() => {}
         }
     };
-    drop((request, turn));
+    drop((request, turn, pinned));
     let (request, _guard) = (&waiter.request, WaiterGuard { node, waiter: &waiter });
     let (mut is_due, mut is_woken) = (false, false);
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
@@ -176,12 +185,26 @@ async fn wait_for_element(
     }
 }
 
+/// What has become of a request at its arrival.
+enum Arrival {
+    Served(Completion),
+    Enqueued(Arc<Waiter>),
+    /// The request has had no effect, and needs these spilled values.
+    Missing(Vec<SpilledValue>),
+}
+
 /// Runs a request that has just arrived, or else adds it to the queues of its keys.
-fn run_or_enqueue(
-    locked: &mut LockedSlots<'_, '_>,
-    mut request: BlockedRequest,
-) -> Result<Completion, Arc<Waiter>> {
+fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest) -> Arrival {
     let (node, slot) = (locked.invocation.node, locked.guards[0].slot());
+    if node.spill.is_some() {
+        // Loaded first: an offload would pause the slot for the time of the read. Any other error comes again when the request runs.
+        let mut context = locked.context(&call_of(&request));
+        context.limit_cost();
+        context.set_maxmemory(node.memory.max());
+        if context.load_values(request.spec, request.args.as_args()) == Err(Error::NeedsOffload) {
+            return Arrival::Missing(context.take_missing_values());
+        }
+    }
     if let Run::Blocking(BlockingSpec { pin: Some(pin), .. }) = request.spec.run {
         request.args = pin(&mut locked.context(&call_of(&request)), request.args.as_args());
     }
@@ -193,7 +216,7 @@ fn run_or_enqueue(
         && request.spec.ends_wait(&mut locked.context(&call_of(&request)), request.args.as_args());
     let state = if is_behind { WaiterState::Waiting } else { run(locked, &request) };
     if let WaiterState::Served(done) = state {
-        return Ok(done);
+        return Arrival::Served(done);
     }
     request.has_waited = true;
     let waiter = Arc::new(Waiter { request, slot, state: Mutex::new(state), wake: Notify::new() });
@@ -202,7 +225,7 @@ fn run_or_enqueue(
     if is_behind {
         waiter.wake.notify_one();
     }
-    Err(waiter)
+    Arrival::Enqueued(waiter)
 }
 
 /// Runs a request once, unless it has waited and nothing has come for it.

@@ -52,7 +52,7 @@ pub(crate) enum NotRun {
     NotOwner,
     /// A slot is migrating or busy, or there is backpressure: try again after a [change](crate::state::node::Node::changes).
     Unavailable,
-    /// The command is too slow for a worker: see [`super::offload::run`].
+    /// The command is too slow for a worker, or has to wait for the disk: see [`super::offload::run`].
     NeedsOffload,
 }
 

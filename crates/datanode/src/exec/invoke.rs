@@ -1,11 +1,11 @@
 //! Calls the function of a command, on locked slots, checked-out slots or a snapshot.
 
-use annulet_commands::{Context, TABLE, number};
+use annulet_commands::{Context, Outcome, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
-use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries};
+use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
 
 use super::call::{Call, NotRun};
-use super::{blocking, supervisor};
+use super::{blocking, load, supervisor};
 use crate::state::busy_slots::{OffloadedCall, StopReason};
 use crate::state::node::{Node, SlotLock};
 use crate::state::pubsub::Publication;
@@ -39,6 +39,8 @@ pub(super) struct DeferredWork {
     pub(super) has_published: bool,
     /// Set if the messages have subscribers on other nodes, and their write is replicated.
     pub(super) pending: Option<PendingMessagesGuard>,
+    /// The spilled values that have to be read before the command can run.
+    pub(super) missing_values: Vec<SpilledValue>,
 }
 
 impl<'n> Invocation<'n> {
@@ -134,10 +136,10 @@ impl<'n> Invocation<'n> {
         if !spec.is_write() && (!spec.is_short() || !spec.keys.is_single()) {
             reply.limit(node.memory.read_reply_bytes_max());
         }
-        let mut outcome = if spec.runs_other_commands() {
-            supervisor::run(self, call, context, reply)
+        let mut outcome = if node.spill.is_some() {
+            self.load_and_run(call, context, reply)
         } else {
-            annulet_commands::run(context, spec, call.args, reply)
+            self.run(call, context, reply)
         };
         self.report.timing = node.stats.calls.stop_timer(spec, call.args, began);
         if reply.is_too_long() {
@@ -160,6 +162,43 @@ impl<'n> Invocation<'n> {
             node.stats.count_lookups(context.hits(), context.misses());
         }
         Ok(())
+    }
+
+    #[inline(always)]
+    fn run(
+        &mut self,
+        call: &Call<'_>,
+        context: &mut Context<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Outcome {
+        if call.spec.runs_other_commands() {
+            supervisor::run(self, call, context, reply)
+        } else {
+            annulet_commands::run(context, call.spec, call.args, reply)
+        }
+    }
+
+    /// Runs a command on a node that spills.
+    #[inline(never)]
+    fn load_and_run(
+        &mut self,
+        call: &Call<'_>,
+        context: &mut Context<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Outcome {
+        let outcome =
+            context.load_values(call.spec, call.args).and_then(|()| self.run(call, context, reply));
+        if matches!(outcome, Err(Error::NeedsOffload)) {
+            self.deferred.get_or_insert_default().missing_values =
+                load::missing_values(context, call);
+        } else if let Some(spill) =
+            self.node.spill.as_ref().filter(|_| self.node.config.spill_eagerly)
+        {
+            context.spill_all();
+            // With the slots locked, so that the next command has to read from the store.
+            spill.flush();
+        }
+        outcome
     }
 
     #[cold]

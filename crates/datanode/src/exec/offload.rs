@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::admission::admit;
 use super::call::{NotRun, OwnedCall, Slots};
+use super::load;
 use super::run::await_sendable;
 use crate::exec::call::Call;
 use crate::exec::invoke::Invocation;
@@ -38,8 +39,14 @@ pub(crate) async fn run(
     node: &Arc<Node>,
     call: OwnedCall,
     slots: Slots,
-    deadline: impl FnOnce() -> u64,
+    deadline: impl Fn() -> u64,
 ) -> Result<Completion, NotRun> {
+    if let Some(spill) = node.spill.as_ref().filter(|_| !slots.is_empty()) {
+        match load::run(node, spill, &call, &slots, &deadline).await {
+            Err(NotRun::NeedsOffload) => {}
+            result => return Ok(await_sendable(node, call.head.spec, result?).await),
+        }
+    }
     let reads_snapshot =
         call.head.spec.reads_whole_values() && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {

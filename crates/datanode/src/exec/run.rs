@@ -51,7 +51,7 @@ fn run_short(
 }
 
 #[inline(never)]
-fn run_any(
+pub(super) fn run_any(
     invocation: &mut Invocation<'_>,
     call: &Call<'_>,
     slots: &[Slot],

@@ -13,6 +13,7 @@ mod memory;
 mod persistence;
 mod server;
 mod snapshot;
+mod spill;
 mod stats;
 
 use annulet_resp::metrics::{Exposition, InfoWriter, Metric};
@@ -57,7 +58,7 @@ impl InfoSection {
 }
 
 /// All sections, in the order in which INFO shows them.
-const SECTIONS: [InfoSection; 14] = [
+const SECTIONS: [InfoSection; 15] = [
     InfoSection::by_default("Server", server::SERVER),
     InfoSection::by_default("Clients", server::CLIENTS),
     InfoSection::by_default("Memory", memory::MEMORY),
@@ -71,6 +72,7 @@ const SECTIONS: [InfoSection; 14] = [
     InfoSection::labelled("Latencystats", commands::write_latencies).on_request(),
     InfoSection::by_default("Cluster", cluster::CLUSTER),
     InfoSection::by_default("Annulet", cluster::ANNULET),
+    InfoSection::by_default("Spill", spill::SPILL),
     InfoSection::labelled(KEYSPACE, labels::write_databases),
 ];
 

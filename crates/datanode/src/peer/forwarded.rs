@@ -210,7 +210,7 @@ impl FrameHeader {
         &self,
         node: &Arc<Node>,
         pending: &mut PendingRequests,
-        deadline: impl FnOnce() -> u64,
+        deadline: impl Fn() -> u64,
     ) -> Option<(u32, Completion)> {
         let (bytes, place) = pending.offloaded.take()?;
         let args = parse_request(&pending.requests[bytes.clone()])?;

@@ -97,7 +97,7 @@ pub(crate) async fn fetch_and_offload(
     node: &Arc<Node>,
     call: OwnedCall,
     slots: Slots,
-    deadline: impl FnOnce() -> u64,
+    deadline: impl Fn() -> u64,
 ) -> Result<Completion, NotRun> {
     let named = annulet_commands::scripts_named_by(call.args.as_args());
     let is_evalsha = !named.is_empty() && call.head.spec.group == Group::Scripting;

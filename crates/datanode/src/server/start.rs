@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_cluster::message::Addresses;
-use annulet_disk::DataDirectory;
+use annulet_disk::{DataDirectory, open_value_store};
 use annulet_net::tcp::{self, DetachedStream, TcpListener, TcpStream};
 use annulet_net::{LogRateLimiter, http, task};
 use tokio::sync::{mpsc, watch};
@@ -20,6 +20,7 @@ use crate::info::metrics;
 use crate::peer::scripts;
 use crate::state::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use crate::state::memory;
+use crate::state::memory::spill::{self, Spill};
 use crate::state::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
 use crate::state::persistence::Persistence;
 use crate::state::workers::Workers;
@@ -47,7 +48,7 @@ pub enum StartError {
     /// A port cannot be opened; the text names it.
     #[error(transparent)]
     Listen(#[from] io::Error),
-    /// The data directory cannot be used; the text names the file and says what to do.
+    /// The data directory or the spill directory cannot be used; the text names the file and says what to do.
     #[error("{0}")]
     Disk(String),
     /// The NameNode refuses this node.
@@ -136,7 +137,15 @@ impl DataNode {
             }
         }
         let (control, queue) = mpsc::channel(CONTROL_QUEUE_MESSAGES_MAX);
-        let node = Node::new((config, secret), resolved, workers, control);
+        let spill = config
+            .spill_dir
+            .as_deref()
+            .map(|path| open_value_store(path, config.spill_max))
+            .transpose();
+        let spill = spill.map_err(|error| StartError::Disk(error.to_string()))?;
+        let spill = spill.map(|store| Box::new(Spill::new(&config, store)));
+        let mut node = Node::new((config, secret), resolved, workers, control);
+        node.spill = spill;
         let node = Arc::new(match directory {
             Some(directory) => node.with_persistence(Persistence::new(directory)),
             None => node,
@@ -159,6 +168,10 @@ impl DataNode {
         task::thread("annulet-keeper", move || housekeeping::run(keeper))?;
         let evicting = Arc::clone(&node);
         task::thread("annulet-evictor", move || memory::run_background_eviction(evicting))?;
+        if node.spill.is_some() {
+            let spilling = Arc::clone(&node);
+            task::thread("annulet-spiller", move || spill::run(spilling))?;
+        }
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));
         tokio::spawn(open(Arc::clone(&node), clients, drain, control_link, opened));
         let (ended, ended_seen) = watch::channel(false);

@@ -3,6 +3,8 @@
 //! Entries and their tables count. Requests, replies and scripts have limits of their own, and no key is evicted for them.
 //! A background thread keeps some memory free, so that writes do not wait. A write that finds none free evicts keys itself.
 //!
+//! A node that [spills](spill) evicts only when that frees no memory.
+//!
 //! The sharded and the unsharded keyspace share the limit. Each has its own policy, and a reserve that the other cannot
 //! take (decision 0045).
 
@@ -10,6 +12,7 @@ pub(crate) mod capacity;
 mod headroom;
 pub(crate) mod replicas;
 mod resident;
+pub(crate) mod spill;
 mod usage;
 
 use std::sync::Arc;
@@ -191,8 +194,14 @@ pub(crate) fn free_bytes(node: &Node) -> Option<u64> {
     let max = node.memory.max();
     let evicts =
         max > 0 && DbKind::ALL.iter().any(|kind| node.memory.policy(*kind).rule().is_some());
-    (evicts && node.cluster_id().is_some())
-        .then(|| max.saturating_sub(node.keyspace().used_bytes()))
+    (evicts && node.cluster_id().is_some()).then(|| {
+        max.saturating_add(spill::capacity_bytes(node)).saturating_sub(content_bytes(node))
+    })
+}
+
+/// Returns the bytes that the keys would take if no value were spilled.
+pub(crate) fn content_bytes(node: &Node) -> u64 {
+    node.keyspace().used_bytes() + spill::spilled_bytes(node)
 }
 
 /// Returns the bytes of the keys and of the buffers of clients: `used_memory` of INFO.
@@ -248,7 +257,8 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
     while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
         // One measurement for all decisions: writes of other threads in between must not cause a refusal.
         let usage = MemoryUsage::of(node);
-        if usage.excess_bytes(kind, max) == 0 {
+        // Evictions may have made room on the disk. Then the next write waits for the spiller.
+        if usage.excess_bytes(kind, max) == 0 || spill::is_active(node) {
             break;
         }
         if !evict(node, usage, max) {
@@ -381,7 +391,7 @@ pub(crate) async fn run_background_eviction(node: Arc<Node>) {
         }
         let target = max - headroom.bytes(key_bytes + stats::get(&node.memory.evicted_bytes), max);
         let started_ms = clock::boot_millis();
-        while evict(&node, MemoryUsage::of(&node), target) {
+        while !spill::is_active(&node) && evict(&node, MemoryUsage::of(&node), target) {
             active_at = woken_at;
             if clock::boot_millis() >= started_ms + TIME_SLICE_MS {
                 tokio::task::yield_now().await;

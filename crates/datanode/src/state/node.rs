@@ -26,6 +26,7 @@ use super::key_events::KeyEvents;
 use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use super::memory::MemoryLimit;
 use super::memory::capacity::ImportCapacity;
+use super::memory::spill::{self, Spill};
 use super::migration::SharedMigrationState;
 use super::paused_slots::PausedSlots;
 use super::persistence::{LogQueue, Persistence};
@@ -80,6 +81,8 @@ pub(crate) struct Node {
     pub(crate) paused_slots: PausedSlots,
     /// The memory limit and the eviction policy.
     pub(crate) memory: MemoryLimit,
+    /// The values on disk, if there is a `spill_dir`.
+    pub(crate) spill: Option<Box<Spill>>,
     /// Random, 40 hexadecimal digits: `run_id` of INFO.
     pub(crate) run_id: String,
     pub(crate) started_at_millis: u64,
@@ -155,6 +158,7 @@ impl Node {
                 clients::buffers_max(config.maxmemory_clients),
             ),
             memory: MemoryLimit::of(&config),
+            spill: None,
             channels: Arc::default(),
             blocked: BlockedClients::default(),
             migration: SharedMigrationState::new(config.migration_rate_limit),
@@ -234,7 +238,8 @@ impl Node {
         annulet_store::value::set_member_seed(hash_seed);
         if self.cluster.get().is_none() {
             let keyspace = Keyspace::new(hash_seed, |_| SlotRole::default())
-                .with_change_sink(self.replication.clone());
+                .with_change_sink(self.replication.clone())
+                .with_spill_area(self.spill.as_ref().map(|spill| Arc::clone(&spill.area)));
             // What is loaded must not be logged again.
             if self.persistence.is_some() && !self.is_loading() {
                 Slot::all().for_each(|slot| keyspace.lock(slot).set_persistent());
@@ -338,6 +343,7 @@ impl Node {
             Some(Access::Wait) => self.has_namenode(),
             Some(Access::Run) => {
                 self.paused_slots.delays(slot, true)
+                    || spill::has_backpressure(self)
                     || self.channels.has_backpressure()
                     || self.replication.holds_too_many_messages()
                     || self.log().is_some_and(LogQueue::has_backpressure)

@@ -14,6 +14,7 @@ use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::value::{Stream, StreamId};
 use annulet_store::{Db, SlotGuard, UnixMillis, Value};
 
+use super::memory::spill::PINNED_BYTES_MAX;
 use super::node::Node;
 use super::stats;
 
@@ -173,6 +174,9 @@ fn summarize(guard: &mut SlotGuard<'_, SlotRole>) -> SlotContent {
 
 /// Hashes a value. A stream is hashed by its entries and counters, since the bytes of its pages depend on its history.
 fn hash_value(value: Value<'_>, hasher: &mut DefaultHasher) {
+    if let Value::Spilled(spilled) = value {
+        return hash_value(spilled.pin().value().expect("a spilled value is readable"), hasher);
+    }
     if let Some(stream) = value.view::<Stream>() {
         (stream.last_id(), stream.entries_added(), stream.max_deleted_id()).hash(hasher);
         for entry in stream.range(StreamId::MIN, StreamId::MAX) {
@@ -225,6 +229,12 @@ impl NodeInspector {
             ("waiting commands", stats::get(&node.stats.waiting)),
             ("held replies", node.replication.held_replies() as u64),
             ("bytes of replication backlog", node.replication.lag_bytes()),
+            (
+                "bytes of pinned values",
+                node.spill.as_ref().map_or(0, |it| {
+                    u64::from(PINNED_BYTES_MAX) - it.pin_budget.available_permits() as u64
+                }),
+            ),
         ];
         leftovers.into_iter().filter(|(_, count)| *count > 0).collect()
     }

@@ -5,6 +5,7 @@ use annulet_commands::Mode;
 use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db};
 
+use super::memory::spill;
 use super::node::Node;
 use super::slot_stats::KeyCounts;
 use super::stats;
@@ -73,5 +74,5 @@ pub(crate) fn is_full(node: &Node, databases: &[DatabaseLoad]) -> bool {
     };
     let kept = kept(Mode::Unsharded, unsharded) + kept(Mode::Standalone, sharded);
     let max = node.memory.max();
-    max > 0 && kept >= max / 100 * FULL_PERCENT
+    max > 0 && kept >= max / 100 * FULL_PERCENT && !spill::is_active(node)
 }

@@ -49,7 +49,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     assert!(kind & 1 == 0 || !is_damaged || loaded.is_err(), "a damaged snapshot was loaded");
     for slot in slots.into_inner().unwrap() {
         let mut guard = KEYSPACE.lock(slot);
-        guard.entries().export_all(&mut Vec::new());
+        guard.entries().export_all(&mut Vec::new(), &mut Default::default());
         drop(guard.detach());
     }
 });

@@ -7,7 +7,7 @@ use crate::connection::{Command, Work};
 
 pub(crate) const USAGE: &str = "\
 usage: paced_load --port PORT --rate REQUESTS_PER_S|max [--command get|set] [--connections 50] [--pipeline 1]
-                  [--keys 1000000] [--value-bytes 64] [--seconds 10] [--warmup-seconds 1]
+                  [--keys 1000000] [--zipf false] [--value-bytes 64] [--seconds 10] [--warmup-seconds 1]
 The keys key:000000000000 and so on must exist, with values of so many bytes.";
 
 /// Bytes that all requests and replies of a connection may take; more would measure memory.
@@ -36,8 +36,13 @@ impl Args {
     pub(crate) fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
         let (mut port, mut rate, mut connections) = (None, None, 50);
         let (mut seconds, mut warmup_seconds) = (10.0, 1.0);
-        let mut work =
-            Work { command: Command::Get, pipeline: 1, keys: 1_000_000, value_bytes: 64 };
+        let mut work = Work {
+            command: Command::Get,
+            pipeline: 1,
+            keys: 1_000_000,
+            is_zipf: false,
+            value_bytes: 64,
+        };
         while let Some(name) = words.next() {
             let value = words.next().ok_or_else(|| format!("{name} lacks its value"))?;
             match name.as_str() {
@@ -48,6 +53,7 @@ impl Args {
                 "--command" => work.command = command(&value)?,
                 "--pipeline" => work.pipeline = number(&name, &value)?,
                 "--keys" => work.keys = number(&name, &value)?,
+                "--zipf" => work.is_zipf = value.parse().map_err(|_| "--zipf is true or false")?,
                 "--value-bytes" => work.value_bytes = number(&name, &value)?,
                 "--seconds" => seconds = number(&name, &value)?,
                 "--warmup-seconds" => warmup_seconds = number(&name, &value)?,

@@ -29,6 +29,8 @@ pub(crate) struct Work {
     /// Number of requests that are due at the same time and sent together.
     pub(crate) pipeline: usize,
     pub(crate) keys: u64,
+    /// Whether keys follow a Zipf distribution instead of a uniform one.
+    pub(crate) is_zipf: bool,
     pub(crate) value_bytes: usize,
 }
 
@@ -87,7 +89,11 @@ impl Connection {
     /// Sends a pipeline of requests that were due at `due`.
     pub(crate) fn send(&mut self, due: Instant, random: &mut Random) -> io::Result<()> {
         for _ in 0..self.work.pipeline {
-            let mut number = random.next() % self.work.keys;
+            let mut number = if self.work.is_zipf {
+                random.zipf(self.work.keys)
+            } else {
+                random.next() % self.work.keys
+            };
             for digit in self.request[self.key_at..][..KEY_DIGITS].iter_mut().rev() {
                 *digit = b'0' + (number % 10) as u8;
                 number /= 10;

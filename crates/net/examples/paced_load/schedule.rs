@@ -20,6 +20,11 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
+    /// Returns a number below `count`. That of rank `r` comes about in proportion to `1 / r`: Zipf's law with exponent 1.
+    pub(crate) fn zipf(&mut self, count: u64) -> u64 {
+        (((count + 1) as f64).powf(self.unit()) as u64).clamp(1, count) - 1
+    }
+
     /// Returns an evenly distributed number in (0, 1].
     fn unit(&mut self) -> f64 {
         ((self.next() >> 11) + 1) as f64 / (1_u64 << 53) as f64

@@ -111,6 +111,11 @@ pub fn remove(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)
 }
 
+/// Returns the length of a file in bytes, without opening it.
+pub fn size(path: &Path) -> io::Result<u64> {
+    Ok(std::fs::metadata(path)?.len())
+}
+
 /// Returns the bytes that are free for this user on the file system of a directory.
 pub fn available_bytes(path: &Path) -> io::Result<u64> {
     let figures = rustix::fs::statvfs(path)?;

@@ -143,6 +143,11 @@ pub fn remove(path: &Path) -> io::Result<()> {
     change_name(name(path), None)
 }
 
+/// Returns the length of a file in bytes.
+pub fn size(path: &Path) -> io::Result<u64> {
+    File::open(path)?.size()
+}
+
 /// Returns the free bytes of the disk.
 pub fn available_bytes(_path: &Path) -> io::Result<u64> {
     Ok(with_disk(sim::host(), |disk| disk.available_bytes()))

@@ -10,6 +10,7 @@ use std::marker::PhantomData;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
+use super::SpilledValue;
 use crate::primitives::UnixMillis;
 use crate::primitives::access_stats::AccessStats;
 use crate::primitives::heap::class_bytes;
@@ -60,16 +61,18 @@ pub(crate) enum LargeValue {
     /// Shared with replies that are still being sent. Copied before a change while it is shared.
     String(Arc<Vec<u8>>),
     Collection(AnyCollection),
+    Spilled(SpilledValue),
 }
 
 impl LargeValue {
     /// Returns the bytes of the value's allocations.
-    fn allocated_bytes(&self) -> usize {
+    pub(super) fn allocated_bytes(&self) -> usize {
         // An `Arc` allocates two counters in front of the value.
         const SHARED: usize = 2 * size_of::<usize>() + size_of::<Vec<u8>>();
         match self {
             LargeValue::String(value) => class_bytes(SHARED) + class_bytes(value.capacity()),
             LargeValue::Collection(members) => members.heap_bytes() as usize,
+            LargeValue::Spilled(_) => class_bytes(SpilledValue::STATE_BYTES),
         }
     }
 }
@@ -89,7 +92,7 @@ pub(crate) struct EntryBlock {
     owns: PhantomData<LargeBlock>,
 }
 
-// SAFETY: a block owns what it points to and has no interior mutability: it is as a `Box<[u8]>` or a `Box<LargeEntry>`,
+// SAFETY: a block owns what it points to: it is as a `Box<[u8]>` or a `Box<LargeEntry>`,
 // and both are `Send`.
 unsafe impl Send for EntryBlock {}
 // SAFETY: `&Block` gives out only `&[u8]` and `&LargeEntry`, and `LargeEntry` is `Sync`.

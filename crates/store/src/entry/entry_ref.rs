@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::entry::Entry;
+use crate::entry::{Entry, SpilledValue};
 use crate::primitives::UnixMillis;
-use crate::value::{AnyCollection, Collection, Type};
+use crate::value::{AnyCollection, Collection, Hash, Type};
 
 /// The value of an entry, by its type.
 #[derive(Clone, Copy)]
@@ -15,6 +15,8 @@ pub enum Value<'e> {
     Packed(Type, &'e [u8]),
     /// A large collection.
     Large(&'e AnyCollection),
+    /// A value on disk, of which only the type is known until it is [loaded](crate::Entries::load).
+    Spilled(&'e SpilledValue),
 }
 
 impl<'e> Value<'e> {
@@ -24,6 +26,7 @@ impl<'e> Value<'e> {
             Value::String(_) => Type::String,
             Value::Packed(of, _) => of,
             Value::Large(members) => members.type_of(),
+            Value::Spilled(value) => value.value_type(),
         }
     }
 
@@ -31,7 +34,7 @@ impl<'e> Value<'e> {
     pub fn as_string(self) -> Option<&'e [u8]> {
         match self {
             Value::String(bytes) => Some(bytes),
-            Value::Packed(..) | Value::Large(_) => None,
+            Value::Packed(..) | Value::Large(_) | Value::Spilled(_) => None,
         }
     }
 
@@ -48,14 +51,19 @@ impl<'e> Value<'e> {
         match self {
             Value::Packed(of, bytes) if of == T::TYPE => Some(T::view_packed(bytes)),
             Value::Large(members) => T::of(members).map(T::view),
-            Value::String(_) | Value::Packed(..) => None,
+            Value::String(_) | Value::Packed(..) | Value::Spilled(_) => None,
         }
+    }
+
+    /// Returns whether the value is a hash with fields that expire.
+    pub(crate) fn has_field_deadlines(self) -> bool {
+        self.view::<Hash>().is_some_and(|hash| hash.next_deadline().is_some())
     }
 
     /// Returns a clone of the collection, `None` for a string. Large collections share their pages with the clone.
     pub fn collection(self) -> Option<AnyCollection> {
         match self {
-            Value::String(_) => None,
+            Value::String(_) | Value::Spilled(_) => None,
             Value::Packed(of, bytes) => AnyCollection::from_packed(of, bytes),
             Value::Large(members) => Some(members.clone()),
         }

@@ -1,14 +1,15 @@
-//! Eviction: visits the slots in turn and removes the least valuable of the entries that it looks at.
+//! Eviction: visits the slots in turn and removes the least valuable of the entries that it looks at. Spilling selects entries in the same
+//! way, and moves their values to disk.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 
-use crate::entry::Entry;
+use crate::entry::{Entry, SpilledValue};
 use crate::keyspace::Keyspace;
 use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
 use crate::log::Effect;
-use crate::primitives::eviction_scorer::{EvictionScorer, HeatTuner};
+use crate::primitives::eviction_scorer::HeatTuner;
 use crate::primitives::{Db, DbKind, UnixMillis};
 use crate::slot::{Entries, SlotGuard};
 use crate::table::tables::{index_of, parts_of};
@@ -67,7 +68,7 @@ pub struct EvictionGoal {
 pub struct EvictionResult {
     /// The evicted entries, to be dropped while no slot is locked.
     pub garbage: DetachedEntries,
-    /// The bytes of the evicted entries' allocations.
+    /// The bytes of the evicted entries' allocations, and of their spilled values.
     pub bytes: u64,
     /// Whether no other entry can be evicted.
     pub is_exhausted: bool,
@@ -79,6 +80,8 @@ pub struct EvictionResult {
 #[derive(Debug)]
 pub struct Evictor {
     kind: DbKind,
+    /// Whether it spills the values of both kinds instead. It rates them by the rule of `kind`.
+    spills: bool,
     /// The slots that may have keys of that kind.
     slots: SlotSet,
     /// Selects which of equally cold entries are evicted. Changes after each pass over all slots.
@@ -106,6 +109,7 @@ impl Evictor {
         };
         Evictor {
             kind,
+            spills: false,
             slots,
             salt: seed,
             heat_tuner: HeatTuner::default(),
@@ -116,6 +120,12 @@ impl Evictor {
             slots_counted: 0,
             slots_without_eviction: 0,
         }
+    }
+
+    /// Makes an evictor that removes no key, but moves values of both kinds of databases to the write buffer of the keyspace's
+    /// [`SpillArea`](crate::SpillArea).
+    pub fn spiller(seed: u64) -> Evictor {
+        Evictor { spills: true, ..Evictor::new(DbKind::Sharded, seed) }
     }
 
     /// Runs one round: looks at up to 4,096 entries and evicts the least valuable until enough memory is free. Skips
@@ -157,7 +167,7 @@ impl Evictor {
             };
             let mut entries = guard.entries();
             let next = self.examine(&mut entries, position, &mut round);
-            if entries.is_empty() {
+            if entries.is_empty() && !self.spills {
                 // The empty tables of all slots take megabytes, which a small cache needs for keys.
                 drop(entries.take_all(None));
             }
@@ -189,7 +199,7 @@ impl Evictor {
         // The slot may have millions of keys that the rule does not evict.
         let candidates =
             |db| if round.rule.volatile_only { slot.expires(db) } else { slot.len(db) };
-        if self.kind.databases().all(|db| candidates(db) == 0) {
+        if !self.spills && self.kind.databases().all(|db| candidates(db) == 0) {
             return None;
         }
         let (number, first) = parts_of(from);
@@ -200,7 +210,7 @@ impl Evictor {
         while position < end && round.evicted.bytes < round.goal.bytes {
             prefetch::head_ahead_of(rows, position);
             if let Some(entry) = bucket::get(rows, position)
-                && self.evicts(slot.shared.heat(self.kind), entry, round)
+                && self.evicts(slot, entry, round)
             {
                 self.found.push(index_of(number, position));
             }
@@ -210,8 +220,13 @@ impl Evictor {
             true => Some(index_of(number, position)),
             false => (number + 1 < slot.tables.count()).then(|| index_of(number + 1, 0)),
         };
-        if !self.found.is_empty() {
-            self.slots_without_eviction = 0;
+        if self.found.is_empty() {
+            return next;
+        }
+        self.slots_without_eviction = 0;
+        if self.spills {
+            self.found.drain(..).for_each(|index| slot.spill(index));
+        } else {
             slot.shared.evicted_keys[self.kind as usize]
                 .fetch_add(self.found.len() as u64, Relaxed);
             for index in self.found.drain(..) {
@@ -226,12 +241,15 @@ impl Evictor {
 
     /// Returns whether to evict an entry, and updates the statistics.
     #[inline]
-    fn evicts(&mut self, heat: &EvictionScorer, entry: &Entry, round: &mut EvictionRound) -> bool {
+    fn evicts(&mut self, slot: &Entries<'_>, entry: &Entry, round: &mut EvictionRound) -> bool {
         let EvictionRound { rule, now, .. } = *round;
         round.entries += 1;
-        if entry.db().kind() != self.kind {
+        let is_candidate =
+            if self.spills { slot.may_spill(entry) } else { entry.db().kind() == self.kind };
+        if !is_candidate {
             return false;
         }
+        let heat = slot.shared.heat(self.kind);
         let deadline = entry.expires_at();
         if rule.volatile_only && deadline.is_none() {
             return false;
@@ -245,7 +263,8 @@ impl Evictor {
             (EvictionOrder::SoonestToExpire, None) => 0,
             (EvictionOrder::Random, _) => noise as usize % RANKS,
         };
-        let bytes = entry.allocated_bytes();
+        // The disk space of a stub lets as many bytes leave the memory.
+        let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
         self.threshold.count(rank, bytes);
         self.heat_tuner.seen(heat, access, coldness);
         let evicts = self.threshold.evicts(rank, noise >> 32);

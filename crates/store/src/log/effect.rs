@@ -240,6 +240,23 @@ impl<'a> Effect<'a> {
         }
     }
 
+    /// Returns the database and key whose value is needed to apply the effect.
+    pub(crate) fn input(&self) -> Option<(Db, &'a [u8])> {
+        match *self {
+            Effect::Append { db, key, .. }
+            | Effect::WriteAt { db, key, .. }
+            | Effect::Reserve { db, key, .. }
+            | Effect::Edit { db, key, .. } => Some((db, key)),
+            Effect::Copy { source_db, source, .. } => Some((source_db, source)),
+            Effect::Put { .. }
+            | Effect::Delete { .. }
+            | Effect::Expire { .. }
+            | Effect::Persist { .. }
+            | Effect::Access { .. }
+            | Effect::Flush { .. } => None,
+        }
+    }
+
     /// Returns the key that is changed, `None` if the effect names no key.
     pub fn key(&self) -> Option<&'a [u8]> {
         self.identity().map(|(_, key)| key)

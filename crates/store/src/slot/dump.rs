@@ -14,11 +14,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use crate::entry::{Entry, Value};
+use crate::entry::{Entry, SpilledValue, Value};
 use crate::log::CorruptEffects;
 use crate::primitives::varint::{ByteReader, put_bytes, put_deadline};
 use crate::primitives::{ClockShift, Db, DbKind, UnixMillis};
 use crate::slot::Entries;
+use crate::slot::spill::loaded;
 use crate::table::DetachedEntries;
 use crate::table::scan_position::SCAN_POSITIONS;
 use crate::value::{AnyCollection, Type};
@@ -146,7 +147,7 @@ impl SlotDump {
 impl Entries<'_> {
     /// Appends the next chunk of a dump of all databases of one kind to `out`, for a [`DumpDecoder`]. `token` is 0 to begin,
     /// then the result of the previous call; the result is 0 after the last chunk. A new dump is dropped when all dumps of the
-    /// keyspace take more than `bytes_max`.
+    /// keyspace take more than `bytes_max`. The chunk ends before a [spilled value](Self::spilled_for_dump) that is not pinned.
     ///
     /// # Errors
     /// [`DumpAborted`] when `token` is not that of the slot's dump, or the dump exceeds the limit.
@@ -183,7 +184,12 @@ impl Entries<'_> {
         };
         let (end, mut blocks) = (out.len() + CHUNK_BYTES_MAX, 0);
         while out.len() < end && blocks < CHUNK_BLOCKS_MAX {
-            if let Some(held) = dump.queue.front() {
+            if let Some(held) = dump.queue.front_mut() {
+                if let Some(value) = held.entry.spilled() {
+                    let entry = value.try_pin().and_then(|pin| loaded(&held.entry, &pin).ok());
+                    let Some(entry) = entry else { break };
+                    held.entry = entry;
+                }
                 dump.sent = write_piece(&held.entry, dump.sent, out);
                 if let Some(held) = dump.queue.pop_front_if(|_| dump.sent.is_none()) {
                     dump.memory.release(&held);
@@ -206,7 +212,20 @@ impl Entries<'_> {
         Ok(token)
     }
 
-    /// Writes the small entries of the cursor's block, and queues the large ones. Returns false if those exceed the limit.
+    /// Returns the spilled values that the next chunk of the dump with this token has to send. The caller checks their pins for errors.
+    pub fn spilled_for_dump(&self, token: u64) -> Vec<SpilledValue> {
+        let dump = self.metadata.dump().filter(|dump| dump.token == token);
+        let values =
+            dump.into_iter().flat_map(|dump| &dump.queue).filter_map(|held| held.entry.spilled());
+        let mut bytes = 0;
+        let fits = |value: &&SpilledValue| {
+            bytes += value.bytes();
+            bytes - value.bytes() < CHUNK_BYTES_MAX as u64
+        };
+        values.take_while(fits).cloned().collect()
+    }
+
+    /// Writes the small entries of the cursor's block, and queues the large and the spilled ones. Returns false if those exceed the limit.
     fn dump_block(&self, dump: &mut SlotDump, out: &mut Vec<u8>) -> bool {
         let mut fits = true;
         dump.cursor = self.block(dump.cursor, |position, _, entry| {
@@ -217,7 +236,7 @@ impl Entries<'_> {
             {
                 return;
             }
-            if entry.allocated_bytes() > SMALL_ENTRY_BYTES_MAX {
+            if entry.allocated_bytes() > SMALL_ENTRY_BYTES_MAX || entry.spilled().is_some() {
                 // The clone copies the key, and shares a large value until the key is written.
                 fits = fits
                     && dump.hold(entry, true, SMALL_ENTRY_BYTES_MAX + entry.key().len() as u64);

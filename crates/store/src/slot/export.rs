@@ -7,7 +7,8 @@
 //! - nothing behind the cursor.
 //!
 //! A write adds an effect to the log only if it changes something that was already sent. Values of any size are sent in
-//! segments, and the export never starts over when a table or a value grows.
+//! segments, and the export never starts over when a table or a value grows. A spilled value is sent whole: the caller reads it after the
+//! unlock, and appends it to the chunk in which the cursor has passed its stub.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,6 +18,7 @@ use crate::log::backlog::{Backlog, LogOverflow, SlotLogBudget};
 use crate::primitives::{Db, UnixMillis};
 use crate::slot::metadata::ExportStage;
 use crate::slot::partial_export::{PartialCollection, PartialValue, PartialValues};
+use crate::slot::spill::{SpilledEntries, effect_bytes_of_stub};
 use crate::slot::undo::WriteKind;
 use crate::slot::{ChangeKind, Entries};
 use crate::table::scan_position::SCAN_POSITIONS;
@@ -65,22 +67,34 @@ impl ExportState {
         self.log.clear(budget);
         self.partials.clear(budget);
     }
+
+    /// Returns whether the string of this entry is being sent in segments.
+    pub(super) fn is_sending_string(&self, entry: &Entry) -> bool {
+        self.partials.sent_of_string(entry.db(), entry.key()).is_some()
+    }
 }
 
 /// A chunk that is being written: at least one effect, then as many as fit into `bytes_max`.
 pub(crate) struct ChunkWriter<'o> {
     pub(crate) out: &'o mut Vec<u8>,
+    spilled: &'o mut SpilledEntries,
+    /// The [position](Self::position) at which the chunk begins.
     start: usize,
     bytes_max: usize,
 }
 
 impl ChunkWriter<'_> {
+    /// Returns the length that the output will have with the spilled values, in bytes.
+    fn position(&self) -> usize {
+        self.out.len() + self.spilled.bytes()
+    }
+
     pub(crate) fn room_bytes(&self) -> usize {
-        self.bytes_max.saturating_sub(self.out.len() - self.start)
+        self.bytes_max.saturating_sub(self.position() - self.start)
     }
 
     pub(crate) fn takes(&self, bytes: usize) -> bool {
-        self.out.len() == self.start || bytes <= self.room_bytes()
+        self.position() == self.start || bytes <= self.room_bytes()
     }
 
     /// Appends effects that must be in one chunk. Returns false and appends nothing when they do not fit.
@@ -108,9 +122,16 @@ impl Entries<'_> {
     }
 
     /// Appends the effects that create all entries, at once. Needs no export, and takes time in proportion to
-    /// [`entry_bytes`](Self::entry_bytes).
-    pub fn export_all(&self, out: &mut Vec<u8>) {
-        self.tables.iter().for_each(|entry| write_entry(entry, out));
+    /// [`entry_bytes`](Self::entry_bytes). Entries with spilled values are added to `spilled` instead.
+    pub fn export_all(&self, out: &mut Vec<u8>, spilled: &mut SpilledEntries) {
+        for entry in self.tables.iter() {
+            if entry.spilled().is_some() { spilled.push(entry) } else { write_entry(entry, out) }
+        }
+    }
+
+    /// Returns the memory that the entries would take without their tables if no value were spilled, in bytes.
+    pub fn content_bytes(&self) -> u64 {
+        self.metadata.entry_bytes + self.spilled_bytes()
     }
 
     /// Marks the export as complete: the target has everything. Nothing may change until [`stop_export`](Self::stop_export);
@@ -149,7 +170,7 @@ impl Entries<'_> {
     pub fn unsent_bytes(&self) -> u64 {
         let Some(export) = self.metadata.export() else { return 0 };
         let partials = export.partials.unsent_bytes(|db, key| self.string_len(db, key));
-        let entries = if export.cursor < SCAN_POSITIONS { self.metadata.entry_bytes } else { 0 };
+        let entries = if export.cursor < SCAN_POSITIONS { self.content_bytes() } else { 0 };
         export.log.bytes() as u64 + partials + entries
     }
 
@@ -172,7 +193,8 @@ impl Entries<'_> {
     }
 
     /// Appends the next chunk of the export to `out`: as many effects as fit into `bytes_max`, but at least one if there
-    /// are any. The target must apply chunks in the order in which they were written.
+    /// are any. The target must apply chunks in the order in which they were written. The chunk is complete only
+    /// when the caller has [appended](SpilledEntries::append_to) `spilled` to it.
     ///
     /// # Errors
     /// [`LogOverflow`] when the log exceeded its limit or no copy is under way. The export cannot continue then.
@@ -180,14 +202,16 @@ impl Entries<'_> {
         &mut self,
         bytes_max: usize,
         out: &mut Vec<u8>,
+        spilled: &mut SpilledEntries,
     ) -> Result<ExportProgress, LogOverflow> {
         debug_assert!(!self.metadata.has_undo(), "uncommitted writes must not be sent");
         let mut export = self.metadata.take_export().ok_or(LogOverflow)?;
         let progress = match export.has_overflowed {
             true => Err(LogOverflow),
             false => {
-                let start = out.len();
-                Ok(self.write_chunk(&mut export, &mut ChunkWriter { out, start, bytes_max }))
+                let start = out.len() + spilled.bytes();
+                Ok(self
+                    .write_chunk(&mut export, &mut ChunkWriter { out, spilled, start, bytes_max }))
             }
         };
         self.metadata.set_export(export);
@@ -205,11 +229,11 @@ impl Entries<'_> {
         }
         if std::mem::take(&mut export.was_crowded_out) {
             // The limit holds for the rest alone: a slot that changes before every chunk must not hold up its export.
-            chunk.start = chunk.out.len();
+            chunk.start = chunk.position();
         }
-        let start = chunk.out.len();
+        let start = chunk.position();
         let progress = self.write_unsent(export, chunk);
-        export.was_crowded_out = progress == ExportProgress::More && chunk.out.len() == start;
+        export.was_crowded_out = progress == ExportProgress::More && chunk.position() == start;
         progress
     }
 
@@ -246,9 +270,12 @@ impl Entries<'_> {
     /// Writes entries from the cursor up to the next large value. Returns false when the next entry does not fit.
     fn write_entries(&self, export: &mut ExportState, chunk: &mut ChunkWriter<'_>) -> bool {
         // Effects are about as long as the allocations of their entries.
-        if export.cursor == 0 && self.metadata.entry_bytes <= chunk.room_bytes() as u64 {
+        if export.cursor == 0
+            && self.spilled_bytes() == 0
+            && self.metadata.entry_bytes <= chunk.room_bytes() as u64
+        {
             let (start, room_bytes) = (chunk.out.len(), chunk.room_bytes());
-            self.export_all(chunk.out);
+            self.export_all(chunk.out, chunk.spilled);
             if chunk.out.len() - start <= room_bytes {
                 export.cursor = SCAN_POSITIONS;
                 return true;
@@ -264,7 +291,7 @@ impl Entries<'_> {
                 let Some(entry) = self.tables.get(index) else { continue };
                 let partial = PartialValue::of(entry);
                 effects.clear();
-                if partial.is_none() {
+                if partial.is_none() && entry.spilled().is_none() {
                     write_entry(entry, &mut effects);
                 }
                 // The cursor cannot stop between entries with the same scan position.
@@ -273,7 +300,7 @@ impl Entries<'_> {
                     if !export.partials.is_empty() {
                         return true;
                     }
-                    if !chunk.takes(effects.len()) {
+                    if !chunk.takes(effects.len() + effect_bytes_of_stub(entry)) {
                         return false;
                     }
                 }
@@ -286,6 +313,7 @@ impl Entries<'_> {
                             &self.shared.backlogs,
                         );
                     }
+                    None if entry.spilled().is_some() => chunk.spilled.push(entry),
                     None => chunk.out.extend_from_slice(&effects),
                 }
             }
@@ -477,8 +505,9 @@ impl Entries<'_> {
     }
 }
 
-/// Appends the effects that create an entry.
-fn write_entry(entry: &Entry, out: &mut Vec<u8>) {
+/// Appends the effects that create an entry, which must not be a stub.
+pub(super) fn write_entry(entry: &Entry, out: &mut Vec<u8>) {
+    debug_assert!(entry.spilled().is_none(), "a stub has no effects");
     let (db, key, expires_at) = (entry.db(), entry.key(), entry.expires_at());
     match entry.value() {
         Value::String(value) => Effect::Put { db, key, value, expires_at }.encode(out),

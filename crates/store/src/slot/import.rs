@@ -1,7 +1,5 @@
 //! Applies the effects that another node sends, on a migration target or a replica.
 
-use std::sync::Arc;
-
 use crate::entry::{Entry, EntryHeader};
 use crate::log::{CorruptEffects, Effect};
 use crate::primitives::access_stats::AccessStats;
@@ -19,11 +17,12 @@ impl Entries<'_> {
     }
 
     /// Applies effects of another node, or from the disk. Returns their number. The change record of a persistent slot and an export
-    /// get them with the times of this node's clock; watchers do not notice them.
+    /// get them with the times of this node's clock; watchers do not notice them. Waits for the disk if a
+    /// [spilled value that it needs](Self::spilled_for_effects) is not pinned.
     ///
     /// # Errors
     /// When the bytes are not valid effects, a key belongs to another slot, or a change does not fit the existing
-    /// value. The effects before the error have been applied, so the caller must abort the import and call
+    /// value or that cannot be read. The effects before the error have been applied, so the caller must abort the import and call
     /// [`detach`](Self::detach).
     pub fn apply(&mut self, effects: &[u8], shift: ClockShift) -> Result<usize, CorruptEffects> {
         // A dump that began while this node was the owner would miss these changes.
@@ -41,6 +40,12 @@ impl Entries<'_> {
             let Some(effect) = decode.next().transpose()? else { return Ok(applied) };
             if effect.identity().is_some_and(|(db, key)| db.slot_of(key) != self.slot) {
                 return Err(CorruptEffects { offset });
+            }
+            if self.spilled_bytes() > 0
+                && let Some((db, key)) =
+                    effect.input().filter(|(db, key)| db.slot_of(key) == self.slot)
+            {
+                self.load(db, key).map_err(|_| CorruptEffects { offset })?;
             }
             if self.metadata.is_unobserved() {
                 self.apply_one(effect, previous, shift)
@@ -149,13 +154,7 @@ impl Entries<'_> {
                 (source_db.slot_of(source) == self.slot).then_some(())?;
                 let source = self.tables.get(self.find(source_db, source)?)?;
                 let header = EntryHeader { db, key, ..source.header() };
-                let entry = match source.shared_value() {
-                    Some(value) => Entry::from_shared(header, Arc::clone(value)),
-                    None => match source.value().collection() {
-                        Some(members) => Entry::of_collection(header, members),
-                        None => Entry::new(header, source.string()),
-                    },
-                };
+                let entry = Entry::with_value_of(header, source);
                 self.set(self.locate(db, key), entry);
             }
             Effect::Access { statistics } => {

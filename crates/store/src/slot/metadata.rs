@@ -74,6 +74,8 @@ struct ColdMetadata {
     /// The counts of the other databases.
     others: [KeyCounts; ALL_DATABASES as usize - 1],
     unsharded: UnshardedBytes,
+    /// The memory that the spilled values would take, in bytes.
+    spilled_bytes: u64,
 }
 
 /// What a slot remembers while its entries are checked out.
@@ -113,6 +115,9 @@ impl SlotMetadata {
     /// Counts an entry that was added.
     pub(crate) fn add(&mut self, entry: &Entry) {
         self.add_bytes(entry.db(), entry.allocated_bytes());
+        if let Some(value) = entry.spilled() {
+            self.count_spilled(value.bytes().cast_signed());
+        }
         let expires = u32::from(entry.expires_at().is_some());
         let count = self.count_mut(entry.db());
         count.keys += 1;
@@ -122,10 +127,25 @@ impl SlotMetadata {
     /// Subtracts an entry that is removed or about to change.
     pub(crate) fn subtract(&mut self, entry: &Entry) {
         self.subtract_bytes(entry.db(), entry.allocated_bytes());
+        if let Some(value) = entry.spilled() {
+            self.count_spilled(-value.bytes().cast_signed());
+        }
         let expires = u32::from(entry.expires_at().is_some());
         let count = self.count_mut(entry.db());
         count.keys -= 1;
         count.expires -= expires;
+    }
+
+    #[cold]
+    fn count_spilled(&mut self, added_bytes: i64) {
+        let cold = self.cold.get_or_insert_default();
+        cold.spilled_bytes = cold.spilled_bytes.wrapping_add_signed(added_bytes);
+    }
+
+    /// Returns the memory that the spilled values would take, in bytes.
+    #[inline]
+    pub(crate) fn spilled_bytes(&self) -> u64 {
+        self.cold.as_ref().map_or(0, |cold| cold.spilled_bytes)
     }
 
     /// Counts bytes by which the entries of `db` have grown.
@@ -165,6 +185,7 @@ impl SlotMetadata {
             cold.scan = None;
             cold.others = Default::default();
             cold.unsharded.entries = 0;
+            cold.spilled_bytes = 0;
         }
         self.drop_cold_if_unused();
     }
@@ -321,6 +342,7 @@ impl SlotMetadata {
         let (cold, other) = (self.cold.get_or_insert_default(), other.cold.as_deref());
         cold.others = other.map(|other| other.others).unwrap_or_default();
         cold.unsharded.entries = other.map_or(0, |other| other.unsharded.entries);
+        cold.spilled_bytes = other.map_or(0, |other| other.spilled_bytes);
     }
 
     /// Returns the metadata that stays in the keyspace during a checkout. It accounts for the same memory.
@@ -386,7 +408,7 @@ impl SlotMetadata {
     fn drop_cold_if_unused(&mut self) {
         let none = [KeyCounts::default(); ALL_DATABASES as usize - 1];
         let is_unused = |cold: &ColdMetadata| {
-            if cold.unsharded != UnshardedBytes::default() {
+            if cold.unsharded != UnshardedBytes::default() || cold.spilled_bytes > 0 {
                 return false;
             }
             let is_idle = cold.scan.is_none()

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use crate::entry::SpillArea;
 use crate::log::ChangeSink;
 use crate::log::backlog::SlotLogBudget;
 use crate::primitives::DbKind;
@@ -20,6 +21,8 @@ pub(crate) struct SharedState {
     pub(crate) backlogs: SlotLogBudget,
     /// Takes the change records of slots.
     pub(crate) sink: Option<Arc<dyn ChangeSink>>,
+    /// Where cold values go, if anywhere.
+    pub(crate) spill_area: Option<Arc<SpillArea>>,
     /// The eviction rule of each kind of databases.
     pub(crate) heats: [EvictionScorer; 2],
     pub(crate) used: MemoryCounter,
@@ -42,6 +45,12 @@ impl SharedState {
     #[inline]
     pub(crate) fn heat(&self, kind: DbKind) -> &EvictionScorer {
         &self.heats[kind as usize]
+    }
+}
+
+impl Drop for SharedState {
+    fn drop(&mut self) {
+        self.spill_area.iter().for_each(|area| area.close());
     }
 }
 

@@ -1,25 +1,8 @@
 //! Copies of a few entries of one slot, which can be read while the slot is unlocked.
 
-use std::sync::Arc;
-
-use crate::entry::{EntryRef, Value};
+use crate::entry::{Entry, EntryRef};
 use crate::primitives::{Db, UnixMillis};
 use crate::slot::{OwnedEntries, SlotGuard};
-
-impl OwnedEntries<'_> {
-    fn put(&mut self, now: UnixMillis, db: Db, key: &[u8], entry: EntryRef<'_>) {
-        let (expires_at, mut copies) = (entry.expires_at(), self.entries());
-        match (entry.shared_value(), entry.value()) {
-            (Some(shared), _) => copies.put_shared(now, db, key, Arc::clone(shared), expires_at),
-            (None, Value::String(value)) => copies.put(now, db, key, value, expires_at),
-            (None, value) => {
-                if let Some(members) = value.collection() {
-                    copies.put_collection(now, db, key, members, expires_at);
-                }
-            }
-        }
-    }
-}
 
 impl<'k, S> SlotGuard<'k, S> {
     /// Returns copies of the entries of these keys, which counts as a use of each. Keys that do not exist are left out.
@@ -33,8 +16,9 @@ impl<'k, S> SlotGuard<'k, S> {
         let mut snapshot = OwnedEntries::empty(self);
         let mut entries = self.entries();
         for key in keys {
-            if let Some(entry) = entries.get(now, db, key) {
-                snapshot.put(now, db, key, entry);
+            if let Some(EntryRef(entry)) = entries.get(now, db, key) {
+                let mut copies = snapshot.entries();
+                copies.set(copies.locate(db, key), Entry::with_value_of(entry.header(), entry));
             }
         }
         snapshot

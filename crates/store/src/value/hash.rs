@@ -13,7 +13,7 @@ use crate::primitives::{ClockShift, UnixMillis};
 /// edit removes them; [`HashView::due`] lists them. Commands that write remove them first, so that an expired field
 /// counts as new.
 #[derive(Clone, Default)]
-pub struct Hash(Members<true>);
+pub struct Hash(pub(super) Members<true>);
 
 /// A view of a hash for reading.
 #[derive(Clone, Copy)]

@@ -16,12 +16,13 @@ use std::sync::Arc;
 
 use super::capacity::arc_bytes;
 use super::member_hash::member_hash;
-use super::row_edit::{RowEdit, SplicePlan};
+use super::row_edit::{NewDeadline, RowEdit, SplicePlan};
 use super::row_page::Page;
 use super::rows::{Row, Rows};
 use crate::primitives::UnixMillis;
 use crate::primitives::cpu_cache::prefetch_all;
 use crate::primitives::heap::class_bytes;
+use crate::primitives::varint::{ByteReader, put_bytes, put_length};
 
 /// A page is added when there are more rows per page than this.
 const PAGE_ROWS: usize = 24;
@@ -213,8 +214,34 @@ impl<const VALUES: bool> PagedTable<VALUES> {
         rows.filter(move |row| row.is_due(now))
     }
 
+    /// Appends the number of pages and all rows, without their deadlines.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_length(out, self.pages);
+        for row in self.rows() {
+            put_bytes(out, row.key);
+            put_bytes(out, row.value);
+        }
+    }
+
+    /// Decodes what [`encode`](Self::encode) has written. Each row gets its former page and its place in it.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut reader, mut table) = (ByteReader(bytes), Self::new());
+        (1..reader.length()?).for_each(|_| table.push_page());
+        while !reader.is_empty() {
+            let (key, value) = (reader.bytes()?, reader.bytes()?);
+            table.edit_page(key, RowEdit::Put { value, deadline: NewDeadline::Is(None) });
+        }
+        Some(table)
+    }
+
     /// Makes a change. Returns by how much the number of rows has changed, `None` if nothing has.
     pub(super) fn edit(&mut self, key: &[u8], edit: RowEdit<'_>) -> Option<isize> {
+        self.edit_page(key, edit).inspect(|_| self.resize())
+    }
+
+    /// Makes a change like [`edit`](Self::edit), but keeps the number of pages.
+    #[inline(always)]
+    fn edit_page(&mut self, key: &[u8], edit: RowEdit<'_>) -> Option<isize> {
         let hash = member_hash(key);
         let number = home(hash, self.pages);
         let rows: Rows<'_, VALUES> = self.page(number).page.rows();
@@ -226,7 +253,6 @@ impl<const VALUES: bool> PagedTable<VALUES> {
         self.change_page(number, plan.added, plan.changes_deadlines, |page| {
             page.splice(&plan.splice);
         });
-        self.resize();
         Some(plan.added)
     }
 

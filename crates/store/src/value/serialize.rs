@@ -1,12 +1,19 @@
-//! The encoding of a whole collection, for another node.
+//! The encoding of a whole collection, for another node or for the spill file.
 //!
 //! ```text
-//! collection = [type u8]([length, LEB128][edit])...    the edits create the collection from an empty one
+//! collection  = [type u8]([length, LEB128][edit])...    the edits create the collection from an empty one
+//! with layout = [PACKED][packed bytes] | [PAGED][pages, LEB128]([key][value])... | [EDITS][collection]
 //! ```
 
-use super::{AnyCollection, Collection, Type, TypeVisitor};
+use super::members::Members;
+use super::paged_table::PagedTable;
+use super::{AnyCollection, Collection, Hash, Set, Type, TypeVisitor};
 use crate::primitives::ClockShift;
 use crate::primitives::varint::{ByteReader, put_bytes};
+
+const PACKED: u8 = 0;
+const PAGED: u8 = 1;
+const EDITS: u8 = 2;
 
 impl AnyCollection {
     /// Appends the encoded collection to `out`. Its first byte, the type, is not 0.
@@ -25,6 +32,44 @@ impl AnyCollection {
     pub fn decode(bytes: &[u8], clock: ClockShift) -> Option<AnyCollection> {
         let (of, edits) = bytes.split_first()?;
         Type::of(*of)?.with(CollectionDecoder { edits: ByteReader(edits), clock })?
+    }
+
+    /// Appends an encoding for this process only, which also keeps the order of the members of a hash or set: HKEYS and HVALS must
+    /// agree if the value is spilled between them. Hash fields must have no deadlines.
+    pub(crate) fn encode_with_layout(&self, out: &mut Vec<u8>) {
+        match (self, self.packed()) {
+            (_, Some(packed)) => {
+                out.push(PACKED);
+                out.extend_from_slice(packed);
+            }
+            (Self::Hash(Hash(Members::Paged(table))), None) => {
+                out.push(PAGED);
+                table.encode(out);
+            }
+            (Self::Set(Set(Members::Paged(table))), None) => {
+                out.push(PAGED);
+                table.encode(out);
+            }
+            (_, None) => {
+                out.push(EDITS);
+                self.encode(out);
+            }
+        }
+    }
+
+    /// Decodes what [`encode_with_layout`](Self::encode_with_layout) has written for this type. Packed bytes are not validated.
+    pub(crate) fn decode_with_layout(of: Type, bytes: &[u8]) -> Option<AnyCollection> {
+        match (bytes.split_first()?, of) {
+            ((&PACKED, packed), _) => Self::from_packed(of, packed),
+            ((&PAGED, rows), Type::Hash) => {
+                Some(Hash(Members::Paged(PagedTable::decode(rows)?.into())).into())
+            }
+            ((&PAGED, rows), Type::Set) => {
+                Some(Set(Members::Paged(PagedTable::decode(rows)?.into())).into())
+            }
+            ((&EDITS, edits), _) => Self::decode(edits, ClockShift::NONE),
+            _ => None,
+        }
     }
 }
 

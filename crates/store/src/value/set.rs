@@ -9,7 +9,7 @@ use crate::primitives::ClockShift;
 
 /// A set. Small sets keep their members in insertion order, or in ascending order while all are integers.
 #[derive(Clone, Default)]
-pub struct Set(Members<false>);
+pub struct Set(pub(super) Members<false>);
 
 /// A view of a set for reading.
 #[derive(Clone, Copy)]

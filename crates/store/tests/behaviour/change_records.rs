@@ -125,7 +125,7 @@ proptest! {
             if !entries.is_exporting() {
                 entries.start_export();
             }
-            entries.export_chunk(chunk_bytes, &mut snapshot).unwrap();
+            entries.export_chunk(chunk_bytes, &mut snapshot, &mut Default::default()).unwrap();
         }
         snapshot.extend(crate::sent(&mut replica.lock(slot()).entries()));
 

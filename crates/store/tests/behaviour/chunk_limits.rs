@@ -9,7 +9,8 @@ use crate::{DAWN, db, key, keyspace, slot};
 fn check(entries: &mut Entries<'_>, bytes_max: usize) {
     loop {
         let mut chunk = Vec::new();
-        let progress = entries.export_chunk(bytes_max, &mut chunk).unwrap();
+        let progress =
+            entries.export_chunk(bytes_max, &mut chunk, &mut Default::default()).unwrap();
         assert!(chunk.len() <= bytes_max, "{} of {bytes_max} bytes", chunk.len());
         if progress == ExportProgress::UpToDate {
             break;

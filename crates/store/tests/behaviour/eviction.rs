@@ -251,7 +251,7 @@ fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_with_anot
     let mut progress = ExportProgress::More;
     while progress == ExportProgress::More {
         let mut chunk = Vec::new();
-        progress = source.export_chunk(70_000, &mut chunk).unwrap();
+        progress = source.export_chunk(70_000, &mut chunk, &mut Default::default()).unwrap();
         target.apply(&chunk, shift).unwrap();
     }
     let now = shift.receiver_now;

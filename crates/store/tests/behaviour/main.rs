@@ -17,6 +17,7 @@ mod migration_property;
 mod migration_streams;
 mod sets;
 mod slots;
+mod spill;
 mod threads;
 mod undo;
 
@@ -51,7 +52,9 @@ fn sent(entries: &mut Entries<'_>) -> Vec<u8> {
         entries.start_export();
     }
     let mut sent = Vec::new();
-    while entries.export_chunk(usize::MAX, &mut sent).unwrap() == ExportProgress::More {}
+    while entries.export_chunk(usize::MAX, &mut sent, &mut Default::default()).unwrap()
+        == ExportProgress::More
+    {}
     sent
 }
 

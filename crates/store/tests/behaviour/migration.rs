@@ -23,7 +23,7 @@ fn fill(entries: &mut Entries<'_>, keys: usize) {
 
 fn chunk(entries: &mut Entries<'_>, bytes_max: usize) -> (ExportProgress, Vec<u8>) {
     let mut chunk = Vec::new();
-    let progress = entries.export_chunk(bytes_max, &mut chunk).unwrap();
+    let progress = entries.export_chunk(bytes_max, &mut chunk, &mut Default::default()).unwrap();
     (progress, chunk)
 }
 
@@ -100,7 +100,9 @@ fn a_table_that_grows_and_shrinks_all_the_time_does_not_restart_the_export() {
     entries.start_export();
     let mut copied = Vec::new();
     let mut chunks = 0;
-    while entries.export_chunk(60_000, &mut copied) == Ok(ExportProgress::More) {
+    while entries.export_chunk(60_000, &mut copied, &mut Default::default())
+        == Ok(ExportProgress::More)
+    {
         chunks += 1;
         assert!(chunks < 100, "the copy ends");
         (1_000..2_500).for_each(|number| entries.put(DAWN, db(0), &key(number), b"", None));
@@ -230,15 +232,15 @@ fn an_export_ends_when_more_changes_than_may_wait() {
     let mut entries = guard.entries();
     let mut stream = Vec::new();
     entries.start_export();
-    entries.export_chunk(1_000, &mut stream).unwrap();
+    entries.export_chunk(1_000, &mut stream, &mut Default::default()).unwrap();
     (0..20).for_each(|number| entries.put(DAWN, db(0), &key(number), &[1; 20], None));
     assert!((600..1_000).contains(&keyspace.log_bytes()), "{} bytes", keyspace.log_bytes());
     (20..50).for_each(|number| entries.put(DAWN, db(0), &key(number), &[1; 20], None));
-    assert_eq!(entries.export_chunk(1_000, &mut stream), Err(LogOverflow));
+    assert_eq!(entries.export_chunk(1_000, &mut stream, &mut Default::default()), Err(LogOverflow));
     assert_eq!((keyspace.log_bytes(), stream.len()), (0, 0), "what is worth nothing is not kept");
     entries.put(DAWN, db(0), &key(1), &[1; 20], None);
     assert_eq!(
-        (entries.export_chunk(1_000, &mut stream), entries.is_exporting()),
+        (entries.export_chunk(1_000, &mut stream, &mut Default::default()), entries.is_exporting()),
         (Err(LogOverflow), true)
     );
     entries.start_export();
@@ -255,7 +257,7 @@ fn slots_that_are_copied_together_share_what_may_wait() {
         let mut entries = guard.entries();
         sent(&mut entries);
         (0..130).for_each(|_| entries.put(DAWN, db(0), key, b"12", None));
-        entries.export_chunk(0, &mut Vec::new())
+        entries.export_chunk(0, &mut Vec::new(), &mut Default::default())
     };
     assert!(change(b"a").is_ok());
     (0..130).for_each(|_| {
@@ -415,7 +417,9 @@ fn large_values_arrive_although_the_slot_is_written_all_the_time() {
     }
     entries.start_export();
     let (mut chunks, mut sent) = (0, Vec::new());
-    while entries.export_chunk(64 * 1024, &mut sent).unwrap() == ExportProgress::More {
+    while entries.export_chunk(64 * 1024, &mut sent, &mut Default::default()).unwrap()
+        == ExportProgress::More
+    {
         for number in 0..20 {
             entries.set_expiry(DAWN, db(0), &key(number), UnixMillis(chunks + 1));
         }

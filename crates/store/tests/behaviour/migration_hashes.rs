@@ -149,13 +149,13 @@ proptest! {
             run(&mut source, step);
             if let Step::Chunk { bytes_max } = step {
                 frame.clear();
-                source.export_chunk(*bytes_max, &mut frame).expect("the log has room");
+                source.export_chunk(*bytes_max, &mut frame, &mut Default::default()).expect("the log has room");
                 target.apply(&frame, ClockShift::NONE).expect("what was sent is right");
             }
         }
         loop {
             frame.clear();
-            let progress = source.export_chunk(10_000, &mut frame).expect("the log has room");
+            let progress = source.export_chunk(10_000, &mut frame, &mut Default::default()).expect("the log has room");
             target.apply(&frame, ClockShift::NONE).expect("what was sent is right");
             if progress == ExportProgress::UpToDate {
                 break;
@@ -182,7 +182,7 @@ fn assert_replaced_like_the_source(replace: impl FnOnce(&mut Entries<'_>)) {
     let mut frame = Vec::new();
     while source.peek(NOW, Db::default(), &key(0)).is_some() {
         frame.clear();
-        source.export_chunk(10_000, &mut frame).expect("the log has room");
+        source.export_chunk(10_000, &mut frame, &mut Default::default()).expect("the log has room");
         target.apply(&frame, ClockShift::NONE).expect("what was sent is right");
         if target.peek(NOW, Db::default(), &key(0)).is_some() {
             run(&mut source, &Step::Remove { key: 0, fields: 0..5_000 });
@@ -192,7 +192,9 @@ fn assert_replaced_like_the_source(replace: impl FnOnce(&mut Entries<'_>)) {
     let mut progress = ExportProgress::More;
     while progress == ExportProgress::More {
         frame.clear();
-        progress = source.export_chunk(10_000, &mut frame).expect("the log has room");
+        progress = source
+            .export_chunk(10_000, &mut frame, &mut Default::default())
+            .expect("the log has room");
         target.apply(&frame, ClockShift::NONE).expect("what was sent is right");
     }
     assert_eq!(source.unsent_bytes(), 0);

@@ -225,7 +225,8 @@ impl Run<'_> {
             self.source.start_export();
         }
         let mut chunk = Vec::new();
-        let progress = self.source.export_chunk(bytes_max, &mut chunk).unwrap();
+        let progress =
+            self.source.export_chunk(bytes_max, &mut chunk, &mut Default::default()).unwrap();
         self.link.send(self.now, &chunk);
         assert!(chunk.len() <= 2 * bytes_max.max(70_000), "what is large is cut");
         progress

@@ -75,7 +75,9 @@ fn a_target_ends_with_the_same_stream() {
     let (mut frame, mut chunks, mut number) = (Vec::new(), 0, 20_000);
     loop {
         frame.clear();
-        let progress = source.export_chunk(10_000, &mut frame).expect("the log has room");
+        let progress = source
+            .export_chunk(10_000, &mut frame, &mut Default::default())
+            .expect("the log has room");
         target.apply(&frame, clocks).expect("what was sent is right");
         chunks += 1;
         if chunks < 50 {

@@ -208,7 +208,7 @@ proptest! {
                 if !entries.is_exporting() {
                     entries.start_export();
                 }
-                entries.export_chunk(chunk_bytes, &mut stream).unwrap();
+                entries.export_chunk(chunk_bytes, &mut stream, &mut Default::default()).unwrap();
             }
         }
         stream.extend(sent(&mut source.entries()));

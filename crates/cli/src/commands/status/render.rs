@@ -67,6 +67,9 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     if status.replication.replicas > 0 {
         text += &format!("{}\n", describe_replication(&status.replication));
     }
+    if nodes.iter().any(|node| node.load.spill.is_some()) {
+        text += &format!("\n{}", spill_files(nodes, style));
+    }
     if !status.databases.is_empty() {
         text += &format!("\n{}", databases(&status.databases, style));
     }
@@ -118,6 +121,28 @@ fn describe_loss(loss: &NodeLoss) -> String {
         text += &format!("; unsharded databases: {}", number_list(loss.databases.iter().copied()));
     }
     text
+}
+
+/// Returns one row for each node that spills values.
+fn spill_files(nodes: &[NodeRow], style: Style) -> String {
+    let mut table = Table::new(&[
+        ("SPILLING NODE", Align::Left),
+        ("VALUES", Align::Right),
+        ("ON DISK", Align::Right),
+        ("DISK READS", Align::Right),
+        ("READ P99", Align::Right),
+    ]);
+    for node in nodes {
+        let Some(spill) = &node.load.spill else { continue };
+        table.row([
+            node.id.clone(),
+            spill.values.to_string(),
+            used_of(spill.disk_bytes, spill.disk_bytes_max),
+            spill.reads.to_string(),
+            format!("{:.2} ms", spill.read_p99_micros as f64 / 1000.0),
+        ]);
+    }
+    table.render(style)
 }
 
 /// Returns one row for each unsharded database that has keys, then one row for the empty ones of each node.

@@ -36,6 +36,8 @@ pub(crate) const ONE_REPLICA: Variable = ("ANNULET_NAMENODE__REPLICAS", "1");
 pub(crate) const TWO_REPLICAS: Variable = ("ANNULET_NAMENODE__REPLICAS", "2");
 /// Each DataNode has the data directory `node-PORT`. Only the tests read this variable.
 pub(crate) const DATA_DIRS: Variable = ("DATA_DIRS", "yes");
+/// The size of a spill file. With it, each DataNode has the spill directory `node-PORT`.
+pub(crate) const SPILL_MAX: &str = "ANNULET_DATANODE__SPILL_MAX";
 
 /// Distances of a DataNode's other ports from its client port.
 pub(crate) const CLUSTER: u16 = 100;
@@ -162,6 +164,9 @@ impl Cluster {
         let data_dir = format!("node-{port}");
         if self.variables.contains(&DATA_DIRS) && !arguments.contains(&"--data-dir") {
             all.extend(["--data-dir", &data_dir]);
+        }
+        if self.variables.iter().any(|(name, _)| *name == SPILL_MAX) {
+            all.extend(["--spill-dir", &data_dir]);
         }
         let secret = self.secret.map(|secret| (SECRET, secret));
         let variables = [secret.as_slice(), &self.variables].concat();

@@ -148,12 +148,13 @@ impl<'a> Context<'a> {
         let mut nested = Context {
             locked: self.locked.iter_mut().map(Entries::reborrow).collect(),
             events: self.events.take().into(),
+            load_state: self.load_state.take().into(),
             nested: Some(Box::new(state)).into(),
             ..*self
         };
         nested.locked.iter_mut().for_each(Entries::begin_undo);
         let outcome = run(&mut nested);
-        self.events = nested.events;
+        (self.events, self.load_state) = (nested.events, nested.load_state);
         if outcome.is_ok() {
             nested.locked.iter_mut().for_each(Entries::commit);
             (self.hits, self.misses) = (nested.hits, nested.misses);

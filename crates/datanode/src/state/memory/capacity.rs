@@ -1,4 +1,5 @@
 //! The capacity of a node for slots of other nodes. Only unevictable keys count: the others make room when slots arrive.
+//! Spilled values count like those in memory, and the spill file adds to the limit.
 
 use annulet_cluster::message::{SlotSize, UnevictableMemory};
 use annulet_commands::Mode;
@@ -6,6 +7,7 @@ use annulet_net::process;
 use annulet_ring::Slot;
 use annulet_store::{Db, EvictionRule};
 
+use super::spill;
 use crate::state::node::Node;
 use crate::state::slot_stats::SlotStats;
 
@@ -25,6 +27,8 @@ const LARGE_SLOT_SHARE: u64 = 64;
 pub(crate) struct ImportCapacity<'a> {
     node: &'a Node,
     limit_bytes: u64,
+    /// Bytes of values that fit on disk, besides `limit_bytes`.
+    spill_bytes: u64,
     /// What is evicted from the sharded keyspace; `None`: nothing.
     sharded: Option<EvictionRule>,
     /// What is evicted from unsharded databases; `None`: nothing.
@@ -41,6 +45,11 @@ impl<'a> ImportCapacity<'a> {
         Self {
             node,
             limit_bytes: if is_effective { max } else { system_bytes(SYSTEM_DEFAULT_PERCENT) },
+            spill_bytes: if is_effective {
+                spill::capacity_bytes(node)
+            } else {
+                spill::spilled_bytes(node)
+            },
             sharded: rule(Mode::Standalone),
             unsharded: rule(Mode::Unsharded),
         }
@@ -55,7 +64,11 @@ impl<'a> ImportCapacity<'a> {
 
     /// Returns the bytes that unevictable keys may take, with as many of `overcommit_bytes` as the system has.
     pub(crate) fn limit_bytes(&self, overcommit_bytes: u64) -> u64 {
-        self.limit_bytes.saturating_add(overcommit_bytes).min(system_bytes(SYSTEM_LIMIT_PERCENT))
+        let memory = self
+            .limit_bytes
+            .saturating_add(overcommit_bytes)
+            .min(system_bytes(SYSTEM_LIMIT_PERCENT));
+        memory.saturating_add(self.spill_bytes)
     }
 
     /// Returns whether a slot may have unevictable keys.
@@ -74,7 +87,7 @@ impl<'a> ImportCapacity<'a> {
             None => {
                 let evictable = databases.map(|slot| self.slot_size(slot, &figures(slot)));
                 let evictable = evictable.map(|size| size.evictable_bytes).sum();
-                self.node.keyspace().used_bytes().saturating_sub(evictable)
+                super::content_bytes(self.node).saturating_sub(evictable)
             }
             Some(rule) if rule.volatile_only => Slot::all().map(bytes).sum(),
             Some(_) => databases.map(bytes).sum(),
@@ -85,7 +98,7 @@ impl<'a> ImportCapacity<'a> {
     pub(crate) fn slot_size(&self, slot: Slot, figures: &SlotStats) -> SlotSize {
         let bytes = self.slot_bytes(slot, figures);
         let is_database = figures.keys > 0 && Db::is_unsharded_slot(slot);
-        let evictable_bytes = if is_database { figures.bytes - bytes } else { 0 };
+        let evictable_bytes = if is_database { figures.content_bytes - bytes } else { 0 };
         SlotSize { slot, bytes, evictable_bytes }
     }
 
@@ -99,11 +112,11 @@ impl<'a> ImportCapacity<'a> {
             false => (self.sharded, Mode::Standalone),
         };
         if rule.is_none() {
-            return figures.bytes;
+            return figures.content_bytes;
         }
         // As if all keys of the slot were of the same size.
         let volatile = mode.first_db().siblings().map(|db| figures.database(db).expires).sum();
-        figures.bytes / figures.keys * figures.keys.saturating_sub(volatile)
+        figures.content_bytes / figures.keys * figures.keys.saturating_sub(volatile)
     }
 
     /// Returns the summary for the NameNode. The node serves `served` slots, of which `slots` have a size.
@@ -120,7 +133,11 @@ impl<'a> ImportCapacity<'a> {
             }
         }
         let slot_bytes = other_bytes / (served - large_slots.len() as u64).max(1);
-        UnevictableMemory { limit_bytes: self.limit_bytes, slot_bytes, large_slots }
+        UnevictableMemory {
+            limit_bytes: self.limit_bytes.saturating_add(self.spill_bytes),
+            slot_bytes,
+            large_slots,
+        }
     }
 }
 

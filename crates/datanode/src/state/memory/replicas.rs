@@ -11,7 +11,7 @@ use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
 use super::{
     OVERDRAFT_SHARE, TIME_SLICE_MS, counted_bytes, dispose_of_evicted, evict_from, evict_to_fit,
-    is_below_limit, mark_evictions_pending, select_and_evict,
+    is_below_limit, mark_evictions_pending, select_and_evict, spill,
 };
 use crate::state::node::Node;
 use crate::state::replication::memory_pressure::MemoryPressure;
@@ -21,7 +21,7 @@ const MARGIN_SHARE: u64 = 32;
 
 /// Returns whether the node has no room for a new replica.
 pub(crate) fn is_too_full_for_replica(node: &Node) -> bool {
-    exceeds_limit_by(node, MARGIN_SHARE)
+    exceeds_limit_by(node, MARGIN_SHARE) && !spill::is_active(node)
 }
 
 fn exceeds_limit_by(node: &Node, share: u64) -> bool {
@@ -49,7 +49,7 @@ pub(crate) fn make_room_for_replica(node: &Node) -> bool {
 pub(crate) fn pressure_on(node: &Node, owner: Option<&NodeRef>) -> [MemoryPressure; 2] {
     let max = node.memory.max();
     let soft_limit = max - max / MARGIN_SHARE;
-    if max == 0 || counted_bytes(node) <= soft_limit {
+    if max == 0 || counted_bytes(node) <= soft_limit || spill::is_active(node) {
         return Default::default();
     }
     let (usage, replicas) = (MemoryUsage::of(node), node.replication.replica_bytes.lock());

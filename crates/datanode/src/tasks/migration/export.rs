@@ -4,7 +4,7 @@ use annulet_cluster::message::{AttemptId, MigrationKind, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
-use annulet_store::{Digest, ExportProgress, LogOverflow, UnixMillis};
+use annulet_store::{Digest, ExportProgress, LogOverflow, SpilledEntries, UnixMillis};
 use bytes::BytesMut;
 
 use super::backpressure::note_overrun;
@@ -89,7 +89,7 @@ impl<'a> BatchExport<'a> {
     /// Returns the frame that offers the slots to the target.
     pub(super) fn learn(&self, overcommit_bytes: u64) -> ImportOfferFrame {
         let offers = self.slots.iter().map(|exported| {
-            let SlotStats { keys, bytes, .. } = self.node.slot_stats(exported.slot);
+            let SlotStats { keys, content_bytes: bytes, .. } = self.node.slot_stats(exported.slot);
             SlotOffer { slot: exported.slot, epoch: exported.epoch, keys, bytes }
         });
         ImportOfferFrame {
@@ -147,8 +147,9 @@ impl<'a> BatchExport<'a> {
                 break;
             }
             let before = self.data.len();
-            let (attempt, slot, data) = (self.attempt, exported.slot, &mut self.data);
-            let progress = measured(&self.node.stats, || {
+            let (attempt, slot, mut spilled) =
+                (self.attempt, exported.slot, SpilledEntries::default());
+            let mut read_locked = |out: &mut Vec<u8>, spilled: &mut SpilledEntries| {
                 let Some(mut guard) = self.node.lock(slot) else { return Ok(ExportProgress::More) };
                 check(guard.companion().state(), attempt, slot)?;
                 if !std::mem::replace(&mut exported.has_begun, true)
@@ -157,8 +158,14 @@ impl<'a> BatchExport<'a> {
                     // The slot was busy when its migration began.
                     guard.entries().start_export();
                 }
-                data.part(slot, &mut exported.digest, |out| guard.entries().export_chunk(room, out))
+                guard
+                    .entries()
+                    .export_chunk(room, out, spilled)
                     .map_err(|_| note_overrun(self.node, slot))
+            };
+            let progress = self.data.part(slot, &mut exported.digest, |out| {
+                let progress = measured(&self.node.stats, || read_locked(out, &mut spilled))?;
+                spilled.append_to(out).map(|()| progress).map_err(|error| error.to_string())
             })?;
             task::preemption_point();
             let bytes = (self.data.len() - before) as u64;
@@ -212,15 +219,18 @@ impl<'a> BatchExport<'a> {
                 .step(SlotEvent::Freeze { attempt: self.attempt }, &mut Vec::new());
             exported.frozen_at = clock::unix_micros();
             let mut entries = guard.entries();
-            self.data
-                .part(slot, &mut exported.digest, |out| {
-                    while self.kind != MigrationKind::Switchover
-                        && entries.export_chunk(usize::MAX, out)? == ExportProgress::More
-                    {
-                    }
-                    Ok(())
-                })
-                .map_err(|LogOverflow| note_overrun(self.node, slot))?;
+            self.data.part(slot, &mut exported.digest, |out| {
+                let mut has_more = self.kind != MigrationKind::Switchover;
+                while has_more {
+                    // Stays empty, since only changes are left.
+                    let mut spilled = SpilledEntries::default();
+                    let progress = entries.export_chunk(usize::MAX, out, &mut spilled);
+                    has_more = progress.map_err(|LogOverflow| note_overrun(self.node, slot))?
+                        == ExportProgress::More;
+                    spilled.append_to(out).map_err(|error| error.to_string())?;
+                }
+                Ok::<(), String>(())
+            })?;
             entries.complete_export();
             exported.keys = entries.total_len() as u64;
             let sequence = entries.sequence();

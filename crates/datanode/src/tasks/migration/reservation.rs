@@ -9,6 +9,7 @@ use annulet_cluster::message::{AbortCause, MigrationKind};
 
 use super::frames::ImportRefusal;
 use crate::state::memory::capacity::ImportCapacity;
+use crate::state::memory::spill;
 use crate::state::node::Node;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
@@ -69,7 +70,10 @@ impl<'a> MemoryReservation<'a> {
             return Err(ImportRefusal { cause: AbortCause::TargetFull, reason });
         }
         if self.memory_bytes <= self.granted_bytes {
-            return Ok(());
+            // The grant has counted on the spill file, which may have turned out not to take these values.
+            let is_void =
+                self.memory_bytes > 0 && self.node.spill.is_some() && !spill::is_active(self.node);
+            return if is_void { self.reserve(0, 0) } else { Ok(()) };
         }
         self.granted_bytes = self.memory_bytes;
         self.reserve(0, ImportCapacity::of(self.node).limit_bytes(0) / GROWTH_SHARE)

@@ -14,7 +14,7 @@ use annulet_commands::Mode;
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Progress, RequestParser, write_request};
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, Digest, UnixMillis};
+use annulet_store::{ClockShift, Digest, SpilledValue, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
@@ -25,6 +25,7 @@ use super::reservation::MemoryReservation;
 use crate::peer::wire::LIMITS;
 use crate::state::lock_time::measured;
 use crate::state::memory::capacity::ImportCapacity;
+use crate::state::memory::spill;
 use crate::state::node::{Node, SlotLock};
 use crate::state::persistence::LogQueue;
 use crate::state::{memory, stats};
@@ -109,6 +110,7 @@ impl Importer<'_> {
         loop {
             let missing = match parser.parse(&socket.input).map_err(|error| error.to_string())? {
                 Progress::Request { length, .. } => {
+                    let is_data = parser.args(&socket.input).name() == b"DATA";
                     let taken = self.take(parser.args(&socket.input), &mut socket.output);
                     socket.input.advance(length);
                     if let Err(refusal) = taken {
@@ -124,6 +126,9 @@ impl Importer<'_> {
                             self.forget_all();
                             return Err("this node cannot write to its disk".to_owned());
                         }
+                    }
+                    if is_data {
+                        spill::until_room(self.node).await;
                     }
                     taken_bytes += length;
                     if taken_bytes >= TURN_BYTES_MAX {
@@ -275,13 +280,17 @@ impl Importer<'_> {
             return Err("DATA for a slot that is not being imported".to_owned().into());
         };
         digest.update(effects);
+        let _pins: Vec<_> = spill::values_for_effects(self.node, slot, effects)
+            .iter()
+            .map(SpilledValue::pin)
+            .collect();
         let (before, after) = measured(&self.node.stats, || -> Result<_, String> {
             let mut guard = self.node.keyspace().lock(slot);
             check_importing(guard.companion().state(), batch.attempt, slot)?;
             let mut entries = guard.entries();
-            let before = entries.used_bytes();
+            let before = entries.used_bytes() + entries.spilled_bytes();
             entries.apply(effects, shift).map_err(|error| format!("slot {slot}: {error}"))?;
-            Ok((before, entries.used_bytes()))
+            Ok((before, entries.used_bytes() + entries.spilled_bytes()))
         })?;
         batch.grow(self.node, slot, before, after);
         Ok(())

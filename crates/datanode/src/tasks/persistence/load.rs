@@ -1,4 +1,5 @@
-//! Loads the data directory into the keyspace. No memory limit applies, and nothing expires: only an owner evicts and expires.
+//! Loads the data directory into the keyspace. Values are spilled as they come, but nothing is evicted and nothing expires: only
+//! an owner does that.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,6 +12,7 @@ use annulet_net::{clock, task};
 use annulet_ring::Slot;
 use annulet_store::{ClockShift, UnixMillis};
 
+use crate::state::memory::{self, spill};
 use crate::state::node::Node;
 use crate::state::persistence::Persistence;
 
@@ -47,6 +49,9 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, DiskError> {
         (&persistence.log, clock::boot_millis(), UnixMillis(clock::unix_millis()));
     // Deadlines stay as they are, so the time for which the node was down counts.
     let shift = ClockShift { sender_now: now, receiver_now: now };
+    if node.spill.is_some() {
+        memory::set_limit(node, &node.current_config.lock());
+    }
     let end = persistence.directory.load(&persistence.load_progress, |record| {
         match node.is_loading() {
             true => apply(node, persistence, record, shift),
@@ -98,6 +103,8 @@ fn apply(
                 .apply(effects, shift)
                 .map_err(|error| format!("slot {slot}: {error} of a record in the block"))?;
             entries.set_sequence(sequence);
+            drop(guard);
+            spill::make_room_blocking(node);
         }
         Record::Reset { slot, keys } => {
             persistence.log.set_term(slot, None);

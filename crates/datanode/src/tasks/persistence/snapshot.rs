@@ -10,11 +10,12 @@ use annulet_cluster::slot::SlotState;
 use annulet_disk::{DiskUsage, Record, SNAPSHOT_FILES, SnapshotWriter, slots_of_snapshot};
 use annulet_net::{clock, task};
 use annulet_ring::Slot;
-use annulet_store::ExportProgress;
+use annulet_store::{ExportProgress, SpilledEntries};
 use tokio::sync::{mpsc, oneshot};
 
 use super::log_writer::Rotation;
 use crate::state::lock_time::measured;
+use crate::state::memory;
 use crate::state::node::{Node, SlotLock};
 use crate::state::persistence::Persistence;
 
@@ -38,7 +39,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
     let (Some(persistence), mut stop) = (&node.persistence, node.stop.subscribe()) else { return };
     let work = async {
         let (mut measured_at, mut retry_ms) = (None, 0);
-        let mut saved_bytes = node.keyspace().used_bytes();
+        let mut saved_bytes = memory::content_bytes(&node);
         let mut rotator = LogRotator { requests: rotations, start: None };
         loop {
             let _ = tokio::time::timeout(CHECK_INTERVAL, persistence.snapshot_requested.notified())
@@ -52,7 +53,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
             pause_writes_at(&node, space_limit(position, usage));
             let bytes_min = node.current_config.lock().compaction_min_size;
             // A few records can delete most keys, and the snapshot still has them.
-            let used_bytes = node.keyspace().used_bytes();
+            let used_bytes = memory::content_bytes(&node);
             let has_shrunk = usage.snapshot_bytes > bytes_min && used_bytes < saved_bytes / 4;
             if (has_shrunk || needs_compaction(usage, bytes_min))
                 && clock::boot_millis() >= retry_ms
@@ -63,7 +64,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
                 continue;
             }
             match save(&node, persistence, &mut rotator).await {
-                true => saved_bytes = used_bytes.max(node.keyspace().used_bytes()),
+                true => saved_bytes = used_bytes.max(memory::content_bytes(&node)),
                 false => retry_ms = clock::boot_millis() + RETRY_PAUSE_MS,
             }
         }
@@ -106,6 +107,9 @@ async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) 
         persistence,
         records: Vec::new(),
         effects: Vec::new(),
+        spilled: SpilledEntries::default(),
+        sequence: 0,
+        end_records: Vec::new(),
         pause_at: u64::MAX,
     };
     let outcome = snapshot.write_all(rotator).await;
@@ -138,7 +142,13 @@ struct Snapshot<'a> {
     persistence: &'a Persistence,
     /// Records that are not written yet.
     records: Vec<u8>,
+    /// The part of a slot that was read under the latest lock, without the entries in `spilled`.
     effects: Vec<u8>,
+    spilled: SpilledEntries,
+    /// The sequence number of the slot at that lock.
+    sequence: u64,
+    /// The records that follow that part if it was the last one.
+    end_records: Vec<u8>,
     /// The position of the log from which writes pause, because it would take the disk space that the snapshot needs.
     pause_at: u64,
 }
@@ -221,6 +231,7 @@ impl Snapshot<'_> {
                 node.lock(slot)
                     .map_or(SlotStep::Wait, |mut guard| self.read_slot(&mut guard, export_id))
             });
+            self.finish_part(slot)?;
             task::preemption_point();
             has_overflowed |= matches!(step, SlotStep::Overflowed);
             pause_writes_at(
@@ -255,7 +266,7 @@ impl Snapshot<'_> {
         }
     }
 
-    /// Encodes the next part of a locked slot. `export_id` is that of the slot's export, if this snapshot has started one.
+    /// Reads the next part of a locked slot. `export_id` is that of the slot's export, if this snapshot has started one.
     fn read_slot(&mut self, guard: &mut SlotLock<'_>, export_id: &mut Option<u64>) -> SlotStep {
         let (slot, log) = (guard.slot(), &self.persistence.log);
         let is_migrating = matches!(
@@ -264,17 +275,17 @@ impl Snapshot<'_> {
         );
         let mut entries = guard.entries();
         let (keys, sequence) = (entries.total_len() as u64, entries.sequence());
-        self.effects.clear();
+        self.sequence = sequence;
         // A migration replaces the export, and dropping the slot ends it. Then the slot starts over.
         if export_id.is_none() || entries.export_id() != *export_id {
-            let is_small = entries.entry_bytes() <= CHUNK_BYTES as u64;
+            let is_small = entries.content_bytes() <= CHUNK_BYTES as u64;
             if !is_small && (is_migrating || entries.is_exporting()) {
                 return SlotStep::Wait;
             }
             Record::Reset { slot, keys }.encode(&mut self.records);
             *export_id = None;
             if is_small {
-                entries.export_all(&mut self.effects);
+                entries.export_all(&mut self.effects, &mut self.spilled);
             } else {
                 entries.start_export();
                 *export_id = entries.export_id();
@@ -285,11 +296,9 @@ impl Snapshot<'_> {
             Some(_) => entries.export_chunk(
                 CHUNK_BYTES + entries.log_bytes().min(EXPORT_BACKLOG_BYTES_MAX / 16),
                 &mut self.effects,
+                &mut self.spilled,
             ),
         };
-        if !self.effects.is_empty() {
-            Record::Changes { slot, sequence, effects: &self.effects }.encode(&mut self.records);
-        }
         if progress == Ok(ExportProgress::More) {
             return SlotStep::More { backlog_bytes: entries.log_bytes() };
         }
@@ -300,11 +309,23 @@ impl Snapshot<'_> {
             return SlotStep::Overflowed;
         }
         if let Some(term) = log.term(slot) {
-            Record::Term { slot, term, sequence }.encode(&mut self.records);
+            Record::Term { slot, term, sequence }.encode(&mut self.end_records);
         }
         // All records of the slot so far are in the queue, and no further one enters it before the unlock.
-        Record::Checkpoint { slot, position: log.position() }.encode(&mut self.records);
+        Record::Checkpoint { slot, position: log.position() }.encode(&mut self.end_records);
         SlotStep::Done
+    }
+
+    /// Reads the spilled values of the part that [`read_slot`](Self::read_slot) has begun, and encodes its records.
+    fn finish_part(&mut self, slot: Slot) -> Result<(), String> {
+        self.spilled.append_to(&mut self.effects).map_err(|error| error.to_string())?;
+        if !self.effects.is_empty() {
+            Record::Changes { slot, sequence: self.sequence, effects: &self.effects }
+                .encode(&mut self.records);
+            self.effects.clear();
+        }
+        self.records.append(&mut self.end_records);
+        Ok(())
     }
 
     /// Ends an export that a failure has left behind.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use annulet_cluster::slot::{Access, Assignment, RecordAction, Role};
 use annulet_net::clock;
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, Effect, KeyHash};
+use annulet_store::{ClockShift, Effect, KeyHash, SpilledValue};
 use smallvec::SmallVec;
 
 use crate::state::busy_slots::OffloadedCall;
+use crate::state::memory::spill;
 use crate::state::node::{Node, SlotLock};
 use crate::state::replication::NO_SEQUENCE;
 use crate::state::replication::record::{Attach, Changes, Record, RecordBody};
@@ -44,6 +45,14 @@ pub(super) fn is_slow(record: &Record<'_>) -> bool {
 
 fn are_slow(changes: &Changes<'_>) -> bool {
     changes.is_slow || changes.effects.len() > SHORT_EFFECTS_BYTES_MAX
+}
+
+/// Returns the spilled values that a record needs, if applying it now would wait for the disk.
+#[inline]
+pub(super) fn missing_values(node: &Node, record: &Record<'_>) -> Option<Vec<SpilledValue>> {
+    let (RecordBody::Changes(changes), Some(_)) = (&record.body, &node.spill) else { return None };
+    let values = spill::values_for_effects(node, record.slot, changes.effects);
+    values.iter().any(|value| value.try_pin().is_none()).then_some(values)
 }
 
 /// Prefetches the first key of each of the next few records of `input`. Returns their length in bytes.

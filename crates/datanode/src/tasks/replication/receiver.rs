@@ -9,13 +9,14 @@ use annulet_cluster::replication::LEASE_RENEWAL_MS;
 use annulet_net::{clock, task};
 use annulet_resp::{Progress, RequestParser};
 use annulet_ring::{NodeRef, SlotSet};
-use annulet_store::{ClockShift, UnixMillis};
+use annulet_store::{ClockShift, SpilledValue, UnixMillis};
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::apply::{Applier, RefusedRecord, is_slow, prefetch};
+use super::apply::{Applier, RefusedRecord, is_slow, missing_values, prefetch};
 use super::frames::{AckFrame, RecordsFrame, TailFrame};
 use crate::peer::wire::LIMITS;
 use crate::state::memory::replicas::{make_room_for_replica, pressure_on};
+use crate::state::memory::spill;
 use crate::state::node::Node;
 use crate::state::replication::InboundStream;
 use crate::state::replication::record::{DecodeError, Record, RecordBody};
@@ -77,6 +78,8 @@ enum BatchEnd {
     Yield,
     /// The next record, of this many bytes, is too slow for a worker.
     Slow(usize),
+    /// The next record changes these spilled values.
+    Spilled(Vec<SpilledValue>),
     Refused(RefusedRecord),
 }
 
@@ -165,6 +168,7 @@ impl Receiver<'_> {
         inbound: &mut InboundStream,
         shift: ClockShift,
     ) -> Result<(), String> {
+        let mut _pins = Vec::new();
         while !inbound.unapplied.is_empty() {
             if self.node.me() != self.me {
                 return Err("this node has rejoined with a new incarnation".to_owned());
@@ -172,6 +176,7 @@ impl Receiver<'_> {
             if let Some(log) = self.node.log() {
                 log.until_writable().await.map_err(|_| DISK_FAILED)?;
             }
+            spill::until_room(self.node).await;
             let applier = Applier::new(shift, !make_room_for_replica(self.node));
             let (applied_bytes, end) = apply_short_records(self.node, applier, &inbound.unapplied)?;
             self.last_refusal.take_if(|_| applied_bytes > 0);
@@ -204,6 +209,7 @@ impl Receiver<'_> {
                     }
                     self.last_refusal = None;
                 }
+                BatchEnd::Spilled(values) => _pins = spill::pin(self.node, values).await,
                 BatchEnd::Refused(refused) => self.handle_refusal(refused, *topology).await,
             }
         }
@@ -302,6 +308,9 @@ fn apply_short_records(
             Ok(_) if applied_bytes >= YIELD_AFTER_BYTES => BatchEnd::Yield,
             Ok(record) if is_slow(&record) => {
                 BatchEnd::Slow(input.len() - rest.len() - applied_bytes)
+            }
+            Ok(record) if let Some(values) = missing_values(node, &record) => {
+                BatchEnd::Spilled(values)
             }
             Ok(record) => match applier.apply(node, record) {
                 Ok(()) => continue,

@@ -161,7 +161,10 @@ impl Run<'_> {
             self.entries.start_export();
         }
         let mut chunk = Vec::new();
-        let progress = self.entries.export_chunk(bytes_max, &mut chunk).expect("room in the log");
+        let progress = self
+            .entries
+            .export_chunk(bytes_max, &mut chunk, &mut Default::default())
+            .expect("room in the log");
         self.target.apply(&chunk, ClockShift::NONE).expect("effects");
         progress
     }

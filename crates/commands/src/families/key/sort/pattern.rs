@@ -15,25 +15,25 @@ impl PatternReader {
     /// Returns the value that a pattern names for a member, if there is one.
     ///
     /// # Errors
-    /// [`Error::NeedsOffload`], so the command must not have changed anything yet.
+    /// [`Error::NeedsOffload`] or an error of a spilled value, so the command must not have changed anything yet.
     pub(super) fn value(
         &mut self,
         cx: &mut Context<'_>,
         pattern: &[u8],
         member: &[u8],
     ) -> Result<Option<Vec<u8>>, Error> {
-        let value = value(cx, pattern, member);
+        let value = value(cx, pattern, member)?;
         self.bytes += pattern.len() + member.len() + value.as_ref().map_or(0, Vec::len);
         cx.budget(Cost::Bytes(self.bytes))?;
         Ok(value)
     }
 }
 
-fn value(cx: &mut Context<'_>, pattern: &[u8], member: &[u8]) -> Option<Vec<u8>> {
+fn value(cx: &mut Context<'_>, pattern: &[u8], member: &[u8]) -> Result<Option<Vec<u8>>, Error> {
     if pattern == b"#" {
-        return Some(member.to_vec());
+        return Ok(Some(member.to_vec()));
     }
-    let star = pattern.iter().position(|byte| *byte == b'*')?;
+    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
     let (before, after) = (&pattern[..star], &pattern[star + 1..]);
     let arrow = after.windows(2).position(|pair| pair == b"->");
     let (after, field) = match arrow {
@@ -41,10 +41,14 @@ fn value(cx: &mut Context<'_>, pattern: &[u8], member: &[u8]) -> Option<Vec<u8>>
         _ => (after, None),
     };
     let key = [before, member, after].concat();
-    let Some(field) = field else { return cx.string(&key).ok()?.map(<[u8]>::to_vec) };
+    cx.load_value(&key)?;
     let now = cx.now();
-    let hash = cx.view::<Hash>(&key).ok()??;
-    hash.get(now, field).map(<[u8]>::to_vec)
+    // A key of another type counts as missing.
+    let value = match field {
+        None => cx.string(&key).unwrap_or(None),
+        Some(field) => cx.view::<Hash>(&key).unwrap_or(None).and_then(|hash| hash.get(now, field)),
+    };
+    Ok(value.map(<[u8]>::to_vec))
 }
 
 /// Checks that the keys of a pattern lie in the slot that the command has locked, whatever the member is.

@@ -1,0 +1,294 @@
+//! Nodes that hold more data than memory: cold values go to disk, and come back when they are used.
+
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use crate::persistence::{read_all_types, write_twice};
+use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text};
+use crate::support::resp::request;
+use crate::support::{Client, Cluster, Value, process, wait};
+
+const UNSHARDED: u16 = 400;
+const WITHIN: Duration = Duration::from_secs(30);
+const MAXMEMORY_BYTES: u64 = 8 << 20;
+const SMALL_MEMORY: Variable = ("ANNULET_DATANODE__MAXMEMORY", "8mb");
+const LARGE_DISK: Variable = (SPILL_MAX, "1gb");
+/// Room for about 2,000 of the tests' values.
+const SMALL_DISK: Variable = (SPILL_MAX, "32mb");
+const EAGERLY: [Variable; 3] = [
+    LARGE_DISK,
+    ("ANNULET_DATANODE__SPILL_EAGERLY", "true"),
+    ("ANNULET_DATANODE__SPILL_MIN_VALUE_SIZE", "0"),
+];
+/// With values of 8,000 bytes, three times the memory.
+const KEYS: usize = 3000;
+const PIPELINE: usize = 100;
+
+fn value(number: usize) -> String {
+    format!("{number:08}").repeat(1000)
+}
+
+/// Runs a command for each number in pipelines, and returns the replies.
+fn each(
+    port: u16,
+    numbers: std::ops::Range<usize>,
+    command: impl Fn(usize) -> Vec<String>,
+) -> Vec<Value> {
+    let (mut client, requests) = (Client::connect(port), numbers.map(command).collect::<Vec<_>>());
+    requests.chunks(PIPELINE).flat_map(|requests| client.pipeline(requests)).collect()
+}
+
+fn set(number: usize) -> Vec<String> {
+    vec!["SET".to_owned(), format!("k{number}"), value(number)]
+}
+
+fn get(number: usize) -> Vec<String> {
+    vec!["GET".to_owned(), format!("k{number}")]
+}
+
+#[track_caller]
+fn fill(port: u16) {
+    assert_eq!(each(port, 0..KEYS, set).into_iter().find(|reply| *reply != Value::ok()), None);
+}
+
+#[track_caller]
+fn assert_values(port: u16, keys: usize, suffix: &str) {
+    let wrong = each(port, 0..keys, get)
+        .into_iter()
+        .enumerate()
+        .find(|(number, reply)| *reply != Value::bulk(value(*number) + suffix));
+    assert_eq!(wrong, None);
+}
+
+#[track_caller]
+fn assert_within_memory(port: u16) {
+    assert!(info(port, "used_memory_dataset") <= MAXMEMORY_BYTES + MAXMEMORY_BYTES / 8);
+    assert_eq!(info(port, "evicted_keys"), 0);
+}
+
+#[test]
+fn both_keyspaces_exceed_the_memory_through_a_join_a_drain_a_restart_and_a_backup() {
+    let mut cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK, DATA_DIRS]);
+    let first = cluster.ports()[0];
+    [first, first + UNSHARDED].into_iter().for_each(fill);
+    assert!(info(first, "spill_disk_bytes") > 4 * MAXMEMORY_BYTES);
+    assert_within_memory(first);
+    wait::until("status shows the spill file", WITHIN, || {
+        text(&cluster.annulet(&["status"])).contains("SPILLING NODE")
+    });
+
+    let second = cluster.add_node();
+    cluster.settle();
+    assert!(cluster.annulet(&["drain", &address(first)]).status.success());
+    cluster.take_node(first).kill();
+    let mut client = Client::connect(second);
+    assert_eq!(client.call(&["SAVE"]), Value::ok());
+    // The log changes values that the restart has spilled by then.
+    each(second, 0..KEYS, |number| vec!["APPEND".to_owned(), format!("k{number}"), "!".to_owned()]);
+    assert_eq!(
+        Client::connect(second).call(&["CONFIG", "SET", "appendfsync", "always"]),
+        Value::ok()
+    );
+    assert_eq!(client.call(&["SET", "synced", "1"]), Value::ok());
+    cluster.restart_all();
+    assert_within_memory(second);
+
+    let file = cluster.directory.path().join("dump.rdb");
+    let file = file.to_str().expect("a path");
+    let transfer = |subcommand| {
+        let output = process::annulet()
+            .args([subcommand, file, "--node", &address(second)])
+            .output()
+            .expect("it runs");
+        assert!(output.status.success(), "{}", text(&output));
+    };
+    transfer("backup");
+    for port in [second, second + UNSHARDED] {
+        assert_eq!(Client::connect(port).call(&["FLUSHALL"]), Value::ok());
+    }
+    wait::until("no value is left on disk", WITHIN, || info(second, "spill_values") == 0);
+    transfer("restore");
+    assert_values(second, KEYS, "!");
+    assert_values(second + UNSHARDED, KEYS, "");
+    assert_within_memory(second);
+}
+
+#[test]
+fn a_replica_spills_too_and_serves_the_changed_values_after_a_failover() {
+    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK, ONE_REPLICA]);
+    let [a, b] = cluster.ports()[..] else { panic!("two nodes") };
+    fill(a);
+    let appended =
+        each(b, 0..KEYS, |number| vec!["APPEND".to_owned(), format!("k{number}"), "!".to_owned()]);
+    assert!(appended.iter().all(|reply| reply.integer() == 8001));
+    cluster.take_node(a).kill();
+    wait::until("the replica serves all slots", WITHIN, || {
+        cluster.owners().iter().all(|owner| *owner == Some(b))
+    });
+    assert_values(b, KEYS, "!");
+    assert_within_memory(b);
+}
+
+/// Rounds the deadlines in a reply to minutes: a migration shifts them by the difference of two clocks.
+fn round_deadlines(reply: Value) -> Value {
+    match reply {
+        Value::Integer(millis @ 1_000_000_000_000..) => Value::Integer((millis + 30_000) / 60_000),
+        Value::Array(items) => Value::Array(items.into_iter().map(round_deadlines).collect()),
+        other => other,
+    }
+}
+
+#[test]
+fn all_types_survive_replication_snapshots_and_migration_when_every_value_is_spilled() {
+    let control = Cluster::start(1);
+    write_twice(control.ports()[0], || ());
+    let mut cluster = Cluster::start_with(2, &[&EAGERLY[..], &[DATA_DIRS, ONE_REPLICA]].concat());
+    let [a, b] = cluster.ports()[..] else { panic!("two nodes") };
+    write_twice(a, || assert_eq!(Client::connect(a).call(&["SAVE"]), Value::ok()));
+    let expected: Vec<_> =
+        read_all_types(control.ports()[0]).into_iter().map(round_deadlines).collect();
+    let assert_all_types = |port| {
+        let replies = read_all_types(port).into_iter().map(round_deadlines);
+        assert_eq!(replies.zip(&expected).find(|(new, old)| new != *old), None);
+    };
+    assert_all_types(b);
+    let c = cluster.add_node();
+    cluster.settle();
+    cluster.restart_all();
+    assert_all_types(c);
+    assert!(info(c, "spill_reads") > 0);
+}
+
+#[test]
+fn scripts_transactions_sort_and_blocked_clients_find_their_spilled_values() {
+    let cluster = Cluster::start_with(1, &EAGERLY);
+    let port = cluster.ports()[0] + UNSHARDED;
+    let mut client = Client::connect(port);
+    each(port, 0..300, |number| vec!["SET".to_owned(), format!("k{number}"), number.to_string()]);
+    // Undeclared keys, and a write that each attempt has to undo. 300 keys need more attempts than a worker makes.
+    let script = "local sum = redis.call('INCR', 'runs') for n = 0, ARGV[1] - 1 do sum = sum + redis.call('GET', 'k' .. n) end return sum";
+    assert_eq!(client.call(&["EVAL", script, "0", "10"]).integer(), 1 + 45);
+    assert_eq!(client.call(&["EVAL", script, "0", "300"]).integer(), 2 + 299 * 150);
+    let replies = client.pipeline(&[
+        vec!["MULTI"],
+        vec!["INCR", "k1"],
+        vec!["MGET", "k1", "k2"],
+        vec!["EXEC"],
+    ]);
+    assert_eq!(replies[3].clone().items()[1].clone().items(), ["2", "2"].map(Value::bulk));
+    client.call(&["RPUSH", "list", "9", "3", "5"]);
+    assert_eq!(
+        client.call(&["SORT", "list", "BY", "k*", "GET", "k*"]).items(),
+        ["3", "5", "9"].map(Value::bulk)
+    );
+    assert_eq!(client.call(&["BLPOP", "list", "0"]).items(), ["list", "9"].map(Value::bulk));
+
+    client.call(&["XADD", "stream", "1-1", "f", "old"]);
+    let waits: [&[&str]; 2] = [
+        &["BLMOVE", "empty", "list", "LEFT", "LEFT", "0"],
+        &["XREAD", "BLOCK", "0", "STREAMS", "stream", "$"],
+    ];
+    let mut blocked = waits.map(|words| {
+        let mut client = Client::connect(port);
+        client.send(&request(words)).expect("sent");
+        client
+    });
+    wait::until("both clients are blocked", WITHIN, || info(port, "blocked_clients") == 2);
+    client.call(&["RPUSH", "empty", "x"]);
+    client.call(&["XADD", "stream", "2-1", "f", "new"]);
+    assert_eq!(blocked[0].read().expect("a reply"), Value::bulk("x"));
+    assert_eq!(
+        blocked[1].read().expect("a reply"),
+        client.call(&["XREAD", "STREAMS", "stream", "1-1"])
+    );
+    assert_eq!(
+        client.call(&["LRANGE", "list", "0", "-1"]).items(),
+        ["x", "3", "5"].map(Value::bulk)
+    );
+}
+
+#[test]
+fn commands_that_need_no_value_read_no_disk() {
+    let cluster = Cluster::start_with(1, &EAGERLY);
+    let port = cluster.ports()[0];
+    let mut client = Client::connect(port);
+    for line in [
+        "SET k v",
+        "EXISTS k",
+        "TYPE k",
+        "EXPIRE k 100",
+        "TTL k",
+        "SCAN 0",
+        "SET k w KEEPTTL",
+        "SETNX k x",
+        "DEL k",
+        "GET k",
+        "SET k v",
+    ] {
+        assert!(!client.call(&line.split(' ').collect::<Vec<_>>()).is_error(), "{line}");
+    }
+    assert_eq!(info(port, "spill_reads"), 0);
+    assert_eq!(client.call(&["GET", "k"]), Value::bulk("v"));
+    assert_eq!(info(port, "spill_reads"), 1);
+    assert_eq!(client.pipeline(&[vec!["SET", "k", ""], vec!["GET", "k"]])[1], Value::bulk(""));
+}
+
+#[test]
+fn a_full_disk_falls_back_to_the_policy_of_each_keyspace() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, SMALL_DISK]);
+    let port = cluster.ports()[0];
+    assert!(each(port, 0..2 * KEYS, set).iter().all(|reply| *reply == Value::ok()));
+    let kept = Client::connect(port).call(&["DBSIZE"]).integer() as usize;
+    assert!(
+        (2 * KEYS / 3..KEYS + KEYS / 10).contains(&kept),
+        "memory and disk stay in use: {kept} keys"
+    );
+    wait::until("status warns", WITHIN, || {
+        text(&cluster.annulet(&["status"])).contains("cannot spill more values")
+    });
+    assert_eq!(Client::connect(port).call(&["FLUSHALL"]), Value::ok());
+
+    let replies = each(port + UNSHARDED, 0..2 * KEYS, set);
+    let accepted = replies.iter().take_while(|reply| **reply == Value::ok()).count();
+    assert!(accepted > 2 * KEYS / 3, "the space is used again: {accepted} keys");
+    assert!(replies[accepted].text().starts_with("OOM"));
+    assert_values(port + UNSHARDED, accepted, "");
+    assert!(info(port, "spill_disk_bytes") <= 32 << 20);
+}
+
+#[test]
+fn a_damaged_value_is_an_error_that_changes_nothing() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0];
+    fill(port + UNSHARDED);
+    let path = cluster.data_dir(port).join("spill/values.sqlite");
+    let (bytes, file) = (
+        std::fs::read(&path).expect("the file"),
+        std::fs::File::options().write(true).open(&path).expect("the file"),
+    );
+    // The first value that lies in the file. Only the checksum can tell that one of its digits has changed.
+    let offset = bytes
+        .windows(800)
+        .position(|window| window.iter().all(u8::is_ascii_digit))
+        .expect("a value");
+    file.write_at(b"x", offset as u64 + 400).expect("written");
+
+    let replies = each(port + UNSHARDED, 0..KEYS, get);
+    let mut wrong =
+        replies.iter().enumerate().filter(|(number, reply)| **reply != Value::bulk(value(*number)));
+    let ((number, reply), None) = (wrong.next().expect("a damaged value"), wrong.next()) else {
+        panic!("one value is damaged")
+    };
+    let (key, mut client) = (format!("k{number}"), Client::connect(port + UNSHARDED));
+    assert!(
+        reply.text().starts_with(&format!("IOERR the spilled value of key '{key}'")),
+        "{reply:?}"
+    );
+    let script = "redis.call('SET', 'written', 1) redis.pcall('GET', KEYS[1])";
+    assert!(client.call(&["EVAL", script, "1", &key]).text().starts_with("IOERR"));
+    assert!(client.call(&["APPEND", &key, "x"]).text().starts_with("IOERR"));
+    assert_eq!(client.call(&["EXISTS", "written", &key]).integer(), 1);
+    assert_eq!(info(port, "spill_read_errors"), 3);
+    assert_eq!(client.call(&["SET", &key, "new"]), Value::ok());
+    assert_eq!(client.call(&["GET", &key]), Value::bulk("new"));
+}

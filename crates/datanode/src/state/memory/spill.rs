@@ -1,0 +1,359 @@
+//! Spilling: near the memory limit, cold values go to disk instead of being evicted (decision 0060).
+//!
+//! One thread selects values and writes them, and keeps 1/16 of the limit free. Whatever needs memory meanwhile waits for it. Only when
+//! spilling is [exhausted](SpillRoom::Exhausted) does the eviction policy apply. Spilling is local to a node: owners, replicas and the
+//! targets of migrations each do their own.
+
+mod measured_store;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use annulet_cluster::message::SpillLoad;
+use annulet_net::{LogRateLimiter, clock, random, task};
+use annulet_ring::Slot;
+use annulet_store::{
+    EvictionGoal, EvictionOrder, EvictionRule, Evictor, SpillArea, SpilledValue, UnixMillis,
+    ValuePin, ValueStore,
+};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+
+pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
+use super::usage::RESERVE_SHARE;
+use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes};
+use crate::config::Config;
+use crate::state::node::Node;
+use crate::state::stats;
+
+/// The spiller keeps 1/16 of the limit free.
+const HEADROOM_SHARE: u64 = 16;
+/// Values are written in batches of about this many bytes. The write buffer holds one batch.
+const BATCH_BYTES: u64 = 1024 * 1024;
+/// How long a full or failed store is left alone unless space is freed in it, in milliseconds.
+const WRITE_RETRY_MS: u64 = 1000;
+/// How long a failed write is reported, in milliseconds.
+const WRITE_ERROR_MS: u64 = 10_000;
+/// After a search that has found no value, the spiller rests this many times as long as the search took.
+const BACKOFF_FACTOR: u64 = 9;
+/// Reads from the store at a time.
+const READER_THREADS_MAX: usize = 16;
+/// Bytes of values that waiting commands have pinned together. A command that needs more runs alone.
+pub(crate) const PINNED_BYTES_MAX: u32 = 64 * 1024 * 1024;
+
+/// The spilled values of a node, and the state of its spiller.
+pub(crate) struct Spill {
+    pub(crate) area: Arc<SpillArea>,
+    pub(crate) store: Arc<MeasuredStore>,
+    /// One permit for each byte that commands may pin.
+    pub(crate) pin_budget: Semaphore,
+    readers: Arc<Semaphore>,
+    search: Mutex<CandidateSearch>,
+    /// Held during a flush, so that its outcome is that of the whole write buffer.
+    flushing: Mutex<()>,
+    /// Whether the latest search has shown that the memory is full of keys, stubs and values that cannot be spilled.
+    lacks_candidates: AtomicBool,
+    /// Whether that search has skipped a busy slot.
+    has_skipped: AtomicBool,
+    /// The [bytes](SpillArea::bytes) that the store held when the latest write failed; `u64::MAX` if it has succeeded.
+    capacity_bytes: AtomicU64,
+    /// The latest error of a write, and its boot time in milliseconds.
+    write_error: Mutex<Option<(String, u64)>>,
+    has_waiters: AtomicBool,
+    wake: Notify,
+}
+
+struct CandidateSearch {
+    spiller: Evictor,
+    /// Bytes found since a search last ended without enough.
+    found_bytes: u64,
+    /// No search begins before this boot time in milliseconds.
+    backoff_until_ms: u64,
+}
+
+/// Whether spilling provides the memory for new data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SpillRoom {
+    /// There is room now.
+    Available,
+    /// There will be room after a [change](Node::changes).
+    Pending,
+    /// The node does not spill, its disk is full, or no value is left to spill: the eviction policy applies.
+    Exhausted,
+}
+
+impl Spill {
+    pub(crate) fn new(config: &Config, store: Box<dyn ValueStore>) -> Self {
+        let store = Arc::new(MeasuredStore::new(store));
+        let search = CandidateSearch {
+            spiller: Evictor::spiller(random::u64()),
+            found_bytes: 0,
+            backoff_until_ms: 0,
+        };
+        Self {
+            area: SpillArea::new(store.clone(), config.spill_min_value_size),
+            store,
+            pin_budget: Semaphore::new(PINNED_BYTES_MAX as usize),
+            readers: Arc::new(Semaphore::new(READER_THREADS_MAX)),
+            search: Mutex::new(search),
+            flushing: Mutex::default(),
+            lacks_candidates: AtomicBool::new(false),
+            has_skipped: AtomicBool::new(false),
+            capacity_bytes: AtomicU64::new(u64::MAX),
+            write_error: Mutex::default(),
+            has_waiters: AtomicBool::new(false),
+            wake: Notify::new(),
+        }
+    }
+
+    /// Returns whether the memory is full of what cannot be spilled.
+    pub(crate) fn lacks_candidates(&self) -> bool {
+        self.lacks_candidates.load(Relaxed)
+    }
+
+    /// Returns whether a write has failed, and too little has been freed in the store since.
+    fn is_disk_full(&self) -> bool {
+        self.area.bytes() >= self.capacity_bytes.load(Relaxed)
+    }
+
+    /// Returns why a recent write has failed.
+    pub(crate) fn write_error(&self) -> Option<String> {
+        let latest = self.write_error.lock().clone();
+        let is_recent =
+            |at_ms| self.is_disk_full() || clock::boot_millis() < at_ms + WRITE_ERROR_MS;
+        latest.filter(|(_, at_ms)| is_recent(*at_ms)).map(|(error, _)| error)
+    }
+
+    /// Returns by how much the memory in use is above the spiller's target.
+    fn excess_bytes(node: &Node) -> u64 {
+        match node.memory.max() {
+            0 => 0,
+            max => counted_bytes(node).saturating_sub(max - max / HEADROOM_SHARE),
+        }
+    }
+
+    /// Moves up to one batch of cold values to the write buffer, if that is empty and memory is short. Returns their bytes.
+    fn select_batch(&self, node: &Node) -> u64 {
+        let (mut search, started_ms) = (self.search.lock(), clock::boot_millis());
+        if Self::excess_bytes(node) == 0 {
+            // If only eviction has freed some memory, a search would again find nothing.
+            let max = node.memory.max();
+            if started_ms >= search.backoff_until_ms
+                || !exceeds(node, max - 2 * (max / HEADROOM_SHARE))
+            {
+                search.backoff_until_ms = 0;
+                self.lacks_candidates.store(false, Relaxed);
+            }
+            return 0;
+        }
+        let is_awaited = self.has_waiters.load(SeqCst) && !self.lacks_candidates();
+        if self.area.buffered_bytes() > 0 || started_ms < search.backoff_until_ms && !is_awaited {
+            return 0;
+        }
+        let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
+        let batch_bytes = BATCH_BYTES.min(node.memory.max() / HEADROOM_SHARE / 2).max(1);
+        let (mut bytes, mut is_exhausted, mut has_skipped) = (0, false, false);
+        let lock = |slot| node.lock(slot);
+        while bytes < batch_bytes && !is_exhausted {
+            let goal = EvictionGoal { bytes: batch_bytes - bytes, samples: node.memory.samples() };
+            let round = search.spiller.round(
+                node.keyspace(),
+                rule,
+                UnixMillis(clock::unix_millis()),
+                lock,
+                goal,
+            );
+            (bytes, is_exhausted) = (bytes + round.bytes, round.is_exhausted);
+            has_skipped |= round.has_skipped;
+            task::preemption_point();
+        }
+        search.found_bytes += bytes;
+        let mut lacks_candidates = false;
+        if is_exhausted {
+            let now_ms = clock::boot_millis();
+            search.backoff_until_ms =
+                now_ms + (BACKOFF_FACTOR * (now_ms - started_ms)).max(INTERVAL.as_millis() as u64);
+            // If values keep coming and there is room for them, writers had better wait for the next search than evict.
+            let has_found = std::mem::take(&mut search.found_bytes) > 0;
+            lacks_candidates = !has_found || exceeds(node, load_limit(node.memory.max()));
+        }
+        self.has_skipped.store(has_skipped, Relaxed);
+        self.lacks_candidates.store(lacks_candidates, Relaxed);
+        bytes
+    }
+
+    /// Returns whether the store has something to write or to remove, and is worth trying.
+    fn is_flush_due(&self) -> bool {
+        let may_retry = || {
+            self.write_error
+                .lock()
+                .as_ref()
+                .is_none_or(|(_, at_ms)| clock::boot_millis() >= at_ms + WRITE_RETRY_MS)
+        };
+        (self.area.buffered_bytes() > 0 || self.area.has_pending_removals())
+            && (!self.is_disk_full() || may_retry())
+    }
+
+    /// Writes the write buffer. Waits for the disk.
+    pub(crate) fn flush(&self) {
+        static LOG: LogRateLimiter = LogRateLimiter::new();
+        let _flushing = self.flushing.lock();
+        let has_values = self.area.buffered_bytes() > 0;
+        match self.area.flush() {
+            Ok(()) if has_values => self.capacity_bytes.store(u64::MAX, Relaxed),
+            Ok(()) => {}
+            Err(error) => {
+                self.capacity_bytes
+                    .store(self.area.bytes().saturating_sub(self.area.buffered_bytes()), Relaxed);
+                LOG.log(|others| tracing::warn!(%error, others, "values cannot be spilled, so the eviction policy applies"));
+                *self.write_error.lock() = Some((error.to_string(), clock::boot_millis()));
+            }
+        }
+    }
+}
+
+/// Returns the memory above which no value is loaded, so that writes to hot keys find room.
+fn load_limit(max: u64) -> u64 {
+    max - max / RESERVE_SHARE - max / RESERVE_SHARE / 2
+}
+
+fn exceeds(node: &Node, bytes: u64) -> bool {
+    node.memory.max() > 0 && counted_bytes(node) > bytes
+}
+
+/// Returns whether the node relies on spilling now, and so evicts nothing.
+pub(crate) fn is_active(node: &Node) -> bool {
+    let overdraft = || node.memory.max().saturating_add(node.memory.max() / OVERDRAFT_SHARE);
+    node.spill.as_ref().is_some_and(|spill| {
+        // The values of a busy slot can be spilled later.
+        let waits_for_slot = || spill.has_skipped.load(Relaxed) && !exceeds(node, overdraft());
+        !spill.is_disk_full() && (!spill.lacks_candidates() || waits_for_slot())
+    })
+}
+
+/// Returns whether spilling has made room for a write. The caller must have subscribed to the node's changes.
+pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
+    // The reserve of the sharded keyspace stays free, as without spilling.
+    room(node, |max| max - max / RESERVE_SHARE)
+}
+
+fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {
+    let Some(spill) = node.spill.as_ref().filter(|_| is_active(node)) else {
+        return SpillRoom::Exhausted;
+    };
+    if !exceeds(node, limit(node.memory.max())) || spill.lacks_candidates() {
+        return SpillRoom::Available;
+    }
+    // The spiller clears the flag before it announces a change, and wakes again for the notification: no waiter is missed.
+    spill.has_waiters.store(true, SeqCst);
+    spill.wake.notify_one();
+    SpillRoom::Pending
+}
+
+/// Returns whether writes wait for the spiller.
+pub(crate) fn has_backpressure(node: &Node) -> bool {
+    is_active(node) && exceeds(node, load_limit(node.memory.max()))
+}
+
+/// Waits while the spiller is making room for data from the disk or from another node.
+pub(crate) async fn until_room(node: &Node) {
+    if node.spill.is_some() {
+        let mut changes = node.changes();
+        while room(node, load_limit) == SpillRoom::Pending && changes.changed().await.is_ok() {}
+    }
+}
+
+/// Reads values on another thread. A pin holds the error of a read that has failed.
+pub(crate) async fn pin(node: &Node, values: Vec<SpilledValue>) -> Vec<ValuePin> {
+    let Some(spill) = &node.spill else { return Vec::new() };
+    let permit = Arc::clone(&spill.readers).acquire_owned().await;
+    let reading = task::spawn_on_disk(move || {
+        let _permit = permit;
+        values.iter().map(SpilledValue::pin).collect()
+    });
+    // Fails only when the process ends.
+    reading.await.unwrap_or_default()
+}
+
+/// Spills on the calling thread until there is room, or spilling is exhausted. For loading a data directory.
+pub(crate) fn make_room_blocking(node: &Node) {
+    let Some(spill) = &node.spill else { return };
+    while Spill::excess_bytes(node) > 0 {
+        if spill.select_batch(node) == 0 && !spill.is_flush_due() {
+            return;
+        }
+        spill.flush();
+    }
+}
+
+/// Returns the spilled values that have to be pinned, so that these effects are applied without I/O. Locks the slot if the node spills.
+#[inline]
+pub(crate) fn values_for_effects(node: &Node, slot: Slot, effects: &[u8]) -> Vec<SpilledValue> {
+    let guard = node.spill.as_ref().and_then(|_| node.lock(slot));
+    guard.map(|mut guard| guard.entries().spilled_for_effects(effects)).unwrap_or_default()
+}
+
+/// Returns the bytes that spilled values would take in memory.
+pub(crate) fn spilled_bytes(node: &Node) -> u64 {
+    node.spill.as_ref().map_or(0, |spill| spill.area.bytes())
+}
+
+/// Returns roughly how many bytes of values the node can hold on disk, including those that it has.
+pub(crate) fn capacity_bytes(node: &Node) -> u64 {
+    spilled_bytes(node).max(if is_active(node) { node.config.spill_max } else { 0 })
+}
+
+/// Returns the figures for the heartbeat.
+pub(crate) fn load(node: &Node) -> Option<Box<SpillLoad>> {
+    let spill = node.spill.as_ref()?;
+    let counters = &spill.store.counters;
+    Some(Box::new(SpillLoad {
+        values: spill.area.values(),
+        disk_bytes: spill.store.size_bytes(),
+        disk_bytes_max: node.config.spill_max,
+        reads: stats::get(&counters.reads),
+        read_p99_micros: counters.read_latency.percentile(99.0),
+        read_errors: stats::get(&counters.read_errors),
+        write_error: spill.write_error(),
+    }))
+}
+
+/// Keeps memory free by spilling, until the node stops.
+pub(crate) async fn run(node: Arc<Node>) {
+    let Some(spill) = &node.spill else { return };
+    if !node.joined().await {
+        return;
+    }
+    let (mut stop, mut used_bytes) = (node.stop.subscribe(), 0);
+    while !*stop.borrow() {
+        let is_awaited = spill.has_waiters.load(SeqCst);
+        let mut has_worked = spill.select_batch(&node) > 0;
+        if is_awaited {
+            spill.has_waiters.store(false, SeqCst);
+            node.changed();
+        }
+        if spill.is_flush_due() {
+            task::on_disk(|| spill.flush()).await;
+            has_worked = true;
+        }
+        if has_worked {
+            tokio::task::yield_now().await;
+            continue;
+        }
+        let is_idle = std::mem::replace(&mut used_bytes, node.keyspace().used_bytes())
+            == used_bytes
+            && !spill.lacks_candidates();
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => {}
+            () = spill.wake.notified() => {}
+            () = tokio::time::sleep(if is_idle { IDLE_INTERVAL } else { INTERVAL }) => {}
+        }
+        if node.config.spill_eagerly {
+            Slot::all()
+                .filter_map(|slot| node.lock(slot))
+                .for_each(|mut guard| guard.entries().spill_all());
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Counts and times the calls of a node's value store, whichever part of the node makes them.
+
+use std::io;
+use std::sync::atomic::AtomicU64;
+
+use annulet_net::{LogRateLimiter, clock};
+use annulet_store::{StoredValue, ValueStore};
+
+use crate::state::stats;
+use crate::util::histogram::Histogram;
+
+/// A value store with statistics.
+pub(crate) struct MeasuredStore {
+    store: Box<dyn ValueStore>,
+    pub(crate) counters: SpillCounters,
+}
+
+/// Statistics of a value store since the node started.
+#[derive(Default)]
+pub(crate) struct SpillCounters {
+    pub(crate) reads: AtomicU64,
+    pub(crate) read_bytes: AtomicU64,
+    /// The sum of the durations of all reads.
+    pub(crate) read_micros: AtomicU64,
+    /// The durations of the reads, in microseconds.
+    pub(crate) read_latency: Histogram,
+    pub(crate) read_errors: AtomicU64,
+    /// The number of values written.
+    pub(crate) writes: AtomicU64,
+    pub(crate) written_bytes: AtomicU64,
+    /// The number of batches that could not be written.
+    pub(crate) write_errors: AtomicU64,
+}
+
+impl MeasuredStore {
+    pub(super) fn new(store: Box<dyn ValueStore>) -> Self {
+        Self { store, counters: SpillCounters::default() }
+    }
+}
+
+impl ValueStore for MeasuredStore {
+    fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
+        let (count, bytes) =
+            (values.len() as u64, values.iter().map(|it| it.bytes.len() as u64).sum());
+        self.store.write(values).inspect_err(|_| stats::add(&self.counters.write_errors, 1))?;
+        stats::add(&self.counters.writes, count);
+        stats::add(&self.counters.written_bytes, bytes);
+        Ok(())
+    }
+
+    fn read(&self, id: u64) -> io::Result<Vec<u8>> {
+        static LOG: LogRateLimiter = LogRateLimiter::new();
+        let (counters, began_nanos) = (&self.counters, clock::monotonic_nanos());
+        let outcome = self.store.read(id);
+        let micros = clock::monotonic_nanos().saturating_sub(began_nanos) / 1000;
+        stats::add(&counters.reads, 1);
+        stats::add(&counters.read_micros, micros);
+        counters.read_latency.record(micros);
+        match &outcome {
+            Ok(bytes) => stats::add(&counters.read_bytes, bytes.len() as u64),
+            Err(error) => {
+                stats::add(&counters.read_errors, 1);
+                LOG.log(|others| tracing::error!(%error, others, "a spilled value cannot be read; check the disk of spill_dir"));
+            }
+        }
+        outcome
+    }
+
+    fn remove(&self, ids: &[u64]) -> io::Result<()> {
+        self.store.remove(ids)
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.store.size_bytes()
+    }
+}

@@ -1,0 +1,261 @@
+//! The spill file: values by id in an SQLite database (decision 0060).
+//!
+//! It is scratch space, so it is never synced, and is replaced at every start. One connection writes. Each reader has a connection of
+//! its own, and with SQLite's write-ahead log waits for no writer. Every value ends with a CRC-32 of its id and its bytes.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use annulet_net::fs::{self, DirectoryLock};
+use annulet_store::{MemoryValueStore, StoredValue, ValueStore};
+use parking_lot::Mutex;
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
+
+use crate::error::DiskError;
+
+/// The least space that a spill file can be given, in bytes.
+pub const SPILL_FILE_BYTES_MIN: u64 = 2 * WAL_BYTES_MAX;
+
+/// The folder within `spill_dir`, which may so be the data directory too.
+const FOLDER: &str = "spill";
+/// The database, its write-ahead log, and the index of that.
+const FILES: [&str; 3] = ["values.sqlite", "values.sqlite-wal", "values.sqlite-shm"];
+const PAGE_BYTES: u64 = 4096;
+/// The write-ahead log is copied to the database when it has this many bytes.
+const CHECKPOINT_BYTES: u64 = 4 * 1024 * 1024;
+/// The space for the write-ahead log: [`CHECKPOINT_BYTES`] and the largest transaction.
+const WAL_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The database does not grow into the last bytes of its file system. Removing values needs some, and so may a data directory.
+const FREE_BYTES_MIN: u64 = 2 * WAL_BYTES_MAX;
+/// Values that one transaction removes. Each may change a few pages.
+const REMOVALS_PER_TRANSACTION: usize = 256;
+/// Idle reader connections that are kept.
+const IDLE_READERS_MAX: usize = 8;
+/// How long a checkpoint waits for reads under way, and a read for a checkpoint.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Creates an empty store of at most `bytes_max` bytes in `directory`, in place of that of an earlier process. In the simulation it
+/// is in memory.
+///
+/// # Errors
+/// When the directory is in use or cannot be written.
+pub fn open_value_store(
+    directory: &Path,
+    bytes_max: u64,
+) -> Result<Box<dyn ValueStore>, DiskError> {
+    Ok(match cfg!(annulet_sim) {
+        true => Box::new(MemoryValueStore::new(bytes_max)),
+        false => Box::new(SpillFile::create(directory.join(FOLDER), bytes_max)?),
+    })
+}
+
+struct SpillFile {
+    folder: PathBuf,
+    pages_max: u64,
+    writer: Mutex<Connection>,
+    readers: Mutex<Vec<Connection>>,
+    size_bytes: AtomicU64,
+    /// Declared last, so that it is released after the connections are closed.
+    _lock: DirectoryLock,
+}
+
+impl SpillFile {
+    fn create(folder: PathBuf, bytes_max: u64) -> Result<Self, DiskError> {
+        fs::create_directory(&folder)
+            .map_err(DiskError::io(&folder, "create the spill directory"))?;
+        let lock = fs::lock_directory(&folder)
+            .map_err(DiskError::io(&folder, "lock the spill directory"))?;
+        let _lock = lock.ok_or_else(|| DiskError::InUse { path: folder.clone() })?;
+        for path in FILES.map(|name| folder.join(name)) {
+            if let Err(error) = fs::remove(&path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(DiskError::io(&path, "remove")(error));
+            }
+        }
+        let path = folder.join(FILES[0]);
+        let create = || {
+            let writer =
+                connect(&path, OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)?;
+            writer.execute_batch(&format!(
+                "PRAGMA page_size = {PAGE_BYTES};
+                 PRAGMA journal_mode = WAL;
+                 PRAGMA wal_autocheckpoint = 0;
+                 PRAGMA journal_size_limit = {CHECKPOINT_BYTES};
+                 PRAGMA secure_delete = OFF;
+                 PRAGMA cache_size = -4096;
+                 CREATE TABLE spilled (id INTEGER PRIMARY KEY, value BLOB NOT NULL);"
+            ))?;
+            Ok(writer)
+        };
+        let writer = create().map_err(io_error).map_err(DiskError::io(&path, "create"))?;
+        let pages_max = bytes_max.saturating_sub(WAL_BYTES_MAX) / PAGE_BYTES;
+        Ok(Self {
+            folder,
+            pages_max,
+            writer: Mutex::new(writer),
+            readers: Mutex::default(),
+            size_bytes: AtomicU64::new(0),
+            _lock,
+        })
+    }
+
+    /// Makes changes in one transaction, within the limits of the file and of its write-ahead log.
+    fn transact(&self, change: impl FnOnce(&Connection) -> rusqlite::Result<()>) -> io::Result<()> {
+        let mut writer = self.writer.lock();
+        let [database_bytes, wal_bytes, _] = self.file_sizes();
+        let growth_bytes = fs::available_bytes(&self.folder)?.saturating_sub(FREE_BYTES_MIN);
+        // SQLite raises the limit to the pages that it has, and takes 0 for "unchanged".
+        let pages_max =
+            self.pages_max.min(database_bytes.saturating_add(growth_bytes) / PAGE_BYTES).max(1);
+        let outcome = (|| {
+            if wal_bytes > CHECKPOINT_BYTES {
+                // RESTART waits for the readers of the log, so that this transaction overwrites it from its beginning.
+                writer.query_row("PRAGMA wal_checkpoint(RESTART)", [], |_| Ok(()))?;
+            }
+            writer.pragma_update_and_check(
+                None,
+                "max_page_count",
+                pages_max.cast_signed(),
+                |_| Ok(()),
+            )?;
+            let transaction = writer.transaction()?;
+            change(&transaction)?;
+            transaction.commit()
+        })();
+        self.size_bytes.store(self.file_sizes().iter().sum(), Relaxed);
+        outcome.map_err(io_error)
+    }
+
+    /// Returns the sizes of [`FILES`]. Opens none of them: closing a file would release SQLite's POSIX locks on it.
+    fn file_sizes(&self) -> [u64; 3] {
+        FILES.map(|name| fs::size(&self.folder.join(name)).unwrap_or(0))
+    }
+}
+
+impl ValueStore for SpillFile {
+    fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
+        self.transact(|connection| {
+            let mut insert =
+                connection.prepare_cached("INSERT OR REPLACE INTO spilled VALUES (?, ?)")?;
+            values.into_iter().try_for_each(|StoredValue { id, mut bytes }| {
+                bytes.extend_from_slice(&checksum(id, &bytes));
+                insert.execute((id.cast_signed(), bytes)).map(drop)
+            })
+        })
+    }
+
+    fn read(&self, id: u64) -> io::Result<Vec<u8>> {
+        let idle = self.readers.lock().pop();
+        let reader = idle
+            .map_or_else(
+                || connect(&self.folder.join(FILES[0]), OpenFlags::SQLITE_OPEN_READ_ONLY),
+                Ok,
+            )
+            .map_err(io_error)?;
+        let row = reader.prepare_cached("SELECT value FROM spilled WHERE id = ?").and_then(
+            |mut select| select.query_row([id.cast_signed()], |row| row.get(0)).optional(),
+        );
+        let damaged = |reason| io::Error::new(io::ErrorKind::InvalidData, reason);
+        let mut bytes: Vec<u8> =
+            row.map_err(io_error)?.ok_or_else(|| damaged("it is missing in the spill file"))?;
+        let (value, stored) = bytes.split_last_chunk().ok_or_else(|| damaged("it is truncated"))?;
+        if checksum(id, value) != *stored {
+            return Err(damaged("checksum mismatch"));
+        }
+        bytes.truncate(value.len());
+        // After an error the connection is closed instead, with the pages that it has cached.
+        let mut readers = self.readers.lock();
+        if readers.len() < IDLE_READERS_MAX {
+            readers.push(reader);
+        }
+        Ok(bytes)
+    }
+
+    fn remove(&self, ids: &[u64]) -> io::Result<()> {
+        let mut ids = ids.to_vec();
+        // Neighbours share pages.
+        ids.sort_unstable();
+        ids.chunks(REMOVALS_PER_TRANSACTION).try_for_each(|ids| {
+            self.transact(|connection| {
+                let mut delete = connection.prepare_cached("DELETE FROM spilled WHERE id = ?")?;
+                ids.iter().try_for_each(|id| delete.execute([id.cast_signed()]).map(drop))
+            })
+        })
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.size_bytes.load(Relaxed)
+    }
+}
+
+fn connect(path: &Path, access: OpenFlags) -> rusqlite::Result<Connection> {
+    let connection = Connection::open_with_flags(path, access | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
+    connection.execute_batch("PRAGMA synchronous = OFF; PRAGMA cache_size = -512;")?;
+    Ok(connection)
+}
+
+fn checksum(id: u64, value: &[u8]) -> [u8; 4] {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&id.to_le_bytes());
+    hasher.update(value);
+    hasher.finalize().to_le_bytes()
+}
+
+fn io_error(error: rusqlite::Error) -> io::Error {
+    match error.sqlite_error_code() {
+        Some(ErrorCode::DiskFull) => io::Error::new(
+            io::ErrorKind::StorageFull,
+            "the spill file has reached spill-max, or its disk is full",
+        ),
+        _ => io::Error::other(error),
+    }
+}
+
+#[cfg(all(test, not(annulet_sim)))]
+mod tests {
+    use super::*;
+
+    fn batch(ids: std::ops::Range<u64>) -> Vec<StoredValue> {
+        ids.map(|id| StoredValue { id, bytes: id.to_le_bytes().repeat(500) }).collect()
+    }
+
+    #[test]
+    fn the_file_stays_within_its_limit_and_reuses_the_space_of_removed_values() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = open_value_store(directory.path(), SPILL_FILE_BYTES_MIN).expect("a store");
+        let mut next = 0;
+        for _ in 0..4 {
+            let first = next;
+            let error = loop {
+                match store.write(batch(next..next + 250)) {
+                    Ok(()) => next += 250,
+                    Err(error) => break error,
+                }
+            };
+            assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+            assert!(next - first >= 3500 && store.size_bytes() <= SPILL_FILE_BYTES_MIN);
+            assert_eq!(
+                store.read(next - 1).expect("a value"),
+                (next - 1).to_le_bytes().repeat(500)
+            );
+            assert!(store.read(next).is_err(), "a batch is written whole or not at all");
+            store.remove(&(first..next).collect::<Vec<_>>()).expect("removed");
+        }
+    }
+
+    #[test]
+    fn a_directory_has_one_user_and_begins_empty() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let open = || open_value_store(directory.path(), SPILL_FILE_BYTES_MIN);
+        let store = open().expect("a store");
+        store.write(batch(0..1)).expect("written");
+        assert!(matches!(open(), Err(DiskError::InUse { .. })));
+        drop(store);
+        assert!(open().expect("a store").read(0).is_err());
+    }
+}

@@ -1,0 +1,271 @@
+//! Values on disk: what a stub keeps, when its space is freed, and how it is exported.
+
+use std::sync::Arc;
+
+use annulet_store::value::{Hash, HashEdit};
+use annulet_store::{
+    ClockShift, DbKind, DumpDecoder, Entries, EvictionGoal, EvictionOrder, EvictionRule, Evictor,
+    ExportProgress, Keyspace, MemoryValueStore, SpillArea, SpilledEntries, SpilledValue,
+    UnixMillis, ValueStore,
+};
+
+use crate::{DAWN, contents, db, key, keyspace, slot};
+
+struct Spilling {
+    keyspace: Keyspace<()>,
+    area: Arc<SpillArea>,
+    store: Arc<MemoryValueStore>,
+}
+
+impl Spilling {
+    fn new(store_bytes: u64) -> Self {
+        let store = Arc::new(MemoryValueStore::new(store_bytes));
+        let area = SpillArea::new(store.clone(), 100);
+        Self { keyspace: keyspace().with_spill_area(Some(area.clone())), area, store }
+    }
+
+    fn spill(&self, entries: &mut Entries<'_>) {
+        entries.spill_all();
+        self.area.flush().unwrap();
+    }
+}
+
+fn value(number: usize, bytes: usize) -> Vec<u8> {
+    number.to_le_bytes().into_iter().cycle().take(bytes).collect()
+}
+
+fn loaded_string(entries: &mut Entries<'_>, number: usize) -> Vec<u8> {
+    entries.load(db(0), &key(number)).unwrap();
+    entries.peek(DAWN, db(0), &key(number)).unwrap().value().as_string().unwrap().to_vec()
+}
+
+fn set_field(entries: &mut Entries<'_>, number: usize, field: &[u8]) {
+    let edit = HashEdit::Set { field, value: b"value", keeps_deadline: false };
+    entries.edit::<Hash>(DAWN, db(0), &key(number)).unwrap().apply(edit);
+}
+
+#[test]
+fn spilling_and_loading_are_no_writes_and_no_accesses() {
+    let (node, later) = (Spilling::new(u64::MAX), UnixMillis(50_000));
+    let mut guard = node.keyspace.lock(slot());
+    let entries = &mut guard.entries();
+    entries.put(DAWN, db(0), &key(0), &value(0, 5000), None);
+    entries.put(DAWN, db(0), &key(1), b"too small", None);
+    let bytes = entries.entry_bytes();
+    node.spill(entries);
+    assert!(entries.entry_bytes() < 300 && entries.spilled_bytes() >= 5000);
+    assert_eq!((node.area.values(), node.area.bytes()), (1, entries.spilled_bytes()));
+    entries.set_expiry(DAWN, db(0), &key(0), UnixMillis(99_000));
+    assert_eq!(loaded_string(entries, 0), value(0, 5000));
+    assert_eq!((entries.sequence(), entries.entry_bytes(), entries.spilled_bytes()), (3, bytes, 0));
+    let entry = entries.peek(later, db(0), &key(0)).unwrap();
+    assert_eq!((entry.idle(later), entry.expires_at()), (50, Some(UnixMillis(99_000))));
+}
+
+#[test]
+fn every_way_to_drop_a_value_frees_its_space() {
+    let node = Spilling::new(u64::MAX);
+    let drops: [fn(&mut Entries<'_>); 6] = [
+        |entries| _ = entries.remove(DAWN, db(0), &key(0)),
+        |entries| entries.put(DAWN, db(0), &key(0), b"new", None),
+        |entries| _ = entries.expire_due(UnixMillis(2000), usize::MAX),
+        |entries| drop(entries.flush(None)),
+        |entries| drop(entries.detach()),
+        |entries| entries.load(db(0), &key(0)).unwrap(),
+    ];
+    let mut guard = node.keyspace.lock(slot());
+    for drop_value in drops {
+        let entries = &mut guard.entries();
+        entries.put(DAWN, db(0), &key(0), &value(0, 1000), Some(UnixMillis(1000)));
+        node.spill(entries);
+        assert!(node.store.size_bytes() >= 1000);
+        drop_value(entries);
+        node.area.flush().unwrap();
+        assert_eq!([node.store.size_bytes(), node.area.bytes(), entries.spilled_bytes()], [0; 3]);
+    }
+}
+
+#[test]
+fn a_value_that_the_store_refuses_stays_readable_and_is_written_later() {
+    let node = Spilling::new(1500);
+    let mut guard = node.keyspace.lock(slot());
+    let entries = &mut guard.entries();
+    entries.put(DAWN, db(0), &key(0), &value(0, 1000), None);
+    node.spill(entries);
+    entries.put(DAWN, db(0), &key(1), &value(1, 1000), None);
+    entries.spill_all();
+    assert!(node.area.flush().is_err());
+    let spilled = entries.spilled(db(0), &key(1)).unwrap().clone();
+    assert!(spilled.try_pin().is_some() && node.area.buffered_bytes() == 1000);
+    entries.remove(DAWN, db(0), &key(0));
+    node.area.flush().unwrap();
+    assert!(spilled.try_pin().is_none());
+    assert_eq!(loaded_string(entries, 1), value(1, 1000));
+}
+
+#[test]
+fn an_unreadable_value_is_an_error_that_names_its_key() {
+    let node = Spilling::new(u64::MAX);
+    let mut guard = node.keyspace.lock(slot());
+    let entries = &mut guard.entries();
+    entries.put(DAWN, db(0), &key(7), &value(0, 1000), None);
+    node.spill(entries);
+    node.store.remove(&[entries.spilled(db(0), &key(7)).unwrap().id()]).unwrap();
+    assert!(entries.load(db(0), &key(7)).unwrap_err().0.contains("{tag}7"));
+    let mut spilled = SpilledEntries::default();
+    entries.export_all(&mut Vec::new(), &mut spilled);
+    assert!(spilled.append_to(&mut Vec::new()).is_err());
+    assert_eq!(entries.total_len(), 1);
+}
+
+#[test]
+fn a_hash_keeps_its_order_and_one_with_field_deadlines_stays_in_memory() {
+    let node = Spilling::new(u64::MAX);
+    let mut guard = node.keyspace.lock(slot());
+    let entries = &mut guard.entries();
+    for (number, fields) in [(0, 20), (1, 3000), (2, 20)] {
+        (0..fields).for_each(|field| set_field(entries, number, field.to_string().as_bytes()));
+    }
+    // Removals leave more pages than the same fields would get in a new table.
+    for field in 0..1400 {
+        entries
+            .edit::<Hash>(DAWN, db(0), &key(1))
+            .unwrap()
+            .apply(HashEdit::Remove { field: field.to_string().as_bytes() });
+    }
+    let expiring = HashEdit::SetDeadline { field: b"1", deadline: Some(UnixMillis(1000)) };
+    entries.edit::<Hash>(DAWN, db(0), &key(2)).unwrap().apply(expiring);
+    let names = |entries: &mut Entries<'_>| {
+        [0, 1].map(|number| {
+            entries.load(db(0), &key(number)).unwrap();
+            let hash =
+                entries.peek(DAWN, db(0), &key(number)).unwrap().value().view::<Hash>().unwrap();
+            hash.iter(DAWN).map(|field| field.name.to_vec()).collect::<Vec<_>>()
+        })
+    };
+    let before = names(entries);
+    node.spill(entries);
+    assert_eq!(
+        [0, 1, 2].map(|number| entries.spilled(db(0), &key(number)).is_some()),
+        [true, true, false]
+    );
+    assert_eq!(names(entries), before);
+}
+
+#[test]
+fn a_rollback_restores_the_stub() {
+    let node = Spilling::new(u64::MAX);
+    let mut guard = node.keyspace.lock(slot());
+    let entries = &mut guard.entries();
+    entries.put(DAWN, db(0), &key(0), &value(0, 9000), None);
+    node.spill(entries);
+    let before = (entries.entry_bytes(), entries.spilled_bytes());
+    entries.begin_undo();
+    entries.load(db(0), &key(0)).unwrap();
+    entries.append(DAWN, db(0), &key(0), b"more");
+    drop(entries.flush(None));
+    entries.rollback(DAWN);
+    node.area.flush().unwrap();
+    assert_eq!((entries.entry_bytes(), entries.spilled_bytes()), before);
+    assert_eq!(loaded_string(entries, 0), value(0, 9000));
+}
+
+#[test]
+fn an_export_sends_what_changes_and_is_spilled_between_its_chunks_in_bounded_chunks() {
+    const KEYS: usize = 200;
+    let (source, target) = (Spilling::new(u64::MAX), Spilling::new(u64::MAX));
+    let (mut from, mut to) = (source.keyspace.lock(slot()), target.keyspace.lock(slot()));
+    let (from, to) = (&mut from.entries(), &mut to.entries());
+    (0..KEYS).for_each(|number| from.put(DAWN, db(0), &key(number), &value(number, 1000), None));
+    from.start_export();
+    for round in 0.. {
+        source.spill(from);
+        let (mut chunk, mut spilled) = (Vec::new(), SpilledEntries::default());
+        let progress = from.export_chunk(5000, &mut chunk, &mut spilled).unwrap();
+        if round < 60 {
+            // After the unlock, and before the values are read.
+            let number = round * 37 % KEYS;
+            from.load(db(0), &key(number)).unwrap();
+            match round % 3 {
+                0 => _ = from.append(DAWN, db(0), &key(number), b"more"),
+                1 => _ = from.remove(DAWN, db(0), &key(number)),
+                _ => from.put(
+                    DAWN,
+                    db(0),
+                    &key(number),
+                    &value(round, if round == 5 { 200_000 } else { 900 }),
+                    None,
+                ),
+            }
+            source.spill(from);
+        }
+        spilled.append_to(&mut chunk).unwrap();
+        assert!(chunk.len() < 11_000 || chunk.len() > 64 * 1024, "{} bytes", chunk.len());
+        to.apply(&chunk, ClockShift::NONE).unwrap();
+        target.spill(to);
+        if progress == ExportProgress::UpToDate && round >= 60 {
+            break;
+        }
+    }
+    for number in 0..KEYS {
+        [&mut *from, &mut *to]
+            .into_iter()
+            .for_each(|entries| entries.load(db(0), &key(number)).unwrap());
+    }
+    assert_eq!(contents(to), contents(from));
+}
+
+#[test]
+fn a_dump_shows_the_spilled_values_of_its_first_moment() {
+    let node = Spilling::new(u64::MAX);
+    let mut guard = node.keyspace.lock(slot());
+    let entries = &mut guard.entries();
+    (0..300).for_each(|number| entries.put(DAWN, db(0), &key(number), &value(number, 2000), None));
+    node.spill(entries);
+    let (mut decoder, mut dumped, mut token) = (DumpDecoder::default(), Vec::new(), 0);
+    for round in 0.. {
+        let _pins: Vec<_> = entries.spilled_for_dump(token).iter().map(SpilledValue::pin).collect();
+        let mut chunk = Vec::new();
+        token = entries.dump_chunk(DAWN, DbKind::Sharded, token, u64::MAX, &mut chunk).unwrap();
+        dumped.extend(decoder.decode(&chunk, token == 0).unwrap());
+        if token == 0 {
+            break;
+        }
+        entries.put(DAWN, db(0), &key(round), &value(0, 500), None);
+        node.spill(entries);
+    }
+    assert_eq!(dumped.len(), 300);
+    for number in 0..300 {
+        let entry = dumped.iter().find(|entry| entry.key == key(number)).unwrap();
+        assert_eq!(entry.value().as_string().unwrap(), value(number, 2000));
+    }
+}
+
+#[test]
+fn the_spiller_takes_cold_values_and_removes_no_key() {
+    let (node, now) = (Spilling::new(u64::MAX), UnixMillis(1_000_000));
+    for number in 0..4000 {
+        let written_at = if number % 2 == 0 { DAWN } else { now };
+        node.keyspace.lock(slot()).entries().put(
+            written_at,
+            db(0),
+            &key(number),
+            &value(number, 1000),
+            None,
+        );
+    }
+    let (mut spiller, rule) =
+        (Evictor::spiller(1), EvictionRule { volatile_only: false, first: EvictionOrder::Coldest });
+    while node.area.values() < 1000 {
+        let goal = EvictionGoal { bytes: 50_000, samples: 16 };
+        assert!(
+            !spiller
+                .round(&node.keyspace, rule, now, |slot| Some(node.keyspace.lock(slot)), goal)
+                .is_exhausted
+        );
+    }
+    let mut guard = node.keyspace.lock(slot());
+    let entries = guard.entries();
+    assert_eq!(entries.total_len(), 4000);
+    assert!((1..4000).step_by(2).all(|number| entries.spilled(db(0), &key(number)).is_none()));
+}
