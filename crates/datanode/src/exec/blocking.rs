@@ -164,6 +164,12 @@ async fn wait_for_element(
             break;
         }
     }
+    end_wait(node, slot, &waiter).await
+}
+
+/// Returns the outcome of a wait that is over. Runs the request if its element has come, but it could not run on a worker.
+async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome {
+    let request = &waiter.request;
     {
         // The lock waits for a try that is under way on another thread, and no further one follows.
         let mut state = waiter.state.lock();
