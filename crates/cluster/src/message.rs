@@ -14,7 +14,7 @@ use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
 pub use disk_report::{CopyVersion, DiskReport};
-pub use spill_load::SpillLoad;
+pub use spill_stats::SpillStats;
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
 pub const PROTOCOL_VERSION: u32 = 14;
@@ -299,7 +299,7 @@ pub struct Load {
     pub is_loading: bool,
     /// The node's spill file, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub spill: Option<Box<SpillLoad>>,
+    pub spill: Option<Box<SpillStats>>,
 }
 
 /// The memory of the keys that a node cannot evict. Slots are placed by it.
@@ -572,7 +572,7 @@ impl fmt::Display for MalformedMessage {
 impl std::error::Error for MalformedMessage {}
 
 mod disk_report;
-mod spill_load;
+mod spill_stats;
 mod wire;
 
 /// Returns the member with this id, whatever its incarnation.

@@ -20,6 +20,7 @@ mod util;
 pub use annulet_catalogue::{Flags, KeyPositions, Keys, MergePolicy};
 pub use annulet_scripting::{LogLevel, Sha1};
 pub use api::blocking::WakeCondition;
+pub use api::context::load_limit_bytes;
 pub use api::context::{
     Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor,
 };
@@ -51,7 +52,7 @@ pub use families::scripting::{
 pub use families::server::info::is_info_section_wanted;
 pub use families::transactions::{
     EXEC_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS, exec_abort, find_internal,
-    scripts_named_by,
+    scripts_named_by, visit_requests,
 };
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{

@@ -19,7 +19,7 @@ use crate::error::DiskError;
 /// The least space that a spill file can be given, in bytes.
 pub const SPILL_FILE_BYTES_MIN: u64 = 2 * WAL_BYTES_MAX;
 
-/// The folder within `spill_dir`, which may so be the data directory too.
+/// The subfolder of `spill_dir` with the files. It lets `spill_dir` and `data_dir` be the same directory.
 const FOLDER: &str = "spill";
 /// The database, its write-ahead log, and the index of that.
 const FILES: [&str; 3] = ["values.sqlite", "values.sqlite-wal", "values.sqlite-shm"];
@@ -86,6 +86,7 @@ impl SpillFile {
                  PRAGMA wal_autocheckpoint = 0;
                  PRAGMA journal_size_limit = {CHECKPOINT_BYTES};
                  PRAGMA secure_delete = OFF;
+                 PRAGMA temp_store = MEMORY;
                  PRAGMA cache_size = -4096;
                  CREATE TABLE spilled (id INTEGER PRIMARY KEY, value BLOB NOT NULL);"
             ))?;

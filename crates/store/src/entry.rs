@@ -86,7 +86,7 @@ impl Entry {
         }
     }
 
-    fn stub(header: EntryHeader<'_>, value: SpilledValue) -> Entry {
+    pub(crate) fn stub(header: EntryHeader<'_>, value: SpilledValue) -> Entry {
         Entry::large(header, LargeValue::Spilled(value))
     }
 

@@ -27,7 +27,7 @@ use crate::slot::guard::SlotData;
 use crate::slot::shared::SharedState;
 use crate::table::bucket::EntryTable;
 
-pub use evict::{EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor};
+pub use evict::{EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, ResidentKeys};
 pub use prefetch::KeyHash;
 
 /// The entries of all slots, and a companion value of type `S` for each slot.

@@ -28,6 +28,7 @@ pub use entry::{
 };
 pub use keyspace::{
     EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, KeyHash, Keyspace,
+    ResidentKeys,
 };
 pub use log::{
     ChangeRecord, ChangeSink, CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow,
@@ -35,8 +36,8 @@ pub use log::{
 pub use primitives::cpu_cache::prefetch_value;
 pub use primitives::{ClockShift, ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
 pub use slot::{
-    ChangeKind, CollectionEditor, Entries, ExportProgress, KeyChange, OwnedEntries, ScanStep,
-    SlotGuard, SpilledEntries, WatchToken, WrongType,
+    ChangeKind, CollectionEditor, EffectInputs, Entries, ExportProgress, KeyChange, OwnedEntries,
+    ScanStep, SlotGuard, SpilledEntries, WatchToken, WrongType,
 };
 pub use slot::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use table::DetachedEntries;

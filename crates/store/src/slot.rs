@@ -44,5 +44,5 @@ pub use entries::Entries;
 pub use export::ExportProgress;
 pub use guard::SlotGuard;
 pub use scan::ScanStep;
-pub use spill::SpilledEntries;
+pub use spill::{EffectInputs, SpilledEntries};
 pub use watch::{ChangeKind, KeyChange, WatchToken};

@@ -30,7 +30,7 @@ pub(crate) struct LossCounters {
     info: Value,
     /// The address of each member and its evicted keys of the target's keyspace, by incarnation.
     evictions: BTreeMap<String, (String, u64)>,
-    /// The sum of the members' `maxmemory` in bytes; `u64::MAX` if one has no limit.
+    /// The sum of the members' `maxmemory` and `spill_max` in bytes; `u64::MAX` if one has no limit.
     pub(crate) capacity_bytes: u64,
 }
 
@@ -75,7 +75,9 @@ impl LossCounters {
             evictions.insert(incarnation.to_owned(), (address.to_owned(), evicted));
             capacity_bytes = match number(&report, "maxmemory")? {
                 0 => u64::MAX,
-                bytes => capacity_bytes.saturating_add(bytes),
+                bytes => capacity_bytes
+                    .saturating_add(bytes)
+                    .saturating_add(number(&report, "spill_max")?),
             };
         }
         Ok(Self { info, evictions, capacity_bytes })

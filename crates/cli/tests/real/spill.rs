@@ -208,6 +208,51 @@ fn scripts_transactions_sort_and_blocked_clients_find_their_spilled_values() {
 }
 
 #[test]
+fn slow_reads_of_more_than_the_memory_leave_their_values_on_disk() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0] + UNSHARDED;
+    fill(port);
+    // So many keys that the command is offloaded.
+    let keys = (0..4 * KEYS).map(|number| format!("k{number}"));
+    let request: Vec<_> = ["MGET".to_owned()].into_iter().chain(keys).collect();
+    let written = info(port, "spill_writes");
+    for _ in 0..3 {
+        let values =
+            Client::connect(port).pipeline(std::slice::from_ref(&request)).remove(0).items();
+        assert!((0..KEYS).all(|number| values[number] == Value::bulk(value(number))));
+    }
+    assert!(info(port, "spill_writes") - written < KEYS as u64);
+    wait::until("the spiller has caught up", WITHIN, || {
+        info(port, "used_memory_dataset") <= MAXMEMORY_BYTES
+    });
+}
+
+#[test]
+fn the_keys_of_blocked_clients_stay_in_memory() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0] + UNSHARDED;
+    let (mut client, mut blocked) = (Client::connect(port), Client::connect(port));
+    for list in ["destination", "other"] {
+        client.call(&["RPUSH", list, &value(0)]);
+    }
+    blocked
+        .send(&request(&["BLMOVE", "source", "destination", "LEFT", "LEFT", "0"]))
+        .expect("sent");
+    wait::until("the client is blocked", WITHIN, || info(port, "blocked_clients") == 1);
+    // Large keys fill the memory, so that every value is spilled that can be.
+    let filler = "k".repeat(8000);
+    each(port, 0..KEYS, |number| {
+        vec!["SET".to_owned(), format!("{filler}{number}"), String::new()]
+    });
+    assert_eq!(info(port, "spill_values"), 1);
+    each(port, 0..100, |number| vec!["DEL".to_owned(), format!("{filler}{number}")]);
+    let reads = info(port, "spill_reads");
+    client.call(&["RPUSH", "source", "x"]);
+    assert_eq!(blocked.read().expect("a reply"), Value::bulk("x"));
+    assert_eq!(info(port, "spill_reads"), reads);
+}
+
+#[test]
 fn commands_that_need_no_value_read_no_disk() {
     let cluster = Cluster::start_with(1, &EAGERLY);
     let port = cluster.ports()[0];
@@ -289,6 +334,10 @@ fn a_damaged_value_is_an_error_that_changes_nothing() {
     assert!(client.call(&["APPEND", &key, "x"]).text().starts_with("IOERR"));
     assert_eq!(client.call(&["EXISTS", "written", &key]).integer(), 1);
     assert_eq!(info(port, "spill_read_errors"), 3);
+    let file = cluster.directory.path().join("dump.rdb");
+    let backup =
+        process::annulet().arg("backup").arg(file).args(["--node", &address(port)]).output();
+    assert!(text(&backup.expect("it runs")).contains(&format!("key '{key}'")));
     assert_eq!(client.call(&["SET", &key, "new"]), Value::ok());
     assert_eq!(client.call(&["GET", &key]), Value::bulk("new"));
 }

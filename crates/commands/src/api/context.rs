@@ -23,6 +23,7 @@ use crate::util::random::Random;
 pub(crate) use cost::Cost;
 use nested::NestedState;
 use spill::LoadState;
+pub use spill::load_limit_bytes;
 pub(crate) use spill::unreadable;
 
 pub use nested::{NestedProgress, PubSubMessage, Supervisor};

@@ -11,7 +11,7 @@ mod exec;
 mod specs;
 mod watch;
 
-pub use exec::{EXEC_PARTS, TransactionPart, exec_abort, scripts_named_by};
+pub use exec::{EXEC_PARTS, TransactionPart, exec_abort, scripts_named_by, visit_requests};
 pub(crate) use specs::ROWS;
 pub(crate) use watch::parse_watcher;
 pub use watch::{UNWATCH_KEYS, WATCH_KEYS};

@@ -28,6 +28,7 @@ use super::locked_slots::LockedSlots;
 use super::{offload, run};
 use crate::exec::invoke::Invocation;
 use crate::state::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
+use crate::state::memory::spill;
 use crate::state::node::Node;
 use crate::state::paused_slots::PauseMode;
 use crate::state::stats::{CallReport, Completion};
@@ -106,13 +107,13 @@ async fn wait_for_element(
                 return WaitOutcome::Reply(done);
             }
             Ok(Arrival::Enqueued(waiter)) => break waiter,
-            Ok(Arrival::Missing(values)) => match pinned.add(node, &call, values).await {
-                Ok(()) if request.cancellation.is_cancelled() => return WaitOutcome::NotRun,
-                Ok(()) => continue,
-                Err(error) => {
-                    return WaitOutcome::Reply(Completion::error(&error, CallReport::rejected()));
+            Ok(Arrival::Missing(values)) => {
+                pinned.add(node, values, true).await;
+                match request.cancellation.is_cancelled() {
+                    true => return WaitOutcome::NotRun,
+                    false => continue,
                 }
-            },
+            }
             Err(Refusal::NotRun(NotRun::Unavailable))
                 if refuses_writes || node.will_reopen(slot) || node.is_open(slot) => {}
             Err(refusal) => {
@@ -191,7 +192,7 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome 
     }
 }
 
-/// What has become of a request at its arrival.
+/// The outcome of the first attempt to run a blocking request.
 enum Arrival {
     Served(Completion),
     Enqueued(Arc<Waiter>),
@@ -203,12 +204,19 @@ enum Arrival {
 fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest) -> Arrival {
     let (node, slot) = (locked.invocation.node, locked.guards[0].slot());
     if node.spill.is_some() {
-        // Loaded first: an offload would pause the slot for the time of the read. Any other error comes again when the request runs.
+        // Loaded first: an offload would pause the slot for the time of the read.
         let mut context = locked.context(&call_of(&request));
         context.limit_cost();
         context.set_maxmemory(node.memory.max());
-        if context.load_values(request.spec, request.args.as_args()) == Err(Error::NeedsOffload) {
-            return Arrival::Missing(context.take_missing_values());
+        if !request.has_waited && spill::is_overdrawn(node) {
+            context.refuse_loads();
+        }
+        match context.load_values(request.spec, request.args.as_args()) {
+            Ok(()) => {}
+            Err(Error::NeedsOffload) => return Arrival::Missing(context.take_missing_values()),
+            Err(error) => {
+                return Arrival::Served(Completion::error(&error, CallReport::rejected()));
+            }
         }
     }
     if let Run::Blocking(BlockingSpec { pin: Some(pin), .. }) = request.spec.run {

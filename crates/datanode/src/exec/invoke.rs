@@ -5,8 +5,9 @@ use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
 
 use super::call::{Call, NotRun};
-use super::{blocking, load, supervisor};
+use super::{blocking, supervisor};
 use crate::state::busy_slots::{OffloadedCall, StopReason};
+use crate::state::memory::spill;
 use crate::state::node::{Node, SlotLock};
 use crate::state::pubsub::Publication;
 use crate::state::replication::{PUBLISHED_LATER, PendingMessagesGuard};
@@ -186,14 +187,18 @@ impl<'n> Invocation<'n> {
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,
     ) -> Outcome {
+        let (node, only_reads) = (self.node, call.spec.only_reads());
+        if !only_reads && !call.is_blocked && spill::is_overdrawn(node) {
+            context.refuse_loads();
+        }
         let outcome =
             context.load_values(call.spec, call.args).and_then(|()| self.run(call, context, reply));
+        if only_reads && context.has_loaded() {
+            context.unload_values(spill::room_for_read_bytes(node));
+        }
         if matches!(outcome, Err(Error::NeedsOffload)) {
-            self.deferred.get_or_insert_default().missing_values =
-                load::missing_values(context, call);
-        } else if let Some(spill) =
-            self.node.spill.as_ref().filter(|_| self.node.config.spill_eagerly)
-        {
+            self.deferred.get_or_insert_default().missing_values = context.take_missing_values();
+        } else if let Some(spill) = node.spill.as_ref().filter(|_| node.config.spill_eagerly) {
             context.spill_all();
             // With the slots locked, so that the next command has to read from the store.
             spill.flush();

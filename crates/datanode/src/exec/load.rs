@@ -1,29 +1,29 @@
 //! Runs a command that needs spilled values. They are read on another thread while its slots serve other clients, and stay pinned
-//! until it has run on its worker.
+//! until it has run.
 
-use annulet_commands::Context;
+use annulet_commands::{EXEC_PARTS, Spec, load_limit_bytes, resolve, visit_requests};
 use annulet_net::clock;
-use annulet_resp::{Error, Reply};
+use annulet_resp::{Args, Reply};
 use annulet_ring::Slot;
 use annulet_store::{SpilledValue, ValuePin};
 use bytes::BytesMut;
 use tokio::sync::SemaphorePermit;
 
-use super::admission::admit;
-use super::call::{Call, NotRun, OwnedCall};
+use super::call::{NotRun, OwnedCall};
 use super::invoke::Invocation;
 use super::run::run_any;
-use crate::state::memory::spill::{self, PINNED_BYTES_MAX, Spill};
+use crate::state::memory::spill::{self, PINNED_BYTES_MAX};
 use crate::state::node::Node;
-use crate::state::stats::{CallReport, Completion};
+use crate::state::stats::Completion;
 
 /// A script or SORT finds its undeclared keys one by one, and starts over for each. After this many attempts it counts as slow.
 const ATTEMPTS_MAX: usize = 256;
 /// The most bytes of the declared keys of a script or a transaction that are read before it has asked for them.
 const READ_AHEAD_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// While spilling frees no memory, values are loaded for reads up to 1/16 above the limit, and for other commands up to 1/8.
-const READ_OVERDRAFT_SHARE: u64 = 16;
-const OVERDRAFT_SHARE: u64 = 8;
+/// The most declared keys that are looked up for that, which takes a worker some milliseconds.
+const READ_AHEAD_KEYS_MAX: usize = 32 * 1024;
+/// The most permits of one command. Larger commands run one at a time, and leave permits for small ones.
+const PERMITS_MAX: u32 = PINNED_BYTES_MAX / 4 * 3;
 
 /// The values that are pinned for one command, within the node's budget.
 #[derive(Default)]
@@ -34,43 +34,56 @@ pub(super) struct PinnedValues<'n> {
 }
 
 impl<'n> PinnedValues<'n> {
-    /// Pins further values, once the spiller has made room for them.
-    ///
-    /// # Errors
-    /// `-OOM` if spilling is exhausted, and the command would take them into a memory that is over its limit.
+    /// Pins further values. With `needs_room` it first waits until the spiller has made room for them.
     pub(super) async fn add(
         &mut self,
         node: &'n Node,
-        call: &Call<'_>,
         missing: Vec<SpilledValue>,
-    ) -> Result<(), Error> {
-        let Some(spill) = &node.spill else { return Ok(()) };
-        spill::until_room(node).await;
-        if call.spec.loads_values()
-            && !call.spec.can_run_on_snapshot()
-            && !call.is_blocked
-            && is_overdrawn(node, OVERDRAFT_SHARE)
-        {
-            return Err(Error::OutOfMemory);
-        }
+        needs_room: bool,
+    ) {
+        let Some(spill) = &node.spill else { return };
         self.values.extend(missing);
         self.values.sort_unstable_by_key(SpilledValue::id);
         self.values.dedup_by_key(|value| value.id());
-        let bytes =
-            self.values.iter().map(SpilledValue::bytes).sum::<u64>().min(PINNED_BYTES_MAX.into())
-                as u32;
+        let bytes = self.values.iter().map(SpilledValue::bytes).sum::<u64>();
+        let permits = bytes.min(PERMITS_MAX.into()) as u32;
         self.permit = None;
-        self.permit = match spill.pin_budget.try_acquire_many(bytes) {
+        if needs_room {
+            // Without permits, which reads can use meanwhile.
+            spill::until_room(node).await;
+        }
+        self.permit = match spill.pin_budget.try_acquire_many(permits) {
             Ok(permit) => Some(permit),
             Err(_) => {
-                // A command that waits holds nothing, so the budget limits the memory, and there is no deadlock.
+                // A command that waits for permits holds nothing, so the budget limits the memory, and there is no deadlock.
                 self.pins.clear();
-                spill.pin_budget.acquire_many(bytes).await.ok()
+                spill.pin_budget.acquire_many(permits).await.ok()
             }
         };
-        // The earlier pins are dropped only now, so their values are not read again.
-        self.pins = spill::pin(node, self.values.clone()).await;
-        Ok(())
+        if needs_room {
+            // Earlier holders of the permits may have taken the room. The spiller needs no permit.
+            spill::until_room(node).await;
+        }
+        if !self.values.is_empty() {
+            // The earlier pins are dropped only now, so their values are not read again.
+            self.pins = spill::pin(node, self.values.clone()).await;
+        }
+    }
+
+    /// Pins what a slow command is known to need, so that its slots are not busy while the disk is read.
+    pub(super) async fn prepare_offload(
+        &mut self,
+        node: &'n Node,
+        call: &OwnedCall,
+        slots: &[Slot],
+    ) {
+        let has_stubs =
+            |&slot| node.lock(slot).is_none_or(|mut it| it.entries().spilled_bytes() > 0);
+        if node.spill.is_some() && slots.iter().any(has_stubs) {
+            self.add(node, declared_values(node, call), !call.head.spec.only_reads()).await;
+            // A script may run for ever. What it loads counts towards the memory limit of running scripts.
+            self.permit.take_if(|_| call.head.spec.runs_other_commands());
+        }
     }
 }
 
@@ -78,85 +91,73 @@ impl<'n> PinnedValues<'n> {
 /// milliseconds that `deadline` returns. The reply may still have to wait for its barrier.
 ///
 /// # Errors
-/// [`NotRun::NeedsOffload`] if the command is slow by itself.
-pub(super) async fn run(
-    node: &Node,
-    spill: &Spill,
+/// [`NotRun::NeedsOffload`] if the command is slow by itself. Then `pinned` holds no memory, but knows the values that were needed.
+pub(super) async fn run<'n>(
+    node: &'n Node,
+    pinned: &mut PinnedValues<'n>,
     call: &OwnedCall,
     slots: &[Slot],
     deadline: &impl Fn() -> u64,
 ) -> Result<Completion, NotRun> {
-    let mut pinned = PinnedValues::default();
-    for _ in 0..ATTEMPTS_MAX {
+    let spec = call.head.spec;
+    for attempt in 0..ATTEMPTS_MAX {
         if clock::boot_millis() >= deadline() {
             return Err(NotRun::Unavailable);
         }
-        // A read must not cause evictions. It leaves its values on disk if no others can take their place there.
-        let uses_snapshot = !pinned.pins.is_empty()
-            && call.head.spec.can_run_on_snapshot()
-            && (spill.lacks_candidates() || is_overdrawn(node, READ_OVERDRAFT_SHARE));
-        let missing = match attempt(node, call, slots, uses_snapshot)? {
-            Attempt::Done(done) => return Ok(done),
-            Attempt::Missing(values) => values,
-        };
-        if let Err(error) = pinned.add(node, &call.call(), missing).await {
-            return Ok(Completion::error(&error, CallReport::rejected()));
+        let (mut reply, mut invocation) = (BytesMut::new(), Invocation::new(node));
+        let result = run_any(
+            &mut invocation,
+            &call.call(),
+            slots,
+            &mut Reply::new(&mut reply, call.head.version),
+        );
+        let missing = invocation.deferred.as_mut().map(|it| std::mem::take(&mut it.missing_values));
+        invocation.finish();
+        let mut missing = missing.unwrap_or_default();
+        match result {
+            Err(NotRun::NeedsOffload) if missing.is_empty() => break,
+            Err(NotRun::NeedsOffload) => {}
+            result => return result.map(|()| Completion { reply, report: invocation.report }),
         }
+        if attempt == 0 && spec.runs_other_commands() {
+            missing.append(&mut declared_values(node, call));
+        }
+        // A read needs no room: it leaves its values on disk if there is none.
+        pinned.add(node, missing, !spec.only_reads()).await;
     }
+    (pinned.pins, pinned.permit) = (Vec::new(), None);
     Err(NotRun::NeedsOffload)
 }
 
-/// The outcome of one attempt to run a command.
-enum Attempt {
-    Done(Completion),
-    /// The command has had no effect, and needs these values.
-    Missing(Vec<SpilledValue>),
-}
-
-fn attempt(
-    node: &Node,
-    owned: &OwnedCall,
-    slots: &[Slot],
-    uses_snapshot: bool,
-) -> Result<Attempt, NotRun> {
-    let (call, mut out, mut invocation) = (owned.call(), BytesMut::new(), Invocation::new(node));
-    let reply = &mut Reply::new(&mut out, owned.head.version);
-    let result = match uses_snapshot {
-        false => run_any(&mut invocation, &call, slots, reply),
-        true => match admit(&mut invocation, &call, slots, |locked| locked.snapshot(&call)) {
-            Ok(mut snapshot) => invocation.invoke_unlocked(&call, &mut snapshot, reply),
-            Err(refusal) => refusal.answer(&mut invocation.report, &call, reply),
-        },
+/// Returns the spilled values of the keys among a request's arguments that it will probably need, as far as the limits allow.
+fn declared_values(node: &Node, call: &OwnedCall) -> Vec<SpilledValue> {
+    let (spec, db) = (call.head.spec, call.head.db);
+    let bytes_max = match spec.runs_other_commands() {
+        true => READ_AHEAD_BYTES_MAX,
+        false => load_limit_bytes(node.memory.max()),
     };
-    let missing = invocation.deferred.as_mut().map(|it| std::mem::take(&mut it.missing_values));
-    invocation.finish();
-    match missing.filter(|values| !values.is_empty()) {
-        Some(values) => Ok(Attempt::Missing(values)),
-        None => {
-            result.map(|()| Attempt::Done(Completion { reply: out, report: invocation.report }))
+    let (mut values, mut bytes, mut keys) = (Vec::new(), 0, 0);
+    let mut visit = |spec: &Spec, args: Args<'_>| {
+        keys += 1;
+        if spec.needs_values(args) || spec.runs_other_commands() {
+            for key in spec.keys.positions(args).map(|at| args.at(at)) {
+                let guard = node.lock(db.slot_of(key));
+                let value = guard.and_then(|mut it| it.entries().spilled(db, key).cloned());
+                (keys, bytes) = (keys + 1, bytes + value.as_ref().map_or(0, SpilledValue::bytes));
+                if keys > READ_AHEAD_KEYS_MAX || bytes > bytes_max {
+                    return false;
+                }
+                values.extend(value);
+            }
         }
+        keys <= READ_AHEAD_KEYS_MAX
+    };
+    if spec.name == EXEC_PARTS.name {
+        visit_requests(call.args.as_args(), |args| {
+            resolve(args).ok().is_none_or(|it| visit(it, args))
+        });
+    } else {
+        visit(spec, call.args.as_args());
     }
-}
-
-/// Returns the values that a command has missed. For a script or a transaction it adds those of the declared keys, which it would
-/// probably miss next.
-pub(super) fn missing_values(context: &mut Context<'_>, call: &Call<'_>) -> Vec<SpilledValue> {
-    let (mut missing, mut bytes) = (context.take_missing_values(), 0);
-    if !missing.is_empty() && call.spec.runs_other_commands() {
-        let fits = |value: &&SpilledValue| {
-            bytes += value.bytes();
-            bytes <= READ_AHEAD_BYTES_MAX
-        };
-        missing
-            .extend(call.keys().filter_map(|key| context.spilled(key)).take_while(fits).cloned());
-    }
-    missing
-}
-
-/// Returns whether spilling is exhausted, and the keys exceed the limit by more than this share of it.
-fn is_overdrawn(node: &Node, share: u64) -> bool {
-    let max = node.memory.max();
-    max > 0
-        && !spill::is_active(node)
-        && node.keyspace().used_bytes() > max.saturating_add(max / share)
+    values
 }

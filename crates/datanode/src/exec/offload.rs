@@ -9,11 +9,11 @@ use annulet_resp::Reply;
 use annulet_ring::Slot;
 use annulet_store::OwnedEntries;
 use bytes::BytesMut;
-use tokio::sync::oneshot;
+use tokio::sync::{AcquireError, OwnedMutexGuard, OwnedSemaphorePermit, oneshot};
 
 use super::admission::admit;
 use super::call::{NotRun, OwnedCall, Slots};
-use super::load;
+use super::load::{self, PinnedValues};
 use super::run::await_sendable;
 use crate::exec::call::Call;
 use crate::exec::invoke::Invocation;
@@ -41,37 +41,23 @@ pub(crate) async fn run(
     slots: Slots,
     deadline: impl Fn() -> u64,
 ) -> Result<Completion, NotRun> {
-    if let Some(spill) = node.spill.as_ref().filter(|_| !slots.is_empty()) {
-        match load::run(node, spill, &call, &slots, &deadline).await {
-            Err(NotRun::NeedsOffload) => {}
-            result => return Ok(await_sendable(node, call.head.spec, result?).await),
+    let mut pinned = PinnedValues::default();
+    if node.spill.is_some() && !slots.is_empty() {
+        let result = load::run(node, &mut pinned, &call, &slots, &deadline).await;
+        if result != Err(NotRun::NeedsOffload) {
+            drop(pinned);
+            return Ok(await_sendable(node, call.head.spec, result?).await);
         }
     }
     let reads_snapshot =
         call.head.spec.reads_whole_values() && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {
-        if call.is_blocked {
-            // Its slot is paused, so no other slow command is admitted there.
-            return (None, Arc::clone(&node.busy.unblock_threads).acquire_owned().await);
-        }
-        if reads_snapshot {
-            return (None, Arc::clone(&node.busy.snapshot_threads).acquire_owned().await);
-        }
-        if node.busy.defers_scripts.load(Relaxed)
-            && call.head.spec.runs_other_commands()
-            && !slots.is_empty()
-        {
-            // Until the slots have migrated.
-            std::future::pending::<()>().await;
-        }
-        let turn = node.busy.queue(slots.first().copied()).lock_owned().await;
-        let pause = Duration::from_nanos(turn.saturating_sub(clock::monotonic_nanos()));
-        if pause >= PAUSE_MIN {
-            tokio::time::sleep(pause).await;
-        }
-        (Some(turn), Arc::clone(&node.busy.checkout_threads).acquire_owned().await)
+        let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
+        // Only now, so that no pins wait behind another slow command.
+        pinned.prepare_offload(node, &call, &slots).await;
+        turn
     };
-    let (turn, permit) = tokio::select! {
+    let OffloadTurn { queue, permit } = tokio::select! {
         biased;
         turn = turn => turn,
         () = until_refused(node, &slots) => {
@@ -109,18 +95,56 @@ pub(crate) async fn run(
             Ok(Some(slots)) => run_checked_out(&mut invocation, &call, &offloaded, slots, reply),
         };
         invocation.finish();
-        if let Some(mut turn) = turn {
-            *turn = offloaded.next_turn_nanos();
+        if let Some(mut queue) = queue {
+            *queue = offloaded.next_turn_nanos();
         }
         // The permit goes with the reply, so that replies do not pile up before a worker that is behind.
         let result = result.map(|()| Completion { reply: out, report: invocation.report });
         drop(sender.send((result, permit)));
     });
     let result = result.await.map_or(Err(NotRun::Unavailable), |(result, _permit)| result);
+    drop(pinned);
     if result == Err(NotRun::Unavailable) {
         notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;
     }
     Ok(await_sendable(node, spec, result?).await)
+}
+
+/// The right to run a slow command.
+struct OffloadTurn {
+    /// The queue of its first slot, with the monotonic time in nanoseconds before which the next command does not begin.
+    queue: Option<OwnedMutexGuard<u64>>,
+    permit: Result<OwnedSemaphorePermit, AcquireError>,
+}
+
+/// Waits for a thread, and for the earlier slow commands of the first slot.
+async fn wait_for_turn(
+    node: &Node,
+    call: &OwnedCall,
+    slots: &[Slot],
+    reads_snapshot: bool,
+) -> OffloadTurn {
+    let (queue, threads) = if call.is_blocked {
+        // Its slot is paused, so no other slow command is admitted there.
+        (None, &node.busy.unblock_threads)
+    } else if reads_snapshot {
+        (None, &node.busy.snapshot_threads)
+    } else {
+        if node.busy.defers_scripts.load(Relaxed)
+            && call.head.spec.runs_other_commands()
+            && !slots.is_empty()
+        {
+            // Until the slots have migrated.
+            std::future::pending::<()>().await;
+        }
+        let queue = node.busy.queue(slots.first().copied()).lock_owned().await;
+        let pause = Duration::from_nanos(queue.saturating_sub(clock::monotonic_nanos()));
+        if pause >= PAUSE_MIN {
+            tokio::time::sleep(pause).await;
+        }
+        (Some(queue), &node.busy.checkout_threads)
+    };
+    OffloadTurn { queue, permit: Arc::clone(threads).acquire_owned().await }
 }
 
 /// Runs a command on the slots that it has checked out, and checks them in.

@@ -143,9 +143,8 @@ impl DataNode {
             .map(|path| open_value_store(path, config.spill_max))
             .transpose();
         let spill = spill.map_err(|error| StartError::Disk(error.to_string()))?;
-        let spill = spill.map(|store| Box::new(Spill::new(&config, store)));
         let mut node = Node::new((config, secret), resolved, workers, control);
-        node.spill = spill;
+        node.spill = spill.map(|store| Box::new(Spill::new(&node, store)));
         let node = Arc::new(match directory {
             Some(directory) => node.with_persistence(Persistence::new(directory)),
             None => node,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use annulet_commands::Spec;
 use annulet_resp::{OwnedArgs, Version};
 use annulet_ring::{NodeRef, Slot};
-use annulet_store::{Db, KeyChange};
+use annulet_store::{Db, KeyChange, ResidentKeys};
 use indexmap::IndexSet;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -69,6 +69,13 @@ impl BlockedRequest {
         let args = self.args.as_args();
         self.spec.awaited_keys(args).map(move |at| (self.db, args.at(at).to_vec()))
     }
+
+    /// Returns the request's other keys.
+    fn destinations(&self) -> impl Iterator<Item = DbKey> {
+        let args = self.args.as_args();
+        let positions = self.spec.keys.positions(args).skip(self.spec.awaited_keys(args).count());
+        positions.map(move |at| (self.db, args.at(at).to_vec()))
+    }
 }
 
 /// All requests that are blocked on this node.
@@ -81,9 +88,23 @@ struct BlockedQueues {
     queues: HashMap<DbKey, BTreeMap<ArrivalOrder, Arc<Waiter>>>,
     /// Number of requests in each slot.
     slots: HashMap<Slot, usize>,
+    /// Number of requests that will write to each key for which they do not wait, like the destination of BLMOVE.
+    destinations: HashMap<DbKey, usize>,
     arrivals: HashMap<Slot, Arc<tokio::sync::Mutex<()>>>,
     /// For each slot with an offloaded request: the keys whose queues are served after it, in order.
     ready_keys: HashMap<Slot, IndexSet<DbKey>>,
+}
+
+/// A blocked request is served before any other command of its slot, which would so have to wait for the disk too.
+impl ResidentKeys for BlockedClients {
+    fn contains(&self, db: Db, key: &[u8]) -> bool {
+        let table = self.0.lock();
+        if !table.slots.contains_key(&db.slot_of(key)) {
+            return false;
+        }
+        let key = (db, key.to_vec());
+        table.queues.contains_key(&key) || table.destinations.contains_key(&key)
+    }
 }
 
 impl BlockedClients {
@@ -99,6 +120,9 @@ impl BlockedClients {
         for key in waiter.request.keys() {
             table.queues.entry(key).or_default().insert(waiter.request.since, Arc::clone(waiter));
         }
+        for key in waiter.request.destinations() {
+            *table.destinations.entry(key).or_default() += 1;
+        }
     }
 
     /// Removes a request.
@@ -111,6 +135,11 @@ impl BlockedClients {
             }
             if queue.is_empty() {
                 table.queues.remove(&key);
+            }
+        }
+        for key in waiter.request.destinations() {
+            if let Some(count @ 2..) = table.destinations.remove(&key) {
+                table.destinations.insert(key, count - 1);
             }
         }
         if let Some(count @ 2..) = table.slots.remove(&waiter.slot) {

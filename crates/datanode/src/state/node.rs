@@ -61,7 +61,7 @@ pub(crate) struct Node {
     pub(crate) workers: Arc<Workers>,
     pub(crate) clients: Clients,
     /// Clients that wait in blocking commands such as BLPOP.
-    pub(crate) blocked: BlockedClients,
+    pub(crate) blocked: Arc<BlockedClients>,
     /// Subscribers of channels, and the messages for them.
     pub(crate) channels: Arc<PubSubBroker>,
     /// Refuses clients of other machines while no password is set.
@@ -160,7 +160,7 @@ impl Node {
             memory: MemoryLimit::of(&config),
             spill: None,
             channels: Arc::default(),
-            blocked: BlockedClients::default(),
+            blocked: Arc::default(),
             migration: SharedMigrationState::new(config.migration_rate_limit),
             replication: Arc::default(),
             persistence: None,

@@ -408,7 +408,7 @@ impl ControlLink<'_> {
                 .as_ref()
                 .is_some_and(|it| it.has_unsynced_topology()),
             is_loading: node.is_loading(),
-            spill: memory::spill::load(node),
+            spill: memory::spill::heartbeat_stats(node),
             unreachable: node.unreachable.ids(),
             is_full: unsharded_db_sizes::is_full(node, &databases),
             databases,

@@ -260,11 +260,6 @@ impl Drop for SpilledValueState {
 }
 
 impl ValuePin {
-    /// Returns the reason if the value could not be read.
-    pub fn error(&self) -> Option<&UnreadableValue> {
-        self.entry().err()
-    }
-
     /// Returns the value, unless it could not be read.
     pub fn value(&self) -> Option<Value<'_>> {
         self.entry().ok().map(Entry::value)

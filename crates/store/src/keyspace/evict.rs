@@ -1,6 +1,7 @@
 //! Eviction: visits the slots in turn and removes the least valuable of the entries that it looks at. Spilling selects entries in the same
 //! way, and moves their values to disk.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
@@ -76,12 +77,24 @@ pub struct EvictionResult {
     pub has_skipped: bool,
 }
 
+/// The keys whose values must not be spilled now.
+pub trait ResidentKeys: Send + Sync {
+    /// Returns whether a key is one of them. Is called with the key's slot locked.
+    fn contains(&self, db: Db, key: &[u8]) -> bool;
+}
+
+impl std::fmt::Debug for dyn ResidentKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ResidentKeys")
+    }
+}
+
 /// Evicts entries of one kind of databases and learns which are worth keeping.
 #[derive(Debug)]
 pub struct Evictor {
     kind: DbKind,
-    /// Whether it spills the values of both kinds instead. It rates them by the rule of `kind`.
-    spills: bool,
+    /// Set if it spills the values of both kinds instead. It rates them by the rule of `kind`.
+    spills: Option<Arc<dyn ResidentKeys>>,
     /// The slots that may have keys of that kind.
     slots: SlotSet,
     /// Selects which of equally cold entries are evicted. Changes after each pass over all slots.
@@ -109,7 +122,7 @@ impl Evictor {
         };
         Evictor {
             kind,
-            spills: false,
+            spills: None,
             slots,
             salt: seed,
             heat_tuner: HeatTuner::default(),
@@ -124,8 +137,8 @@ impl Evictor {
 
     /// Makes an evictor that removes no key, but moves values of both kinds of databases to the write buffer of the keyspace's
     /// [`SpillArea`](crate::SpillArea).
-    pub fn spiller(seed: u64) -> Evictor {
-        Evictor { spills: true, ..Evictor::new(DbKind::Sharded, seed) }
+    pub fn spiller(seed: u64, resident: Arc<dyn ResidentKeys>) -> Evictor {
+        Evictor { spills: Some(resident), ..Evictor::new(DbKind::Sharded, seed) }
     }
 
     /// Runs one round: looks at up to 4,096 entries and evicts the least valuable until enough memory is free. Skips
@@ -167,7 +180,7 @@ impl Evictor {
             };
             let mut entries = guard.entries();
             let next = self.examine(&mut entries, position, &mut round);
-            if entries.is_empty() && !self.spills {
+            if entries.is_empty() && self.spills.is_none() {
                 // The empty tables of all slots take megabytes, which a small cache needs for keys.
                 drop(entries.take_all(None));
             }
@@ -199,7 +212,7 @@ impl Evictor {
         // The slot may have millions of keys that the rule does not evict.
         let candidates =
             |db| if round.rule.volatile_only { slot.expires(db) } else { slot.len(db) };
-        if !self.spills && self.kind.databases().all(|db| candidates(db) == 0) {
+        if self.spills.is_none() && self.kind.databases().all(|db| candidates(db) == 0) {
             return None;
         }
         let (number, first) = parts_of(from);
@@ -224,7 +237,7 @@ impl Evictor {
             return next;
         }
         self.slots_without_eviction = 0;
-        if self.spills {
+        if self.spills.is_some() {
             self.found.drain(..).for_each(|index| slot.spill(index));
         } else {
             slot.shared.evicted_keys[self.kind as usize]
@@ -244,8 +257,10 @@ impl Evictor {
     fn evicts(&mut self, slot: &Entries<'_>, entry: &Entry, round: &mut EvictionRound) -> bool {
         let EvictionRound { rule, now, .. } = *round;
         round.entries += 1;
-        let is_candidate =
-            if self.spills { slot.may_spill(entry) } else { entry.db().kind() == self.kind };
+        let is_candidate = match &self.spills {
+            None => entry.db().kind() == self.kind,
+            Some(resident) => slot.may_spill(entry) && !resident.contains(entry.db(), entry.key()),
+        };
         if !is_candidate {
             return false;
         }
@@ -263,7 +278,7 @@ impl Evictor {
             (EvictionOrder::SoonestToExpire, None) => 0,
             (EvictionOrder::Random, _) => noise as usize % RANKS,
         };
-        // The disk space of a stub lets as many bytes leave the memory.
+        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
         let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
         self.threshold.count(rank, bytes);
         self.heat_tuner.seen(heat, access, coldness);

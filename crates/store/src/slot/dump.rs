@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use crate::entry::{Entry, SpilledValue, Value};
+use crate::entry::{Entry, SpilledValue, UnreadableValue, Value};
 use crate::log::CorruptEffects;
 use crate::primitives::varint::{ByteReader, put_bytes, put_deadline};
 use crate::primitives::{ClockShift, Db, DbKind, UnixMillis};
@@ -188,7 +188,11 @@ impl Entries<'_> {
                 if let Some(value) = held.entry.spilled() {
                     let entry = value.try_pin().and_then(|pin| loaded(&held.entry, &pin).ok());
                     let Some(entry) = entry else { break };
+                    let bytes = entry.allocated_bytes();
                     held.entry = entry;
+                    if !dump.memory.count(held, bytes) {
+                        return Err(DumpAborted);
+                    }
                 }
                 dump.sent = write_piece(&held.entry, dump.sent, out);
                 if let Some(held) = dump.queue.pop_front_if(|_| dump.sent.is_none()) {
@@ -212,7 +216,7 @@ impl Entries<'_> {
         Ok(token)
     }
 
-    /// Returns the spilled values that the next chunk of the dump with this token has to send. The caller checks their pins for errors.
+    /// Returns the spilled values that the next chunk of the dump with this token has to send.
     pub fn spilled_for_dump(&self, token: u64) -> Vec<SpilledValue> {
         let dump = self.metadata.dump().filter(|dump| dump.token == token);
         let values =
@@ -223,6 +227,12 @@ impl Entries<'_> {
             bytes - value.bytes() < CHUNK_BYTES_MAX as u64
         };
         values.take_while(fits).cloned().collect()
+    }
+
+    /// Returns the error, with its key, if the dump with this token cannot go on because its next value is pinned and unreadable.
+    pub fn unreadable_in_dump(&self, token: u64) -> Option<UnreadableValue> {
+        let stub = &self.metadata.dump().filter(|dump| dump.token == token)?.queue.front()?.entry;
+        loaded(stub, &stub.spilled()?.try_pin()?).err()
     }
 
     /// Writes the small entries of the cursor's block, and queues the large and the spilled ones. Returns false if those exceed the limit.

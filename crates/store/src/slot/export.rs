@@ -507,7 +507,10 @@ impl Entries<'_> {
 
 /// Appends the effects that create an entry, which must not be a stub.
 pub(super) fn write_entry(entry: &Entry, out: &mut Vec<u8>) {
-    debug_assert!(entry.spilled().is_none(), "a stub has no effects");
+    debug_assert!(
+        entry.spilled().is_none(),
+        "the value of a stub must be loaded before it is encoded"
+    );
     let (db, key, expires_at) = (entry.db(), entry.key(), entry.expires_at());
     match entry.value() {
         Value::String(value) => Effect::Put { db, key, value, expires_at }.encode(out),

@@ -18,6 +18,14 @@ pub struct SpilledEntries {
     bytes: usize,
 }
 
+/// The spilled values that some effects change or copy.
+pub struct EffectInputs {
+    /// The values.
+    pub values: Vec<SpilledValue>,
+    /// The length of those effects, in bytes.
+    pub effect_bytes: usize,
+}
+
 impl SpilledEntries {
     /// Reads the values, appends the effects that create their entries, and empties the list. Waits for the disk.
     ///
@@ -96,13 +104,34 @@ impl Entries<'_> {
         Ok(())
     }
 
-    /// Returns the spilled values that [`apply`](Self::apply) would read for these effects.
-    pub fn spilled_for_effects(&self, effects: &[u8]) -> Vec<SpilledValue> {
-        let keys = Effect::decode(effects).flatten().filter_map(|effect| effect.input());
-        let keys = keys.filter(|(db, key)| db.slot_of(key) == self.slot);
-        let mut values: Vec<_> = keys.filter_map(|(db, key)| self.spilled(db, key)).collect();
-        values.dedup_by_key(|value| value.id());
-        values.into_iter().cloned().collect()
+    /// Reverses a [`load`](Self::load) of `value`, which needs no write to disk. The key must not have been written since.
+    pub fn unload(&mut self, db: Db, key: &[u8], value: SpilledValue) {
+        let location = self.locate(db, key);
+        if let Some(entry) = location.bucket.and_then(|index| self.tables.get(index)) {
+            let stub = Entry::stub(entry.header(), value);
+            self.set(location, stub);
+        }
+    }
+
+    /// Returns the spilled values that [`apply`](Self::apply) would read for the first of these effects: for as many as need `bytes_max`
+    /// of them, but for one at least.
+    pub fn spilled_for_effects(&self, effects: &[u8], bytes_max: u64) -> EffectInputs {
+        let (mut decoder, mut values, mut bytes) = (Effect::decode(effects), Vec::new(), 0);
+        while self.spilled_bytes() > 0 {
+            let offset = decoder.offset();
+            let Some(Ok(effect)) = decoder.next() else { break };
+            let input = effect.input().filter(|(db, key)| db.slot_of(key) == self.slot);
+            let Some(value) = input.and_then(|(db, key)| self.spilled(db, key)) else { continue };
+            if values.last().map(SpilledValue::id) == Some(value.id()) {
+                continue;
+            }
+            bytes += value.bytes();
+            if bytes > bytes_max && !values.is_empty() {
+                return EffectInputs { values, effect_bytes: offset };
+            }
+            values.push(value.clone());
+        }
+        EffectInputs { values, effect_bytes: effects.len() }
     }
 
     /// Spills every value that can be spilled, in time proportional to the size of the slot. For tests.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
-    ClockShift, DbKind, DumpDecoder, Entries, EvictionGoal, EvictionOrder, EvictionRule, Evictor,
-    ExportProgress, Keyspace, MemoryValueStore, SpillArea, SpilledEntries, SpilledValue,
-    UnixMillis, ValueStore,
+    ClockShift, Db, DbKind, DumpDecoder, Effect, Entries, EvictionGoal, EvictionOrder,
+    EvictionRule, Evictor, ExportProgress, Keyspace, MemoryValueStore, ResidentKeys, SpillArea,
+    SpilledEntries, SpilledValue, UnixMillis, ValueStore,
 };
 
 use crate::{DAWN, contents, db, key, keyspace, slot};
@@ -241,8 +241,16 @@ fn a_dump_shows_the_spilled_values_of_its_first_moment() {
     }
 }
 
+struct FirstKey;
+
+impl ResidentKeys for FirstKey {
+    fn contains(&self, _: Db, name: &[u8]) -> bool {
+        name == key(0)
+    }
+}
+
 #[test]
-fn the_spiller_takes_cold_values_and_removes_no_key() {
+fn the_spiller_takes_cold_values_but_no_resident_one_and_removes_no_key() {
     let (node, now) = (Spilling::new(u64::MAX), UnixMillis(1_000_000));
     for number in 0..4000 {
         let written_at = if number % 2 == 0 { DAWN } else { now };
@@ -254,9 +262,11 @@ fn the_spiller_takes_cold_values_and_removes_no_key() {
             None,
         );
     }
-    let (mut spiller, rule) =
-        (Evictor::spiller(1), EvictionRule { volatile_only: false, first: EvictionOrder::Coldest });
-    while node.area.values() < 1000 {
+    let (mut spiller, rule) = (
+        Evictor::spiller(1, Arc::new(FirstKey)),
+        EvictionRule { volatile_only: false, first: EvictionOrder::Coldest },
+    );
+    while node.area.values() < 1999 {
         let goal = EvictionGoal { bytes: 50_000, samples: 16 };
         assert!(
             !spiller
@@ -267,5 +277,24 @@ fn the_spiller_takes_cold_values_and_removes_no_key() {
     let mut guard = node.keyspace.lock(slot());
     let entries = guard.entries();
     assert_eq!(entries.total_len(), 4000);
-    assert!((1..4000).step_by(2).all(|number| entries.spilled(db(0), &key(number)).is_none()));
+    let is_spilled = |number: &usize| entries.spilled(db(0), &key(*number)).is_some();
+    assert!((1..4000).step_by(2).filter(is_spilled).count() < 500);
+    assert!(!is_spilled(&0));
+}
+
+#[test]
+fn effects_are_split_by_the_size_of_the_spilled_values_that_they_change() {
+    let node = Spilling::new(u64::MAX);
+    let mut guard = node.keyspace.lock(slot());
+    let (mut entries, mut effects) = (guard.entries(), Vec::new());
+    for number in 0..10 {
+        entries.put(DAWN, db(0), &key(number), &value(number, 1000), None);
+        Effect::Append { db: db(0), key: &key(number), suffix: b"!" }.encode(&mut effects);
+    }
+    node.spill(&mut entries);
+    let part = |bytes_max| {
+        let inputs = entries.spilled_for_effects(&effects, bytes_max);
+        (inputs.values.len(), Effect::decode(&effects[..inputs.effect_bytes]).count())
+    };
+    assert_eq!([1, 3500, u64::MAX].map(part), [(1, 1), (3, 3), (10, 10)]);
 }

@@ -4,11 +4,9 @@
 //! changed anything; the DataNode pins the [missing values](Context::take_missing_values) and runs it again. On an offload thread
 //! values are read as they are needed.
 
-use std::fmt::Display;
-
 use annulet_catalogue::Flags;
 use annulet_resp::{Args, Error};
-use annulet_store::{Entries, SpilledValue, ValuePin};
+use annulet_store::{Entries, SpilledValue, UnreadableValue, ValuePin};
 
 use super::Context;
 use crate::api::spec::{Outcome, Spec};
@@ -16,16 +14,25 @@ use crate::api::spec::{Outcome, Spec};
 /// One command, script or transaction may load half of `maxmemory`, or this many bytes if that is more.
 const LOAD_LIMIT_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
+/// Returns the bytes of spilled values that one request may load.
+pub fn load_limit_bytes(maxmemory: u64) -> u64 {
+    if maxmemory == 0 { u64::MAX } else { LOAD_LIMIT_BYTES_MIN.max(maxmemory / 2) }
+}
+
 /// What a command has loaded, and what it still needs.
 #[derive(Default)]
 pub(super) struct LoadState {
+    /// Whether a load fails with `-OOM`.
+    is_refused: bool,
     loaded_bytes: u64,
+    /// The loaded values with their keys, unless the command is a script or a transaction.
+    loaded: Vec<(Vec<u8>, SpilledValue)>,
     missing: Vec<SpilledValue>,
 }
 
 impl Spec {
     /// Returns whether a request may look at the values of its keys. The commands of a script or a transaction decide for themselves.
-    fn needs_values(&self, args: Args<'_>) -> bool {
+    pub fn needs_values(&self, args: Args<'_>) -> bool {
         match self.name {
             "set" => args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")),
             "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "restore" | "del" | "unlink" => {
@@ -37,22 +44,18 @@ impl Spec {
             "ttl" | "pttl" | "expiretime" | "pexpiretime" | "persist" => false,
             "expire" | "pexpire" | "expireat" | "pexpireat" => false,
             "*watch" | "*unwatch" | "*copy-to" | "*move-to" | "*move-from" => false,
-            _ => !self.runs_other_commands() && self.loads_values(),
+            // Its key only names a slot.
+            "dumpslot" => false,
+            _ => !self.runs_other_commands(),
         }
     }
 
-    /// Returns whether the spilled values that the command needs come back into their slots. Those of a backup do not.
-    pub fn loads_values(&self) -> bool {
-        self.name != "dumpslot"
-    }
-
-    /// Returns whether the command only reads the keys among its arguments, so that it can run on a snapshot of them.
-    pub fn can_run_on_snapshot(&self) -> bool {
+    /// Returns whether the command changes no value, so that those it has loaded can be [unloaded](Context::unload_values).
+    #[inline]
+    pub fn only_reads(&self) -> bool {
         self.flags.contains(Flags::READ)
             && !self.flags.contains(Flags::MAY_REPLICATE)
-            && !self.flags.contains(Flags::SORTS)
             && !self.runs_other_commands()
-            && self.loads_values()
     }
 }
 
@@ -80,6 +83,31 @@ impl Context<'_> {
         if self.spilled(key).is_some() { self.load(vec![key]) } else { Ok(()) }
     }
 
+    /// Makes every load fail with `-OOM`.
+    pub fn refuse_loads(&mut self) {
+        self.load_state.get_or_insert_default().is_refused = true;
+    }
+
+    /// Returns whether the command has loaded a value.
+    #[inline]
+    pub fn has_loaded(&self) -> bool {
+        self.load_state.as_ref().is_some_and(|state| !state.loaded.is_empty())
+    }
+
+    /// Puts the stubs of the loaded values back, except for as many as it takes to reach `kept_bytes`. The command must
+    /// [only read](Spec::only_reads).
+    pub fn unload_values(&mut self, kept_bytes: u64) {
+        let loaded = self.load_state.as_mut().map(|state| std::mem::take(&mut state.loaded));
+        let (db, mut bytes) = (self.db, 0);
+        for (key, value) in loaded.unwrap_or_default() {
+            if bytes < kept_bytes {
+                bytes += value.bytes();
+            } else {
+                self.slot_of(&key).unload(db, &key, value);
+            }
+        }
+    }
+
     /// Returns the values for which the command has failed with [`Error::NeedsOffload`]; none if it is only slow.
     pub fn take_missing_values(&mut self) -> Vec<SpilledValue> {
         self.load_state.take().map(|state| state.missing).unwrap_or_default()
@@ -87,7 +115,7 @@ impl Context<'_> {
 
     /// Returns the value of a key if it is spilled.
     #[inline]
-    pub fn spilled(&self, key: &[u8]) -> Option<&SpilledValue> {
+    fn spilled(&self, key: &[u8]) -> Option<&SpilledValue> {
         let entries = &self.locked[self.index(key)];
         if entries.spilled_bytes() == 0 { None } else { entries.spilled(self.db, key) }
     }
@@ -98,29 +126,40 @@ impl Context<'_> {
     }
 
     #[cold]
-    fn load(&mut self, mut keys: Vec<&[u8]>) -> Outcome {
+    fn load(&mut self, keys: Vec<&[u8]>) -> Outcome {
+        // Redis has none of these errors, so no script or transaction is prepared to go on after them.
+        self.try_load(keys)
+            .map_err(|error| self.nested().map_or(error.clone(), |nested| nested.abort(error)))
+    }
+
+    fn try_load(&mut self, mut keys: Vec<&[u8]>) -> Outcome {
         let (now, db) = (self.now, self.db);
         // An expired key needs no value, and must be a miss even if that is unreadable.
-        keys.retain(|key| self.slot_of(key).peek(now, db, key).is_some());
+        keys.retain(|key| {
+            self.spilled(key).is_some() && self.slot_of(key).peek(now, db, key).is_some()
+        });
         keys.sort_unstable();
         keys.dedup();
         let values: Vec<_> = keys.iter().filter_map(|key| self.spilled(key).cloned()).collect();
-        let outcome =
-            self.count_loaded(values.iter().map(SpilledValue::bytes).sum()).and_then(|()| {
-                let _pins = self.pin(values)?;
-                keys.iter()
-                    .try_for_each(|key| self.slot_of(key).load(db, key))
-                    .map_err(|error| unreadable(&error))
-            });
-        // Redis has none of these errors, so no script or transaction is prepared to go on after them.
-        outcome.map_err(|error| self.nested().map_or(error.clone(), |nested| nested.abort(error)))
+        self.count_loaded(values.iter().map(SpilledValue::bytes).sum())?;
+        let _pins = self.pin(values.clone())?;
+        for (key, value) in keys.into_iter().zip(values) {
+            self.slot_of(key).load(db, key).map_err(unreadable)?;
+            if self.nested.is_none() {
+                self.load_state.get_or_insert_default().loaded.push((key.to_vec(), value));
+            }
+        }
+        Ok(())
     }
 
     fn count_loaded(&mut self, bytes: u64) -> Outcome {
         let (state, bytes_max) =
-            (self.load_state.get_or_insert_default(), LOAD_LIMIT_BYTES_MIN.max(self.maxmemory / 2));
+            (self.load_state.get_or_insert_default(), load_limit_bytes(self.maxmemory));
         state.loaded_bytes += bytes;
-        if self.maxmemory > 0 && state.loaded_bytes > bytes_max {
+        if state.is_refused && bytes > 0 {
+            return Err(Error::OutOfMemory);
+        }
+        if state.loaded_bytes > bytes_max {
             return Err(Error::Other(format!(
                 "OOM the request needs more than {bytes_max} bytes of spilled values at once. Use fewer keys, or raise 'maxmemory'"
             )));
@@ -147,7 +186,7 @@ impl Context<'_> {
 }
 
 /// Returns the reply to a command that needs a spilled value which cannot be read.
-pub(crate) fn unreadable(error: &dyn Display) -> Error {
+pub(crate) fn unreadable(error: UnreadableValue) -> Error {
     Error::Other(format!(
         "IOERR {error}. Check the node's spill-dir; SET and DEL replace the value"
     ))

@@ -10,7 +10,7 @@
 //! > DUMPSLOT greeting 7
 //! (error) TRYAGAIN The dump has ended: its slot has migrated, was flushed or has changed too much, or another dump has begun. Begin again with cursor 0
 
-use annulet_store::{DumpAborted, ValuePin};
+use annulet_store::DumpAborted;
 
 use crate::api::context::unreadable;
 use crate::api::prelude::*;
@@ -43,11 +43,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (now, kind, mut chunk) = (cx.now(), cx.db().kind(), Vec::new());
     let bytes_max = DUMP_LIMIT_BYTES_MIN.max(cx.maxmemory() / MAXMEMORY_SHARE);
     let spilled = cx.slot_of(args.at(1)).spilled_for_dump(cursor);
-    let pins = cx.pin(spilled)?;
-    if let Some(error) = pins.iter().find_map(ValuePin::error) {
-        return Err(unreadable(&format_args!(
-            "a spilled value of the slot cannot be read: {error}"
-        )));
+    let _pins = cx.pin(spilled)?;
+    if let Some(error) = cx.slot_of(args.at(1)).unreadable_in_dump(cursor) {
+        return Err(unreadable(error));
     }
     let next = cx.slot_of(args.at(1)).dump_chunk(now, kind, cursor, bytes_max, &mut chunk);
     let next = next.map_err(|DumpAborted| Error::TryAgain {

@@ -156,6 +156,19 @@ pub fn scripts_named_by(args: Args<'_>) -> Vec<Sha1> {
     requests.filter_map(|request| sha1(parse(request).as_args())).collect()
 }
 
+/// Calls `visit` with each request among the arguments of [`EXEC_PARTS`], for as long as it returns true.
+pub fn visit_requests(args: Args<'_>, mut visit: impl FnMut(Args<'_>) -> bool) {
+    let mut parser = RequestParser::new(Limits::default());
+    for part in args.iter().skip(2).step_by(2).filter_map(TransactionPart::decode) {
+        if let TransactionPart::Request(request) | TransactionPart::Continuation(request) = part
+            && !(matches!(parser.parse(request), Ok(Progress::Request { .. }))
+                && visit(parser.args(request)))
+        {
+            return;
+        }
+    }
+}
+
 /// Returns whether the name of a request's command may be that of a command that runs a script.
 fn names_script(request: &[u8]) -> bool {
     let mut lines = request.split(|&byte| byte == b'\n');

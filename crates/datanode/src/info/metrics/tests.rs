@@ -36,7 +36,7 @@ fn info_has_the_sections_of_redis_in_its_order() {
     assert_eq!(
         headings.join(" "),
         "Server Clients Memory Persistence Stats Replication CPU Modules Commandstats Errorstats \
-         Latencystats Cluster Annulet Keyspace"
+         Latencystats Cluster Annulet Spill Keyspace"
     );
     let snapshot = MetricsSnapshot::new(&node(), Mode::Standalone, 7001);
     let text = info(&snapshot, &|heading, is_default| is_default && heading != "Server");
@@ -125,7 +125,10 @@ fn names_for_prometheus_follow_its_rules() {
         let (name, kind) = line.split_once(' ').expect("a name and a type");
         assert!(names.insert(name.to_owned()), "{name} is there twice");
         assert!(name.starts_with("redis_") || name.starts_with("annulet_"), "{name}");
-        assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
+        assert!(
+            name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')),
+            "{name}"
+        );
         assert_eq!(name.ends_with("_total"), kind == "counter", "{name} is a {kind}");
     }
     for name in ["redis_config_maxclients", "redis_config_maxmemory", "redis_pubsub_channels"] {

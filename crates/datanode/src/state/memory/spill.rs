@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use annulet_cluster::message::SpillLoad;
+use annulet_cluster::message::SpillStats;
 use annulet_net::{LogRateLimiter, clock, random, task};
 use annulet_ring::Slot;
 use annulet_store::{
@@ -23,7 +23,6 @@ use tokio::sync::{Notify, Semaphore};
 pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
 use super::usage::RESERVE_SHARE;
 use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes};
-use crate::config::Config;
 use crate::state::node::Node;
 use crate::state::stats;
 
@@ -39,8 +38,12 @@ const WRITE_ERROR_MS: u64 = 10_000;
 const BACKOFF_FACTOR: u64 = 9;
 /// Reads from the store at a time.
 const READER_THREADS_MAX: usize = 16;
-/// Bytes of values that waiting commands have pinned together. A command that needs more runs alone.
+/// Bytes of values that all commands together have pinned. One larger command may exceed it.
 pub(crate) const PINNED_BYTES_MAX: u32 = 64 * 1024 * 1024;
+/// While spilling is exhausted, values that are read stay in memory up to 1/16 above the limit.
+const READ_OVERDRAFT_SHARE: u64 = 16;
+/// The most bytes of spilled values that the effects of a migration or of the log load at a time.
+const EFFECT_INPUT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// The spilled values of a node, and the state of its spiller.
 pub(crate) struct Spill {
@@ -57,7 +60,7 @@ pub(crate) struct Spill {
     /// Whether that search has skipped a busy slot.
     has_skipped: AtomicBool,
     /// The [bytes](SpillArea::bytes) that the store held when the latest write failed; `u64::MAX` if it has succeeded.
-    capacity_bytes: AtomicU64,
+    bytes_at_write_failure: AtomicU64,
     /// The latest error of a write, and its boot time in milliseconds.
     write_error: Mutex<Option<(String, u64)>>,
     has_waiters: AtomicBool,
@@ -84,15 +87,15 @@ pub(crate) enum SpillRoom {
 }
 
 impl Spill {
-    pub(crate) fn new(config: &Config, store: Box<dyn ValueStore>) -> Self {
+    pub(crate) fn new(node: &Node, store: Box<dyn ValueStore>) -> Self {
         let store = Arc::new(MeasuredStore::new(store));
         let search = CandidateSearch {
-            spiller: Evictor::spiller(random::u64()),
+            spiller: Evictor::spiller(random::u64(), node.blocked.clone()),
             found_bytes: 0,
             backoff_until_ms: 0,
         };
         Self {
-            area: SpillArea::new(store.clone(), config.spill_min_value_size),
+            area: SpillArea::new(store.clone(), node.config.spill_min_value_size),
             store,
             pin_budget: Semaphore::new(PINNED_BYTES_MAX as usize),
             readers: Arc::new(Semaphore::new(READER_THREADS_MAX)),
@@ -100,7 +103,7 @@ impl Spill {
             flushing: Mutex::default(),
             lacks_candidates: AtomicBool::new(false),
             has_skipped: AtomicBool::new(false),
-            capacity_bytes: AtomicU64::new(u64::MAX),
+            bytes_at_write_failure: AtomicU64::new(u64::MAX),
             write_error: Mutex::default(),
             has_waiters: AtomicBool::new(false),
             wake: Notify::new(),
@@ -114,7 +117,7 @@ impl Spill {
 
     /// Returns whether a write has failed, and too little has been freed in the store since.
     fn is_disk_full(&self) -> bool {
-        self.area.bytes() >= self.capacity_bytes.load(Relaxed)
+        self.area.bytes() >= self.bytes_at_write_failure.load(Relaxed)
     }
 
     /// Returns why a recent write has failed.
@@ -174,7 +177,7 @@ impl Spill {
             let now_ms = clock::boot_millis();
             search.backoff_until_ms =
                 now_ms + (BACKOFF_FACTOR * (now_ms - started_ms)).max(INTERVAL.as_millis() as u64);
-            // If values keep coming and there is room for them, writers had better wait for the next search than evict.
+            // Values that have arrived since the previous search show that spilling still works: then writes wait, and evict nothing.
             let has_found = std::mem::take(&mut search.found_bytes) > 0;
             lacks_candidates = !has_found || exceeds(node, load_limit(node.memory.max()));
         }
@@ -201,10 +204,10 @@ impl Spill {
         let _flushing = self.flushing.lock();
         let has_values = self.area.buffered_bytes() > 0;
         match self.area.flush() {
-            Ok(()) if has_values => self.capacity_bytes.store(u64::MAX, Relaxed),
+            Ok(()) if has_values => self.bytes_at_write_failure.store(u64::MAX, Relaxed),
             Ok(()) => {}
             Err(error) => {
-                self.capacity_bytes
+                self.bytes_at_write_failure
                     .store(self.area.bytes().saturating_sub(self.area.buffered_bytes()), Relaxed);
                 LOG.log(|others| tracing::warn!(%error, others, "values cannot be spilled, so the eviction policy applies"));
                 *self.write_error.lock() = Some((error.to_string(), clock::boot_millis()));
@@ -222,14 +225,41 @@ fn exceeds(node: &Node, bytes: u64) -> bool {
     node.memory.max() > 0 && counted_bytes(node) > bytes
 }
 
+/// Returns whether the keys alone exceed the limit by more than `1 / share` of it.
+fn exceeds_limit_by(node: &Node, share: u64) -> bool {
+    let max = node.memory.max();
+    max > 0 && node.keyspace().used_bytes() > max.saturating_add(max / share)
+}
+
 /// Returns whether the node relies on spilling now, and so evicts nothing.
 pub(crate) fn is_active(node: &Node) -> bool {
-    let overdraft = || node.memory.max().saturating_add(node.memory.max() / OVERDRAFT_SHARE);
     node.spill.as_ref().is_some_and(|spill| {
         // The values of a busy slot can be spilled later.
-        let waits_for_slot = || spill.has_skipped.load(Relaxed) && !exceeds(node, overdraft());
+        let waits_for_slot =
+            || spill.has_skipped.load(Relaxed) && !exceeds_limit_by(node, OVERDRAFT_SHARE);
         !spill.is_disk_full() && (!spill.lacks_candidates() || waits_for_slot())
     })
+}
+
+/// Returns whether spilling is exhausted, and memory so far above the limit that no value may be loaded to be changed.
+#[inline]
+pub(crate) fn is_overdrawn(node: &Node) -> bool {
+    !is_active(node) && exceeds_limit_by(node, OVERDRAFT_SHARE)
+}
+
+/// Returns how many bytes of the values that a read has loaded may stay in memory.
+pub(crate) fn room_for_read_bytes(node: &Node) -> u64 {
+    let has_room = match is_active(node) {
+        // A read must not cause evictions: another value has to be able to take its place on disk.
+        _ if node.spill.as_ref().is_some_and(|spill| spill.lacks_candidates()) => false,
+        true => !exceeds(node, load_limit(node.memory.max())),
+        false => !exceeds_limit_by(node, READ_OVERDRAFT_SHARE),
+    };
+    match node.memory.max() {
+        0 => u64::MAX,
+        max if has_room => max / HEADROOM_SHARE,
+        _ => 0,
+    }
 }
 
 /// Returns whether spilling has made room for a write. The caller must have subscribed to the node's changes.
@@ -276,7 +306,7 @@ pub(crate) async fn pin(node: &Node, values: Vec<SpilledValue>) -> Vec<ValuePin>
     reading.await.unwrap_or_default()
 }
 
-/// Spills on the calling thread until there is room, or spilling is exhausted. For loading a data directory.
+/// Spills on the calling thread until there is room, or spilling is exhausted.
 pub(crate) fn make_room_blocking(node: &Node) {
     let Some(spill) = &node.spill else { return };
     while Spill::excess_bytes(node) > 0 {
@@ -287,11 +317,30 @@ pub(crate) fn make_room_blocking(node: &Node) {
     }
 }
 
-/// Returns the spilled values that have to be pinned, so that these effects are applied without I/O. Locks the slot if the node spills.
-#[inline]
-pub(crate) fn values_for_effects(node: &Node, slot: Slot, effects: &[u8]) -> Vec<SpilledValue> {
-    let guard = node.spill.as_ref().and_then(|_| node.lock(slot));
-    guard.map(|mut guard| guard.entries().spilled_for_effects(effects)).unwrap_or_default()
+/// Calls `apply` with consecutive parts of some effects, each with its spilled values pinned, and makes room between them. Waits for
+/// the disk. No slot may be locked.
+pub(crate) fn apply_in_parts<E>(
+    node: &Node,
+    slot: Slot,
+    mut effects: &[u8],
+    mut apply: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    loop {
+        let Some(mut guard) = node.spill.as_ref().and_then(|_| node.lock(slot)) else {
+            return apply(effects);
+        };
+        let inputs = guard.entries().spilled_for_effects(effects, EFFECT_INPUT_BYTES_MAX);
+        drop(guard);
+        let pins: Vec<_> = inputs.values.iter().map(SpilledValue::pin).collect();
+        let (part, rest) = effects.split_at(inputs.effect_bytes);
+        apply(part)?;
+        if rest.is_empty() {
+            return Ok(());
+        }
+        drop((pins, inputs));
+        make_room_blocking(node);
+        effects = rest;
+    }
 }
 
 /// Returns the bytes that spilled values would take in memory.
@@ -301,14 +350,15 @@ pub(crate) fn spilled_bytes(node: &Node) -> u64 {
 
 /// Returns roughly how many bytes of values the node can hold on disk, including those that it has.
 pub(crate) fn capacity_bytes(node: &Node) -> u64 {
-    spilled_bytes(node).max(if is_active(node) { node.config.spill_max } else { 0 })
+    // A file that is written for the first time takes up to an eighth more than its values.
+    spilled_bytes(node).max(if is_active(node) { node.config.spill_max / 9 * 8 } else { 0 })
 }
 
 /// Returns the figures for the heartbeat.
-pub(crate) fn load(node: &Node) -> Option<Box<SpillLoad>> {
+pub(crate) fn heartbeat_stats(node: &Node) -> Option<Box<SpillStats>> {
     let spill = node.spill.as_ref()?;
     let counters = &spill.store.counters;
-    Some(Box::new(SpillLoad {
+    Some(Box::new(SpillStats {
         values: spill.area.values(),
         disk_bytes: spill.store.size_bytes(),
         disk_bytes_max: node.config.spill_max,

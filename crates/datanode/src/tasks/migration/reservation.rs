@@ -71,9 +71,9 @@ impl<'a> MemoryReservation<'a> {
         }
         if self.memory_bytes <= self.granted_bytes {
             // The grant has counted on the spill file, which may have turned out not to take these values.
-            let is_void =
+            let needs_recheck =
                 self.memory_bytes > 0 && self.node.spill.is_some() && !spill::is_active(self.node);
-            return if is_void { self.reserve(0, 0) } else { Ok(()) };
+            return if needs_recheck { self.reserve(0, 0) } else { Ok(()) };
         }
         self.granted_bytes = self.memory_bytes;
         self.reserve(0, ImportCapacity::of(self.node).limit_bytes(0) / GROWTH_SHARE)

@@ -14,7 +14,7 @@ use annulet_commands::Mode;
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Progress, RequestParser, write_request};
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, Digest, SpilledValue, UnixMillis};
+use annulet_store::{ClockShift, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
@@ -280,20 +280,18 @@ impl Importer<'_> {
             return Err("DATA for a slot that is not being imported".to_owned().into());
         };
         digest.update(effects);
-        let _pins: Vec<_> = spill::values_for_effects(self.node, slot, effects)
-            .iter()
-            .map(SpilledValue::pin)
-            .collect();
-        let (before, after) = measured(&self.node.stats, || -> Result<_, String> {
-            let mut guard = self.node.keyspace().lock(slot);
-            check_importing(guard.companion().state(), batch.attempt, slot)?;
-            let mut entries = guard.entries();
-            let before = entries.used_bytes() + entries.spilled_bytes();
-            entries.apply(effects, shift).map_err(|error| format!("slot {slot}: {error}"))?;
-            Ok((before, entries.used_bytes() + entries.spilled_bytes()))
-        })?;
-        batch.grow(self.node, slot, before, after);
-        Ok(())
+        spill::apply_in_parts(self.node, slot, effects, |effects| {
+            let (before, after) = measured(&self.node.stats, || -> Result<_, String> {
+                let mut guard = self.node.keyspace().lock(slot);
+                check_importing(guard.companion().state(), batch.attempt, slot)?;
+                let mut entries = guard.entries();
+                let before = entries.used_bytes() + entries.spilled_bytes();
+                entries.apply(effects, shift).map_err(|error| format!("slot {slot}: {error}"))?;
+                Ok((before, entries.used_bytes() + entries.spilled_bytes()))
+            })?;
+            batch.grow(self.node, slot, before, after);
+            Ok(())
+        })
     }
 
     /// Evicts keys for what has arrived, as a write would: the background eviction may be slower than the source.

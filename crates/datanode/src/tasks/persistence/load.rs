@@ -97,13 +97,12 @@ fn apply(
 ) -> Result<(), String> {
     match record {
         Record::Changes { slot, sequence, effects } => {
-            let mut guard = node.keyspace().lock(slot);
-            let mut entries = guard.entries();
-            entries
-                .apply(effects, shift)
-                .map_err(|error| format!("slot {slot}: {error} of a record in the block"))?;
-            entries.set_sequence(sequence);
-            drop(guard);
+            spill::apply_in_parts(node, slot, effects, |effects| {
+                let mut guard = node.keyspace().lock(slot);
+                let mut entries = guard.entries();
+                entries.apply(effects, shift).map(|_| entries.set_sequence(sequence))
+            })
+            .map_err(|error| format!("slot {slot}: {error} of a record in the block"))?;
             spill::make_room_blocking(node);
         }
         Record::Reset { slot, keys } => {

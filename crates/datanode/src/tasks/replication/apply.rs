@@ -5,11 +5,10 @@ use std::sync::Arc;
 use annulet_cluster::slot::{Access, Assignment, RecordAction, Role};
 use annulet_net::clock;
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, Effect, KeyHash, SpilledValue};
+use annulet_store::{ClockShift, Effect, KeyHash, SpilledValue, ValuePin};
 use smallvec::SmallVec;
 
 use crate::state::busy_slots::OffloadedCall;
-use crate::state::memory::spill;
 use crate::state::node::{Node, SlotLock};
 use crate::state::replication::NO_SEQUENCE;
 use crate::state::replication::record::{Attach, Changes, Record, RecordBody};
@@ -47,12 +46,21 @@ fn are_slow(changes: &Changes<'_>) -> bool {
     changes.is_slow || changes.effects.len() > SHORT_EFFECTS_BYTES_MAX
 }
 
-/// Returns the spilled values that a record needs, if applying it now would wait for the disk.
+/// Pins the spilled values that a record needs, so that it can be applied without I/O.
+///
+/// # Errors
+/// Those values, if one has to be read from disk.
 #[inline]
-pub(super) fn missing_values(node: &Node, record: &Record<'_>) -> Option<Vec<SpilledValue>> {
-    let (RecordBody::Changes(changes), Some(_)) = (&record.body, &node.spill) else { return None };
-    let values = spill::values_for_effects(node, record.slot, changes.effects);
-    values.iter().any(|value| value.try_pin().is_none()).then_some(values)
+pub(super) fn try_pin_inputs(
+    node: &Node,
+    record: &Record<'_>,
+) -> Result<Vec<ValuePin>, Vec<SpilledValue>> {
+    let (RecordBody::Changes(changes), Some(_)) = (&record.body, &node.spill) else {
+        return Ok(Vec::new());
+    };
+    let Some(mut guard) = node.lock(record.slot) else { return Ok(Vec::new()) };
+    let values = guard.entries().spilled_for_effects(changes.effects, u64::MAX).values;
+    values.iter().map(SpilledValue::try_pin).collect::<Option<_>>().ok_or(values)
 }
 
 /// Prefetches the first key of each of the next few records of `input`. Returns their length in bytes.

@@ -12,7 +12,7 @@ use annulet_ring::{NodeRef, SlotSet};
 use annulet_store::{ClockShift, SpilledValue, UnixMillis};
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::apply::{Applier, RefusedRecord, is_slow, missing_values, prefetch};
+use super::apply::{Applier, RefusedRecord, is_slow, prefetch, try_pin_inputs};
 use super::frames::{AckFrame, RecordsFrame, TailFrame};
 use crate::peer::wire::LIMITS;
 use crate::state::memory::replicas::{make_room_for_replica, pressure_on};
@@ -124,7 +124,8 @@ impl Receiver<'_> {
                 if let Some(tail) = TailFrame::decode(parser.args(input)) {
                     // Its sender may have a stream of its own, which must not wait.
                     drop(inbound);
-                    apply_tail(self.node, tail.records, self.clock.heard(tail.now, received_at));
+                    apply_tail(self.node, tail.records, self.clock.heard(tail.now, received_at))
+                        .await;
                     return Ok(());
                 }
                 let frame = RecordsFrame::decode(parser.args(input))
@@ -309,12 +310,12 @@ fn apply_short_records(
             Ok(record) if is_slow(&record) => {
                 BatchEnd::Slow(input.len() - rest.len() - applied_bytes)
             }
-            Ok(record) if let Some(values) = missing_values(node, &record) => {
-                BatchEnd::Spilled(values)
-            }
-            Ok(record) => match applier.apply(node, record) {
-                Ok(()) => continue,
-                Err(refused) => BatchEnd::Refused(refused),
+            Ok(record) => match try_pin_inputs(node, &record) {
+                Err(values) => BatchEnd::Spilled(values),
+                Ok(_pins) => match applier.apply(node, record) {
+                    Ok(()) => continue,
+                    Err(refused) => BatchEnd::Refused(refused),
+                },
             },
         };
         return Ok((applied_bytes, end));
@@ -322,10 +323,14 @@ fn apply_short_records(
 }
 
 /// Applies those records of a failed owner, from another replica, that continue a copy of this node.
-fn apply_tail(node: &Node, mut records: &[u8], shift: ClockShift) {
+async fn apply_tail(node: &Node, mut records: &[u8], shift: ClockShift) {
     let applier = Applier::new(shift, false);
     while let Ok(record) = Record::decode(&mut records) {
         if matches!(record.body, RecordBody::Changes(_)) && !is_slow(&record) {
+            let _pins = match try_pin_inputs(node, &record) {
+                Ok(pins) => pins,
+                Err(values) => spill::pin(node, values).await,
+            };
             // Duplicates are ignored, and so are records after a gap.
             let _ = applier.apply(node, record);
         }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The state of a node's spill file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SpillLoad {
+pub struct SpillStats {
     /// The number of spilled values, also of replicas.
     pub values: u64,
     /// The size of the file in bytes.
