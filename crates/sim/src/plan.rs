@@ -146,6 +146,8 @@ impl RunPlan {
         let mut plan = Self::without_persistence(seed, options);
         plan.add_persistence(seed, options);
         plan.add_etcd(seed, options);
+        plan.spills =
+            options.spill.unwrap_or(Random::new(seed, SPILL_STREAM).percent(SPILL_PERCENT));
         plan
     }
 
@@ -248,7 +250,7 @@ impl RunPlan {
             replication,
             persistence: None,
             has_etcd: false,
-            spills: options.spill.unwrap_or(Random::new(seed, SPILL_STREAM).percent(SPILL_PERCENT)),
+            spills: false,
             is_single_crash,
             changes,
             faults,

@@ -38,8 +38,11 @@ impl<'n> LockedSlots<'_, 'n> {
         if call.dedup.is_some() && result.is_ok() {
             self.record_reply(call, reply.whole_since(start));
         }
+        // An attempt that has to be repeated counts as a run only if it has changed something, which would be a fault.
         #[cfg(annulet_sim)]
-        self.sim_record(call, before);
+        if result.is_ok() || before != crate::state::sim_hooks::sequences(self.guards) {
+            self.sim_record(call, before);
+        }
         result
     }
 
