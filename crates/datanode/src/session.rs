@@ -84,6 +84,9 @@ const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 const OUTPUT_BYTES_SHORT: usize = 16 * 1024;
 /// Bytes of requests that are read while a command of the connection waits for a slot or another node.
 const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
+/// Replaces [`WAITING_BYTES_MAX`] and [`READ_AHEAD_BYTES_MAX`] while the buffers of all clients take much of their limit, so that
+/// requests wait in the sockets and no client is closed for them.
+const REQUEST_BYTES_SHORT: usize = 32 * 1024;
 /// How often the buffers of a connection are measured while they share values with other holders, which may drop them.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the client may take no bytes of the last replies before a connection is closed.
@@ -369,7 +372,15 @@ impl Connection {
     /// Whether the next request may run: there is room for its reply, and for the request if it has to wait.
     #[inline(always)]
     fn has_room(&self) -> bool {
-        self.has_room_for_replies() && self.shared.has_room(WAITING_COMMANDS_MAX, WAITING_BYTES_MAX)
+        let bytes_fit = |bytes| self.may_buffer(bytes, WAITING_BYTES_MAX);
+        self.has_room_for_replies() && self.shared.has_room(WAITING_COMMANDS_MAX, bytes_fit)
+    }
+
+    /// Whether more requests may be added to `bytes` of them that cannot run yet.
+    #[inline(always)]
+    fn may_buffer(&self, bytes: usize, bytes_max: usize) -> bool {
+        bytes < REQUEST_BYTES_SHORT
+            || bytes < bytes_max && !self.shared.node.clients.is_memory_short()
     }
 
     fn has_room_for_replies(&self) -> bool {
@@ -391,7 +402,11 @@ impl Connection {
         }
         // Some clients read replies only after they have sent all of their requests.
         self.session.authenticated
-            && (!self.has_room_for_replies() || self.socket.input.len() < READ_AHEAD_BYTES_MAX)
+            && (!self.has_room_for_replies()
+                || self.may_buffer(
+                    self.socket.input.len() + self.parser.memory_bytes(),
+                    READ_AHEAD_BYTES_MAX,
+                ))
     }
 
     /// Reports a change in the memory of the buffers to the registry of clients.

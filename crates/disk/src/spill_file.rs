@@ -21,8 +21,8 @@ pub const SPILL_FILE_BYTES_MIN: u64 = 2 * WAL_BYTES_MAX;
 
 /// The subfolder of `spill_dir` with the files. It lets `spill_dir` and `data_dir` be the same directory.
 const FOLDER: &str = "spill";
-/// The database, its write-ahead log, and the index of that.
-const FILES: [&str; 3] = ["values.sqlite", "values.sqlite-wal", "values.sqlite-shm"];
+/// The database and its write-ahead log.
+const FILES: [&str; 2] = ["values.sqlite", "values.sqlite-wal"];
 const PAGE_BYTES: u64 = 4096;
 /// The write-ahead log is copied to the database when it has this many bytes.
 const CHECKPOINT_BYTES: u64 = 4 * 1024 * 1024;
@@ -78,8 +78,7 @@ impl SpillFile {
         }
         let path = folder.join(FILES[0]);
         let create = || {
-            let writer =
-                connect(&path, OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)?;
+            let writer = connect(&path, OpenFlags::SQLITE_OPEN_CREATE)?;
             writer.execute_batch(&format!(
                 "PRAGMA page_size = {PAGE_BYTES};
                  PRAGMA journal_mode = WAL;
@@ -107,7 +106,7 @@ impl SpillFile {
     /// Makes changes in one transaction, within the limits of the file and of its write-ahead log.
     fn transact(&self, change: impl FnOnce(&Connection) -> rusqlite::Result<()>) -> io::Result<()> {
         let mut writer = self.writer.lock();
-        let [database_bytes, wal_bytes, _] = self.file_sizes();
+        let [database_bytes, wal_bytes] = self.file_sizes();
         let growth_bytes = fs::available_bytes(&self.folder)?.saturating_sub(FREE_BYTES_MIN);
         // SQLite raises the limit to the pages that it has, and takes 0 for "unchanged".
         let pages_max =
@@ -132,7 +131,7 @@ impl SpillFile {
     }
 
     /// Returns the sizes of [`FILES`]. Opens none of them: closing a file would release SQLite's POSIX locks on it.
-    fn file_sizes(&self) -> [u64; 3] {
+    fn file_sizes(&self) -> [u64; 2] {
         FILES.map(|name| fs::size(&self.folder.join(name)).unwrap_or(0))
     }
 }
@@ -152,10 +151,7 @@ impl ValueStore for SpillFile {
     fn read(&self, id: u64) -> io::Result<Vec<u8>> {
         let idle = self.readers.lock().pop();
         let reader = idle
-            .map_or_else(
-                || connect(&self.folder.join(FILES[0]), OpenFlags::SQLITE_OPEN_READ_ONLY),
-                Ok,
-            )
+            .map_or_else(|| connect(&self.folder.join(FILES[0]), OpenFlags::empty()), Ok)
             .map_err(io_error)?;
         let row = reader.prepare_cached("SELECT value FROM spilled WHERE id = ?").and_then(
             |mut select| select.query_row([id.cast_signed()], |row| row.get(0)).optional(),
@@ -193,8 +189,11 @@ impl ValueStore for SpillFile {
     }
 }
 
-fn connect(path: &Path, access: OpenFlags) -> rusqlite::Result<Connection> {
-    let connection = Connection::open_with_flags(path, access | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+fn connect(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
+    // "unix-excl" keeps the index of the write-ahead log on the heap. In a mapped file, an I/O error would end the process with SIGBUS.
+    // It needs every connection to be writable.
+    let flags = flags | OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags_and_vfs(path, flags, "unix-excl")?;
     connection.busy_timeout(BUSY_TIMEOUT)?;
     connection.execute_batch("PRAGMA synchronous = OFF; PRAGMA cache_size = -512;")?;
     Ok(connection)
@@ -256,6 +255,9 @@ mod tests {
         let store = open().expect("a store");
         store.write(batch(0..1)).expect("written");
         assert!(matches!(open(), Err(DiskError::InUse { .. })));
+        assert_eq!(store.read(0).expect("a value"), batch(0..1)[0].bytes);
+        let files = std::fs::read_dir(directory.path().join(FOLDER)).expect("a folder").flatten();
+        assert!(files.map(|it| it.file_name()).all(|it| !it.to_string_lossy().ends_with("-shm")));
         drop(store);
         assert!(open().expect("a store").read(0).is_err());
     }

@@ -228,6 +228,42 @@ fn slow_reads_of_more_than_the_memory_leave_their_values_on_disk() {
 }
 
 #[test]
+fn slow_scripts_that_load_more_than_the_memory_cause_no_eviction_and_no_error() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0];
+    [port, port + UNSHARDED].into_iter().for_each(fill);
+    std::thread::scope(|scope| {
+        let scripts = scope.spawn(|| {
+            let script = "for n = 0, 1999 do redis.call('STRLEN', 'k' .. n) end for n = 1, 1e6 do end return 1";
+            let mut client = Client::connect(port + UNSHARDED);
+            (0..8).for_each(|_| assert_eq!(client.call(&["EVAL_RO", script, "0"]), Value::Integer(1)));
+        });
+        let mut client = Client::connect(port);
+        while !scripts.is_finished() {
+            assert_eq!(client.call(&["SET", "k0", &value(0)]), Value::ok());
+        }
+    });
+    assert_eq!(info(port, "evicted_keys"), 0);
+}
+
+#[test]
+fn writers_whose_requests_exceed_the_limit_for_buffers_wait_and_stay_connected() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0];
+    std::thread::scope(|scope| {
+        for writer in 0..8 {
+            scope.spawn(move || {
+                let requests: Vec<_> = (writer * 1000..(writer + 1) * 1000).map(set).collect();
+                assert!(
+                    Client::connect(port).pipeline(&requests).iter().all(|it| *it == Value::ok())
+                );
+            });
+        }
+    });
+    assert_within_memory(port);
+}
+
+#[test]
 fn the_keys_of_blocked_clients_stay_in_memory() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0] + UNSHARDED;

@@ -70,20 +70,25 @@ impl<'n> PinnedValues<'n> {
         }
     }
 
-    /// Pins what a slow command is known to need, so that its slots are not busy while the disk is read.
+    /// Pins what a slow command is known to need, so that its slots are not busy while the disk is read. One that `checks_out` its
+    /// slots also waits for the spiller, which has to skip them while it runs.
     pub(super) async fn prepare_offload(
         &mut self,
         node: &'n Node,
         call: &OwnedCall,
         slots: &[Slot],
+        checks_out: bool,
     ) {
+        if node.spill.is_none() || slots.is_empty() {
+            return;
+        }
         let has_stubs =
             |&slot| node.lock(slot).is_none_or(|mut it| it.entries().spilled_bytes() > 0);
-        if node.spill.is_some() && slots.iter().any(has_stubs) {
-            self.add(node, declared_values(node, call), !call.head.spec.only_reads()).await;
-            // A script may run for ever. What it loads counts towards the memory limit of running scripts.
-            self.permit.take_if(|_| call.head.spec.runs_other_commands());
-        }
+        let values =
+            if slots.iter().any(has_stubs) { declared_values(node, call) } else { Vec::new() };
+        self.add(node, values, checks_out).await;
+        // A script may run for ever. What it loads counts towards the memory limit of running scripts.
+        self.permit.take_if(|_| call.head.spec.runs_other_commands());
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn run(
     let turn = async {
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
         // Only now, so that no pins wait behind another slow command.
-        pinned.prepare_offload(node, &call, &slots).await;
+        pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;
         turn
     };
     let OffloadTurn { queue, permit } = tokio::select! {

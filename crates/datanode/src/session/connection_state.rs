@@ -346,11 +346,14 @@ impl ConnectionState {
 
     /// Whether one more command may wait. The node's limit applies only while a command of this connection waits: that
     /// one ends by its deadline and wakes the connection, so that it cannot wait for ever.
-    pub(super) fn has_room(&self, commands_max: usize, bytes_max: usize) -> bool {
+    pub(super) fn has_room(
+        &self,
+        commands_max: usize,
+        bytes_fit: impl FnOnce(usize) -> bool,
+    ) -> bool {
         let bytes = self.order.borrow().bytes();
         self.waiting() < commands_max
-            && bytes < bytes_max
-            && (bytes == 0 || self.node.has_room_to_wait())
+            && (bytes == 0 || bytes_fit(bytes) && self.node.has_room_to_wait())
     }
 
     fn waiting(&self) -> usize {

@@ -221,6 +221,7 @@ fn counted_bytes(node: &Node) -> u64 {
 /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
 /// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
 fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
+    let max = request.map_or(max, |request| spill::limit_for(node, request, max));
     if node.memory.policy(db.kind()) != EvictionPolicy::NoEviction {
         return max;
     }

@@ -3,15 +3,28 @@
 //! One thread selects values and writes them, and keeps 1/16 of the limit free. Whatever needs memory meanwhile waits for it. Only when
 //! spilling is [exhausted](SpillRoom::Exhausted) does the eviction policy apply. Spilling is local to a node: owners, replicas and the
 //! targets of migrations each do their own.
+//!
+//! While the spiller is behind, those that need much memory wait first, so that small writes go on:
+//!
+//! | above this part of the limit | |
+//! |---|---|
+//! | 60/64 | values are spilled |
+//! | 61/64 | migrations wait, and reads leave their values on disk |
+//! | 63/64 | large writes, loads and the records of replicas wait |
+//! | 64/64 | all writes that need memory wait |
 
 mod measured_store;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use annulet_cluster::message::SpillStats;
 use annulet_net::{LogRateLimiter, clock, random, task};
+use annulet_resp::Args;
 use annulet_ring::Slot;
 use annulet_store::{
     EvictionGoal, EvictionOrder, EvictionRule, Evictor, SpillArea, SpilledValue, UnixMillis,
@@ -21,13 +34,18 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
-use super::usage::RESERVE_SHARE;
 use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes};
 use crate::state::node::Node;
 use crate::state::stats;
 
 /// The spiller keeps 1/16 of the limit free.
 const HEADROOM_SHARE: u64 = 16;
+/// The step between the thresholds above that is 1/64 of the limit.
+const STEP_SHARE: u64 = 64;
+/// A request with this many bytes is a large write.
+const LARGE_REQUEST_BYTES_MIN: usize = 512;
+/// After a search that has found no value, the keys may grow by 1/32 of the limit before the next one has to be awaited.
+const UNSEARCHED_SHARE: u64 = 32;
 /// Values are written in batches of about this many bytes. The write buffer holds one batch.
 const BATCH_BYTES: u64 = 1024 * 1024;
 /// How long a full or failed store is left alone unless space is freed in it, in milliseconds.
@@ -40,8 +58,10 @@ const BACKOFF_FACTOR: u64 = 9;
 const READER_THREADS_MAX: usize = 16;
 /// Bytes of values that all commands together have pinned. One larger command may exceed it.
 pub(crate) const PINNED_BYTES_MAX: u32 = 64 * 1024 * 1024;
-/// While spilling is exhausted, values that are read stay in memory up to 1/16 above the limit.
-const READ_OVERDRAFT_SHARE: u64 = 16;
+/// Up to 1/16 above the limit, a task waits for one batch at most, and reads keep their values although the disk is full.
+const SOFT_OVERDRAFT_SHARE: u64 = 16;
+/// With a full disk, values are loaded for writes up to 1/8 above the limit, or this many bytes: workers have to empty a full queue.
+const LOAD_OVERDRAFT_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The most bytes of spilled values that the effects of a migration or of the log load at a time.
 const EFFECT_INPUT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
@@ -57,10 +77,16 @@ pub(crate) struct Spill {
     flushing: Mutex<()>,
     /// Whether the latest search has shown that the memory is full of keys, stubs and values that cannot be spilled.
     lacks_candidates: AtomicBool,
-    /// Whether that search has skipped a busy slot.
-    has_skipped: AtomicBool,
+    /// The bytes of the keys up to which that result holds. Memory above it may be that of new or loaded values.
+    searched_bytes: AtomicU64,
+    /// Whether that search has skipped busy slots whose values would have made room.
+    waits_for_slots: AtomicBool,
+    /// The number of batches that were selected.
+    batches: AtomicU64,
     /// The [bytes](SpillArea::bytes) that the store held when the latest write failed; `u64::MAX` if it has succeeded.
     bytes_at_write_failure: AtomicU64,
+    /// Whether the latest write has failed for another reason than a lack of space.
+    is_failing: AtomicBool,
     /// The latest error of a write, and its boot time in milliseconds.
     write_error: Mutex<Option<(String, u64)>>,
     has_waiters: AtomicBool,
@@ -102,7 +128,10 @@ impl Spill {
             search: Mutex::new(search),
             flushing: Mutex::default(),
             lacks_candidates: AtomicBool::new(false),
-            has_skipped: AtomicBool::new(false),
+            searched_bytes: AtomicU64::new(0),
+            waits_for_slots: AtomicBool::new(false),
+            batches: AtomicU64::new(0),
+            is_failing: AtomicBool::new(false),
             bytes_at_write_failure: AtomicU64::new(u64::MAX),
             write_error: Mutex::default(),
             has_waiters: AtomicBool::new(false),
@@ -111,8 +140,9 @@ impl Spill {
     }
 
     /// Returns whether the memory is full of what cannot be spilled.
-    pub(crate) fn lacks_candidates(&self) -> bool {
+    fn lacks_candidates(&self, node: &Node) -> bool {
         self.lacks_candidates.load(Relaxed)
+            && node.keyspace().used_bytes() <= self.searched_bytes.load(Relaxed)
     }
 
     /// Returns whether a write has failed, and too little has been freed in the store since.
@@ -150,39 +180,51 @@ impl Spill {
             }
             return 0;
         }
-        let is_awaited = self.has_waiters.load(SeqCst) && !self.lacks_candidates();
+        let lacked_candidates = self.lacks_candidates(node);
+        let is_awaited = self.has_waiters.load(SeqCst) && !lacked_candidates;
         if self.area.buffered_bytes() > 0 || started_ms < search.backoff_until_ms && !is_awaited {
             return 0;
         }
+        let (max, used_bytes) = (node.memory.max(), node.keyspace().used_bytes());
         let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
-        let batch_bytes = BATCH_BYTES.min(node.memory.max() / HEADROOM_SHARE / 2).max(1);
-        let (mut bytes, mut is_exhausted, mut has_skipped) = (0, false, false);
-        let lock = |slot| node.lock(slot);
+        let batch_bytes = BATCH_BYTES.min(max / HEADROOM_SHARE / 2).max(1);
+        let (mut bytes, mut is_exhausted, skipped) = (0, false, RefCell::new(BTreeSet::new()));
+        let lock = |slot| {
+            let guard = node.lock(slot);
+            skipped.borrow_mut().extend(guard.is_none().then_some(slot));
+            guard
+        };
         while bytes < batch_bytes && !is_exhausted {
             let goal = EvictionGoal { bytes: batch_bytes - bytes, samples: node.memory.samples() };
-            let round = search.spiller.round(
-                node.keyspace(),
-                rule,
-                UnixMillis(clock::unix_millis()),
-                lock,
-                goal,
-            );
+            let now = UnixMillis(clock::unix_millis());
+            let round = search.spiller.round(node.keyspace(), rule, now, lock, goal);
             (bytes, is_exhausted) = (bytes + round.bytes, round.is_exhausted);
-            has_skipped |= round.has_skipped;
             task::preemption_point();
         }
         search.found_bytes += bytes;
-        let mut lacks_candidates = false;
-        if is_exhausted {
-            let now_ms = clock::boot_millis();
-            search.backoff_until_ms =
-                now_ms + (BACKOFF_FACTOR * (now_ms - started_ms)).max(INTERVAL.as_millis() as u64);
-            // Values that have arrived since the previous search show that spilling still works: then writes wait, and evict nothing.
-            let has_found = std::mem::take(&mut search.found_bytes) > 0;
-            lacks_candidates = !has_found || exceeds(node, load_limit(node.memory.max()));
+        self.batches.fetch_add((bytes > 0).into(), Relaxed);
+        if !is_exhausted {
+            self.lacks_candidates.store(false, Relaxed);
+            return bytes;
         }
-        self.has_skipped.store(has_skipped, Relaxed);
-        self.lacks_candidates.store(lacks_candidates, Relaxed);
+        let now_ms = clock::boot_millis();
+        search.backoff_until_ms =
+            now_ms + (BACKOFF_FACTOR * (now_ms - started_ms)).max(INTERVAL.as_millis() as u64);
+        // What has arrived during the search was not looked at.
+        let searched_bytes = used_bytes.saturating_sub(bytes).min(node.keyspace().used_bytes());
+        let busy_bytes: u64 = skipped.take().into_iter().map(|it| node.slot_stats(it).bytes).sum();
+        // Slots in which an earlier search has found nothing are not waited for.
+        let was_exhausted = lacked_candidates && !self.waits_for_slots.load(Relaxed);
+        let waits_for_slots = busy_bytes > 0
+            && searched_bytes.saturating_sub(busy_bytes) <= import_limit(max)
+            && !was_exhausted;
+        // Values that have arrived since the previous search show that spilling still works: then writes wait, and evict nothing.
+        let has_found = std::mem::take(&mut search.found_bytes) > 0;
+        self.waits_for_slots.store(waits_for_slots, Relaxed);
+        self.searched_bytes
+            .store(searched_bytes.max(max).saturating_add(max / UNSEARCHED_SHARE), SeqCst);
+        // Last, so that no write evicts by the figures of an earlier search.
+        self.lacks_candidates.store(!has_found || searched_bytes > import_limit(max), SeqCst);
         bytes
     }
 
@@ -204,9 +246,13 @@ impl Spill {
         let _flushing = self.flushing.lock();
         let has_values = self.area.buffered_bytes() > 0;
         match self.area.flush() {
-            Ok(()) if has_values => self.bytes_at_write_failure.store(u64::MAX, Relaxed),
+            Ok(()) if has_values => {
+                self.bytes_at_write_failure.store(u64::MAX, Relaxed);
+                self.is_failing.store(false, Relaxed);
+            }
             Ok(()) => {}
             Err(error) => {
+                self.is_failing.store(error.kind() != io::ErrorKind::StorageFull, Relaxed);
                 self.bytes_at_write_failure
                     .store(self.area.bytes().saturating_sub(self.area.buffered_bytes()), Relaxed);
                 LOG.log(|others| tracing::warn!(%error, others, "values cannot be spilled, so the eviction policy applies"));
@@ -216,9 +262,21 @@ impl Spill {
     }
 }
 
-/// Returns the memory above which no value is loaded, so that writes to hot keys find room.
-fn load_limit(max: u64) -> u64 {
-    max - max / RESERVE_SHARE - max / RESERVE_SHARE / 2
+/// Returns the memory above which migrations wait.
+fn import_limit(max: u64) -> u64 {
+    max - max / HEADROOM_SHARE + max / STEP_SHARE
+}
+
+/// Returns the memory above which large writes wait.
+fn large_write_limit(max: u64) -> u64 {
+    max - max / STEP_SHARE
+}
+
+/// Returns the limit up to which a request is admitted, if that of the node is `max`.
+#[inline]
+pub(super) fn limit_for(node: &Node, request: Args<'_>, max: u64) -> u64 {
+    let is_large = || request.iter().map(<[u8]>::len).sum::<usize>() >= LARGE_REQUEST_BYTES_MIN;
+    if is_active(node) && is_large() { large_write_limit(max) } else { max }
 }
 
 fn exceeds(node: &Node, bytes: u64) -> bool {
@@ -232,65 +290,88 @@ fn exceeds_limit_by(node: &Node, share: u64) -> bool {
 }
 
 /// Returns whether the node relies on spilling now, and so evicts nothing.
+#[inline]
 pub(crate) fn is_active(node: &Node) -> bool {
     node.spill.as_ref().is_some_and(|spill| {
-        // The values of a busy slot can be spilled later.
-        let waits_for_slot =
-            || spill.has_skipped.load(Relaxed) && !exceeds_limit_by(node, OVERDRAFT_SHARE);
-        !spill.is_disk_full() && (!spill.lacks_candidates() || waits_for_slot())
+        !spill.is_disk_full()
+            && (!spill.lacks_candidates(node) || spill.waits_for_slots.load(Relaxed))
     })
 }
 
-/// Returns whether spilling is exhausted, and memory so far above the limit that no value may be loaded to be changed.
+/// Returns whether the disk is full, and memory so far above the limit that no value may be loaded to be changed.
 #[inline]
 pub(crate) fn is_overdrawn(node: &Node) -> bool {
-    !is_active(node) && exceeds_limit_by(node, OVERDRAFT_SHARE)
+    let max = node.memory.max();
+    let overdraft = (max / OVERDRAFT_SHARE).max(LOAD_OVERDRAFT_BYTES_MIN);
+    node.spill.as_ref().is_some_and(|spill| spill.is_disk_full())
+        && exceeds(node, max.saturating_add(overdraft))
 }
 
 /// Returns how many bytes of the values that a read has loaded may stay in memory.
 pub(crate) fn room_for_read_bytes(node: &Node) -> u64 {
-    let has_room = match is_active(node) {
-        // A read must not cause evictions: another value has to be able to take its place on disk.
-        _ if node.spill.as_ref().is_some_and(|spill| spill.lacks_candidates()) => false,
-        true => !exceeds(node, load_limit(node.memory.max())),
-        false => !exceeds_limit_by(node, READ_OVERDRAFT_SHARE),
+    let (Some(spill), max @ 1..) = (&node.spill, node.memory.max()) else { return u64::MAX };
+    // A read must not cause evictions: another value has to be able to take its place on disk.
+    let has_room = if spill.lacks_candidates(node) || spill.is_failing.load(Relaxed) {
+        false
+    } else if spill.is_disk_full() {
+        !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE)
+    } else {
+        !exceeds(node, import_limit(max))
     };
-    match node.memory.max() {
-        0 => u64::MAX,
-        max if has_room => max / HEADROOM_SHARE,
-        _ => 0,
-    }
+    if has_room { max / HEADROOM_SHARE } else { 0 }
 }
 
-/// Returns whether spilling has made room for a write. The caller must have subscribed to the node's changes.
+/// Returns whether spilling has made room for a write that is above its [limit](limit_for). The caller must have subscribed to the
+/// node's changes.
 pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
-    // The reserve of the sharded keyspace stays free, as without spilling.
-    room(node, |max| max - max / RESERVE_SHARE)
+    // A large request counts against its own limit, and must still be admitted when the spiller has reached its target.
+    room(node, import_limit)
 }
 
 fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {
     let Some(spill) = node.spill.as_ref().filter(|_| is_active(node)) else {
         return SpillRoom::Exhausted;
     };
-    if !exceeds(node, limit(node.memory.max())) || spill.lacks_candidates() {
+    // Other slots go on while the values to spill are in a busy one.
+    let waits_for_slots = spill.lacks_candidates(node);
+    if !exceeds(node, limit(node.memory.max()))
+        || waits_for_slots && !exceeds_limit_by(node, OVERDRAFT_SHARE)
+    {
         return SpillRoom::Available;
     }
-    // The spiller clears the flag before it announces a change, and wakes again for the notification: no waiter is missed.
+    // The spiller clears the flag before it announces a change, and checks it again after the notification or an interval: no waiter is
+    // missed.
     spill.has_waiters.store(true, SeqCst);
-    spill.wake.notify_one();
+    if !waits_for_slots {
+        spill.wake.notify_one();
+    }
     SpillRoom::Pending
 }
 
-/// Returns whether writes wait for the spiller.
+/// Returns whether writes may be waiting for the spiller.
 pub(crate) fn has_backpressure(node: &Node) -> bool {
-    is_active(node) && exceeds(node, load_limit(node.memory.max()))
+    is_active(node) && exceeds(node, import_limit(node.memory.max()))
 }
 
-/// Waits while the spiller is making room for data from the disk or from another node.
+/// Waits while the spiller is making room for values from the disk, or for the records of a replica.
+#[inline]
 pub(crate) async fn until_room(node: &Node) {
-    if node.spill.is_some() {
-        let mut changes = node.changes();
-        while room(node, load_limit) == SpillRoom::Pending && changes.changed().await.is_ok() {}
+    until_below(node, large_write_limit).await;
+}
+
+/// Waits while the spiller is making room for migrating slots.
+pub(crate) async fn until_room_for_import(node: &Node) {
+    until_below(node, import_limit).await;
+}
+
+async fn until_below(node: &Node, limit: fn(u64) -> u64) {
+    let Some(spill) = &node.spill else { return };
+    let (mut changes, batches) = (node.changes(), spill.batches.load(Relaxed));
+    // Clients that write faster than the disk may take the room of every batch first.
+    let has_turn =
+        || spill.batches.load(Relaxed) > batches && !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE);
+    while room(node, limit) == SpillRoom::Pending && !has_turn() && changes.changed().await.is_ok()
+    {
     }
 }
 
@@ -393,7 +474,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
         let is_idle = std::mem::replace(&mut used_bytes, node.keyspace().used_bytes())
             == used_bytes
-            && !spill.lacks_candidates();
+            && !spill.lacks_candidates.load(Relaxed);
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => {}

@@ -128,7 +128,7 @@ impl Importer<'_> {
                         }
                     }
                     if is_data {
-                        spill::until_room(self.node).await;
+                        spill::until_room_for_import(self.node).await;
                     }
                     taken_bytes += length;
                     if taken_bytes >= TURN_BYTES_MAX {
