@@ -18,7 +18,7 @@ use crate::table::{DetachedEntries, bucket, prefetch};
 
 /// Entries that one round looks at, unless it frees enough memory before.
 const ENTRIES_PER_ROUND: usize = 4096;
-/// Nothing can be evicted if this many slots in a row had nothing to evict. One pass may fail because the threshold is
+/// The threshold is learned anew if this many slots in a row had nothing to evict. One pass may fail because the threshold is
 /// outdated, and another because a new one is being learned.
 const SLOTS_WITHOUT_EVICTION_MAX: usize = 3 * SLOT_COUNT;
 /// Buckets that are examined while a slot is locked.
@@ -111,6 +111,8 @@ pub struct Evictor {
     slots_counted: usize,
     /// Slots visited since the last eviction.
     slots_without_eviction: usize,
+    /// Slots visited since the last entry that the rule allows to evict, however valuable it was.
+    slots_without_candidate: usize,
 }
 
 impl Evictor {
@@ -132,6 +134,7 @@ impl Evictor {
             found: Vec::new(),
             slots_counted: 0,
             slots_without_eviction: 0,
+            slots_without_candidate: 0,
         }
     }
 
@@ -163,7 +166,7 @@ impl Evictor {
         self.latest = Some((rule, now));
         let mut round =
             EvictionRound { rule, now, goal, entries: 0, evicted: EvictionResult::default() };
-        while round.continues() && self.slots_without_eviction < SLOTS_WITHOUT_EVICTION_MAX {
+        while round.continues() && self.slots_without_candidate <= SLOT_COUNT {
             let (number, position) = self.next;
             let Some(slot) = Slot::new(number as u16) else { break };
             if !self.slots.contains(slot) || !keyspace.may_hold(slot, rule.volatile_only) {
@@ -193,9 +196,9 @@ impl Evictor {
                 self.adjust(goal);
             }
         }
-        round.evicted.is_exhausted = self.slots_without_eviction >= SLOTS_WITHOUT_EVICTION_MAX;
+        round.evicted.is_exhausted = self.slots_without_candidate > SLOT_COUNT;
         if round.evicted.is_exhausted {
-            self.slots_without_eviction = 0;
+            (self.slots_without_eviction, self.slots_without_candidate) = (0, 0);
         }
         self.heat_tuner.adjust(keyspace.shared.heat(self.kind));
         round.evicted
@@ -269,6 +272,7 @@ impl Evictor {
         if rule.volatile_only && deadline.is_none() {
             return false;
         }
+        self.slots_without_candidate = 0;
         let access = entry.access();
         let coldness = heat.coldness(access, now);
         let noise = noise(entry, self.salt);
@@ -306,7 +310,9 @@ impl Evictor {
         if self.next.0 == 0 {
             self.salt = self.salt.wrapping_add(1);
         }
-        self.slots_without_eviction += 1;
+        self.slots_without_eviction =
+            (self.slots_without_eviction + 1) % SLOTS_WITHOUT_EVICTION_MAX;
+        self.slots_without_candidate += 1;
         self.slots_counted += 1;
         if self.slots_without_eviction == SLOT_COUNT {
             // The threshold may stem from entries that no longer exist.

@@ -298,3 +298,32 @@ fn effects_are_split_by_the_size_of_the_spilled_values_that_they_change() {
     };
     assert_eq!([1, 3500, u64::MAX].map(part), [(1, 1), (3, 3), (10, 10)]);
 }
+
+#[test]
+fn the_spiller_is_not_exhausted_while_the_ranks_of_its_candidates_fall() {
+    for keys in (1100..4000).step_by(300) {
+        let node = Spilling::new(u64::MAX);
+        for number in 0..keys {
+            let key = format!("key:{number}").into_bytes();
+            node.keyspace.lock(db(0).slot_of(&key)).entries().put(
+                DAWN,
+                db(0),
+                &key,
+                &[0; 200],
+                None,
+            );
+        }
+        let mut spiller = Evictor::spiller(1, Arc::new(FirstKey));
+        let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
+        for round in 0..200 {
+            // A clock that goes back changes the ranks as a new half-life does.
+            let now = UnixMillis(DAWN.0 + 900 * (10 - round % 10));
+            let (lock, goal) =
+                (|slot| Some(node.keyspace.lock(slot)), EvictionGoal { bytes: 1000, samples: 16 });
+            assert!(
+                !spiller.round(&node.keyspace, rule, now, lock, goal).is_exhausted,
+                "{keys} keys"
+            );
+        }
+    }
+}
