@@ -228,6 +228,18 @@ fn slow_reads_of_more_than_the_memory_leave_their_values_on_disk() {
 }
 
 #[test]
+fn a_value_that_is_read_often_comes_back_into_a_full_memory() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0];
+    fill(port);
+    wait::until("the values are read from memory", WITHIN, || {
+        let reads = info(port, "spill_reads");
+        assert_values(port, 100, "");
+        info(port, "spill_reads") == reads
+    });
+}
+
+#[test]
 fn slow_scripts_that_load_more_than_the_memory_cause_no_eviction_and_no_error() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0];

@@ -23,8 +23,8 @@ use crate::util::random::Random;
 pub(crate) use cost::Cost;
 use nested::NestedState;
 use spill::LoadState;
-pub use spill::load_limit_bytes;
 pub(crate) use spill::unreadable;
+pub use spill::{PromotionBudget, load_limit_bytes};
 
 pub use nested::{NestedProgress, PubSubMessage, Supervisor};
 pub use slot::SlotContext;
@@ -197,14 +197,21 @@ impl<'a> Context<'a> {
     }
 
     /// Writes the value of a string key, or null if there is none, and returns whether there is one. A key that holds another type
-    /// is an error, and nothing is written.
+    /// is an error, and nothing is written. A spilled value is [loaded](Self::load_value).
     #[inline]
     pub fn reply_string(&mut self, key: &[u8], reply: &mut Reply<'_>) -> Result<bool, Error> {
-        let Some(entry) = self.entry(key) else {
+        let (now, db, index) = (self.now, self.db, self.index(key));
+        let Some(entry) = self.locked[index].get_or_stub(now, db, key) else {
+            missed(&mut self.misses, &mut self.events, db, key);
             reply.null();
             return Ok(false);
         };
-        let value = entry.value().as_string().ok_or(Error::WrongType)?;
+        let value = match entry.value() {
+            Value::Spilled(_) => return self.load_and_reply_string(key, reply),
+            value => value.as_string(),
+        };
+        self.hits += 1;
+        let value = value.ok_or(Error::WrongType)?;
         if !Attachments::is_worth(value.len()) {
             reply.bulk(value);
         } else if let Some(shared) = entry.shared_value() {

@@ -194,7 +194,7 @@ impl<'n> Invocation<'n> {
         let outcome =
             context.load_values(call.spec, call.args).and_then(|()| self.run(call, context, reply));
         if only_reads && context.has_loaded() {
-            context.unload_values(spill::room_for_read_bytes(node));
+            context.unload_values(spill::promotion_budget(node));
         }
         if matches!(outcome, Err(Error::NeedsOffload)) {
             self.deferred.get_or_insert_default().missing_values = context.take_missing_values();

@@ -59,6 +59,8 @@ const EVICTING_WRITE_MS: u64 = 250;
 const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
 /// The most that one round of eviction frees, in bytes.
 const ROUND_BYTES_MAX: u64 = 1024 * 1024;
+/// Entries are not defragmented if that can free less than 1/50 of the limit.
+const DEFRAG_GAIN_SHARE: u64 = 50;
 
 /// The memory limit of a node and its counters.
 #[derive(Debug)]
@@ -433,5 +435,8 @@ pub(crate) fn is_defrag_due(node: &Node) -> bool {
     let max = node.memory.max();
     let now = process::resident_bytes();
     let knows = max > 0 && !node.config.shares_process;
-    knows && node.memory.resident.is_defrag_due(now, used_bytes(node), max, clock::boot_millis())
+    knows
+        && node.memory.resident.is_defrag_due(now, used_bytes(node), max, clock::boot_millis())
+        // Caches, such as those of the spill file, are resident too.
+        && process::fragmentation_bytes() > max / DEFRAG_GAIN_SHARE
 }

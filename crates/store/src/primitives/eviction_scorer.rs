@@ -115,6 +115,11 @@ impl EvictionScorer {
         AccessStats::new(now, rounded.clamp(1, 255) as u8)
     }
 
+    /// Returns whether an entry is at least as hot as the mean of those that were evicted lately.
+    pub(crate) fn is_above_mean_evicted(&self, access: AccessStats, now: UnixMillis) -> bool {
+        self.coldness(access, now) <= i64::from(self.bar.load(Relaxed)) + STEP
+    }
+
     /// Returns how cold an entry is, in sixteenths of a doubling: the coldest is evicted first.
     pub(crate) fn coldness(&self, access: AccessStats, now: UnixMillis) -> i64 {
         let cooled = u64::from(access.idle_seconds(now)) * u64::from(self.cooling.load(Relaxed));

@@ -142,6 +142,12 @@ impl SlotMetadata {
         cold.spilled_bytes = cold.spilled_bytes.wrapping_add_signed(added_bytes);
     }
 
+    /// Returns false only if the slot has no stub.
+    #[inline]
+    pub(crate) fn may_have_stubs(&self) -> bool {
+        self.cold.is_some()
+    }
+
     /// Returns the memory that the spilled values would take, in bytes.
     #[inline]
     pub(crate) fn spilled_bytes(&self) -> u64 {

@@ -1,8 +1,8 @@
 //! Moves values between a slot and the disk. Neither direction is a write: no effect is recorded, and no watcher notices it.
 
-use crate::entry::{Entry, SpilledValue, UnreadableValue, ValuePin};
+use crate::entry::{Entry, EntryRef, SpilledValue, UnreadableValue, ValuePin};
 use crate::log::Effect;
-use crate::primitives::Db;
+use crate::primitives::{Db, DbKind, UnixMillis};
 use crate::slot::Entries;
 use crate::slot::export::write_entry;
 use crate::slot::undo::WriteKind;
@@ -83,6 +83,8 @@ impl Entries<'_> {
     /// Returns the value of `key` if it is spilled, even if it has expired.
     #[inline]
     pub fn spilled(&self, db: Db, key: &[u8]) -> Option<&SpilledValue> {
+        // Saves the lookup in most slots without stubs, and reads no further cache line.
+        self.metadata.may_have_stubs().then_some(())?;
         self.tables.get(self.find(db, key)?)?.spilled()
     }
 
@@ -102,6 +104,24 @@ impl Entries<'_> {
         self.save(db, key, None, WriteKind::Replace);
         self.set(location, entry);
         Ok(())
+    }
+
+    /// Returns whether `key` was used so recently or often that the spiller would have left its value in memory.
+    pub fn is_warm(&self, now: UnixMillis, db: Db, key: &[u8]) -> bool {
+        let entry = self.find(db, key).and_then(|index| self.tables.get(index));
+        let heat = self.shared.heat(DbKind::Sharded);
+        entry.is_some_and(|entry| heat.is_above_mean_evicted(entry.access(), now))
+    }
+
+    /// Returns the entry of `key` like [`get`](Self::get), but does not count the access of a stub, whose command runs again.
+    #[inline]
+    pub fn get_or_stub(&mut self, now: UnixMillis, db: Db, key: &[u8]) -> Option<EntryRef<'_>> {
+        let index = self.live(now, db, key)?;
+        let entry = self.tables.get_mut(index)?;
+        if entry.spilled().is_none() {
+            entry.touch(now, self.shared.heat(db.kind()));
+        }
+        Some(EntryRef(entry))
     }
 
     /// Reverses a [`load`](Self::load) of `value`, which needs no write to disk. The key must not have been written since.

@@ -5,7 +5,7 @@
 //! values are read as they are needed.
 
 use annulet_catalogue::Flags;
-use annulet_resp::{Args, Error};
+use annulet_resp::{Args, Error, Reply};
 use annulet_store::{Entries, SpilledValue, UnreadableValue, ValuePin};
 
 use super::Context;
@@ -25,9 +25,25 @@ pub(super) struct LoadState {
     /// Whether a load fails with `-OOM`.
     is_refused: bool,
     loaded_bytes: u64,
-    /// The loaded values with their keys, unless the command is a script or a transaction.
-    loaded: Vec<(Vec<u8>, SpilledValue)>,
+    /// The loaded values, unless the command is a script or a transaction.
+    loaded: Vec<LoadedValue>,
     missing: Vec<SpilledValue>,
+}
+
+struct LoadedValue {
+    key: Vec<u8>,
+    value: SpilledValue,
+    /// Whether the key [was warm](Entries::is_warm) before the command.
+    was_warm: bool,
+}
+
+/// Which of the values that a read has loaded stay in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PromotionBudget {
+    /// Values stay until they add up to this many bytes.
+    pub bytes: u64,
+    /// Whether they have to be read twice within a short time for that, so that a scan displaces nothing and causes no write.
+    pub only_warm: bool,
 }
 
 impl Spec {
@@ -67,7 +83,8 @@ impl Context<'_> {
     /// `-OOM` if they are too large together. A script or a transaction is rolled back after each of these.
     #[inline]
     pub fn load_values(&mut self, spec: &Spec, args: Args<'_>) -> Outcome {
-        if !self.locked.first().is_some_and(Entries::has_spill_area) {
+        // GET loads its value itself, which saves the most frequent command a second lookup.
+        if spec.name == "get" || !self.locked.first().is_some_and(Entries::has_spill_area) {
             return Ok(());
         }
         let keys = || spec.keys.positions(args).map(|at| args.at(at));
@@ -83,6 +100,16 @@ impl Context<'_> {
         if self.spilled(key).is_some() { self.load(vec![key]) } else { Ok(()) }
     }
 
+    #[cold]
+    pub(super) fn load_and_reply_string(
+        &mut self,
+        key: &[u8],
+        reply: &mut Reply<'_>,
+    ) -> Result<bool, Error> {
+        self.load(vec![key])?;
+        self.reply_string(key, reply)
+    }
+
     /// Makes every load fail with `-OOM`.
     pub fn refuse_loads(&mut self) {
         self.load_state.get_or_insert_default().is_refused = true;
@@ -94,13 +121,12 @@ impl Context<'_> {
         self.load_state.as_ref().is_some_and(|state| !state.loaded.is_empty())
     }
 
-    /// Puts the stubs of the loaded values back, except for as many as it takes to reach `kept_bytes`. The command must
-    /// [only read](Spec::only_reads).
-    pub fn unload_values(&mut self, kept_bytes: u64) {
+    /// Puts the stubs of the loaded values back, except for those within `budget`. The command must [only read](Spec::only_reads).
+    pub fn unload_values(&mut self, budget: PromotionBudget) {
         let loaded = self.load_state.as_mut().map(|state| std::mem::take(&mut state.loaded));
         let (db, mut bytes) = (self.db, 0);
-        for (key, value) in loaded.unwrap_or_default() {
-            if bytes < kept_bytes {
+        for LoadedValue { key, value, was_warm } in loaded.unwrap_or_default() {
+            if bytes < budget.bytes && (was_warm || !budget.only_warm) {
                 bytes += value.bytes();
             } else {
                 self.slot_of(&key).unload(db, &key, value);
@@ -116,8 +142,7 @@ impl Context<'_> {
     /// Returns the value of a key if it is spilled.
     #[inline]
     fn spilled(&self, key: &[u8]) -> Option<&SpilledValue> {
-        let entries = &self.locked[self.index(key)];
-        if entries.spilled_bytes() == 0 { None } else { entries.spilled(self.db, key) }
+        self.locked[self.index(key)].spilled(self.db, key)
     }
 
     /// Spills every value of the locked slots that can be spilled. For tests.
@@ -146,7 +171,9 @@ impl Context<'_> {
         for (key, value) in keys.into_iter().zip(values) {
             self.slot_of(key).load(db, key).map_err(unreadable)?;
             if self.nested.is_none() {
-                self.load_state.get_or_insert_default().loaded.push((key.to_vec(), value));
+                let was_warm = self.slot_of(key).is_warm(now, db, key);
+                let loaded = LoadedValue { key: key.to_vec(), value, was_warm };
+                self.load_state.get_or_insert_default().loaded.push(loaded);
             }
         }
         Ok(())

@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use annulet_cluster::message::SpillStats;
+use annulet_commands::PromotionBudget;
 use annulet_net::{LogRateLimiter, clock, random, task};
 use annulet_resp::Args;
 use annulet_ring::Slot;
@@ -307,9 +308,11 @@ pub(crate) fn is_overdrawn(node: &Node) -> bool {
         && exceeds(node, max.saturating_add(overdraft))
 }
 
-/// Returns how many bytes of the values that a read has loaded may stay in memory.
-pub(crate) fn room_for_read_bytes(node: &Node) -> u64 {
-    let (Some(spill), max @ 1..) = (&node.spill, node.memory.max()) else { return u64::MAX };
+/// Returns which of the values that a read has loaded may stay in memory.
+pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
+    let (Some(spill), max @ 1..) = (&node.spill, node.memory.max()) else {
+        return PromotionBudget { bytes: u64::MAX, only_warm: false };
+    };
     // A read must not cause evictions: another value has to be able to take its place on disk.
     let has_room = if spill.lacks_candidates(node) || spill.is_failing.load(Relaxed) {
         false
@@ -318,7 +321,11 @@ pub(crate) fn room_for_read_bytes(node: &Node) -> u64 {
     } else {
         !exceeds(node, import_limit(max))
     };
-    if has_room { max / HEADROOM_SHARE } else { 0 }
+    let headroom = max / HEADROOM_SHARE;
+    PromotionBudget {
+        bytes: if has_room { headroom } else { 0 },
+        only_warm: exceeds(node, max - 2 * headroom),
+    }
 }
 
 /// Returns whether spilling has made room for a write that is above its [limit](limit_for). The caller must have subscribed to the
