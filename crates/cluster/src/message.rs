@@ -234,7 +234,7 @@ pub struct Config {
 pub struct Load {
     /// Keys in the slots that the node serves.
     pub keys: u64,
-    /// Bytes of the keys in the slots that the node serves.
+    /// Bytes of the keys in the slots that the node serves, including their spilled values.
     pub used_bytes: u64,
     /// Bytes that count towards the memory limit: of all slots, and of the buffers of clients.
     pub memory_bytes: u64,

@@ -76,6 +76,11 @@ fn both_keyspaces_exceed_the_memory_through_a_join_a_drain_a_restart_and_a_backu
     wait::until("status shows the spill file", WITHIN, || {
         text(&cluster.annulet(&["status"])).contains("SPILLING NODE")
     });
+    wait::until("the NameNode plans with the spilled values too", WITHIN, || {
+        let nodes: serde_json::Value =
+            serde_json::from_slice(&cluster.annulet(&["nodes", "--json"]).stdout).expect("JSON");
+        nodes[0]["used_bytes"].as_u64() > Some(4 * MAXMEMORY_BYTES)
+    });
 
     let second = cluster.add_node();
     cluster.settle();

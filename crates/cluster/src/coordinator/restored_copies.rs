@@ -147,10 +147,13 @@ impl Coordinator {
     pub(super) fn await_restart(&mut self, dead: &Member) {
         let free_bytes = self.members.values().try_fold(0_u64, |sum, member| {
             let Load { memory_bytes, memory_bytes_max, .. } = member.load;
-            (memory_bytes_max > 0)
-                .then(|| sum.saturating_add(memory_bytes_max.saturating_sub(memory_bytes)))
+            let on_disk = member.load.spill.as_ref().map_or(0, |spill| spill.free_bytes);
+            let free = memory_bytes_max.saturating_sub(memory_bytes).saturating_add(on_disk);
+            (memory_bytes_max > 0).then(|| sum.saturating_add(free))
         });
-        if dead.info.is_persistent && free_bytes.is_some_and(|free| free < dead.load.memory_bytes) {
+        let spilled_bytes = dead.load.spill.as_ref().map_or(0, |spill| spill.value_bytes);
+        let dead_bytes = dead.load.memory_bytes.saturating_add(spilled_bytes);
+        if dead.info.is_persistent && free_bytes.is_some_and(|free| free < dead_bytes) {
             self.restart_deadline_ms = self.last_tick_ms + RESTART_WAIT_MS;
             self.log_info(format!(
                 "{}: its keys do not fit into the other members, so new replicas wait up to {} s for its restart",

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 pub struct SpillStats {
     /// The number of spilled values, also of replicas.
     pub values: u64,
+    /// The memory that those values would take, in bytes.
+    pub value_bytes: u64,
+    /// Roughly how many more bytes of values fit into the file.
+    pub free_bytes: u64,
     /// The size of the file in bytes.
     pub disk_bytes: u64,
     /// The setting `spill_max` in bytes.

@@ -135,6 +135,8 @@ pub(crate) struct OwnedSlotTotals {
     pub(crate) keys: u64,
     /// Bytes of entries and tables.
     pub(crate) bytes: u64,
+    /// `bytes`, and the memory that the spilled values would take.
+    pub(crate) content_bytes: u64,
     /// Number of keys that have expired since the start, removed by commands or in the background.
     pub(crate) expired: u64,
     pub(crate) unevictable: UnevictableMemory,
@@ -383,6 +385,7 @@ impl Node {
             if figures.serves {
                 served.keys += figures.keys;
                 served.bytes += figures.bytes;
+                served.content_bytes += figures.content_bytes;
                 slots += 1;
                 let size = capacity.slot_size(slot, &figures);
                 sizes.extend((size.total_bytes() > 0).then_some(size));

@@ -80,6 +80,8 @@ pub(crate) struct Stats {
     /// Commands per second, including those that other nodes forward.
     pub(crate) pace: AtomicU64,
     pub(crate) used_bytes: AtomicU64,
+    /// `used_bytes`, and the memory that the spilled values of those slots would take.
+    pub(crate) content_bytes: AtomicU64,
     pub(crate) used_bytes_peak: AtomicU64,
     pub(crate) keys: AtomicU64,
     /// The unsharded databases of this node at the last measurement. Heartbeats read this, since they wait for no slot.

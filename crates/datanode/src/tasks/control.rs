@@ -384,7 +384,7 @@ impl ControlLink<'_> {
         let version = node.view().version();
         let load = Load {
             keys: stats::get(&node.stats.keys),
-            used_bytes: stats::get(&node.stats.used_bytes),
+            used_bytes: stats::get(&node.stats.content_bytes),
             memory_bytes: memory::used_bytes(node),
             memory_bytes_max: node.memory.max(),
             evicted_keys: stats::get(&node.memory.evicted),

@@ -168,6 +168,7 @@ fn measure(node: &Node) {
     let served = node.served();
     node.stats.keys.store(served.keys, Relaxed);
     node.stats.used_bytes.store(served.bytes, Relaxed);
+    node.stats.content_bytes.store(served.content_bytes, Relaxed);
     let databases = unsharded_db_sizes::database_loads(node);
     *node.stats.databases.lock() = databases;
     *node.replication.replica_bytes.lock() = served.replica_bytes;

@@ -156,12 +156,14 @@ impl SpillArea {
         if ids.is_empty() {
             return Ok(());
         }
-        self.store.remove(&ids).inspect_err(|error| {
-            // After another error the space is given up: a damaged value must not block all later writes.
-            if error.kind() == io::ErrorKind::StorageFull {
+        match self.store.remove(&ids) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 lock(&self.dropped).extend(&ids);
+                Err(error)
             }
-        })
+            // After another error the space is given up: a damaged value must not stop writes, which would cause evictions.
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 
     fn write(&self, batch: &[BufferedValue]) -> io::Result<()> {

@@ -109,6 +109,8 @@ pub struct Evictor {
     found: Vec<usize>,
     /// Slots visited since the threshold was adjusted.
     slots_counted: usize,
+    /// Whether an entry was evicted since then.
+    has_evicted: bool,
     /// Slots visited since the last eviction.
     slots_without_eviction: usize,
     /// Slots visited since the last entry that the rule allows to evict, however valuable it was.
@@ -133,6 +135,7 @@ impl Evictor {
             next: (seed as usize % SLOT_COUNT, 0),
             found: Vec::new(),
             slots_counted: 0,
+            has_evicted: false,
             slots_without_eviction: 0,
             slots_without_candidate: 0,
         }
@@ -239,7 +242,7 @@ impl Evictor {
         if self.found.is_empty() {
             return next;
         }
-        self.slots_without_eviction = 0;
+        (self.slots_without_eviction, self.has_evicted) = (0, true);
         if self.spills.is_some() {
             self.found.drain(..).for_each(|index| slot.spill(index));
         } else {
@@ -297,6 +300,10 @@ impl Evictor {
     /// Adjusts the threshold to the entries counted so far.
     fn adjust(&mut self, goal: EvictionGoal) {
         self.threshold.adjust(goal.samples);
+        if !std::mem::take(&mut self.has_evicted) && self.spills.is_some() {
+            // A new half-life has lowered all ranks. Until the old counts have faded, the spiller would walk over all stubs in vain.
+            self.threshold.forget();
+        }
         if self.slots_without_eviction >= SLOT_COUNT || self.slots_counted == SLOT_COUNT {
             // With so few entries, a fraction of those at the threshold may be none.
             self.threshold.include_all_at_rank();

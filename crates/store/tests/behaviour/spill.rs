@@ -1,12 +1,13 @@
 //! Values on disk: what a stub keeps, when its space is freed, and how it is exported.
 
+use std::io;
 use std::sync::Arc;
 
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
     ClockShift, Db, DbKind, DumpDecoder, Effect, Entries, EvictionGoal, EvictionOrder,
     EvictionRule, Evictor, ExportProgress, Keyspace, MemoryValueStore, ResidentKeys, SpillArea,
-    SpilledEntries, SpilledValue, UnixMillis, ValueStore,
+    SpilledEntries, SpilledValue, StoredValue, UnixMillis, ValueStore,
 };
 
 use crate::{DAWN, contents, db, key, keyspace, slot};
@@ -326,4 +327,39 @@ fn the_spiller_is_not_exhausted_while_the_ranks_of_its_candidates_fall() {
             );
         }
     }
+}
+
+/// A store whose values cannot be removed, as when their pages are damaged.
+struct DamagedStore(MemoryValueStore);
+
+impl ValueStore for DamagedStore {
+    fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
+        self.0.write(values)
+    }
+
+    fn read(&self, id: u64) -> io::Result<Vec<u8>> {
+        self.0.read(id)
+    }
+
+    fn remove(&self, _: &[u64]) -> io::Result<()> {
+        Err(io::ErrorKind::InvalidData.into())
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.0.size_bytes()
+    }
+}
+
+#[test]
+fn a_value_that_cannot_be_removed_stops_no_write() {
+    let area = SpillArea::new(Arc::new(DamagedStore(MemoryValueStore::new(u64::MAX))), 100);
+    let keyspace = keyspace().with_spill_area(Some(area.clone()));
+    let mut guard = keyspace.lock(slot());
+    let mut entries = guard.entries();
+    for number in 0..2 {
+        entries.put(DAWN, db(0), &key(0), &value(number, 1000), None);
+        entries.spill_all();
+        area.flush().unwrap();
+    }
+    assert_eq!((area.buffered_bytes(), loaded_string(&mut entries, 0)), (0, value(1, 1000)));
 }

@@ -361,11 +361,27 @@ fn an_administrator_can_give_up_most_machines_although_they_stay_silent() {
 
 #[test]
 fn new_replicas_wait_for_a_restart_only_if_they_would_fill_the_other_members() {
-    for (memory_bytes_max, waits) in [(1000, false), (120, true)] {
+    let spilling = |free_bytes| {
+        Some(Box::new(crate::message::SpillStats {
+            value_bytes: 2000,
+            free_bytes,
+            ..Default::default()
+        }))
+    };
+    for (memory_bytes_max, spill, waits) in [
+        (1000, None, false),
+        (120, None, true),
+        (120, spilling(2000), false),
+        (1000, spilling(0), true),
+    ] {
         let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
         for name in ["a", "b", "c"] {
-            world.process(name).load =
-                Load { memory_bytes: 100, memory_bytes_max, ..Load::default() };
+            world.process(name).load = Load {
+                memory_bytes: 100,
+                memory_bytes_max,
+                spill: spill.clone(),
+                ..Load::default()
+            };
         }
         world.run(2000);
         stop(&mut world, "a", 5);

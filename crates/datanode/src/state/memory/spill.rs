@@ -448,6 +448,8 @@ pub(crate) fn heartbeat_stats(node: &Node) -> Option<Box<SpillStats>> {
     let counters = &spill.store.counters;
     Some(Box::new(SpillStats {
         values: spill.area.values(),
+        value_bytes: spill.area.bytes(),
+        free_bytes: capacity_bytes(node).saturating_sub(spill.area.bytes()),
         disk_bytes: spill.store.size_bytes(),
         disk_bytes_max: node.config.spill_max,
         reads: stats::get(&counters.reads),

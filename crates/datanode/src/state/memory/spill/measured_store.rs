@@ -67,7 +67,12 @@ impl ValueStore for MeasuredStore {
     }
 
     fn remove(&self, ids: &[u64]) -> io::Result<()> {
-        self.store.remove(ids)
+        static LOG: LogRateLimiter = LogRateLimiter::new();
+        self.store.remove(ids).inspect_err(|error| {
+            LOG.log(
+                |others| tracing::warn!(%error, others, "space in the spill file cannot be freed"),
+            );
+        })
     }
 
     fn size_bytes(&self) -> u64 {
