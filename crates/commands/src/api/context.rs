@@ -197,7 +197,7 @@ impl<'a> Context<'a> {
     }
 
     /// Writes the value of a string key, or null if there is none, and returns whether there is one. A key that holds another type
-    /// is an error, and nothing is written. A spilled value is [loaded](Self::load_value).
+    /// is an error, and nothing is written. A spilled value is loaded, which can fail like [`load_values`](Self::load_values).
     #[inline]
     pub fn reply_string(&mut self, key: &[u8], reply: &mut Reply<'_>) -> Result<bool, Error> {
         let (now, db, index) = (self.now, self.db, self.index(key));
