@@ -47,11 +47,11 @@ impl<'n> PinnedValues<'n> {
         self.values.dedup_by_key(|value| value.id());
         let bytes = self.values.iter().map(SpilledValue::bytes).sum::<u64>();
         let permits = bytes.min(PERMITS_MAX.into()) as u32;
-        self.permit = None;
         if needs_room {
-            // Without permits, which reads can use meanwhile.
+            // Before further permits are taken, which reads can use meanwhile. The earlier permit stays, since its pins do.
             spill::until_room(node).await;
         }
+        self.permit = None;
         self.permit = match spill.pin_budget.try_acquire_many(permits) {
             Ok(permit) => Some(permit),
             Err(_) => {
