@@ -95,7 +95,8 @@ struct BlockedQueues {
     ready_keys: HashMap<Slot, IndexSet<DbKey>>,
 }
 
-/// A blocked request is served before any other command of its slot, which would so have to wait for the disk too.
+/// The keys of blocked requests stay in memory. Such a request is served before any other command of its slot, so the whole slot
+/// would wait for its read from disk.
 impl ResidentKeys for BlockedClients {
     fn contains(&self, db: Db, key: &[u8]) -> bool {
         let table = self.0.lock();

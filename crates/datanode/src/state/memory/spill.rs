@@ -41,7 +41,7 @@ use crate::state::stats;
 
 /// The spiller keeps 1/16 of the limit free.
 const HEADROOM_SHARE: u64 = 16;
-/// The step between the thresholds above that is 1/64 of the limit.
+/// The thresholds at which work waits for the spiller are multiples of 1/64 of the limit.
 const STEP_SHARE: u64 = 64;
 /// A request with this many bytes is a large write.
 const LARGE_REQUEST_BYTES_MIN: usize = 512;
@@ -59,7 +59,8 @@ const BACKOFF_FACTOR: u64 = 9;
 const READER_THREADS_MAX: usize = 16;
 /// Bytes of values that all commands together have pinned. One larger command may exceed it.
 pub(crate) const PINNED_BYTES_MAX: u32 = 64 * 1024 * 1024;
-/// Up to 1/16 above the limit, a task waits for one batch at most, and reads keep their values although the disk is full.
+/// Up to 1/16 above the limit, a migration, replica or load waits for one batch at most, and a full disk does not keep the values of
+/// reads from returning to memory.
 const SOFT_OVERDRAFT_SHARE: u64 = 16;
 /// With a full disk, values are loaded for writes up to 1/8 above the limit, or this many bytes: workers have to empty a full queue.
 const LOAD_OVERDRAFT_BYTES_MIN: u64 = 64 * 1024 * 1024;
