@@ -218,12 +218,18 @@ fn counted_bytes(node: &Node) -> u64 {
     node.keyspace().used_bytes() + node.memory.resident.wasted()
 }
 
+/// Returns whether the keys alone exceed the limit by more than `1 / share` of it.
+fn exceeds_limit_by(node: &Node, share: u64) -> bool {
+    let max = node.memory.max();
+    max > 0 && node.keyspace().used_bytes() > max.saturating_add(max / share)
+}
+
 /// Returns the limit in bytes up to which a request is admitted, if that of the node is `max`.
 ///
 /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
 /// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
 fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
-    let max = request.map_or(max, |request| spill::limit_for(node, request, max));
+    let max = request.map_or(max, |request| spill::admission_limit(node, request, max));
     if node.memory.policy(db.kind()) != EvictionPolicy::NoEviction {
         return max;
     }
@@ -437,6 +443,6 @@ pub(crate) fn is_defrag_due(node: &Node) -> bool {
     let knows = max > 0 && !node.config.shares_process;
     knows
         && node.memory.resident.is_defrag_due(now, used_bytes(node), max, clock::boot_millis())
-        // Caches, such as those of the spill file, are resident too.
+        // Resident memory includes the caches of the spill file, which defragmentation cannot free.
         && process::fragmentation_bytes() > max / DEFRAG_GAIN_SHARE
 }

@@ -11,7 +11,7 @@ use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
 use super::{
     OVERDRAFT_SHARE, TIME_SLICE_MS, counted_bytes, dispose_of_evicted, evict_from, evict_to_fit,
-    is_below_limit, mark_evictions_pending, select_and_evict, spill,
+    exceeds_limit_by, is_below_limit, mark_evictions_pending, select_and_evict, spill,
 };
 use crate::state::node::Node;
 use crate::state::replication::memory_pressure::MemoryPressure;
@@ -22,11 +22,6 @@ const MARGIN_SHARE: u64 = 32;
 /// Returns whether the node has no room for a new replica.
 pub(crate) fn is_too_full_for_replica(node: &Node) -> bool {
     exceeds_limit_by(node, MARGIN_SHARE) && !spill::is_active(node)
-}
-
-fn exceeds_limit_by(node: &Node, share: u64) -> bool {
-    let max = node.memory.max();
-    max > 0 && node.keyspace().used_bytes() > max.saturating_add(max / share)
 }
 
 /// Evicts keys of this node's own slots for the changes of other owners, if those do not evict fast enough. Returns false if the

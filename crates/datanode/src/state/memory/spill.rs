@@ -35,7 +35,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
-use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes};
+use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes, exceeds_limit_by};
 use crate::state::node::Node;
 use crate::state::stats;
 
@@ -276,19 +276,13 @@ fn large_write_limit(max: u64) -> u64 {
 
 /// Returns the limit up to which a request is admitted, if that of the node is `max`.
 #[inline]
-pub(super) fn limit_for(node: &Node, request: Args<'_>, max: u64) -> u64 {
+pub(super) fn admission_limit(node: &Node, request: Args<'_>, max: u64) -> u64 {
     let is_large = || request.iter().map(<[u8]>::len).sum::<usize>() >= LARGE_REQUEST_BYTES_MIN;
     if is_active(node) && is_large() { large_write_limit(max) } else { max }
 }
 
 fn exceeds(node: &Node, bytes: u64) -> bool {
     node.memory.max() > 0 && counted_bytes(node) > bytes
-}
-
-/// Returns whether the keys alone exceed the limit by more than `1 / share` of it.
-fn exceeds_limit_by(node: &Node, share: u64) -> bool {
-    let max = node.memory.max();
-    max > 0 && node.keyspace().used_bytes() > max.saturating_add(max / share)
 }
 
 /// Returns whether the node relies on spilling now, and so evicts nothing.
@@ -329,7 +323,7 @@ pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
     }
 }
 
-/// Returns whether spilling has made room for a write that is above its [limit](limit_for). The caller must have subscribed to the
+/// Returns whether spilling has made room for a write that is above its [limit](admission_limit). The caller must have subscribed to the
 /// node's changes.
 pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
     // A large request counts against its own limit, and must still be admitted when the spiller has reached its target.
