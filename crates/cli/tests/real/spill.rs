@@ -354,12 +354,10 @@ fn a_full_disk_falls_back_to_the_policy_of_each_keyspace() {
     assert!(info(port, "spill_disk_bytes") <= 32 << 20);
 }
 
-#[test]
-fn a_damaged_value_is_an_error_that_changes_nothing() {
-    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
-    let port = cluster.ports()[0];
-    fill(port + UNSHARDED);
-    let path = cluster.data_dir(port).join("spill/values.sqlite");
+/// Fills the keyspace behind `port` of the only node, and corrupts one value in the spill file. Returns the number of its key.
+fn fill_and_corrupt_a_value(cluster: &Cluster, port: u16) -> usize {
+    fill(port);
+    let path = cluster.data_dir(cluster.ports()[0]).join("spill/values.sqlite");
     let (bytes, file) = (
         std::fs::read(&path).expect("the file"),
         std::fs::File::options().write(true).open(&path).expect("the file"),
@@ -371,17 +369,25 @@ fn a_damaged_value_is_an_error_that_changes_nothing() {
         .expect("a value");
     file.write_at(b"x", offset as u64 + 400).expect("written");
 
-    let replies = each(port + UNSHARDED, 0..KEYS, get);
+    let replies = each(port, 0..KEYS, get);
     let mut wrong =
         replies.iter().enumerate().filter(|(number, reply)| **reply != Value::bulk(value(*number)));
     let ((number, reply), None) = (wrong.next().expect("a damaged value"), wrong.next()) else {
         panic!("one value is damaged")
     };
-    let (key, mut client) = (format!("k{number}"), Client::connect(port + UNSHARDED));
     assert!(
-        reply.text().starts_with(&format!("IOERR the spilled value of key '{key}'")),
+        reply.text().starts_with(&format!("IOERR the spilled value of key 'k{number}'")),
         "{reply:?}"
     );
+    number
+}
+
+#[test]
+fn a_damaged_value_is_an_error_that_changes_nothing() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0];
+    let number = fill_and_corrupt_a_value(&cluster, port + UNSHARDED);
+    let (key, mut client) = (format!("k{number}"), Client::connect(port + UNSHARDED));
     let script = "redis.call('SET', 'written', 1) redis.pcall('GET', KEYS[1])";
     assert!(client.call(&["EVAL", script, "1", &key]).text().starts_with("IOERR"));
     assert!(client.call(&["APPEND", &key, "x"]).text().starts_with("IOERR"));
@@ -393,4 +399,30 @@ fn a_damaged_value_is_an_error_that_changes_nothing() {
     assert!(text(&backup.expect("it runs")).contains(&format!("key '{key}'")));
     assert_eq!(client.call(&["SET", &key, "new"]), Value::ok());
     assert_eq!(client.call(&["GET", &key]), Value::bulk("new"));
+}
+
+#[test]
+fn a_chunked_mget_never_returns_an_error_in_place_of_a_value() {
+    let mut cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0];
+    let damaged = fill_and_corrupt_a_value(&cluster, port);
+    let intact = || (0..KEYS).filter(|&number| number != damaged);
+    let mget = |numbers: &mut dyn Iterator<Item = usize>| -> Vec<String> {
+        std::iter::once("MGET".to_owned())
+            .chain(numbers.map(|number| format!("k{number}")))
+            .collect()
+    };
+    let mut client = Client::connect(port);
+    let values = intact().map(|number| Value::bulk(value(number))).collect();
+    assert!(client.call(&mget(&mut intact())) == Value::Array(values));
+    // The damaged value is in a later chunk, and the reply up to there is still buffered.
+    let missing = KEYS..KEYS + 600;
+    let short = mget(&mut intact().take(20).chain(missing).chain([damaged]));
+    assert!(client.call(&short).text().starts_with("IOERR"));
+    // The reply has begun by then.
+    client.send(&request(&mget(&mut intact().chain([damaged])))).expect("sent");
+    assert!(client.read().is_err());
+    wait::until("the log has the reason", WITHIN, || {
+        cluster.node(port).log().contains("a command failed after its reply had begun")
+    });
 }

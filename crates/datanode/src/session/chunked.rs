@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use annulet_commands::{MergePolicy, Mode, Run};
+use annulet_net::LogRateLimiter;
 use annulet_resp::{Error, Reply};
 use bytes::BytesMut;
 
@@ -24,6 +25,10 @@ pub(super) const BYTES_MAX: usize = 1024 * 1024;
 const FIRST_KEYS: usize = 64;
 /// The target for the bytes of values in a chunk.
 const CHUNK_REPLY_BYTES: usize = 1024 * 1024;
+/// A reply is buffered up to this many bytes before any of it is sent, so that a failure can still replace it by an error.
+const BUFFERED_REPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// It is also sent once it exceeds one part in this many of the limit for client buffers, which would disconnect its client.
+const BUFFERED_REPLY_SHARE: usize = 8;
 
 /// Returns whether a request has to run in chunks: it is large, and its keys are in several slots.
 pub(super) fn is_needed(request: Request<'_>) -> bool {
@@ -68,8 +73,8 @@ async fn write(
     Ok(())
 }
 
-/// Runs a command that replies with a value for each key, and sends them as the client reads them. If the reply has
-/// begun, a value that cannot be read is replaced by its error.
+/// Runs a command that replies with a value for each key, and sends them as the client reads them. If a chunk fails after the reply
+/// has begun, the connection is closed: clients would take an error inside the array for a value.
 async fn read(
     shared: &ConnectionState,
     split: SplitRequest<'_>,
@@ -77,17 +82,13 @@ async fn read(
     out: &mut BytesMut,
 ) -> Result<(), Error> {
     let (keys, mut next, mut keys_max) = (split.keys(), 0, FIRST_KEYS);
-    let (version, mut is_sent, mut failed) = (split.head.version, false, None);
+    let (version, mut is_sent) = (split.head.version, false);
     let mut pause = TimeSlice::new();
     Reply::new(out, version).array(keys);
     while next < keys {
         let chunk = chunk_from(next, keys.min(next + keys_max), |key| split.key_bytes(key));
         let (count, end) = (chunk.len(), chunk.end);
-        let merged = match &failed {
-            None => split::run_parts(shared, &split, chunk, &command.report).await,
-            Some(error) => Err(Error::clone(error)),
-        };
-        match merged {
+        match split::run_parts(shared, &split, chunk, &command.report).await {
             Ok(merged) => {
                 let before = out.len();
                 merged.write_rest(&mut Reply::new(out, version));
@@ -100,13 +101,29 @@ async fn read(
             }
             Err(error) if !is_sent => return Err(error),
             Err(error) => {
-                (0..count).for_each(|_| Reply::new(out, version).error(&error));
-                shared.node.stats.errors.add(&error.code(), count as u64);
-                failed = Some(error);
+                static LOG: LogRateLimiter = LogRateLimiter::new();
+                let (client, command) = (shared.client_id, split.head.spec.name);
+                LOG.log(|others| tracing::warn!(client, command, %error, others, "closing a client: a command failed after its reply had begun"));
+                shared.node.stats.errors.add(&error.code(), 1);
+                shared.client.close();
+                return Ok(());
             }
         }
         next = end;
-        is_sent |= shared.send_part(command.reply_index, out).await;
+        let clients = &shared.node.clients;
+        let buffered_max =
+            BUFFERED_REPLY_BYTES_MAX.min(clients.buffer_bytes_max() / BUFFERED_REPLY_SHARE);
+        if is_sent || out.len() > buffered_max || clients.is_memory_short() {
+            // From here on the bytes count as unread replies.
+            shared.set_barrier_bytes(command.args.memory_bytes());
+            let is_part_sent = shared.send_part(command.reply_index, out).await;
+            if is_part_sent && !is_sent {
+                // The first part may be much larger than the later ones.
+                (*out, is_sent) = (BytesMut::new(), true);
+            }
+        } else {
+            shared.set_barrier_bytes(command.args.memory_bytes() + out.capacity());
+        }
         pause.step().await;
     }
     Ok(())
