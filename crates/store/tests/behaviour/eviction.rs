@@ -160,8 +160,7 @@ fn cold_large_values_make_room_for_most_small_entries_that_are_hotter() {
         bytes_max
     ));
     let kept = (0..10_000).filter(|&number| peek(&keyspace, second(100), number)).count();
-    // The result differs between runs: 300 of them had a median of 8,885 and a standard deviation of 384.
-    assert!(kept > 7_000, "{kept} of 10000");
+    assert!(kept > 8_000, "{kept} of 10000");
 }
 
 #[test]
