@@ -23,7 +23,7 @@ pub use api::blocking::WakeCondition;
 pub use api::context::{
     Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor,
 };
-pub use api::context::{PromotionBudget, load_limit_bytes};
+pub use api::context::{PromotionBudget, load_limit_bytes, load_too_large};
 pub use api::database::{check_nested_flushall, cross_database_error};
 pub use api::dispatcher::Dispatcher;
 pub use api::events::{EventClass, EventClasses, EventCollector, KeyEvent};

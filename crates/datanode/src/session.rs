@@ -228,8 +228,8 @@ impl Connection {
                     self.batches = 0;
                     continue;
                 }
-                Ok(false) => {}
-                Err(_) => return,
+                Ok(false) if !self.shared.is_abandoned() => {}
+                Ok(false) | Err(_) => return,
             }
             if std::mem::take(&mut self.session.slowed_down) && !self.session.closing {
                 let delay_ms = self.shared.node.config.auth_failure_delay_ms;

@@ -1,5 +1,6 @@
 //! Nodes that hold more data than memory: cold values go to disk, and come back when they are used.
 
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
@@ -419,10 +420,32 @@ fn a_chunked_mget_never_returns_an_error_in_place_of_a_value() {
     let missing = KEYS..KEYS + 600;
     let short = mget(&mut intact().take(20).chain(missing).chain([damaged]));
     assert!(client.call(&short).text().starts_with("IOERR"));
-    // The reply has begun by then.
-    client.send(&request(&mget(&mut intact().chain([damaged])))).expect("sent");
-    assert!(client.read().is_err());
+    // The reply has begun by then. A client would take whatever follows it for a value.
+    let (mut subscriber, mut received) = (Client::connect_resp3(port), Vec::new());
+    subscriber.call(&["SUBSCRIBE", "channel"]);
+    let pipeline =
+        [request(&mget(&mut intact().chain([damaged]))), request(&["SET", "later", "1"])];
+    subscriber.send(&pipeline.concat()).expect("sent");
+    subscriber.socket().peek(&mut [0]).expect("the reply begins");
+    client.call(&["PUBLISH", "channel", "message"]);
+    subscriber.socket().read_to_end(&mut received).expect("the connection is closed");
+    assert!(received.ends_with(b"\r\n") && !received.iter().any(u8::is_ascii_alphabetic));
+    assert_eq!(client.call(&["EXISTS", "later"]).integer(), 0);
     wait::until("the log has the reason", WITHIN, || {
         cluster.node(port).log().contains("a command failed after its reply had begun")
     });
+}
+
+#[test]
+fn a_chunk_of_mget_that_exceeds_the_load_limit_is_divided() {
+    // Replies may be twice as large as the memory, but loads only 64 MiB.
+    let cluster = Cluster::start_with(1, &[&EAGERLY[..], &[(SMALL_MEMORY.0, "128mb")]].concat());
+    let (mut client, large) = (Client::connect(cluster.ports()[0]), "v".repeat(2 << 20));
+    let keys: Vec<_> = (0..600).map(|number| format!("k{number}")).collect();
+    keys[..40].iter().for_each(|key| assert_eq!(client.call(&["SET", key, &large]), Value::ok()));
+    let mget = |keys: &[String]| [&["MGET".to_owned()], keys].concat();
+    assert!(client.call(&mget(&keys[..40])).text().starts_with("OOM"));
+    let reply = client.call(&mget(&keys));
+    assert!(!reply.is_error(), "{reply:?}");
+    assert!(reply.items()[..40].iter().all(|item| *item == Value::bulk(&large)));
 }

@@ -24,7 +24,7 @@ pub(crate) use cost::Cost;
 use nested::NestedState;
 use spill::LoadState;
 pub(crate) use spill::unreadable;
-pub use spill::{PromotionBudget, load_limit_bytes};
+pub use spill::{PromotionBudget, load_limit_bytes, load_too_large};
 
 pub use nested::{NestedProgress, PubSubMessage, Supervisor};
 pub use slot::SlotContext;

@@ -5,9 +5,9 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use annulet_commands::{MergePolicy, Mode, Run};
+use annulet_commands::{MergePolicy, Mode, Run, load_too_large};
 use annulet_net::LogRateLimiter;
-use annulet_resp::{Error, Reply};
+use annulet_resp::{Error, Reply, reply_too_large};
 use bytes::BytesMut;
 
 use super::barrier::BarrierCommand;
@@ -95,7 +95,7 @@ async fn read(
                 let bytes_each = (out.len() - before) / count + 1;
                 keys_max = (CHUNK_REPLY_BYTES / bytes_each).clamp(1, KEYS_MAX);
             }
-            Err(error) if count > 1 && error == annulet_resp::reply_too_large() => {
+            Err(error) if count > 1 && [reply_too_large(), load_too_large()].contains(&error) => {
                 keys_max = count / 2;
                 continue;
             }
@@ -103,26 +103,22 @@ async fn read(
             Err(error) => {
                 static LOG: LogRateLimiter = LogRateLimiter::new();
                 let (client, command) = (shared.client_id, split.head.spec.name);
-                LOG.log(|others| tracing::warn!(client, command, %error, others, "closing a client: a command failed after its reply had begun"));
+                LOG.log(|others| tracing::warn!(client, command, %error, others, "closing a client: a command failed after its reply had begun. Fix the error, or read fewer keys at once to get it as a reply"));
                 shared.node.stats.errors.add(&error.code(), 1);
-                shared.client.close();
-                return Ok(());
+                shared.abort_reply().await;
             }
         }
         next = end;
         let clients = &shared.node.clients;
         let buffered_max =
             BUFFERED_REPLY_BYTES_MAX.min(clients.buffer_bytes_max() / BUFFERED_REPLY_SHARE);
-        if is_sent || out.len() > buffered_max || clients.is_memory_short() {
-            // From here on the bytes count as unread replies.
-            shared.set_barrier_bytes(command.args.memory_bytes());
-            let is_part_sent = shared.send_part(command.reply_index, out).await;
-            if is_part_sent && !is_sent {
-                // The first part may be much larger than the later ones.
-                (*out, is_sent) = (BytesMut::new(), true);
-            }
-        } else {
-            shared.set_barrier_bytes(command.args.memory_bytes() + out.capacity());
+        let must_send = is_sent || out.len() > buffered_max || clients.is_memory_short();
+        // Bytes that are sent count as unread replies instead.
+        let buffered_bytes = if must_send { 0 } else { out.capacity() };
+        shared.set_barrier_bytes(command.args.memory_bytes() + buffered_bytes);
+        if must_send && shared.send_part(command.reply_index, out).await {
+            // Frees the buffer, since the first part may be much larger than the later ones.
+            (*out, is_sent) = (BytesMut::new(), true);
         }
         pause.step().await;
     }

@@ -302,6 +302,18 @@ impl ConnectionState {
         true
     }
 
+    /// Ends the connection inside the reply to the barrier command, after the parts that were [sent](Self::send_part). That reply is
+    /// never completed, so no later reply or message follows it, and no later request runs.
+    pub(super) async fn abort_reply(&self) -> ! {
+        while self.owed_bytes() > 0 {
+            self.taken.raised().await;
+        }
+        self.abandon();
+        self.wake.raise();
+        // The task of the barrier command drops this future, since the connection is abandoned.
+        std::future::pending().await
+    }
+
     /// Returns whether a queued command may add its reply at `reply_index`. Later replies do not count against the next one: the
     /// client cannot read them before it.
     pub(super) fn has_room_at(&self, reply_index: ReplyIndex) -> bool {

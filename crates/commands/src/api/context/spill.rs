@@ -19,6 +19,14 @@ pub fn load_limit_bytes(maxmemory: u64) -> u64 {
     if maxmemory == 0 { u64::MAX } else { LOAD_LIMIT_BYTES_MIN.max(maxmemory / 2) }
 }
 
+/// Returns the error for a request that needs more than the [load limit](load_limit_bytes).
+pub fn load_too_large() -> Error {
+    Error::Other(
+        "OOM the spilled values of the request exceed 64 MiB and half of maxmemory. Use fewer keys, or raise 'maxmemory'"
+            .to_owned(),
+    )
+}
+
 /// What a command has loaded, and what it still needs.
 #[derive(Default)]
 pub(super) struct LoadState {
@@ -187,9 +195,7 @@ impl Context<'_> {
             return Err(Error::OutOfMemory);
         }
         if state.loaded_bytes > bytes_max {
-            return Err(Error::Other(format!(
-                "OOM the request needs more than {bytes_max} bytes of spilled values at once. Use fewer keys, or raise 'maxmemory'"
-            )));
+            return Err(load_too_large());
         }
         if let Some(nested) = &mut *self.nested {
             nested.progress.grown_bytes += bytes as i64;

@@ -33,8 +33,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     }
     reply.array(args.len() - 1);
     for key in args.iter().skip(1) {
-        if cx.reply_string(key, reply).is_err() {
-            reply.null();
+        match cx.reply_string(key, reply) {
+            Ok(_) => {}
+            Err(Error::WrongType) => reply.null(),
+            Err(error) => return Err(error),
         }
     }
     Ok(())
