@@ -9,6 +9,7 @@ mod memory;
 mod offload;
 mod reachability;
 mod scripts;
+mod spill;
 mod transactions;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use annulet_cluster::slot::SlotEvent;
 use annulet_commands::Mode;
 use annulet_net::tcp;
 use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Slot};
+use annulet_store::MemoryValueStore;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -30,6 +32,7 @@ use tokio::sync::mpsc;
 use crate::config::Config;
 use crate::server::start::accept;
 use crate::state::lifecycle::ControlLinkState;
+use crate::state::memory::spill::Spill;
 use crate::state::node::{Node, WAITING_BYTES_MAX};
 use crate::state::paused_slots::WritePause;
 use crate::state::stats;
@@ -62,7 +65,10 @@ impl Member {
         let resolved = config.resolve().expect("settings");
         let addresses = resolved.announce.clone();
         let workers = Workers::start(1).expect("a thread");
-        let node = Node::new((config, None), resolved, workers, mpsc::channel(64).0);
+        let mut node = Node::new((config, None), resolved, workers, mpsc::channel(64).0);
+        // No spiller runs, as if the disk had stalled.
+        let store = node.config.spill_dir.as_ref().map(|_| MemoryValueStore::new(u64::MAX));
+        node.spill = store.map(|store| Box::new(Spill::new(&node, Box::new(store))));
         let node = Arc::new(node);
         node.join("c".repeat(32), 7);
         let address = |listener: &tcp::TcpListener| listener.local_addr().expect("it").to_string();

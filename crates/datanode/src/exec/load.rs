@@ -71,7 +71,7 @@ impl<'n> PinnedValues<'n> {
     }
 
     /// Pins what a slow command is known to need, so that its slots are not busy while the disk is read. One that `checks_out` its
-    /// slots also waits for the spiller, which has to skip them while it runs.
+    /// slots may also wait for the spiller, which has to skip them while it runs.
     pub(super) async fn prepare_offload(
         &mut self,
         node: &'n Node,
@@ -86,7 +86,11 @@ impl<'n> PinnedValues<'n> {
             |&slot| node.lock(slot).is_none_or(|mut it| it.entries().spilled_bytes() > 0);
         let values =
             if slots.iter().any(has_stubs) { declared_values(node, call) } else { Vec::new() };
-        self.add(node, values, checks_out).await;
+        // A read takes no memory, so it only lets the spiller into its slots. The slot of a blocked client is paused for all others.
+        let needs_room = checks_out
+            && !call.is_blocked
+            && (!call.head.spec.only_reads() || spill::is_blocked_by_busy_slots(node));
+        self.add(node, values, needs_room).await;
         // A script may run for ever. What it loads counts towards the memory limit of running scripts.
         self.permit.take_if(|_| call.head.spec.runs_other_commands());
     }

@@ -15,7 +15,7 @@ async fn with_sets() -> Member {
     with_sets_and(Config::default()).await
 }
 
-async fn with_sets_and(config: Config) -> Member {
+pub(super) async fn with_sets_and(config: Config) -> Member {
     let member = Member::with(config);
     member.thaw();
     add_sets(&member, ["{b}one", "{b}other"]).await;

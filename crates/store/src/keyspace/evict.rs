@@ -18,8 +18,7 @@ use crate::table::{DetachedEntries, bucket, prefetch};
 
 /// Entries that one round looks at, unless it frees enough memory before.
 const ENTRIES_PER_ROUND: usize = 4096;
-/// The threshold is learned anew if this many slots in a row had nothing to evict. One pass may fail because the threshold is
-/// outdated, and another because a new one is being learned.
+/// While nothing is evicted, the threshold is learned anew once in this many slots: one pass to learn it, and two to apply it.
 const SLOTS_WITHOUT_EVICTION_MAX: usize = 3 * SLOT_COUNT;
 /// Buckets that are examined while a slot is locked.
 const BUCKETS_PER_LOCK: usize = 512;
@@ -75,6 +74,10 @@ pub struct EvictionResult {
     pub is_exhausted: bool,
     /// Whether the round has skipped a slot that could not be changed, so that more may be evictable later.
     pub has_skipped: bool,
+    /// The number of slots that the round has finished or skipped. Above [`SLOT_COUNT`] it has seen entries more than once.
+    pub slots: u64,
+    /// The bytes of the examined entries that the rule allows to evict, however valuable they were.
+    pub candidate_bytes: u64,
 }
 
 /// The keys whose values must not be spilled now.
@@ -109,7 +112,7 @@ pub struct Evictor {
     found: Vec<usize>,
     /// Slots visited since the threshold was adjusted.
     slots_counted: usize,
-    /// Whether an entry was evicted since then.
+    /// Whether an entry was evicted since the threshold was adjusted.
     has_evicted: bool,
     /// Slots visited since the last eviction.
     slots_without_eviction: usize,
@@ -173,7 +176,7 @@ impl Evictor {
             let (number, position) = self.next;
             let Some(slot) = Slot::new(number as u16) else { break };
             if !self.slots.contains(slot) || !keyspace.may_hold(slot, rule.volatile_only) {
-                self.next_slot(goal);
+                self.next_slot(&mut round);
                 continue;
             }
             if let Some(ahead) = Slot::new((number + SLOTS_AHEAD) as u16) {
@@ -181,7 +184,7 @@ impl Evictor {
             }
             let Some(mut guard) = lock(slot).filter(|guard| !guard.is_checked_out()) else {
                 round.evicted.has_skipped = true;
-                self.next_slot(goal);
+                self.next_slot(&mut round);
                 continue;
             };
             let mut entries = guard.entries();
@@ -193,7 +196,7 @@ impl Evictor {
             drop(guard);
             match next {
                 Some(position) => self.next.1 = position,
-                None => self.next_slot(goal),
+                None => self.next_slot(&mut round),
             }
             if self.threshold.is_due() {
                 self.adjust(goal);
@@ -288,6 +291,7 @@ impl Evictor {
         // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
         let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
         self.threshold.count(rank, bytes);
+        round.evicted.candidate_bytes += bytes;
         self.heat_tuner.seen(heat, access, coldness);
         let evicts = self.threshold.evicts(rank, noise >> 32);
         if evicts {
@@ -312,7 +316,8 @@ impl Evictor {
     }
 
     /// Moves on to the next slot.
-    fn next_slot(&mut self, goal: EvictionGoal) {
+    fn next_slot(&mut self, round: &mut EvictionRound) {
+        round.evicted.slots += 1;
         self.next = ((self.next.0 + 1) % SLOT_COUNT, 0);
         if self.next.0 == 0 {
             self.salt = self.salt.wrapping_add(1);
@@ -328,7 +333,7 @@ impl Evictor {
         }
         if self.slots_counted == SLOT_COUNT {
             // All entries were counted once. The next pass counts them again.
-            self.adjust(goal);
+            self.adjust(round.goal);
             self.threshold.forget();
         }
     }

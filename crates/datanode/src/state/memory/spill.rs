@@ -8,15 +8,15 @@
 //!
 //! | above this part of the limit | |
 //! |---|---|
-//! | 60/64 | values are spilled |
-//! | 61/64 | migrations wait, and reads leave their values on disk |
+//! | 60/64, the low watermark | values are spilled |
+//! | 61/64, the high watermark | migrations wait, and reads leave their values on disk |
 //! | 63/64 | large writes, loads and the records of replicas wait |
 //! | 64/64 | all writes that need memory wait |
 
 mod measured_store;
+mod search_window;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -35,6 +35,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
+use self::search_window::SearchWindow;
 use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes, exceeds_limit_by};
 use crate::state::node::Node;
 use crate::state::stats;
@@ -45,7 +46,7 @@ const HEADROOM_SHARE: u64 = 16;
 const STEP_SHARE: u64 = 64;
 /// A request with this many bytes is a large write.
 const LARGE_REQUEST_BYTES_MIN: usize = 512;
-/// After a search that has found no value, the keys may grow by 1/32 of the limit before the next one has to be awaited.
+/// After a search has found too little to spill, memory may grow by 1/32 of the limit before writes wait for another search.
 const UNSEARCHED_SHARE: u64 = 32;
 /// Values are written in batches of about this many bytes. The write buffer holds one batch.
 const BATCH_BYTES: u64 = 1024 * 1024;
@@ -53,7 +54,7 @@ const BATCH_BYTES: u64 = 1024 * 1024;
 const WRITE_RETRY_MS: u64 = 1000;
 /// How long a failed write is reported, in milliseconds.
 const WRITE_ERROR_MS: u64 = 10_000;
-/// After a search that has found no value, the spiller rests this many times as long as the search took.
+/// After a search that has found too little, the spiller rests this many times as long as the search took.
 const BACKOFF_FACTOR: u64 = 9;
 /// Reads from the store at a time.
 const READER_THREADS_MAX: usize = 16;
@@ -77,12 +78,11 @@ pub(crate) struct Spill {
     search: Mutex<CandidateSearch>,
     /// Held during a flush, so that its outcome is that of the whole write buffer.
     flushing: Mutex<()>,
-    /// Whether the latest search has shown that the memory is full of keys, stubs and values that cannot be spilled.
-    lacks_candidates: AtomicBool,
-    /// The bytes of the keys up to which that result holds. Memory above it may be that of new or loaded values.
-    searched_bytes: AtomicU64,
-    /// Whether that search has skipped busy slots whose values would have made room.
-    waits_for_slots: AtomicBool,
+    /// Spilling cannot make room while the memory in use is below this many bytes: a search has found it full of keys, stubs and
+    /// values that cannot be spilled. Memory above it may be that of new or loaded values. 0 if spilling can make room.
+    lacks_candidates_below_bytes: AtomicU64,
+    /// Whether the latest search has skipped busy slots whose values would have made room.
+    has_skipped_candidates: AtomicBool,
     /// The number of batches that were selected.
     batches: AtomicU64,
     /// The [bytes](SpillArea::bytes) that the store held when the latest write failed; `u64::MAX` if it has succeeded.
@@ -97,8 +97,7 @@ pub(crate) struct Spill {
 
 struct CandidateSearch {
     spiller: Evictor,
-    /// Bytes found since a search last ended without enough.
-    found_bytes: u64,
+    window: SearchWindow,
     /// No search begins before this boot time in milliseconds.
     backoff_until_ms: u64,
 }
@@ -119,7 +118,7 @@ impl Spill {
         let store = Arc::new(MeasuredStore::new(store));
         let search = CandidateSearch {
             spiller: Evictor::spiller(random::u64(), node.blocked.clone()),
-            found_bytes: 0,
+            window: SearchWindow::default(),
             backoff_until_ms: 0,
         };
         Self {
@@ -129,9 +128,8 @@ impl Spill {
             readers: Arc::new(Semaphore::new(READER_THREADS_MAX)),
             search: Mutex::new(search),
             flushing: Mutex::default(),
-            lacks_candidates: AtomicBool::new(false),
-            searched_bytes: AtomicU64::new(0),
-            waits_for_slots: AtomicBool::new(false),
+            lacks_candidates_below_bytes: AtomicU64::new(0),
+            has_skipped_candidates: AtomicBool::new(false),
             batches: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
             bytes_at_write_failure: AtomicU64::new(u64::MAX),
@@ -143,8 +141,7 @@ impl Spill {
 
     /// Returns whether the memory is full of what cannot be spilled.
     fn lacks_candidates(&self, node: &Node) -> bool {
-        self.lacks_candidates.load(Relaxed)
-            && node.keyspace().used_bytes() <= self.searched_bytes.load(Relaxed)
+        counted_bytes(node) < self.lacks_candidates_below_bytes.load(SeqCst)
     }
 
     /// Returns whether a write has failed, and too little has been freed in the store since.
@@ -160,7 +157,7 @@ impl Spill {
         latest.filter(|(_, at_ms)| is_recent(*at_ms)).map(|(error, _)| error)
     }
 
-    /// Returns by how much the memory in use is above the spiller's target.
+    /// Returns by how much the memory in use is above the low watermark.
     fn excess_bytes(node: &Node) -> u64 {
         match node.memory.max() {
             0 => 0,
@@ -172,13 +169,14 @@ impl Spill {
     fn select_batch(&self, node: &Node) -> u64 {
         let (mut search, started_ms) = (self.search.lock(), clock::boot_millis());
         if Self::excess_bytes(node) == 0 {
+            search.window = SearchWindow::default();
             // If only eviction has freed some memory, a search would again find nothing.
             let max = node.memory.max();
             if started_ms >= search.backoff_until_ms
                 || !exceeds(node, max - 2 * (max / HEADROOM_SHARE))
             {
                 search.backoff_until_ms = 0;
-                self.lacks_candidates.store(false, Relaxed);
+                self.lacks_candidates_below_bytes.store(0, SeqCst);
             }
             return 0;
         }
@@ -187,46 +185,47 @@ impl Spill {
         if self.area.buffered_bytes() > 0 || started_ms < search.backoff_until_ms && !is_awaited {
             return 0;
         }
-        let (max, used_bytes) = (node.memory.max(), node.keyspace().used_bytes());
+        let max = node.memory.max();
         let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
         let batch_bytes = BATCH_BYTES.min(max / HEADROOM_SHARE / 2).max(1);
-        let (mut bytes, mut is_exhausted, skipped) = (0, false, RefCell::new(BTreeSet::new()));
+        let (mut bytes, mut unspillable, busy_slots) = (0, None, RefCell::new(Vec::new()));
         let lock = |slot| {
             let guard = node.lock(slot);
-            skipped.borrow_mut().extend(guard.is_none().then_some(slot));
+            busy_slots.borrow_mut().extend(guard.is_none().then_some(slot));
             guard
         };
-        while bytes < batch_bytes && !is_exhausted {
+        while bytes < batch_bytes && unspillable.is_none() {
             let goal = EvictionGoal { bytes: batch_bytes - bytes, samples: node.memory.samples() };
-            let now = UnixMillis(clock::unix_millis());
+            let (now, memory_bytes) = (UnixMillis(clock::unix_millis()), counted_bytes(node));
             let round = search.spiller.round(node.keyspace(), rule, now, lock, goal);
-            (bytes, is_exhausted) = (bytes + round.bytes, round.is_exhausted);
+            bytes += round.bytes;
+            // A search that finds candidates ends too if they cannot make room: clients may load them as fast as they are spilled.
+            unspillable = (search.window.add(memory_bytes, &round, busy_slots.take()))
+                .filter(|it| round.is_exhausted || it.bytes > high_watermark(max));
             task::preemption_point();
         }
-        search.found_bytes += bytes;
         self.batches.fetch_add((bytes > 0).into(), Relaxed);
-        if !is_exhausted {
-            self.lacks_candidates.store(false, Relaxed);
+        let Some(unspillable) = unspillable else {
+            self.lacks_candidates_below_bytes.store(0, SeqCst);
             return bytes;
-        }
+        };
         let now_ms = clock::boot_millis();
         search.backoff_until_ms =
             now_ms + (BACKOFF_FACTOR * (now_ms - started_ms)).max(INTERVAL.as_millis() as u64);
-        // What has arrived during the search was not looked at.
-        let searched_bytes = used_bytes.saturating_sub(bytes).min(node.keyspace().used_bytes());
-        let busy_bytes: u64 = skipped.take().into_iter().map(|it| node.slot_stats(it).bytes).sum();
+        let busy_bytes: u64 =
+            unspillable.busy_slots.iter().map(|it| node.slot_stats(it).bytes).sum();
         // Slots in which an earlier search has found nothing are not waited for.
-        let was_exhausted = lacked_candidates && !self.waits_for_slots.load(Relaxed);
-        let waits_for_slots = busy_bytes > 0
-            && searched_bytes.saturating_sub(busy_bytes) <= import_limit(max)
+        let was_exhausted = lacked_candidates && !self.has_skipped_candidates.load(Relaxed);
+        let has_skipped_candidates = busy_bytes > 0
+            && unspillable.bytes.saturating_sub(busy_bytes) <= high_watermark(max)
             && !was_exhausted;
-        // Values that have arrived since the previous search show that spilling still works: then writes wait, and evict nothing.
-        let has_found = std::mem::take(&mut search.found_bytes) > 0;
-        self.waits_for_slots.store(waits_for_slots, Relaxed);
-        self.searched_bytes
-            .store(searched_bytes.max(max).saturating_add(max / UNSEARCHED_SHARE), SeqCst);
+        self.has_skipped_candidates.store(has_skipped_candidates, Relaxed);
+        let below_bytes = match unspillable.bytes > high_watermark(max) {
+            true => unspillable.bytes.max(max).saturating_add(max / UNSEARCHED_SHARE),
+            false => 0,
+        };
         // Last, so that no write evicts by the figures of an earlier search.
-        self.lacks_candidates.store(!has_found || searched_bytes > import_limit(max), SeqCst);
+        self.lacks_candidates_below_bytes.store(below_bytes, SeqCst);
         bytes
     }
 
@@ -264,8 +263,8 @@ impl Spill {
     }
 }
 
-/// Returns the memory above which migrations wait.
-fn import_limit(max: u64) -> u64 {
+/// Returns the memory above which the spiller counts as behind.
+fn high_watermark(max: u64) -> u64 {
     max - max / HEADROOM_SHARE + max / STEP_SHARE
 }
 
@@ -290,7 +289,7 @@ fn exceeds(node: &Node, bytes: u64) -> bool {
 pub(crate) fn is_active(node: &Node) -> bool {
     node.spill.as_ref().is_some_and(|spill| {
         !spill.is_disk_full()
-            && (!spill.lacks_candidates(node) || spill.waits_for_slots.load(Relaxed))
+            && (!spill.lacks_candidates(node) || spill.has_skipped_candidates.load(Relaxed))
     })
 }
 
@@ -314,7 +313,7 @@ pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
     } else if spill.is_disk_full() {
         !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE)
     } else {
-        !exceeds(node, import_limit(max))
+        !exceeds(node, high_watermark(max))
     };
     let headroom = max / HEADROOM_SHARE;
     PromotionBudget {
@@ -327,7 +326,7 @@ pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
 /// node's changes.
 pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
     // A large request counts against its own limit, and must still be admitted when the spiller has reached its target.
-    room(node, import_limit)
+    room(node, high_watermark)
 }
 
 fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {
@@ -335,16 +334,16 @@ fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {
         return SpillRoom::Exhausted;
     };
     // Other slots go on while the values to spill are in a busy one.
-    let waits_for_slots = spill.lacks_candidates(node);
+    let is_spiller_blocked = is_blocked_by_busy_slots(node);
     if !exceeds(node, limit(node.memory.max()))
-        || waits_for_slots && !exceeds_limit_by(node, OVERDRAFT_SHARE)
+        || is_spiller_blocked && !exceeds_limit_by(node, OVERDRAFT_SHARE)
     {
         return SpillRoom::Available;
     }
     // The spiller clears the flag before it announces a change, and checks it again after the notification or an interval: no waiter is
     // missed.
     spill.has_waiters.store(true, SeqCst);
-    if !waits_for_slots {
+    if !is_spiller_blocked {
         spill.wake.notify_one();
     }
     SpillRoom::Pending
@@ -352,7 +351,14 @@ fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {
 
 /// Returns whether writes may be waiting for the spiller.
 pub(crate) fn has_backpressure(node: &Node) -> bool {
-    is_active(node) && exceeds(node, import_limit(node.memory.max()))
+    is_active(node) && exceeds(node, high_watermark(node.memory.max()))
+}
+
+/// Returns whether the spiller cannot make room because the values to spill are in busy slots.
+pub(crate) fn is_blocked_by_busy_slots(node: &Node) -> bool {
+    node.spill.as_ref().is_some_and(|spill| {
+        spill.lacks_candidates(node) && spill.has_skipped_candidates.load(Relaxed)
+    })
 }
 
 /// Waits while the spiller is making room for values from the disk, or for the records of a replica.
@@ -363,7 +369,7 @@ pub(crate) async fn until_room(node: &Node) {
 
 /// Waits while the spiller is making room for migrating slots.
 pub(crate) async fn until_room_for_import(node: &Node) {
-    until_below(node, import_limit).await;
+    until_below(node, high_watermark).await;
 }
 
 async fn until_below(node: &Node, limit: fn(u64) -> u64) {
@@ -478,7 +484,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
         let is_idle = std::mem::replace(&mut used_bytes, node.keyspace().used_bytes())
             == used_bytes
-            && !spill.lacks_candidates.load(Relaxed);
+            && spill.lacks_candidates_below_bytes.load(Relaxed) == 0;
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => {}
