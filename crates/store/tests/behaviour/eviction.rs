@@ -147,15 +147,12 @@ fn cold_large_values_make_room_for_most_small_entries_that_are_hotter() {
     for number in 0..20 {
         let key = key(1_000_000 + number);
         let mut guard = keyspace.lock(Slot::of_key(&key));
-        guard.entries().put(second(0), Db::default(), &key, &vec![b'v'; 8_000_000], None);
+        guard.entries().put(second(0), Db::default(), &key, &[b'v'; 1_000_000], None);
     }
-    // Equally cold entries are evicted by memory region. These fill over a hundred regions, so their addresses hardly affect the result.
     for number in 0..10_000 {
-        let key = key(number);
-        let mut guard = keyspace.lock(Slot::of_key(&key));
-        guard.entries().put(second(90), Db::default(), &key, &[b'v'; 1000], None);
+        put(&keyspace, second(90), number, None);
     }
-    let bytes_max = keyspace.used_bytes() - 80_000_000;
+    let bytes_max = keyspace.used_bytes() - 10_000_000;
     assert!(evict(
         &keyspace,
         &mut Evictor::new(DbKind::Sharded, 7),
