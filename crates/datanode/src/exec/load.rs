@@ -86,7 +86,8 @@ impl<'n> PinnedValues<'n> {
             |&slot| node.lock(slot).is_none_or(|mut it| it.entries().spilled_bytes() > 0);
         let values =
             if slots.iter().any(has_stubs) { declared_values(node, call) } else { Vec::new() };
-        // A read takes no memory, so it only lets the spiller into its slots. The slot of a blocked client is paused for all others.
+        // A blocked client never waits here, since its slot is paused for all other clients. A read keeps no memory, so it waits only
+        // if the spiller needs a slot that slow commands keep busy.
         let needs_room = checks_out
             && !call.is_blocked
             && (!call.head.spec.only_reads() || spill::is_blocked_by_busy_slots(node));
