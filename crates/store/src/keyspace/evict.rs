@@ -308,8 +308,9 @@ impl Evictor {
             // A new half-life has lowered all ranks. Until the old counts have faded, the spiller would walk over all stubs in vain.
             self.threshold.forget();
         }
-        if self.slots_without_eviction >= SLOT_COUNT || self.slots_counted == SLOT_COUNT {
-            // With so few entries, a fraction of those at the threshold may be none.
+        if self.slots_without_eviction >= 2 * SLOT_COUNT || self.slots_counted == SLOT_COUNT {
+            // With so few entries, a fraction of those at the threshold may be none. Not before the threshold has been learned for a
+            // whole pass: its first entries may all be hot.
             self.threshold.include_all_at_rank();
         }
         self.slots_counted = 0;
