@@ -2,7 +2,9 @@
 
 use std::io::Read;
 use std::os::unix::fs::FileExt;
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use crate::persistence::{read_all_types, write_twice};
 use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text};
@@ -279,6 +281,55 @@ fn writers_whose_requests_exceed_the_limit_for_buffers_wait_and_stay_connected()
         }
     });
     assert_within_memory(port);
+}
+
+/// Runs `work` while many clients load the hashes `h0` to `h{hashes - 1}` with a write that changes nothing.
+fn while_hashes_are_loaded(port: u16, hashes: usize, work: impl FnOnce()) {
+    const CLIENTS: usize = 32;
+    let is_done = &AtomicBool::new(false);
+    let deadline = Instant::now() + 2 * WITHIN;
+    std::thread::scope(|scope| {
+        for first in 0..CLIENTS {
+            scope.spawn(move || {
+                let mut client = Client::connect(port);
+                for number in (first..).step_by(CLIENTS).take_while(|_| !is_done.load(Relaxed)) {
+                    assert!(Instant::now() < deadline, "the other client starves");
+                    let key = format!("h{}", number % hashes);
+                    assert_eq!(client.call(&["HDEL", &key, "missing"]).integer(), 0);
+                }
+            });
+        }
+        work();
+        is_done.store(true, Relaxed);
+    });
+}
+
+#[test]
+fn writes_do_not_starve_while_other_clients_load_values_as_fast_as_they_are_spilled() {
+    const HASHES: usize = 320;
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let (port, large) = (cluster.ports()[0], "v".repeat(200_000));
+    let mut client = Client::connect(port);
+    (0..HASHES).for_each(|number| drop(client.call(&["HSET", &format!("h{number}"), "f", &large])));
+    while_hashes_are_loaded(port, HASHES, || {
+        wait::until("the values are loaded", WITHIN, || info(port, "spill_reads") > 500);
+        (0..200).for_each(|number| assert_eq!(client.call(&set(number)), Value::ok()));
+    });
+    assert_eq!(info(port, "evicted_keys"), 0);
+}
+
+#[test]
+fn the_policy_applies_when_the_only_value_to_spill_is_in_constant_use() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let (port, filler) = (cluster.ports()[0], "k".repeat(8000));
+    // Large keys, since they cannot be spilled.
+    let set_key = |number| vec!["SET".to_owned(), format!("{filler}{number}"), String::new()];
+    Client::connect(port + UNSHARDED).call(&["HSET", "h0", "f", &"v".repeat(1 << 20)]);
+    each(port, 0..700, set_key);
+    while_hashes_are_loaded(port + UNSHARDED, 1, || {
+        assert!(each(port, 700..1500, set_key).iter().all(|reply| *reply == Value::ok()));
+    });
+    assert!(info(port, "evicted_keys") > 0);
 }
 
 #[test]

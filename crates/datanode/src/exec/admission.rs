@@ -183,7 +183,7 @@ fn lock_all<'n>(
 fn evict(node: &Node, call: &Call<'_>, slots: &[Slot]) -> Result<bool, Refusal> {
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
     drop(lock_all(node, call, slots)?);
-    let fits = match spill::room_for_write(node) {
+    let fits = match spill::room_for_write(node, call.args) {
         SpillRoom::Available => true,
         SpillRoom::Pending if memory::is_below_limit(node, call.db, Some(call.args)) => true,
         SpillRoom::Pending => return Err(UNAVAILABLE),

@@ -116,7 +116,7 @@ impl EvictionScorer {
     }
 
     /// Returns whether an entry is at least as hot as the mean of those that were evicted lately.
-    pub(crate) fn is_above_mean_evicted(&self, access: AccessStats, now: UnixMillis) -> bool {
+    pub(crate) fn is_hotter_than_evicted(&self, access: AccessStats, now: UnixMillis) -> bool {
         self.coldness(access, now) <= i64::from(self.bar.load(Relaxed)) + STEP
     }
 

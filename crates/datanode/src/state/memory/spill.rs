@@ -12,9 +12,12 @@
 //! | 61/64, the high watermark | migrations wait, and reads leave their values on disk |
 //! | 63/64 | large writes, loads and the records of replicas wait |
 //! | 64/64 | all writes that need memory wait |
+//!
+//! Nobody starves: up to 68/64, each batch gives a turn to the loads, replicas and migrations that wait, and a [credit](WriteCredit) to writes.
 
 mod measured_store;
 mod search_window;
+mod write_credit;
 
 use std::cell::RefCell;
 use std::io;
@@ -35,7 +38,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
-use self::search_window::SearchWindow;
+use self::search_window::{SearchWindow, UnspillableMemory};
+use self::write_credit::WriteCredit;
 use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes, exceeds_limit_by};
 use crate::state::node::Node;
 use crate::state::stats;
@@ -85,6 +89,7 @@ pub(crate) struct Spill {
     has_skipped_candidates: AtomicBool,
     /// The number of batches that were selected.
     batches: AtomicU64,
+    write_credit: Mutex<WriteCredit>,
     /// The [bytes](SpillArea::bytes) that the store held when the latest write failed; `u64::MAX` if it has succeeded.
     bytes_at_write_failure: AtomicU64,
     /// Whether the latest write has failed for another reason than a lack of space.
@@ -131,6 +136,7 @@ impl Spill {
             lacks_candidates_below_bytes: AtomicU64::new(0),
             has_skipped_candidates: AtomicBool::new(false),
             batches: AtomicU64::new(0),
+            write_credit: Mutex::default(),
             is_failing: AtomicBool::new(false),
             bytes_at_write_failure: AtomicU64::new(u64::MAX),
             write_error: Mutex::default(),
@@ -170,6 +176,7 @@ impl Spill {
         let (mut search, started_ms) = (self.search.lock(), clock::boot_millis());
         if Self::excess_bytes(node) == 0 {
             search.window = SearchWindow::default();
+            *self.write_credit.lock() = WriteCredit::default();
             // If only eviction has freed some memory, a search would again find nothing.
             let max = node.memory.max();
             if started_ms >= search.backoff_until_ms
@@ -185,7 +192,7 @@ impl Spill {
         if self.area.buffered_bytes() > 0 || started_ms < search.backoff_until_ms && !is_awaited {
             return 0;
         }
-        let max = node.memory.max();
+        let (max, memory_before) = (node.memory.max(), counted_bytes(node));
         let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
         let batch_bytes = BATCH_BYTES.min(max / HEADROOM_SHARE / 2).max(1);
         let (mut bytes, mut unspillable, busy_slots) = (0, None, RefCell::new(Vec::new()));
@@ -205,13 +212,30 @@ impl Spill {
             task::preemption_point();
         }
         self.batches.fetch_add((bytes > 0).into(), Relaxed);
-        let Some(unspillable) = unspillable else {
-            self.lacks_candidates_below_bytes.store(0, SeqCst);
-            return bytes;
+        *self.write_credit.lock() = match exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE) {
+            true => WriteCredit::default(),
+            false => WriteCredit::after_batch(memory_before, bytes),
         };
-        let now_ms = clock::boot_millis();
-        search.backoff_until_ms =
-            now_ms + (BACKOFF_FACTOR * (now_ms - started_ms)).max(INTERVAL.as_millis() as u64);
+        match unspillable {
+            None => self.lacks_candidates_below_bytes.store(0, SeqCst),
+            Some(unspillable) => {
+                let now_ms = clock::boot_millis();
+                let backoff_ms = BACKOFF_FACTOR * (now_ms - started_ms);
+                search.backoff_until_ms = now_ms + backoff_ms.max(INTERVAL.as_millis() as u64);
+                self.record_unspillable(node, &unspillable, lacked_candidates);
+            }
+        }
+        bytes
+    }
+
+    /// Decides from a search whether the eviction policy applies. `lacked_candidates` is the outcome of the search before it.
+    fn record_unspillable(
+        &self,
+        node: &Node,
+        unspillable: &UnspillableMemory,
+        lacked_candidates: bool,
+    ) {
+        let max = node.memory.max();
         let busy_bytes: u64 =
             unspillable.busy_slots.iter().map(|it| node.slot_stats(it).bytes).sum();
         // Slots in which an earlier search has found nothing are not waited for.
@@ -220,13 +244,14 @@ impl Spill {
             && unspillable.bytes.saturating_sub(busy_bytes) <= high_watermark(max)
             && !was_exhausted;
         self.has_skipped_candidates.store(has_skipped_candidates, Relaxed);
+        // A value in constant use is back in memory at once, which must not look like a new candidate.
+        let growth_bytes = max / UNSEARCHED_SHARE + unspillable.round_bytes_max;
         let below_bytes = match unspillable.bytes > high_watermark(max) {
-            true => unspillable.bytes.max(max).saturating_add(max / UNSEARCHED_SHARE),
+            true => unspillable.bytes.max(max).saturating_add(growth_bytes),
             false => 0,
         };
         // Last, so that no write evicts by the figures of an earlier search.
         self.lacks_candidates_below_bytes.store(below_bytes, SeqCst);
-        bytes
     }
 
     /// Returns whether the store has something to write or to remove, and is worth trying.
@@ -276,8 +301,12 @@ fn large_write_limit(max: u64) -> u64 {
 /// Returns the limit up to which a request is admitted, if that of the node is `max`.
 #[inline]
 pub(super) fn admission_limit(node: &Node, request: Args<'_>, max: u64) -> u64 {
-    let is_large = || request.iter().map(<[u8]>::len).sum::<usize>() >= LARGE_REQUEST_BYTES_MIN;
+    let is_large = || request_bytes(request) >= LARGE_REQUEST_BYTES_MIN;
     if is_active(node) && is_large() { large_write_limit(max) } else { max }
+}
+
+fn request_bytes(request: Args<'_>) -> usize {
+    request.iter().map(<[u8]>::len).sum()
 }
 
 fn exceeds(node: &Node, bytes: u64) -> bool {
@@ -324,9 +353,18 @@ pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
 
 /// Returns whether spilling has made room for a write that is above its [limit](admission_limit). The caller must have subscribed to the
 /// node's changes.
-pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
+pub(crate) fn room_for_write(node: &Node, request: Args<'_>) -> SpillRoom {
+    let takes_credit = |spill: &Spill| {
+        let bytes = request_bytes(request).max(LARGE_REQUEST_BYTES_MIN) as u64;
+        spill.write_credit.lock().take(bytes, counted_bytes(node))
+    };
     // A large request counts against its own limit, and must still be admitted when the spiller has reached its target.
-    room(node, high_watermark)
+    match room(node, high_watermark) {
+        SpillRoom::Pending if node.spill.as_deref().is_some_and(takes_credit) => {
+            SpillRoom::Available
+        }
+        room => room,
+    }
 }
 
 fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {

@@ -11,6 +11,7 @@ const PASSES_MAX: u64 = 4;
 pub(super) struct SearchWindow {
     slots: u64,
     candidate_bytes: u64,
+    round_bytes_max: u64,
     /// The least memory in use before a round. More than that may have arrived in slots that were already examined.
     memory_bytes_min: Option<u64>,
     busy_slots: SlotSet,
@@ -22,6 +23,8 @@ pub(super) struct UnspillableMemory {
     pub(super) bytes: u64,
     /// The slots that could not be examined. They count as unspillable.
     pub(super) busy_slots: SlotSet,
+    /// The most that one round has spilled.
+    pub(super) round_bytes_max: u64,
 }
 
 impl SearchWindow {
@@ -34,6 +37,7 @@ impl SearchWindow {
     ) -> Option<UnspillableMemory> {
         self.slots += round.slots;
         self.candidate_bytes += round.candidate_bytes;
+        self.round_bytes_max = self.round_bytes_max.max(round.bytes);
         let memory_bytes = self.memory_bytes_min.map_or(memory_bytes, |min| min.min(memory_bytes));
         self.memory_bytes_min = Some(memory_bytes);
         for slot in busy_slots {
@@ -43,10 +47,11 @@ impl SearchWindow {
         if passes < if round.is_exhausted { 1 } else { PASSES_MAX } {
             return None;
         }
-        let Self { candidate_bytes, busy_slots, .. } = std::mem::take(self);
+        let Self { candidate_bytes, busy_slots, round_bytes_max, .. } = std::mem::take(self);
         Some(UnspillableMemory {
             bytes: memory_bytes.saturating_sub(candidate_bytes / passes),
             busy_slots,
+            round_bytes_max,
         })
     }
 }
