@@ -295,7 +295,8 @@ fn while_hashes_are_loaded(port: u16, hashes: usize, work: impl FnOnce()) {
                 for number in (first..).step_by(CLIENTS).take_while(|_| !is_done.load(Relaxed)) {
                     assert!(Instant::now() < deadline, "the other client starves");
                     let key = format!("h{}", number % hashes);
-                    assert_eq!(client.call(&["HDEL", &key, "missing"]).integer(), 0);
+                    let replies = client.pipeline(&vec![vec!["HDEL", &key, "missing"]; 16]);
+                    assert!(replies.iter().all(|reply| reply.integer() == 0));
                 }
             });
         }
@@ -314,6 +315,9 @@ fn writes_do_not_starve_while_other_clients_load_values_as_fast_as_they_are_spil
     while_hashes_are_loaded(port, HASHES, || {
         wait::until("the values are loaded", WITHIN, || info(port, "spill_reads") > 500);
         (0..200).for_each(|number| assert_eq!(client.call(&set(number)), Value::ok()));
+        for number in 0..30 {
+            assert_eq!(client.call(&["HSET", &format!("h{number}"), "g", "v"]).integer(), 1);
+        }
     });
     assert_eq!(info(port, "evicted_keys"), 0);
 }
@@ -327,7 +331,8 @@ fn the_policy_applies_when_the_only_value_to_spill_is_in_constant_use() {
     Client::connect(port + UNSHARDED).call(&["HSET", "h0", "f", &"v".repeat(1 << 20)]);
     each(port, 0..700, set_key);
     while_hashes_are_loaded(port + UNSHARDED, 1, || {
-        assert!(each(port, 700..1500, set_key).iter().all(|reply| *reply == Value::ok()));
+        let mut client = Client::connect(port);
+        (700..KEYS).for_each(|number| assert_eq!(client.call(&set_key(number)), Value::ok()));
     });
     assert!(info(port, "evicted_keys") > 0);
 }

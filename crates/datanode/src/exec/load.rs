@@ -31,6 +31,8 @@ pub(super) struct PinnedValues<'n> {
     values: Vec<SpilledValue>,
     pins: Vec<ValuePin>,
     permit: Option<SemaphorePermit<'n>>,
+    /// Whether the latest [`add`](Self::add) has waited until the spiller had made room.
+    pub(super) has_waited_for_room: bool,
 }
 
 impl<'n> PinnedValues<'n> {
@@ -42,6 +44,7 @@ impl<'n> PinnedValues<'n> {
         needs_room: bool,
     ) {
         let Some(spill) = &node.spill else { return };
+        self.has_waited_for_room = needs_room;
         self.values.extend(missing);
         self.values.sort_unstable_by_key(SpilledValue::id);
         self.values.dedup_by_key(|value| value.id());
@@ -115,6 +118,7 @@ pub(super) async fn run<'n>(
             return Err(NotRun::Unavailable);
         }
         let (mut reply, mut invocation) = (BytesMut::new(), Invocation::new(node));
+        invocation.has_waited_for_room = pinned.has_waited_for_room;
         let result = run_any(
             &mut invocation,
             &call.call(),

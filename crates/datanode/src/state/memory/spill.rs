@@ -1,6 +1,6 @@
 //! Spilling: near the memory limit, cold values go to disk instead of being evicted (decision 0060).
 //!
-//! One thread selects values and writes them, and keeps 1/16 of the limit free. Whatever needs memory meanwhile waits for it. Only when
+//! One thread selects values and writes them, and keeps 1/16 of the limit free. Work that needs memory meanwhile waits for it. Only when
 //! spilling is [exhausted](SpillRoom::Exhausted) does the eviction policy apply. Spilling is local to a node: owners, replicas and the
 //! targets of migrations each do their own.
 //!
@@ -13,7 +13,8 @@
 //! | 63/64 | large writes, loads and the records of replicas wait |
 //! | 64/64 | all writes that need memory wait |
 //!
-//! Nobody starves: up to 68/64, each batch gives a turn to the loads, replicas and migrations that wait, and a [credit](WriteCredit) to writes.
+//! To prevent starvation, each batch that ends below 68/64 admits the loads, replicas and migrations that wait, and grants writes a
+//! [credit](WriteCredit).
 
 mod measured_store;
 mod search_window;
@@ -64,8 +65,8 @@ const BACKOFF_FACTOR: u64 = 9;
 const READER_THREADS_MAX: usize = 16;
 /// Bytes of values that all commands together have pinned. One larger command may exceed it.
 pub(crate) const PINNED_BYTES_MAX: u32 = 64 * 1024 * 1024;
-/// Up to 1/16 above the limit, a migration, replica or load waits for one batch at most, and a full disk does not keep the values of
-/// reads from returning to memory.
+/// Up to 1/16 above the limit, a migration, replica or load waits for one batch at most, writes get a credit, and a full disk does not
+/// keep the values of reads from returning to memory.
 const SOFT_OVERDRAFT_SHARE: u64 = 16;
 /// With a full disk, values are loaded for writes up to 1/8 above the limit, or this many bytes: workers have to empty a full queue.
 const LOAD_OVERDRAFT_BYTES_MIN: u64 = 64 * 1024 * 1024;
@@ -105,6 +106,39 @@ struct CandidateSearch {
     window: SearchWindow,
     /// No search begins before this boot time in milliseconds.
     backoff_until_ms: u64,
+}
+
+struct SearchResult {
+    /// The bytes that were moved to the write buffer.
+    bytes: u64,
+    /// Set if the search has ended because its candidates are used up, or cannot make room.
+    unspillable: Option<UnspillableMemory>,
+}
+
+impl CandidateSearch {
+    /// Moves cold values to the write buffer until they make a batch.
+    fn fill_batch(&mut self, node: &Node) -> SearchResult {
+        let max = node.memory.max();
+        let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
+        let batch_bytes = BATCH_BYTES.min(max / HEADROOM_SHARE / 2).max(1);
+        let (mut bytes, mut unspillable, busy_slots) = (0, None, RefCell::new(Vec::new()));
+        let lock = |slot| {
+            let guard = node.lock(slot);
+            busy_slots.borrow_mut().extend(guard.is_none().then_some(slot));
+            guard
+        };
+        while bytes < batch_bytes && unspillable.is_none() {
+            let goal = EvictionGoal { bytes: batch_bytes - bytes, samples: node.memory.samples() };
+            let (now, memory_bytes) = (UnixMillis(clock::unix_millis()), counted_bytes(node));
+            let round = self.spiller.round(node.keyspace(), rule, now, lock, goal);
+            bytes += round.bytes;
+            // A search that finds candidates ends too if they cannot make room: clients may load them as fast as they are spilled.
+            unspillable = (self.window.add(memory_bytes, &round, busy_slots.take()))
+                .filter(|it| round.is_exhausted || it.bytes > high_watermark(max));
+            task::preemption_point();
+        }
+        SearchResult { bytes, unspillable }
+    }
 }
 
 /// Whether spilling provides the memory for new data.
@@ -192,30 +226,11 @@ impl Spill {
         if self.area.buffered_bytes() > 0 || started_ms < search.backoff_until_ms && !is_awaited {
             return 0;
         }
-        let (max, memory_before) = (node.memory.max(), counted_bytes(node));
-        let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
-        let batch_bytes = BATCH_BYTES.min(max / HEADROOM_SHARE / 2).max(1);
-        let (mut bytes, mut unspillable, busy_slots) = (0, None, RefCell::new(Vec::new()));
-        let lock = |slot| {
-            let guard = node.lock(slot);
-            busy_slots.borrow_mut().extend(guard.is_none().then_some(slot));
-            guard
-        };
-        while bytes < batch_bytes && unspillable.is_none() {
-            let goal = EvictionGoal { bytes: batch_bytes - bytes, samples: node.memory.samples() };
-            let (now, memory_bytes) = (UnixMillis(clock::unix_millis()), counted_bytes(node));
-            let round = search.spiller.round(node.keyspace(), rule, now, lock, goal);
-            bytes += round.bytes;
-            // A search that finds candidates ends too if they cannot make room: clients may load them as fast as they are spilled.
-            unspillable = (search.window.add(memory_bytes, &round, busy_slots.take()))
-                .filter(|it| round.is_exhausted || it.bytes > high_watermark(max));
-            task::preemption_point();
-        }
+        let memory_before = counted_bytes(node);
+        let SearchResult { bytes, unspillable } = search.fill_batch(node);
         self.batches.fetch_add((bytes > 0).into(), Relaxed);
-        *self.write_credit.lock() = match exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE) {
-            true => WriteCredit::default(),
-            false => WriteCredit::after_batch(memory_before, bytes),
-        };
+        let credited_bytes = if exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE) { 0 } else { bytes };
+        self.write_credit.lock().grant(memory_before, credited_bytes);
         match unspillable {
             None => self.lacks_candidates_below_bytes.store(0, SeqCst),
             Some(unspillable) => {
@@ -365,6 +380,13 @@ pub(crate) fn room_for_write(node: &Node, request: Args<'_>) -> SpillRoom {
         }
         room => room,
     }
+}
+
+/// Returns whether a write that has [waited](until_room) for room may run, although the other loads that were admitted with it have
+/// taken that room. Otherwise it would read its values again and again.
+pub(crate) fn is_within_load_overdraft(node: &Node) -> bool {
+    let max = node.memory.max();
+    !exceeds(node, max.saturating_add(max / SOFT_OVERDRAFT_SHARE + u64::from(PINNED_BYTES_MAX)))
 }
 
 fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {

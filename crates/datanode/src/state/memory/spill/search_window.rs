@@ -19,7 +19,7 @@ pub(super) struct SearchWindow {
 
 /// The memory that would stay in use if every candidate were spilled.
 pub(super) struct UnspillableMemory {
-    /// An estimate that errs on the low side, so that no key is evicted too early.
+    /// An estimate. It includes the fragmentation that counts towards the limit.
     pub(super) bytes: u64,
     /// The slots that could not be examined. They count as unspillable.
     pub(super) busy_slots: SlotSet,
