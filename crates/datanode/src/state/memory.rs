@@ -233,8 +233,11 @@ fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
     if node.memory.policy(db.kind()) != EvictionPolicy::NoEviction {
         return max;
     }
-    let request_bytes: usize = request.into_iter().flat_map(Args::iter).map(<[u8]>::len).sum();
-    max - (2 * request_bytes as u64).min(max / REQUEST_SHARE)
+    max - (2 * request.map_or(0, request_bytes) as u64).min(max / REQUEST_SHARE)
+}
+
+fn request_bytes(request: Args<'_>) -> usize {
+    request.iter().map(<[u8]>::len).sum()
 }
 
 /// Returns whether a command that needs memory in `db` may run without evicting.

@@ -41,7 +41,9 @@ use tokio::sync::{Notify, Semaphore};
 pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
 use self::search_window::{SearchWindow, UnspillableMemory};
 use self::write_credit::WriteCredit;
-use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes, exceeds_limit_by};
+use super::{
+    IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes, exceeds_limit_by, request_bytes,
+};
 use crate::state::node::Node;
 use crate::state::stats;
 
@@ -318,10 +320,6 @@ fn large_write_limit(max: u64) -> u64 {
 pub(super) fn admission_limit(node: &Node, request: Args<'_>, max: u64) -> u64 {
     let is_large = || request_bytes(request) >= LARGE_REQUEST_BYTES_MIN;
     if is_active(node) && is_large() { large_write_limit(max) } else { max }
-}
-
-fn request_bytes(request: Args<'_>) -> usize {
-    request.iter().map(<[u8]>::len).sum()
 }
 
 fn exceeds(node: &Node, bytes: u64) -> bool {
