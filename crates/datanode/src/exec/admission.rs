@@ -184,7 +184,7 @@ fn evict(invocation: &Invocation<'_>, call: &Call<'_>, slots: &[Slot]) -> Result
     let node = invocation.node;
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
     drop(lock_all(node, call, slots)?);
-    let fits = match spill::room_for_write(node, call.args) {
+    let fits = match spill::room_for_write(node) {
         SpillRoom::Available => true,
         SpillRoom::Pending if memory::is_below_limit(node, call.db, Some(call.args)) => true,
         SpillRoom::Pending
@@ -192,6 +192,7 @@ fn evict(invocation: &Invocation<'_>, call: &Call<'_>, slots: &[Slot]) -> Result
         {
             true
         }
+        SpillRoom::Pending if spill::take_write_credit(node, call.args) => true,
         SpillRoom::Pending => return Err(UNAVAILABLE),
         SpillRoom::Exhausted => memory::evict_to_fit(node, call.db, Some(call.args)),
     };

@@ -366,18 +366,15 @@ pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
 
 /// Returns whether spilling has made room for a write that is above its [limit](admission_limit). The caller must have subscribed to the
 /// node's changes.
-pub(crate) fn room_for_write(node: &Node, request: Args<'_>) -> SpillRoom {
-    let takes_credit = |spill: &Spill| {
-        let bytes = request_bytes(request).max(LARGE_REQUEST_BYTES_MIN) as u64;
-        spill.write_credit.lock().take(bytes, counted_bytes(node))
-    };
+pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
     // A large request counts against its own limit, and must still be admitted when the spiller has reached its target.
-    match room(node, high_watermark) {
-        SpillRoom::Pending if node.spill.as_deref().is_some_and(takes_credit) => {
-            SpillRoom::Available
-        }
-        room => room,
-    }
+    room(node, high_watermark)
+}
+
+/// Returns whether the [credit](WriteCredit) admits a write that has no room, and charges it.
+pub(crate) fn take_write_credit(node: &Node, request: Args<'_>) -> bool {
+    let bytes = request_bytes(request).max(LARGE_REQUEST_BYTES_MIN) as u64;
+    node.spill.as_ref().is_some_and(|it| it.write_credit.lock().take(bytes, counted_bytes(node)))
 }
 
 /// Returns whether a write that has [waited](until_room) for room may run, although the other loads that were admitted with it have
