@@ -187,9 +187,7 @@ fn evict(invocation: &Invocation<'_>, call: &Call<'_>, slots: &[Slot]) -> Result
     let fits = match spill::room_for_write(node) {
         SpillRoom::Available => true,
         SpillRoom::Pending if memory::is_below_limit(node, call.db, Some(call.args)) => true,
-        SpillRoom::Pending
-            if invocation.has_waited_for_room && spill::is_within_load_overdraft(node) =>
-        {
+        SpillRoom::Pending if spill::is_within_load_overdraft(node, invocation.overdraft_bytes) => {
             true
         }
         SpillRoom::Pending if spill::take_write_credit(node, call.args) => true,

@@ -19,8 +19,8 @@ pub(super) struct Invocation<'n> {
     pub(super) node: &'n Node,
     /// Whether the node is full and could evict nothing.
     pub(super) is_out_of_memory: bool,
-    /// Whether the command has waited for the spiller already.
-    pub(super) has_waited_for_room: bool,
+    /// See [`PinnedValues::overdraft_bytes`](super::load::PinnedValues::overdraft_bytes).
+    pub(super) overdraft_bytes: u32,
     /// Set on an offload thread, where a command may take any time.
     pub(super) offloaded: Option<&'n OffloadedCall>,
     /// Whether the command has sealed a change record itself.
@@ -52,7 +52,7 @@ impl<'n> Invocation<'n> {
         Self {
             node,
             is_out_of_memory: false,
-            has_waited_for_room: false,
+            overdraft_bytes: 0,
             offloaded: None,
             has_sealed: false,
             report: CallReport::default(),

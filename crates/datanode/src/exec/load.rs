@@ -31,8 +31,8 @@ pub(super) struct PinnedValues<'n> {
     values: Vec<SpilledValue>,
     pins: Vec<ValuePin>,
     permit: Option<SemaphorePermit<'n>>,
-    /// Whether the latest [`add`](Self::add) has waited until the spiller had made room.
-    pub(super) has_waited_for_room: bool,
+    /// The bytes that all commands had pinned when the spiller admitted these values. 0 without values, or if they needed no room.
+    pub(super) overdraft_bytes: u32,
 }
 
 impl<'n> PinnedValues<'n> {
@@ -44,7 +44,6 @@ impl<'n> PinnedValues<'n> {
         needs_room: bool,
     ) {
         let Some(spill) = &node.spill else { return };
-        self.has_waited_for_room = needs_room;
         self.values.extend(missing);
         self.values.sort_unstable_by_key(SpilledValue::id);
         self.values.dedup_by_key(|value| value.id());
@@ -68,6 +67,7 @@ impl<'n> PinnedValues<'n> {
             spill::until_room(node).await;
         }
         if !self.values.is_empty() {
+            self.overdraft_bytes = if needs_room { spill::pinned_bytes(spill) } else { 0 };
             // The earlier pins are dropped only now, so their values are not read again.
             self.pins = spill::pin(node, self.values.clone()).await;
         }
@@ -118,7 +118,7 @@ pub(super) async fn run<'n>(
             return Err(NotRun::Unavailable);
         }
         let (mut reply, mut invocation) = (BytesMut::new(), Invocation::new(node));
-        invocation.has_waited_for_room = pinned.has_waited_for_room;
+        invocation.overdraft_bytes = pinned.overdraft_bytes;
         let result = run_any(
             &mut invocation,
             &call.call(),

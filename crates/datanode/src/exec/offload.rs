@@ -69,16 +69,13 @@ pub(crate) async fn run(
 
     let ((sender, result), spec) = (oneshot::channel(), call.head.spec);
     let (shared_node, deadline, mut changes) = (Arc::clone(node), deadline(), node.changes());
-    let has_waited_for_room = pinned.has_waited_for_room;
+    let overdraft_bytes = pinned.overdraft_bytes;
     task::blocking(move || {
         let (node, mut out) = (&*shared_node, BytesMut::new());
         let (reply, call) = (&mut Reply::new(&mut out, call.head.version), call.call());
         let offloaded = Arc::new(OffloadedCall::new(Some(call.db)));
-        let mut invocation = Invocation {
-            offloaded: Some(&offloaded),
-            has_waited_for_room,
-            ..Invocation::new(node)
-        };
+        let mut invocation =
+            Invocation { offloaded: Some(&offloaded), overdraft_bytes, ..Invocation::new(node) };
         let admitted = admit(&mut invocation, &call, &slots, |locked| {
             // Checked under the locks, so that a later command of the sender cannot have run before.
             if sender.is_closed() || clock::boot_millis() >= deadline {

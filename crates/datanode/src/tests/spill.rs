@@ -1,7 +1,11 @@
 //! Which commands wait while the spiller is behind.
 
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::member::until;
 use super::offload::with_sets_and;
 use super::*;
+use crate::state::memory::spill::pinned_bytes;
 
 /// Returns a node with two large sets whose memory is 99 % full, and whose spiller makes no progress.
 async fn with_stalled_spiller() -> Member {
@@ -35,4 +39,57 @@ async fn a_slow_read_of_values_in_memory_does_not_wait_for_the_spiller() {
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["SORT_RO", "{b}one", "BY", "{b}*", "LIMIT", "0", "1"])).await;
     assert_eq!(client.line().await, "*1\r\n");
+}
+
+#[tokio::test]
+async fn a_slow_write_waits_for_the_spiller_although_its_request_is_small() {
+    let member = with_stalled_spiller().await;
+    let (mut slow, mut small) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    slow.send(&request(&["SINTERSTORE", "{b}one", "{b}one", "{b}other"])).await;
+    let spill = member.node.spill.as_ref().expect("it spills");
+    until("the write waits", || spill.has_waiters.load(SeqCst)).await;
+    small.send(&[request(&["SET", "small", "v"]), request(&["EXISTS", "{b}one"])].concat()).await;
+    small.receives(b"+OK\r\n:1\r\n").await;
+    member.node.memory.set_max(0, &member.node.clients);
+    member.node.changed();
+    slow.receives(b":0\r\n").await;
+}
+
+#[tokio::test]
+async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_and_what_was_pinned()
+{
+    const CLIENTS: u64 = 40;
+    const GROWTH_BYTES: u64 = 50_000;
+    let member = with_stalled_spiller().await;
+    let (node, spill) = (&member.node, member.node.spill.as_ref().expect("it spills"));
+    node.memory.set_max(0, &node.clients);
+    let mut clients = Vec::new();
+    for key in (0..CLIENTS).map(|number| format!("cold{number}")) {
+        let mut client = Wire::to(&member.client).await;
+        client.send(&request(&["SET", &key, &"v".repeat(1000)])).await;
+        client.receives(b"+OK\r\n").await;
+        node.lock(Slot::of_key(key.as_bytes())).expect("a slot").entries().spill_all();
+        clients.push((client, key));
+    }
+    spill.flush();
+    let max = node.keyspace().used_bytes() / 95 * 100;
+    node.memory.set_max(max, &node.clients);
+
+    // All writes are admitted before the first of them has its value.
+    let readers = spill.readers.acquire_many(spill.readers.available_permits() as u32).await;
+    for (client, key) in &mut clients {
+        client.send(&request(&["SETRANGE", key, &(GROWTH_BYTES - 1).to_string(), "x"])).await;
+    }
+    let pinned = spill.area.bytes();
+    until("all values are pinned", || u64::from(pinned_bytes(spill)) == pinned).await;
+    drop(readers);
+    until("each write has run or waits", || pinned_bytes(spill) == 0).await;
+
+    let (used, bound) = (node.keyspace().used_bytes(), max + max / 16 + pinned);
+    assert!((bound..bound + 2 * GROWTH_BYTES).contains(&used), "{used} bytes, bound {bound}");
+    node.memory.set_max(0, &node.clients);
+    node.changed();
+    for (client, _) in &mut clients {
+        client.receives(format!(":{GROWTH_BYTES}\r\n").as_bytes()).await;
+    }
 }

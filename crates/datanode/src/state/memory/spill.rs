@@ -14,7 +14,7 @@
 //! | 64/64 | all writes that need memory wait |
 //!
 //! To prevent starvation, each batch that ends below 68/64 admits the loads, replicas and migrations that wait, and grants writes a
-//! [credit](WriteCredit).
+//! [credit](WriteCredit). A write that was admitted to load values runs up to 68/64 plus the bytes that were pinned then.
 
 mod measured_store;
 mod search_window;
@@ -81,7 +81,8 @@ pub(crate) struct Spill {
     pub(crate) store: Arc<MeasuredStore>,
     /// One permit for each byte that commands may pin.
     pub(crate) pin_budget: Semaphore,
-    readers: Arc<Semaphore>,
+    /// One permit for each read from the store.
+    pub(crate) readers: Arc<Semaphore>,
     search: Mutex<CandidateSearch>,
     /// Held during a flush, so that its outcome is that of the whole write buffer.
     flushing: Mutex<()>,
@@ -99,7 +100,8 @@ pub(crate) struct Spill {
     is_failing: AtomicBool,
     /// The latest error of a write, and its boot time in milliseconds.
     write_error: Mutex<Option<(String, u64)>>,
-    has_waiters: AtomicBool,
+    /// Whether work has begun to wait for room since the latest batch.
+    pub(crate) has_waiters: AtomicBool,
     wake: Notify,
 }
 
@@ -377,11 +379,17 @@ pub(crate) fn take_write_credit(node: &Node, request: Args<'_>) -> bool {
     node.spill.as_ref().is_some_and(|it| it.write_credit.lock().take(bytes, counted_bytes(node)))
 }
 
-/// Returns whether a write that has [waited](until_room) for room may run, although the other loads that were admitted with it have
-/// taken that room. Otherwise it would read its values again and again.
-pub(crate) fn is_within_load_overdraft(node: &Node) -> bool {
+/// Returns the bytes that all commands together have pinned, or are about to.
+pub(crate) fn pinned_bytes(spill: &Spill) -> u32 {
+    PINNED_BYTES_MAX - spill.pin_budget.available_permits() as u32
+}
+
+/// Returns whether a write that has [waited](until_room) to load values may run without room. Otherwise it would read them again and
+/// again. The loads that were admitted with it may have moved their `pinned_bytes` into the keyspace, which takes no further memory.
+pub(crate) fn is_within_load_overdraft(node: &Node, pinned_bytes: u32) -> bool {
     let max = node.memory.max();
-    !exceeds(node, max.saturating_add(max / SOFT_OVERDRAFT_SHARE + u64::from(PINNED_BYTES_MAX)))
+    let overdraft = max / SOFT_OVERDRAFT_SHARE + u64::from(pinned_bytes);
+    pinned_bytes > 0 && !exceeds(node, max.saturating_add(overdraft))
 }
 
 fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {
