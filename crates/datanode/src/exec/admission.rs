@@ -83,7 +83,7 @@ pub(super) fn admit<'n, T>(
         && (!memory::is_below_limit(node, call.db, Some(call.args))
             || node.replication.is_replica_out_of_memory(slots, call.db.kind()))
     {
-        invocation.is_out_of_memory = evict(invocation, call, slots)?;
+        invocation.is_out_of_memory = make_room(invocation, call, slots)?;
     }
     if node.is_publishing_paused() && may_publish(node, call) {
         return lock_all(node, call, slots).and(Err(UNAVAILABLE));
@@ -180,17 +180,23 @@ fn lock_all<'n>(
 
 /// Evicts keys for a command, or makes it wait for the spiller. Returns whether the node is still full.
 #[cold]
-fn evict(invocation: &Invocation<'_>, call: &Call<'_>, slots: &[Slot]) -> Result<bool, Refusal> {
+fn make_room(
+    invocation: &mut Invocation<'_>,
+    call: &Call<'_>,
+    slots: &[Slot],
+) -> Result<bool, Refusal> {
     let node = invocation.node;
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
     drop(lock_all(node, call, slots)?);
+    let readmits = |pinned_bytes| spill::readmits_write(node, pinned_bytes);
     let fits = match spill::room_for_write(node) {
         SpillRoom::Available => true,
         SpillRoom::Pending if memory::is_below_limit(node, call.db, Some(call.args)) => true,
-        SpillRoom::Pending if spill::is_within_load_overdraft(node, invocation.overdraft_bytes) => {
+        SpillRoom::Pending if invocation.pinned_bytes_at_admission.is_some_and(readmits) => true,
+        SpillRoom::Pending if spill::take_write_credit(node, call.args) => {
+            invocation.has_taken_credit = true;
             true
         }
-        SpillRoom::Pending if spill::take_write_credit(node, call.args) => true,
         SpillRoom::Pending => return Err(UNAVAILABLE),
         SpillRoom::Exhausted => memory::evict_to_fit(node, call.db, Some(call.args)),
     };

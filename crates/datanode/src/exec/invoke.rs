@@ -19,8 +19,10 @@ pub(super) struct Invocation<'n> {
     pub(super) node: &'n Node,
     /// Whether the node is full and could evict nothing.
     pub(super) is_out_of_memory: bool,
-    /// See [`PinnedValues::overdraft_bytes`](super::load::PinnedValues::overdraft_bytes).
-    pub(super) overdraft_bytes: u32,
+    /// Set if an earlier attempt was admitted: the bytes of spilled values that all commands had pinned when its load began, or 0.
+    pub(super) pinned_bytes_at_admission: Option<u32>,
+    /// Whether this attempt was admitted on the spiller's write credit.
+    pub(super) has_taken_credit: bool,
     /// Set on an offload thread, where a command may take any time.
     pub(super) offloaded: Option<&'n OffloadedCall>,
     /// Whether the command has sealed a change record itself.
@@ -52,7 +54,8 @@ impl<'n> Invocation<'n> {
         Self {
             node,
             is_out_of_memory: false,
-            overdraft_bytes: 0,
+            pinned_bytes_at_admission: None,
+            has_taken_credit: false,
             offloaded: None,
             has_sealed: false,
             report: CallReport::default(),

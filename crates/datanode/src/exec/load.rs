@@ -31,8 +31,8 @@ pub(super) struct PinnedValues<'n> {
     values: Vec<SpilledValue>,
     pins: Vec<ValuePin>,
     permit: Option<SemaphorePermit<'n>>,
-    /// The bytes that all commands had pinned when the spiller admitted these values. 0 without values, or if they needed no room.
-    pub(super) overdraft_bytes: u32,
+    /// The bytes that all commands had pinned when these values were given room. 0 without values, or if they needed no room.
+    pub(super) pinned_bytes_at_admission: u32,
 }
 
 impl<'n> PinnedValues<'n> {
@@ -67,7 +67,8 @@ impl<'n> PinnedValues<'n> {
             spill::until_room(node).await;
         }
         if !self.values.is_empty() {
-            self.overdraft_bytes = if needs_room { spill::pinned_bytes(spill) } else { 0 };
+            self.pinned_bytes_at_admission =
+                if needs_room { spill::pinned_bytes(spill) } else { 0 };
             // The earlier pins are dropped only now, so their values are not read again.
             self.pins = spill::pin(node, self.values.clone()).await;
         }
@@ -118,7 +119,7 @@ pub(super) async fn run<'n>(
             return Err(NotRun::Unavailable);
         }
         let (mut reply, mut invocation) = (BytesMut::new(), Invocation::new(node));
-        invocation.overdraft_bytes = pinned.overdraft_bytes;
+        invocation.pinned_bytes_at_admission = Some(pinned.pinned_bytes_at_admission);
         let result = run_any(
             &mut invocation,
             &call.call(),

@@ -10,6 +10,7 @@ use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
 use crate::exec::invoke::Invocation;
 use crate::state::lock_time::measured;
+use crate::state::memory::spill;
 use crate::state::node::Node;
 use crate::state::stats::{CallReport, Completion};
 
@@ -34,6 +35,9 @@ pub(crate) fn execute(
         }
         _ => run_any(&mut invocation, call, slots, reply),
     };
+    if result.is_err() && invocation.has_taken_credit {
+        spill::refund_write_credit(node, call.args);
+    }
     invocation.finish();
     result.map(|()| invocation.report)
 }

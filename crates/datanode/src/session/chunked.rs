@@ -117,7 +117,7 @@ async fn read(
         let buffered_bytes = if must_send { 0 } else { out.capacity() };
         shared.set_barrier_bytes(command.args.memory_bytes() + buffered_bytes);
         if must_send && shared.send_part(command.reply_index, out).await {
-            // Frees the buffer, which no limit counts any longer. The first part may be much larger than the later ones.
+            // A kept buffer would count towards no limit, and the first part may be much larger than the later ones.
             (*out, is_sent) = (BytesMut::new(), true);
         }
         pause.step().await;

@@ -7,14 +7,13 @@ use super::offload::with_sets_and;
 use super::*;
 use crate::state::memory::spill::pinned_bytes;
 
+fn spilling() -> Config {
+    Config { spill_dir: Some("unused".into()), spill_max: 1 << 30, ..Config::default() }
+}
+
 /// Returns a node with two large sets whose memory is 99 % full, and whose spiller makes no progress.
 async fn with_stalled_spiller() -> Member {
-    let member = with_sets_and(Config {
-        spill_dir: Some("unused".into()),
-        spill_max: 1 << 30,
-        ..Config::default()
-    })
-    .await;
+    let member = with_sets_and(spilling()).await;
     let node = &member.node;
     node.memory.set_max(node.keyspace().used_bytes() / 99 * 100, &node.clients);
     member
@@ -66,7 +65,7 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
     let mut clients = Vec::new();
     for key in (0..CLIENTS).map(|number| format!("cold{number}")) {
         let mut client = Wire::to(&member.client).await;
-        client.send(&request(&["SET", &key, &"v".repeat(1000)])).await;
+        client.send(&request(&["SET", &key, &"v".repeat(10_000)])).await;
         client.receives(b"+OK\r\n").await;
         node.lock(Slot::of_key(key.as_bytes())).expect("a slot").entries().spill_all();
         clients.push((client, key));
@@ -92,4 +91,27 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
     for (client, _) in &mut clients {
         client.receives(format!(":{GROWTH_BYTES}\r\n").as_bytes()).await;
     }
+}
+
+#[tokio::test]
+async fn a_write_that_exceeds_the_credit_is_not_refused_again_for_its_cold_value() {
+    let member = Member::with(Config { maxmemory_policy: "noeviction".to_owned(), ..spilling() });
+    member.thaw();
+    let (node, spill) = (&member.node, member.node.spill.as_ref().expect("it spills"));
+    let (mut client, value) = (Wire::to(&member.client).await, "v".repeat(10_000));
+    for key in (0..300).map(|number| format!("key{number}")) {
+        client.send(&request(&["SET", &key, &value])).await;
+        client.receives(b"+OK\r\n").await;
+    }
+    node.lock(Slot::of_key(b"key0")).expect("a slot").entries().spill_all();
+    spill.flush();
+    node.memory.set_max(node.keyspace().used_bytes(), &node.clients);
+    assert!(
+        spill.select_batch(node) > 0,
+        "one batch grants a credit that is smaller than the request"
+    );
+    // Loads have room, but the request has none: without eviction it counts against the limit.
+    node.memory.set_max(node.keyspace().used_bytes() / 97 * 100, &node.clients);
+    client.send(&request(&["APPEND", "key0", &value.repeat(20)])).await;
+    client.receives(b":210000\r\n").await;
 }

@@ -12,9 +12,11 @@
 //! | 61/64, the high watermark | migrations wait, and reads leave their values on disk |
 //! | 63/64 | large writes, loads and the records of replicas wait |
 //! | 64/64 | all writes that need memory wait |
+//! | 68/64 | batches admit no work that waits |
+//! | 68/64 and the values being loaded | writes that were admitted before their offload wait again |
 //!
 //! To prevent starvation, each batch that ends below 68/64 admits the loads, replicas and migrations that wait, and grants writes a
-//! [credit](WriteCredit). A write that was admitted to load values runs up to 68/64 plus the bytes that were pinned then.
+//! [credit](WriteCredit).
 
 mod measured_store;
 mod search_window;
@@ -210,7 +212,7 @@ impl Spill {
     }
 
     /// Moves up to one batch of cold values to the write buffer, if that is empty and memory is short. Returns their bytes.
-    fn select_batch(&self, node: &Node) -> u64 {
+    pub(crate) fn select_batch(&self, node: &Node) -> u64 {
         let (mut search, started_ms) = (self.search.lock(), clock::boot_millis());
         if Self::excess_bytes(node) == 0 {
             search.window = SearchWindow::default();
@@ -375,8 +377,20 @@ pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
 
 /// Returns whether the [credit](WriteCredit) admits a write that has no room, and charges it.
 pub(crate) fn take_write_credit(node: &Node, request: Args<'_>) -> bool {
-    let bytes = request_bytes(request).max(LARGE_REQUEST_BYTES_MIN) as u64;
+    let bytes = credit_cost(request);
     node.spill.as_ref().is_some_and(|it| it.write_credit.lock().take(bytes, counted_bytes(node)))
+}
+
+/// Gives back the credit that a write has [taken](take_write_credit) for an attempt that had no effect.
+#[cold]
+pub(crate) fn refund_write_credit(node: &Node, request: Args<'_>) {
+    if let Some(spill) = &node.spill {
+        spill.write_credit.lock().refund(credit_cost(request));
+    }
+}
+
+fn credit_cost(request: Args<'_>) -> u64 {
+    request_bytes(request).max(LARGE_REQUEST_BYTES_MIN) as u64
 }
 
 /// Returns the bytes that all commands together have pinned, or are about to.
@@ -384,12 +398,12 @@ pub(crate) fn pinned_bytes(spill: &Spill) -> u32 {
     PINNED_BYTES_MAX - spill.pin_budget.available_permits() as u32
 }
 
-/// Returns whether a write that has [waited](until_room) to load values may run without room. Otherwise it would read them again and
-/// again. The loads that were admitted with it may have moved their `pinned_bytes` into the keyspace, which takes no further memory.
-pub(crate) fn is_within_load_overdraft(node: &Node, pinned_bytes: u32) -> bool {
+/// Returns whether a write that was admitted, and then had to be offloaded, may go on without room. Otherwise it would read its
+/// values again and again. Other loads may have moved up to `pinned_bytes` into the keyspace since its admission.
+pub(crate) fn readmits_write(node: &Node, pinned_bytes: u32) -> bool {
     let max = node.memory.max();
     let overdraft = max / SOFT_OVERDRAFT_SHARE + u64::from(pinned_bytes);
-    pinned_bytes > 0 && !exceeds(node, max.saturating_add(overdraft))
+    node.keyspace().used_bytes() <= max.saturating_add(overdraft)
 }
 
 fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {

@@ -10,8 +10,7 @@ pub(super) struct WriteCredit {
 }
 
 impl WriteCredit {
-    /// Renews the credit after `batch_bytes` were spilled from `memory_bytes`. It is a quarter of them, so that the spiller catches up,
-    /// and large writes leave room for small ones.
+    /// Renews the credit after `batch_bytes` were spilled from `memory_bytes`. It is a quarter of them, so that the spiller catches up.
     pub(super) fn grant(&mut self, memory_bytes: u64, batch_bytes: u64) {
         let bytes = batch_bytes / 4;
         self.bytes = self.bytes.min(0) + bytes as i64;
@@ -25,6 +24,11 @@ impl WriteCredit {
             self.bytes -= request_bytes as i64;
         }
         is_admitted
+    }
+
+    /// Undoes a [charge](Self::take).
+    pub(super) fn refund(&mut self, request_bytes: u64) {
+        self.bytes += request_bytes as i64;
     }
 }
 
