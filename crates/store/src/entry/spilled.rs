@@ -11,8 +11,8 @@
 //!   the store only after the last reference is dropped.
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::{fmt, io};
 
@@ -40,6 +40,7 @@ pub struct SpillArea {
     buffered_bytes: AtomicU64,
     /// The ids of dropped values that the store may still have.
     dropped: Mutex<VecDeque<u64>>,
+    is_failing: AtomicBool,
 }
 
 struct BufferedValue {
@@ -81,6 +82,7 @@ impl SpillArea {
             write_buffer: Mutex::default(),
             buffered_bytes: AtomicU64::new(0),
             dropped: Mutex::default(),
+            is_failing: AtomicBool::new(false),
         })
     }
 
@@ -104,6 +106,11 @@ impl SpillArea {
         !lock(&self.dropped).is_empty()
     }
 
+    /// Returns whether the latest write to the store has failed for another reason than a lack of space.
+    pub fn is_failing(&self) -> bool {
+        self.is_failing.load(Relaxed)
+    }
+
     /// Removes some dropped values from the store, and writes the write buffer to it. Waits for the disk.
     ///
     /// # Errors
@@ -117,9 +124,11 @@ impl SpillArea {
         batch.retain(|it| Arc::strong_count(&it.value.0) > 1);
         self.buffered_bytes.fetch_sub(before - batch_bytes(&batch), Relaxed);
         if let Err(error) = self.remove_and_write(&batch) {
+            self.is_failing.store(error.kind() != io::ErrorKind::StorageFull, Relaxed);
             lock(&self.write_buffer).append(&mut batch);
             return Err(error);
         }
+        self.is_failing.fetch_and(batch.is_empty(), Relaxed);
         self.buffered_bytes.fetch_sub(batch_bytes(&batch), Relaxed);
         for BufferedValue { value, pin } in batch {
             drop(pin);

@@ -282,14 +282,20 @@ impl Evictor {
         let access = entry.access();
         let coldness = heat.coldness(access, now);
         let noise = noise(entry, self.salt);
+        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled. With a failing disk it frees only
+        // the stub, so hundreds of them would go for one new value.
+        let frees_only_stub = entry.spilled().is_some()
+            && slot.shared.spill_area.as_ref().is_some_and(|area| area.is_failing());
         let rank = match (rule.first, deadline) {
+            _ if frees_only_stub => 0,
             (EvictionOrder::Coldest, _) => rank_of_coldness(coldness),
             (EvictionOrder::SoonestToExpire, Some(deadline)) => rank_of_deadline(deadline, now),
             (EvictionOrder::SoonestToExpire, None) => 0,
             (EvictionOrder::Random, _) => noise as usize % RANKS,
         };
-        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
-        let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
+        let disk_bytes =
+            entry.spilled().filter(|_| !frees_only_stub).map_or(0, SpilledValue::bytes);
+        let bytes = entry.allocated_bytes() + disk_bytes;
         self.threshold.count(rank, bytes);
         round.evicted.candidate_bytes += bytes;
         self.heat_tuner.seen(heat, access, coldness);

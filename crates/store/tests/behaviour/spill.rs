@@ -363,3 +363,58 @@ fn a_value_that_cannot_be_removed_stops_no_write() {
     }
     assert_eq!((area.buffered_bytes(), loaded_string(&mut entries, 0)), (0, value(1, 1000)));
 }
+
+/// A store whose writes fail once it has values.
+struct FailingStore(MemoryValueStore);
+
+impl ValueStore for FailingStore {
+    fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
+        match self.size_bytes() {
+            0 => self.0.write(values),
+            _ => Err(io::ErrorKind::Other.into()),
+        }
+    }
+
+    fn read(&self, id: u64) -> io::Result<Vec<u8>> {
+        self.0.read(id)
+    }
+
+    fn remove(&self, ids: &[u64]) -> io::Result<()> {
+        self.0.remove(ids)
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.0.size_bytes()
+    }
+}
+
+#[test]
+fn with_a_failing_disk_values_in_memory_are_evicted_before_stubs() {
+    let area = SpillArea::new(Arc::new(FailingStore(MemoryValueStore::new(u64::MAX))), 100);
+    let (keyspace, now) = (keyspace().with_spill_area(Some(area.clone())), UnixMillis(1_000_000));
+    let put = |numbers: std::ops::Range<usize>, written_at| {
+        for number in numbers {
+            let mut guard = keyspace.lock(slot());
+            guard.entries().put(written_at, db(0), &key(number), &value(number, 4000), None);
+        }
+    };
+    for (numbers, is_written) in [(0..2000, true), (2000..2001, false)] {
+        put(numbers, DAWN);
+        keyspace.lock(slot()).entries().spill_all();
+        assert_eq!(area.flush().is_ok(), is_written);
+    }
+    put(3000..3500, now);
+    let mut evictor = Evictor::new(db(0).kind(), 1);
+    let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
+    let mut evict_to = |bytes| {
+        while keyspace.lock(slot()).entries().entry_bytes() > bytes {
+            let goal = EvictionGoal { bytes: 50_000, samples: 5 };
+            let round = evictor.round(&keyspace, rule, now, |slot| Some(keyspace.lock(slot)), goal);
+            assert!(!round.is_exhausted);
+        }
+    };
+    evict_to(1_000_000);
+    assert_eq!(area.values(), 2001);
+    evict_to(150_000);
+    assert!(area.values() < 2001);
+}

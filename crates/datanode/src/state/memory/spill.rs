@@ -23,7 +23,6 @@ mod search_window;
 mod write_credit;
 
 use std::cell::RefCell;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -98,8 +97,6 @@ pub(crate) struct Spill {
     write_credit: Mutex<WriteCredit>,
     /// The [bytes](SpillArea::bytes) that the store held when the latest write failed; `u64::MAX` if it has succeeded.
     bytes_at_write_failure: AtomicU64,
-    /// Whether the latest write has failed for another reason than a lack of space.
-    is_failing: AtomicBool,
     /// The latest error of a write, and its boot time in milliseconds.
     write_error: Mutex<Option<(String, u64)>>,
     /// Whether work has begun to wait for room since the latest batch.
@@ -177,7 +174,6 @@ impl Spill {
             has_skipped_candidates: AtomicBool::new(false),
             batches: AtomicU64::new(0),
             write_credit: Mutex::default(),
-            is_failing: AtomicBool::new(false),
             bytes_at_write_failure: AtomicU64::new(u64::MAX),
             write_error: Mutex::default(),
             has_waiters: AtomicBool::new(false),
@@ -293,13 +289,9 @@ impl Spill {
         let _flushing = self.flushing.lock();
         let has_values = self.area.buffered_bytes() > 0;
         match self.area.flush() {
-            Ok(()) if has_values => {
-                self.bytes_at_write_failure.store(u64::MAX, Relaxed);
-                self.is_failing.store(false, Relaxed);
-            }
+            Ok(()) if has_values => self.bytes_at_write_failure.store(u64::MAX, Relaxed),
             Ok(()) => {}
             Err(error) => {
-                self.is_failing.store(error.kind() != io::ErrorKind::StorageFull, Relaxed);
                 self.bytes_at_write_failure
                     .store(self.area.bytes().saturating_sub(self.area.buffered_bytes()), Relaxed);
                 LOG.log(|others| tracing::warn!(%error, others, "values cannot be spilled, so the eviction policy applies"));
@@ -354,7 +346,7 @@ pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
         return PromotionBudget { bytes: u64::MAX, only_warm: false };
     };
     // A read must not cause evictions: another value has to be able to take its place on disk.
-    let has_room = if spill.lacks_candidates(node) || spill.is_failing.load(Relaxed) {
+    let has_room = if spill.lacks_candidates(node) || spill.area.is_failing() {
         false
     } else if spill.is_disk_full() {
         !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE)
