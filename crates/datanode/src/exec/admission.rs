@@ -181,22 +181,18 @@ fn lock_all<'n>(
 /// Evicts keys for a command, or makes it wait for the spiller. Returns whether the node is still full.
 #[cold]
 fn make_room(
-    invocation: &mut Invocation<'_>,
+    invocation: &Invocation<'_>,
     call: &Call<'_>,
     slots: &[Slot],
 ) -> Result<bool, Refusal> {
     let node = invocation.node;
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
     drop(lock_all(node, call, slots)?);
-    let readmits = |pinned_bytes| spill::readmits_write(node, pinned_bytes);
     let fits = match spill::room_for_write(node) {
         SpillRoom::Available => true,
         SpillRoom::Pending if memory::is_below_limit(node, call.db, Some(call.args)) => true,
-        SpillRoom::Pending if invocation.pinned_bytes_at_admission.is_some_and(readmits) => true,
-        SpillRoom::Pending if spill::take_write_credit(node, call.args) => {
-            invocation.has_taken_credit = true;
-            true
-        }
+        SpillRoom::Pending if invocation.readmission.is_some_and(|it| it.is_valid(node)) => true,
+        SpillRoom::Pending if spill::take_write_credit(node, call.args) => true,
         SpillRoom::Pending => return Err(UNAVAILABLE),
         SpillRoom::Exhausted => memory::evict_to_fit(node, call.db, Some(call.args)),
     };

@@ -8,6 +8,7 @@ use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
 use crate::state::busy_slots::{OffloadedCall, StopReason};
 use crate::state::memory::spill;
+use crate::state::memory::spill::Readmission;
 use crate::state::node::{Node, SlotLock};
 use crate::state::pubsub::Publication;
 use crate::state::replication::{PUBLISHED_LATER, PendingMessagesGuard};
@@ -19,10 +20,8 @@ pub(super) struct Invocation<'n> {
     pub(super) node: &'n Node,
     /// Whether the node is full and could evict nothing.
     pub(super) is_out_of_memory: bool,
-    /// Set if an earlier attempt was admitted: the bytes of spilled values that all commands had pinned when its load began, or 0.
-    pub(super) pinned_bytes_at_admission: Option<u32>,
-    /// Whether this attempt was admitted on the spiller's write credit.
-    pub(super) has_taken_credit: bool,
+    /// Set if the command needs no write credit for this attempt.
+    pub(super) readmission: Option<Readmission>,
     /// Set on an offload thread, where a command may take any time.
     pub(super) offloaded: Option<&'n OffloadedCall>,
     /// Whether the command has sealed a change record itself.
@@ -54,8 +53,7 @@ impl<'n> Invocation<'n> {
         Self {
             node,
             is_out_of_memory: false,
-            pinned_bytes_at_admission: None,
-            has_taken_credit: false,
+            readmission: None,
             offloaded: None,
             has_sealed: false,
             report: CallReport::default(),

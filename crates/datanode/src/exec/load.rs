@@ -12,7 +12,7 @@ use tokio::sync::SemaphorePermit;
 use super::call::{NotRun, OwnedCall};
 use super::invoke::Invocation;
 use super::run::run_any;
-use crate::state::memory::spill::{self, PINNED_BYTES_MAX};
+use crate::state::memory::spill::{self, PINNED_BYTES_MAX, Readmission};
 use crate::state::node::Node;
 use crate::state::stats::Completion;
 
@@ -31,8 +31,7 @@ pub(super) struct PinnedValues<'n> {
     values: Vec<SpilledValue>,
     pins: Vec<ValuePin>,
     permit: Option<SemaphorePermit<'n>>,
-    /// The bytes that all commands had pinned when these values were given room. 0 without values, or if they needed no room.
-    pub(super) pinned_bytes_at_admission: u32,
+    pub(super) readmission: Readmission,
 }
 
 impl<'n> PinnedValues<'n> {
@@ -67,8 +66,7 @@ impl<'n> PinnedValues<'n> {
             spill::until_room(node).await;
         }
         if !self.values.is_empty() {
-            self.pinned_bytes_at_admission =
-                if needs_room { spill::pinned_bytes(spill) } else { 0 };
+            self.readmission.pinned_bytes = if needs_room { spill::pinned_bytes(spill) } else { 0 };
             // The earlier pins are dropped only now, so their values are not read again.
             self.pins = spill::pin(node, self.values.clone()).await;
         }
@@ -119,7 +117,7 @@ pub(super) async fn run<'n>(
             return Err(NotRun::Unavailable);
         }
         let (mut reply, mut invocation) = (BytesMut::new(), Invocation::new(node));
-        invocation.pinned_bytes_at_admission = Some(pinned.pinned_bytes_at_admission);
+        invocation.readmission = Some(pinned.readmission);
         let result = run_any(
             &mut invocation,
             &call.call(),

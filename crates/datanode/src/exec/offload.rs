@@ -69,16 +69,13 @@ pub(crate) async fn run(
 
     let ((sender, result), spec) = (oneshot::channel(), call.head.spec);
     let (shared_node, deadline, mut changes) = (Arc::clone(node), deadline(), node.changes());
-    let pinned_bytes_at_admission = Some(pinned.pinned_bytes_at_admission);
+    let readmission = Some(pinned.readmission);
     task::blocking(move || {
         let (node, mut out) = (&*shared_node, BytesMut::new());
         let (reply, call) = (&mut Reply::new(&mut out, call.head.version), call.call());
         let offloaded = Arc::new(OffloadedCall::new(Some(call.db)));
-        let mut invocation = Invocation {
-            offloaded: Some(&offloaded),
-            pinned_bytes_at_admission,
-            ..Invocation::new(node)
-        };
+        let mut invocation =
+            Invocation { offloaded: Some(&offloaded), readmission, ..Invocation::new(node) };
         let admitted = admit(&mut invocation, &call, &slots, |locked| {
             // Checked under the locks, so that a later command of the sender cannot have run before.
             if sender.is_closed() || clock::boot_millis() >= deadline {

@@ -10,7 +10,7 @@ use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
 use crate::exec::invoke::Invocation;
 use crate::state::lock_time::measured;
-use crate::state::memory::spill;
+use crate::state::memory::spill::Readmission;
 use crate::state::node::Node;
 use crate::state::stats::{CallReport, Completion};
 
@@ -35,9 +35,6 @@ pub(crate) fn execute(
         }
         _ => run_any(&mut invocation, call, slots, reply),
     };
-    if result.is_err() && invocation.has_taken_credit {
-        spill::refund_write_credit(node, call.args);
-    }
     invocation.finish();
     result.map(|()| invocation.report)
 }
@@ -120,7 +117,9 @@ pub(super) fn replay(
     call: &Call<'_>,
     slots: &[Slot],
 ) -> Result<Option<Completion>, NotRun> {
-    let mut invocation = Invocation::new(node);
+    // The lookup must not use up the write credit that the command needs to run.
+    let mut invocation =
+        Invocation { readmission: Some(Readmission::default()), ..Invocation::new(node) };
     // Like a blocked client it is not refused: `-OOM` or `-BUSY` would say that it did not run.
     let admitted = admit(&mut invocation, &Call { is_blocked: true, ..*call }, slots, |locked| {
         locked.replay(call)

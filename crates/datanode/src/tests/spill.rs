@@ -104,14 +104,23 @@ async fn a_write_that_exceeds_the_credit_is_not_refused_again_for_its_cold_value
         client.receives(b"+OK\r\n").await;
     }
     node.lock(Slot::of_key(b"key0")).expect("a slot").entries().spill_all();
-    spill.flush();
-    node.memory.set_max(node.keyspace().used_bytes(), &node.clients);
-    assert!(
-        spill.select_batch(node) > 0,
-        "one batch grants a credit that is smaller than the request"
-    );
     // Loads have room, but the request has none: without eviction it counts against the limit.
-    node.memory.set_max(node.keyspace().used_bytes() / 97 * 100, &node.clients);
-    client.send(&request(&["APPEND", "key0", &value.repeat(20)])).await;
-    client.receives(b":210000\r\n").await;
+    let leave_little_room =
+        || node.memory.set_max(node.keyspace().used_bytes() / 97 * 100, &node.clients);
+    leave_little_room();
+    client.send(&request(&["APPEND", "key0", &value.repeat(10)])).await;
+    // Each batch grants a small part of the request as credit.
+    let spill_batches = async {
+        loop {
+            until("the write waits", || spill.has_waiters.swap(false, SeqCst)).await;
+            spill.flush();
+            assert!(spill.select_batch(node) > 0, "the write starves");
+            leave_little_room();
+            node.changed();
+        }
+    };
+    tokio::select! {
+        () = client.receives(b":110000\r\n") => {}
+        () = spill_batches => {}
+    }
 }

@@ -12,8 +12,8 @@
 //! | 61/64, the high watermark | migrations wait, and reads leave their values on disk |
 //! | 63/64 | large writes, loads and the records of replicas wait |
 //! | 64/64 | all writes that need memory wait |
-//! | 68/64 | batches admit no work that waits |
-//! | 68/64 and the values being loaded | writes that were admitted before their offload wait again |
+//! | 68/64 | a spilled batch no longer admits waiting work |
+//! | 68/64 and the values being loaded | [readmitted](Readmission) writes wait |
 //!
 //! To prevent starvation, each batch that ends below 68/64 admits the loads, replicas and migrations that wait, and grants writes a
 //! [credit](WriteCredit).
@@ -369,20 +369,8 @@ pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
 
 /// Returns whether the [credit](WriteCredit) admits a write that has no room, and charges it.
 pub(crate) fn take_write_credit(node: &Node, request: Args<'_>) -> bool {
-    let bytes = credit_cost(request);
+    let bytes = request_bytes(request).max(LARGE_REQUEST_BYTES_MIN) as u64;
     node.spill.as_ref().is_some_and(|it| it.write_credit.lock().take(bytes, counted_bytes(node)))
-}
-
-/// Gives back the credit that a write has [taken](take_write_credit) for an attempt that had no effect.
-#[cold]
-pub(crate) fn refund_write_credit(node: &Node, request: Args<'_>) {
-    if let Some(spill) = &node.spill {
-        spill.write_credit.lock().refund(credit_cost(request));
-    }
-}
-
-fn credit_cost(request: Args<'_>) -> u64 {
-    request_bytes(request).max(LARGE_REQUEST_BYTES_MIN) as u64
 }
 
 /// Returns the bytes that all commands together have pinned, or are about to.
@@ -390,12 +378,21 @@ pub(crate) fn pinned_bytes(spill: &Spill) -> u32 {
     PINNED_BYTES_MAX - spill.pin_budget.available_permits() as u32
 }
 
-/// Returns whether a write that was admitted, and then had to be offloaded, may go on without room. Otherwise it would read its
-/// values again and again. Other loads may have moved up to `pinned_bytes` into the keyspace since its admission.
-pub(crate) fn readmits_write(node: &Node, pinned_bytes: u32) -> bool {
-    let max = node.memory.max();
-    let overdraft = max / SOFT_OVERDRAFT_SHARE + u64::from(pinned_bytes);
-    node.keyspace().used_bytes() <= max.saturating_add(overdraft)
+/// Lets a write that was admitted, and then had to be offloaded, go on without room. Otherwise it would pay for credit and read its
+/// values again and again.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Readmission {
+    /// What all commands had pinned when the write got room for its values. Their loads may have moved that into the keyspace since.
+    pub(crate) pinned_bytes: u32,
+}
+
+impl Readmission {
+    /// Returns whether memory is still low enough for the write.
+    pub(crate) fn is_valid(self, node: &Node) -> bool {
+        let max = node.memory.max();
+        let overdraft = max / SOFT_OVERDRAFT_SHARE + u64::from(self.pinned_bytes);
+        node.keyspace().used_bytes() <= max.saturating_add(overdraft)
+    }
 }
 
 fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {

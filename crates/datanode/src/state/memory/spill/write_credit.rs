@@ -25,11 +25,6 @@ impl WriteCredit {
         }
         is_admitted
     }
-
-    /// Undoes a [charge](Self::take).
-    pub(super) fn refund(&mut self, request_bytes: u64) {
-        self.bytes += request_bytes as i64;
-    }
 }
 
 #[cfg(test)]
