@@ -128,7 +128,9 @@ impl SpillArea {
             lock(&self.write_buffer).append(&mut batch);
             return Err(error);
         }
-        self.is_failing.fetch_and(batch.is_empty(), Relaxed);
+        if !batch.is_empty() {
+            self.is_failing.store(false, Relaxed);
+        }
         self.buffered_bytes.fetch_sub(batch_bytes(&batch), Relaxed);
         for BufferedValue { value, pin } in batch {
             drop(pin);

@@ -68,7 +68,7 @@ pub struct EvictionGoal {
 pub struct EvictionResult {
     /// The evicted entries, to be dropped while no slot is locked.
     pub garbage: DetachedEntries,
-    /// The bytes of the evicted entries' allocations, and of their spilled values.
+    /// The bytes of the evicted entries' allocations, and of their spilled values unless the disk is failing.
     pub bytes: u64,
     /// Whether no other entry can be evicted.
     pub is_exhausted: bool,
