@@ -7,8 +7,7 @@ use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledVa
 use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
 use crate::state::busy_slots::{OffloadedCall, StopReason};
-use crate::state::memory::spill;
-use crate::state::memory::spill::Readmission;
+use crate::state::memory::spill::{self, Readmission};
 use crate::state::node::{Node, SlotLock};
 use crate::state::pubsub::Publication;
 use crate::state::replication::{PUBLISHED_LATER, PendingMessagesGuard};
