@@ -75,13 +75,14 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
     node.memory.set_max(max, &node.clients);
 
     // All writes are admitted before the first of them has its value.
-    let readers = spill.readers.acquire_many(spill.readers.available_permits() as u32).await;
+    spill.readers.forget_permits(usize::MAX);
     for (client, key) in &mut clients {
         client.send(&request(&["SETRANGE", key, &(GROWTH_BYTES - 1).to_string(), "x"])).await;
     }
     let pinned = spill.area.bytes();
     until("all values are pinned", || u64::from(pinned_bytes(spill)) == pinned).await;
-    drop(readers);
+    // One reader keeps the writes in order: only the last one was admitted with all values pinned.
+    spill.readers.add_permits(1);
     until("each write has run or waits", || pinned_bytes(spill) == 0).await;
 
     let (used, bound) = (node.keyspace().used_bytes(), max + max / 16 + pinned);
