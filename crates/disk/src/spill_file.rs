@@ -12,7 +12,7 @@ use std::time::Duration;
 use annulet_net::fs::{self, DirectoryLock};
 use annulet_store::{MemoryValueStore, StoredValue, ValueStore};
 use parking_lot::Mutex;
-use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, ffi};
 
 use crate::error::DiskError;
 
@@ -30,6 +30,8 @@ const CHECKPOINT_BYTES: u64 = 4 * 1024 * 1024;
 const WAL_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The database does not grow into the last bytes of its file system. Removing values needs some, and so may a data directory.
 const FREE_BYTES_MIN: u64 = 2 * WAL_BYTES_MAX;
+/// A file system with fewer free bytes counts as full: a checkpoint may not fit.
+const FULL_FILE_SYSTEM_BYTES: u64 = CHECKPOINT_BYTES;
 /// Values that one transaction removes. Each may change a few pages.
 const REMOVALS_PER_TRANSACTION: usize = 256;
 /// Idle reader connections that are kept.
@@ -107,7 +109,8 @@ impl SpillFile {
     fn transact(&self, change: impl FnOnce(&Connection) -> rusqlite::Result<()>) -> io::Result<()> {
         let mut writer = self.writer.lock();
         let [database_bytes, wal_bytes] = self.file_sizes();
-        let growth_bytes = fs::available_bytes(&self.folder)?.saturating_sub(FREE_BYTES_MIN);
+        let available_bytes = fs::available_bytes(&self.folder)?;
+        let growth_bytes = available_bytes.saturating_sub(FREE_BYTES_MIN);
         // SQLite raises the limit to the pages that it has, and takes 0 for "unchanged".
         let pages_max =
             self.pages_max.min(database_bytes.saturating_add(growth_bytes) / PAGE_BYTES).max(1);
@@ -127,7 +130,22 @@ impl SpillFile {
             transaction.commit()
         })();
         self.size_bytes.store(self.file_sizes().iter().sum(), Relaxed);
-        outcome.map_err(io_error)
+        let Err(error) = outcome.map_err(io_error) else { return Ok(()) };
+        // SQLite has one error for its page limit and for ENOSPC. Removals free pages, but no space for the write-ahead log.
+        if error.kind() == io::ErrorKind::StorageFull
+            && available_bytes.min(fs::available_bytes(&self.folder)?) < FULL_FILE_SYSTEM_BYTES
+        {
+            return Err(io::Error::other("no space left on the file system of spill-dir"));
+        }
+        Err(error)
+    }
+
+    /// Removes values in one transaction.
+    fn delete(&self, ids: &[u64]) -> io::Result<()> {
+        self.transact(|connection| {
+            let mut delete = connection.prepare_cached("DELETE FROM spilled WHERE id = ?")?;
+            ids.iter().try_for_each(|id| delete.execute([id.cast_signed()]).map(drop))
+        })
     }
 
     /// Returns the sizes of [`FILES`]. Opens none of them: closing a file would release SQLite's POSIX locks on it.
@@ -176,12 +194,18 @@ impl ValueStore for SpillFile {
         let mut ids = ids.to_vec();
         // Neighbours share pages.
         ids.sort_unstable();
-        ids.chunks(REMOVALS_PER_TRANSACTION).try_for_each(|ids| {
-            self.transact(|connection| {
-                let mut delete = connection.prepare_cached("DELETE FROM spilled WHERE id = ?")?;
-                ids.iter().try_for_each(|id| delete.execute([id.cast_signed()]).map(drop))
-            })
-        })
+        let (mut batches, mut outcome) =
+            (ids.rchunks(REMOVALS_PER_TRANSACTION).collect::<Vec<_>>(), Ok(()));
+        while let Some(batch) = batches.pop() {
+            match self.delete(batch) {
+                Ok(()) => {}
+                Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+                // A damaged value has rolled back the removal of the others.
+                Err(_) if batch.len() > 1 => batches.extend(batch.chunks(1)),
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome
     }
 
     fn size_bytes(&self) -> u64 {
@@ -206,12 +230,22 @@ fn checksum(id: u64, value: &[u8]) -> [u8; 4] {
     hasher.finalize().to_le_bytes()
 }
 
+/// Converts an error to the kind that [`ValueStore`] specifies.
 fn io_error(error: rusqlite::Error) -> io::Error {
+    let is_read_error = error.sqlite_error().is_some_and(|it| {
+        matches!(
+            it.extended_code.get(),
+            ffi::SQLITE_IOERR_READ | ffi::SQLITE_IOERR_SHORT_READ | ffi::SQLITE_IOERR_CORRUPTFS
+        )
+    });
     match error.sqlite_error_code() {
         Some(ErrorCode::DiskFull) => io::Error::new(
             io::ErrorKind::StorageFull,
             "the spill file has reached spill-max, or its disk is full",
         ),
+        code if is_read_error || code == Some(ErrorCode::DatabaseCorrupt) => {
+            io::Error::new(io::ErrorKind::InvalidData, error)
+        }
         _ => io::Error::other(error),
     }
 }
@@ -246,6 +280,23 @@ mod tests {
             assert!(store.read(next).is_err(), "a batch is written whole or not at all");
             store.remove(&(first..next).collect::<Vec<_>>()).expect("removed");
         }
+    }
+
+    #[test]
+    fn a_damaged_page_does_not_keep_other_values_from_being_removed() {
+        use std::os::unix::fs::FileExt;
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = open_value_store(directory.path(), SPILL_FILE_BYTES_MIN).expect("a store");
+        // Enough for the first pages to leave the write-ahead log and the cache.
+        (0..12).for_each(|it| store.write(batch(it * 250..(it + 1) * 250)).expect("written"));
+        let path = directory.path().join(FOLDER).join(FILES[0]);
+        let file = std::fs::File::options().write(true).open(path).expect("the file");
+        file.write_all_at(&[0xff; PAGE_BYTES as usize], 100 * PAGE_BYTES).expect("written");
+        let ids: Vec<_> = (0..3000).collect();
+        assert_eq!(store.remove(&ids).map_err(|it| it.kind()), Err(io::ErrorKind::InvalidData));
+        // Its neighbours stay too, since a removal rebalances adjacent pages.
+        let kept = ids.iter().filter(|id| store.read(**id).is_ok()).count();
+        assert!(kept < 10, "{kept} values");
     }
 
     #[test]

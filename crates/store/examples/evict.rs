@@ -56,7 +56,7 @@ fn run(keys: u64, first: EvictionOrder, samples: u32) {
             None,
         );
     }
-    let rule = EvictionRule { volatile_only: false, first };
+    let rule = EvictionRule { volatile_only: false, skips_spilled: false, first };
     let (mut evictor, before) = (Evictor::new(DbKind::Sharded, 7), keyspace.used_bytes());
     let mut now = UnixMillis(START_MS + FILLING_MS);
     let (mut took, mut evicted) = (Duration::ZERO, 0);

@@ -127,7 +127,7 @@ fn a_directory_in_use_of_another_cluster_or_outdated_stops_the_start() {
 }
 
 /// Lets all writes to the files of a node fail, or succeed again.
-fn break_disk(cluster: &mut Cluster, port: u16, is_broken: bool) {
+pub(crate) fn break_disk(cluster: &mut Cluster, port: u16, is_broken: bool) {
     limit_file_size(cluster, port, is_broken.then_some(0));
 }
 

@@ -6,8 +6,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use crate::disk_faults::break_disk;
 use crate::persistence::{read_all_types, write_twice};
-use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text};
+use crate::support::cluster::{
+    DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, key_of_each, text,
+};
 use crate::support::resp::request;
 use crate::support::{Client, Cluster, Value, process, wait};
 
@@ -409,6 +412,50 @@ fn a_full_disk_falls_back_to_the_policy_of_each_keyspace() {
     assert!(replies[accepted].text().starts_with("OOM"));
     assert_values(port + UNSHARDED, accepted, "");
     assert!(info(port, "spill_disk_bytes") <= 32 << 20);
+}
+
+#[test]
+fn a_failing_disk_costs_no_spilled_key_and_writes_resume_after_it() {
+    let volatile = ("ANNULET_DATANODE__MAXMEMORY_POLICY", "volatile-lru");
+    let mut cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK, volatile]);
+    let port = cluster.ports()[0];
+    each(port, 0..KEYS, |number| [set(number), vec!["EX".into(), "10000".into()]].concat());
+    break_disk(&mut cluster, port, true);
+    let spilled = info(port, "spill_values");
+    // Keys without a TTL take the place of all those that the policy finds in memory.
+    let replies = each(port, KEYS..2 * KEYS, set);
+    assert!(replies[KEYS - 1].text().starts_with("OOM"));
+    assert!(info(port, "evicted_keys") > 0);
+    let is_kept = |(number, reply): &(usize, Value)| *reply == Value::bulk(value(*number));
+    let kept = each(port, 0..KEYS, get).into_iter().enumerate().filter(is_kept).count() as u64;
+    assert!(kept >= spilled, "{kept} of {spilled} spilled keys are left");
+
+    break_disk(&mut cluster, port, false);
+    let written = info(port, "spill_writes");
+    wait::until("values are spilled again", WITHIN, || info(port, "spill_writes") > written);
+    fill(port);
+    assert_values(port, KEYS, "");
+}
+
+#[test]
+fn an_owner_evicts_no_spilled_key_for_a_replica_whose_disk_fails() {
+    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK, ONE_REPLICA]);
+    let [healthy, failing] = cluster.ports()[..] else { panic!("two nodes") };
+    // All keys have the healthy owner, so only that node evicts.
+    let tag = &key_of_each(&cluster)[&healthy];
+    let key = |number| format!("{{{tag}}}{number}");
+    let set = |number| vec!["SET".to_owned(), key(number), value(number)];
+    each(healthy, 0..KEYS, set);
+    break_disk(&mut cluster, failing, true);
+    let spilled = info(healthy, "spill_values");
+    each(healthy, KEYS..2 * KEYS, set);
+    assert!(info(healthy, "evicted_keys") > 0);
+    // Values that are read often must not return to memory, where they would be evicted.
+    each(healthy, 0..KEYS, |number| vec!["STRLEN".to_owned(), key(number / 10)]);
+    each(healthy, 2 * KEYS..3 * KEYS, set);
+    let exists = |number| vec!["EXISTS".to_owned(), key(number)];
+    let kept = each(healthy, 0..KEYS, exists).iter().map(Value::integer).sum::<i64>() as u64;
+    assert!(kept >= spilled, "{kept} of {spilled} spilled keys are left");
 }
 
 /// Fills the keyspace behind `port` of the only node, and corrupts one value in the spill file. Returns the number of its key.

@@ -76,6 +76,6 @@ impl EvictionPolicy {
             EvictionPolicy::VolatileRandom => (true, EvictionOrder::Random),
             EvictionPolicy::VolatileTtl => (true, EvictionOrder::SoonestToExpire),
         };
-        Some(EvictionRule { volatile_only, first })
+        Some(EvictionRule { volatile_only, skips_spilled: false, first })
     }
 }

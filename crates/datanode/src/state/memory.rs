@@ -24,7 +24,7 @@ use annulet_commands::Mode;
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
 use annulet_ring::Slot;
-use annulet_store::{Db, DbKind, EvictionGoal, EvictionResult, Evictor, UnixMillis};
+use annulet_store::{Db, DbKind, EvictionGoal, EvictionResult, EvictionRule, Evictor, UnixMillis};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -59,6 +59,8 @@ const EVICTING_WRITE_MS: u64 = 250;
 const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
 /// The most that one round of eviction frees, in bytes.
 const ROUND_BYTES_MAX: u64 = 1024 * 1024;
+/// A search that has skipped this many stubs in vain delays the next one by a millisecond, several times as long as they took.
+const STUBS_PER_BACKOFF_MS: u64 = 2000;
 /// Entries are not defragmented if that can free less than 1/50 of the limit.
 const DEFRAG_GAIN_SHARE: u64 = 50;
 
@@ -316,17 +318,19 @@ fn evict(node: &Node, usage: MemoryUsage, target: u64) -> bool {
 /// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.
 fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     let eviction = &node.memory.evictions[kind as usize];
-    let evicts = node.memory.policy(kind).rule().is_some();
-    if !evicts || bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
+    let Some(rule) = eviction_rule(node, kind, spill::is_unwritable(node)) else { return false };
+    if bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
         return false;
     }
     // Waits for short commands only, which never take the evictor's lock while they hold a slot.
     let lock = |slot| node.lock(slot).filter(|guard| guard.companion().may_write());
     let mut evictor = eviction.evictor.lock();
     let _pending = mark_evictions_pending(node);
-    let round = select_and_evict(node, &mut evictor, kind, bytes, lock);
-    // To find nothing takes long: all slots are examined.
-    let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
+    let round = select_and_evict(node, &mut evictor, rule, bytes, lock);
+    // To find nothing takes long: all slots are examined, and all stubs that the rule skips.
+    let stubs = node.spill.as_ref().filter(|_| rule.skips_spilled).map_or(0, |it| it.area.values());
+    let backoff_ms = INTERVAL.as_millis() as u64 + stubs / STUBS_PER_BACKOFF_MS;
+    let rest_ms = if round.is_exhausted { backoff_ms } else { 0 };
     eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
     eviction.has_skipped.store(round.has_skipped, Relaxed);
     drop(evictor);
@@ -335,17 +339,19 @@ fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     !is_exhausted
 }
 
-/// Lets an evictor remove up to `bytes` from the slots that `lock` returns, by the policy of a keyspace.
+/// Returns the rule for the policy of a keyspace; `None`: it evicts nothing.
+fn eviction_rule(node: &Node, kind: DbKind, skips_spilled: bool) -> Option<EvictionRule> {
+    node.memory.policy(kind).rule().map(|rule| EvictionRule { skips_spilled, ..rule })
+}
+
+/// Lets an evictor remove up to `bytes` from the slots that `lock` returns.
 fn select_and_evict<'n>(
     node: &'n Node,
     evictor: &mut Evictor,
-    kind: DbKind,
+    rule: EvictionRule,
     bytes: u64,
     lock: impl Fn(Slot) -> Option<SlotLock<'n>>,
 ) -> EvictionResult {
-    let Some(rule) = node.memory.policy(kind).rule() else {
-        return EvictionResult { is_exhausted: true, ..EvictionResult::default() };
-    };
     let goal = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
     evictor.round(node.keyspace(), rule, UnixMillis(clock::unix_millis()), lock, goal)
 }

@@ -40,7 +40,7 @@ pub struct SpillArea {
     buffered_bytes: AtomicU64,
     /// The ids of dropped values that the store may still have.
     dropped: Mutex<VecDeque<u64>>,
-    is_failing: AtomicBool,
+    is_unwritable: AtomicBool,
 }
 
 struct BufferedValue {
@@ -82,7 +82,7 @@ impl SpillArea {
             write_buffer: Mutex::default(),
             buffered_bytes: AtomicU64::new(0),
             dropped: Mutex::default(),
-            is_failing: AtomicBool::new(false),
+            is_unwritable: AtomicBool::new(false),
         })
     }
 
@@ -106,9 +106,9 @@ impl SpillArea {
         !lock(&self.dropped).is_empty()
     }
 
-    /// Returns whether the latest write to the store has failed for another reason than a lack of space.
-    pub fn is_failing(&self) -> bool {
-        self.is_failing.load(Relaxed)
+    /// Returns whether the latest flush has failed for a reason that removing values does not cure.
+    pub fn is_unwritable(&self) -> bool {
+        self.is_unwritable.load(Relaxed)
     }
 
     /// Removes some dropped values from the store, and writes the write buffer to it. Waits for the disk.
@@ -124,13 +124,11 @@ impl SpillArea {
         batch.retain(|it| Arc::strong_count(&it.value.0) > 1);
         self.buffered_bytes.fetch_sub(before - batch_bytes(&batch), Relaxed);
         if let Err(error) = self.remove_and_write(&batch) {
-            self.is_failing.store(error.kind() != io::ErrorKind::StorageFull, Relaxed);
+            self.is_unwritable.store(error.kind() != io::ErrorKind::StorageFull, Relaxed);
             lock(&self.write_buffer).append(&mut batch);
             return Err(error);
         }
-        if !batch.is_empty() {
-            self.is_failing.store(false, Relaxed);
-        }
+        self.is_unwritable.store(false, Relaxed);
         self.buffered_bytes.fetch_sub(batch_bytes(&batch), Relaxed);
         for BufferedValue { value, pin } in batch {
             drop(pin);
@@ -168,11 +166,11 @@ impl SpillArea {
             return Ok(());
         }
         match self.store.remove(&ids) {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            Err(error) if error.kind() != io::ErrorKind::InvalidData => {
                 lock(&self.dropped).extend(&ids);
                 Err(error)
             }
-            // After another error the space is given up: a damaged value must not stop writes, which would cause evictions.
+            // The space of a damaged value is given up: it must not stop writes, which would cause evictions.
             Ok(()) | Err(_) => Ok(()),
         }
     }

@@ -11,7 +11,7 @@ pub trait ValueStore: Send + Sync {
     /// Stores values under new ids: all of them, or none.
     ///
     /// # Errors
-    /// When the store is full or fails.
+    /// [`StorageFull`](io::ErrorKind::StorageFull) if removing values would make room; another kind if it would not.
     fn write(&self, values: Vec<StoredValue>) -> io::Result<()>;
 
     /// Returns exactly the bytes that were written.
@@ -23,7 +23,7 @@ pub trait ValueStore: Send + Sync {
     /// Makes the space of values available for others. Unknown ids are ignored.
     ///
     /// # Errors
-    /// When the store fails.
+    /// [`InvalidData`](io::ErrorKind::InvalidData) if all but some damaged values were removed. After another error the call can be repeated.
     fn remove(&self, ids: &[u64]) -> io::Result<()>;
 
     /// Returns the size of the store in bytes, including free space that it will reuse. Does not block.

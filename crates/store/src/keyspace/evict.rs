@@ -38,6 +38,9 @@ const SLOTS_AHEAD: usize = 2;
 pub struct EvictionRule {
     /// Only entries with a deadline may be evicted.
     pub volatile_only: bool,
+    /// Keys with spilled values may not be evicted. While the disk is [unwritable](crate::SpillArea::is_unwritable) each would free
+    /// only its stub, so hundreds of them would go for one new value.
+    pub skips_spilled: bool,
     /// Which entries are evicted first.
     pub first: EvictionOrder,
 }
@@ -68,7 +71,7 @@ pub struct EvictionGoal {
 pub struct EvictionResult {
     /// The evicted entries, to be dropped while no slot is locked.
     pub garbage: DetachedEntries,
-    /// The bytes of the evicted entries' allocations, and of their spilled values unless the disk is failing.
+    /// The bytes of the evicted entries' allocations, and of their spilled values.
     pub bytes: u64,
     /// Whether no other entry can be evicted.
     pub is_exhausted: bool,
@@ -275,27 +278,23 @@ impl Evictor {
         }
         let heat = slot.shared.heat(self.kind);
         let deadline = entry.expires_at();
-        if rule.volatile_only && deadline.is_none() {
+        if rule.volatile_only && deadline.is_none()
+            || rule.skips_spilled && entry.spilled().is_some()
+        {
             return false;
         }
         self.slots_without_candidate = 0;
         let access = entry.access();
         let coldness = heat.coldness(access, now);
         let noise = noise(entry, self.salt);
-        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled. With a failing disk it frees only
-        // the stub, so hundreds of them would go for one new value.
-        let frees_only_stub = entry.spilled().is_some()
-            && slot.shared.spill_area.as_ref().is_some_and(|area| area.is_failing());
         let rank = match (rule.first, deadline) {
-            _ if frees_only_stub => 0,
             (EvictionOrder::Coldest, _) => rank_of_coldness(coldness),
             (EvictionOrder::SoonestToExpire, Some(deadline)) => rank_of_deadline(deadline, now),
             (EvictionOrder::SoonestToExpire, None) => 0,
             (EvictionOrder::Random, _) => noise as usize % RANKS,
         };
-        let disk_bytes =
-            entry.spilled().filter(|_| !frees_only_stub).map_or(0, SpilledValue::bytes);
-        let bytes = entry.allocated_bytes() + disk_bytes;
+        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
+        let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
         self.threshold.count(rank, bytes);
         round.evicted.candidate_bytes += bytes;
         self.heat_tuner.seen(heat, access, coldness);

@@ -67,7 +67,8 @@ fn expiry_and_eviction_skip_a_slot_until_it_is_checked_in() {
     let owned = keyspace.lock(slot()).check_out();
     assert_eq!(keyspace.due(deadline, first), None);
     for volatile_only in [false, true] {
-        let rule = EvictionRule { volatile_only, first: EvictionOrder::Coldest };
+        let rule =
+            EvictionRule { volatile_only, skips_spilled: false, first: EvictionOrder::Coldest };
         let (lock, goal) = (|slot| keyspace.try_lock(slot), EvictionGoal { bytes: 1, samples: 1 });
         let round = Evictor::new(DbKind::Sharded, 0).round(&keyspace, rule, DAWN, lock, goal);
         assert!(round.has_skipped && round.bytes == 0);

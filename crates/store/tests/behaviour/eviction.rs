@@ -7,7 +7,8 @@ use annulet_store::{
     Keyspace, UnixMillis,
 };
 
-const COLDEST: EvictionRule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
+const COLDEST: EvictionRule =
+    EvictionRule { volatile_only: false, skips_spilled: false, first: EvictionOrder::Coldest };
 
 fn key(number: u64) -> Vec<u8> {
     format!("key:{number}").into_bytes()
@@ -101,7 +102,11 @@ fn only_keys_with_a_deadline_go_if_the_rule_says_so_and_the_next_to_expire_first
         let deadline = UnixMillis(now.0 + 1 + 1000 * number);
         put(&keyspace, now, number, (number >= 5_000).then_some(deadline));
     }
-    let rule = EvictionRule { volatile_only: true, first: EvictionOrder::SoonestToExpire };
+    let rule = EvictionRule {
+        volatile_only: true,
+        skips_spilled: false,
+        first: EvictionOrder::SoonestToExpire,
+    };
     let bytes_max = keyspace.used_bytes() * 3 / 4;
     assert!(evict(&keyspace, &mut Evictor::new(DbKind::Sharded, 7), (rule, now), bytes_max));
     assert!((0..5_000).all(|number| get(&keyspace, now, number)));

@@ -1,7 +1,7 @@
 //! Values on disk: what a stub keeps, when its space is freed, and how it is exported.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
@@ -265,7 +265,7 @@ fn the_spiller_takes_cold_values_but_no_resident_one_and_removes_no_key() {
     }
     let (mut spiller, rule) = (
         Evictor::spiller(1, Arc::new(FirstKey)),
-        EvictionRule { volatile_only: false, first: EvictionOrder::Coldest },
+        EvictionRule { volatile_only: false, skips_spilled: false, first: EvictionOrder::Coldest },
     );
     while node.area.values() < 1999 {
         let goal = EvictionGoal { bytes: 50_000, samples: 16 };
@@ -315,7 +315,11 @@ fn the_spiller_is_not_exhausted_while_the_ranks_of_its_candidates_fall() {
             );
         }
         let mut spiller = Evictor::spiller(1, Arc::new(FirstKey));
-        let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
+        let rule = EvictionRule {
+            volatile_only: false,
+            skips_spilled: false,
+            first: EvictionOrder::Coldest,
+        };
         for round in 0..200 {
             // A clock that goes back changes the ranks as a new half-life does.
             let now = UnixMillis(DAWN.0 + 900 * (10 - round % 10));
@@ -329,92 +333,80 @@ fn the_spiller_is_not_exhausted_while_the_ranks_of_its_candidates_fall() {
     }
 }
 
-/// A store whose values cannot be removed, as when their pages are damaged.
-struct DamagedStore(MemoryValueStore);
+/// A store whose removals fail while an error is set.
+struct FaultyStore {
+    store: MemoryValueStore,
+    removal_error: Mutex<Option<io::ErrorKind>>,
+}
 
-impl ValueStore for DamagedStore {
+impl ValueStore for FaultyStore {
     fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
-        self.0.write(values)
+        self.store.write(values)
     }
 
     fn read(&self, id: u64) -> io::Result<Vec<u8>> {
-        self.0.read(id)
-    }
-
-    fn remove(&self, _: &[u64]) -> io::Result<()> {
-        Err(io::ErrorKind::InvalidData.into())
-    }
-
-    fn size_bytes(&self) -> u64 {
-        self.0.size_bytes()
-    }
-}
-
-#[test]
-fn a_value_that_cannot_be_removed_stops_no_write() {
-    let area = SpillArea::new(Arc::new(DamagedStore(MemoryValueStore::new(u64::MAX))), 100);
-    let keyspace = keyspace().with_spill_area(Some(area.clone()));
-    let mut guard = keyspace.lock(slot());
-    let mut entries = guard.entries();
-    for number in 0..2 {
-        entries.put(DAWN, db(0), &key(0), &value(number, 1000), None);
-        entries.spill_all();
-        area.flush().unwrap();
-    }
-    assert_eq!((area.buffered_bytes(), loaded_string(&mut entries, 0)), (0, value(1, 1000)));
-}
-
-/// A store whose writes fail once it has values.
-struct FailingStore(MemoryValueStore);
-
-impl ValueStore for FailingStore {
-    fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
-        match self.size_bytes() {
-            0 => self.0.write(values),
-            _ => Err(io::ErrorKind::Other.into()),
-        }
-    }
-
-    fn read(&self, id: u64) -> io::Result<Vec<u8>> {
-        self.0.read(id)
+        self.store.read(id)
     }
 
     fn remove(&self, ids: &[u64]) -> io::Result<()> {
-        self.0.remove(ids)
+        self.removal_error
+            .lock()
+            .unwrap()
+            .map_or_else(|| self.store.remove(ids), |it| Err(it.into()))
     }
 
     fn size_bytes(&self) -> u64 {
-        self.0.size_bytes()
+        self.store.size_bytes()
     }
 }
 
 #[test]
-fn with_a_failing_disk_values_in_memory_are_evicted_before_stubs() {
-    let area = SpillArea::new(Arc::new(FailingStore(MemoryValueStore::new(u64::MAX))), 100);
-    let (keyspace, now) = (keyspace().with_spill_area(Some(area.clone())), UnixMillis(1_000_000));
-    let put = |numbers: std::ops::Range<usize>, written_at| {
-        for number in numbers {
-            let mut guard = keyspace.lock(slot());
-            guard.entries().put(written_at, db(0), &key(number), &value(number, 4000), None);
+fn a_failed_removal_is_repeated_unless_the_value_is_damaged() {
+    for (error, is_damaged) in [(io::ErrorKind::InvalidData, true), (io::ErrorKind::Other, false)] {
+        let store = Arc::new(FaultyStore {
+            store: MemoryValueStore::new(u64::MAX),
+            removal_error: Mutex::new(Some(error)),
+        });
+        let area = SpillArea::new(store.clone(), 100);
+        let keyspace = keyspace().with_spill_area(Some(area.clone()));
+        let mut guard = keyspace.lock(slot());
+        let mut entries = guard.entries();
+        for (number, is_written) in [(0, true), (1, is_damaged)] {
+            entries.put(DAWN, db(0), &key(0), &value(number, 1000), None);
+            entries.spill_all();
+            assert_eq!((area.flush().is_ok(), area.is_unwritable()), (is_written, !is_written));
         }
-    };
-    for (numbers, is_written) in [(0..2000, true), (2000..2001, false)] {
-        put(numbers, DAWN);
-        keyspace.lock(slot()).entries().spill_all();
-        assert_eq!(area.flush().is_ok(), is_written);
+        *store.removal_error.lock().unwrap() = None;
+        area.flush().unwrap();
+        assert!(!area.is_unwritable());
+        assert_eq!(store.size_bytes() / 1000, if is_damaged { 2 } else { 1 });
+        assert_eq!((area.buffered_bytes(), loaded_string(&mut entries, 0)), (0, value(1, 1000)));
     }
-    put(3000..3500, now);
-    let mut evictor = Evictor::new(db(0).kind(), 1);
-    let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
-    let mut evict_to = |bytes| {
-        while keyspace.lock(slot()).entries().entry_bytes() > bytes {
-            let goal = EvictionGoal { bytes: 50_000, samples: 5 };
-            let round = evictor.round(&keyspace, rule, now, |slot| Some(keyspace.lock(slot)), goal);
-            assert!(!round.is_exhausted);
-        }
+}
+
+#[test]
+fn a_rule_that_skips_spilled_keys_is_exhausted_when_only_they_are_left() {
+    let (node, now) = (Spilling::new(u64::MAX), UnixMillis(1_000_000));
+    let lock = |slot| Some(node.keyspace.lock(slot));
+    let put = |number, written_at| {
+        node.keyspace.lock(slot()).entries().put(
+            written_at,
+            db(0),
+            &key(number),
+            &value(number, 4000),
+            None,
+        );
     };
-    evict_to(1_000_000);
-    assert_eq!(area.values(), 2001);
-    evict_to(150_000);
-    assert!(area.values() < 2001);
+    (0..2000).for_each(|number| put(number, DAWN));
+    node.spill(&mut node.keyspace.lock(slot()).entries());
+    (2000..2500).for_each(|number| put(number, now));
+    let (mut evictor, goal) =
+        (Evictor::new(db(0).kind(), 1), EvictionGoal { bytes: 50_000, samples: 5 });
+    for (skips_spilled, kept) in [(true, 2000), (false, 0)] {
+        let rule =
+            EvictionRule { volatile_only: false, skips_spilled, first: EvictionOrder::Coldest };
+        while !evictor.round(&node.keyspace, rule, now, lock, goal).is_exhausted {}
+        assert_eq!(node.area.values(), kept);
+        assert_eq!(node.keyspace.lock(slot()).entries().total_len() as u64, kept);
+    }
 }

@@ -11,7 +11,8 @@ use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
 use super::{
     OVERDRAFT_SHARE, TIME_SLICE_MS, counted_bytes, dispose_of_evicted, evict_from, evict_to_fit,
-    exceeds_limit_by, is_below_limit, mark_evictions_pending, select_and_evict, spill,
+    eviction_rule, exceeds_limit_by, is_below_limit, mark_evictions_pending, select_and_evict,
+    spill,
 };
 use crate::state::node::Node;
 use crate::state::replication::memory_pressure::MemoryPressure;
@@ -44,8 +45,11 @@ pub(crate) fn make_room_for_replica(node: &Node) -> bool {
 pub(crate) fn pressure_on(node: &Node, owner: Option<&NodeRef>) -> [MemoryPressure; 2] {
     let max = node.memory.max();
     let soft_limit = max - max / MARGIN_SHARE;
-    if max == 0 || counted_bytes(node) <= soft_limit || spill::is_active(node) {
-        return Default::default();
+    let has_room = max == 0 || counted_bytes(node) <= soft_limit || spill::is_active(node);
+    // Read second, since a failing flush sets it first: an excess that the failure causes is not reported without it.
+    let is_spill_unwritable = spill::is_unwritable(node);
+    if has_room {
+        return [MemoryPressure { is_spill_unwritable, ..MemoryPressure::default() }; 2];
     }
     let (usage, replicas) = (MemoryUsage::of(node), node.replication.replica_bytes.lock());
     let own_bytes = crate::state::stats::get(&node.stats.used_bytes);
@@ -62,6 +66,7 @@ pub(crate) fn pressure_on(node: &Node, owner: Option<&NodeRef>) -> [MemoryPressu
         MemoryPressure {
             excess_bytes: if is_full { share.max(excess_bytes / 4) } else { share },
             is_full,
+            is_spill_unwritable,
         }
     })
 }
@@ -105,10 +110,16 @@ impl SharedEviction {
                     has_skipped.set(has_skipped.get() || guard.is_none());
                     guard
                 };
-                let mut can_evict = node.memory.policy(kind).rule().is_some();
-                while can_evict && bytes > 0 && clock::boot_millis() < until_ms {
+                // The replica has had the same writes, so it has mostly spilled the same values.
+                let rule = eviction_rule(node, kind, stream.memory.is_spill_unwritable());
+                let mut can_evict = rule.is_some();
+                while let Some(rule) = rule
+                    && can_evict
+                    && bytes > 0
+                    && clock::boot_millis() < until_ms
+                {
                     let _pending = mark_evictions_pending(node);
-                    let round = select_and_evict(node, evictor, kind, bytes, lock);
+                    let round = select_and_evict(node, evictor, rule, bytes, lock);
                     (bytes, can_evict) = (bytes.saturating_sub(round.bytes), !round.is_exhausted);
                     dispose_of_evicted(node, round);
                 }

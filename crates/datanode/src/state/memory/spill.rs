@@ -122,7 +122,11 @@ impl CandidateSearch {
     /// Moves cold values to the write buffer until they make a batch.
     fn fill_batch(&mut self, node: &Node) -> SearchResult {
         let max = node.memory.max();
-        let rule = EvictionRule { volatile_only: false, first: EvictionOrder::Coldest };
+        let rule = EvictionRule {
+            volatile_only: false,
+            skips_spilled: false,
+            first: EvictionOrder::Coldest,
+        };
         let batch_bytes = BATCH_BYTES.min(max / HEADROOM_SHARE / 2).max(1);
         let (mut bytes, mut unspillable, busy_slots) = (0, None, RefCell::new(Vec::new()));
         let lock = |slot| {
@@ -287,10 +291,8 @@ impl Spill {
     pub(crate) fn flush(&self) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         let _flushing = self.flushing.lock();
-        let has_values = self.area.buffered_bytes() > 0;
         match self.area.flush() {
-            Ok(()) if has_values => self.bytes_at_write_failure.store(u64::MAX, Relaxed),
-            Ok(()) => {}
+            Ok(()) => self.bytes_at_write_failure.store(u64::MAX, Relaxed),
             Err(error) => {
                 self.bytes_at_write_failure
                     .store(self.area.bytes().saturating_sub(self.area.buffered_bytes()), Relaxed);
@@ -331,6 +333,11 @@ pub(crate) fn is_active(node: &Node) -> bool {
     })
 }
 
+/// Returns whether the spill file is [unwritable](SpillArea::is_unwritable).
+pub(super) fn is_unwritable(node: &Node) -> bool {
+    node.spill.as_ref().is_some_and(|spill| spill.area.is_unwritable())
+}
+
 /// Returns whether the disk is full, and memory so far above the limit that no value may be loaded to be changed.
 #[inline]
 pub(crate) fn is_overdrawn(node: &Node) -> bool {
@@ -345,8 +352,11 @@ pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
     let (Some(spill), max @ 1..) = (&node.spill, node.memory.max()) else {
         return PromotionBudget { bytes: u64::MAX, only_warm: false };
     };
-    // A read must not cause evictions: another value has to be able to take its place on disk.
-    let has_room = if spill.lacks_candidates(node) || spill.area.is_failing() {
+    // A read must not cause evictions: another value has to be able to take its place on disk. And for a replica that cannot spill, the
+    // values in this node's memory are evicted.
+    let is_any_disk_unwritable = spill.area.is_unwritable()
+        || node.replication.streams().iter().any(|it| it.memory.is_spill_unwritable());
+    let has_room = if spill.lacks_candidates(node) || is_any_disk_unwritable {
         false
     } else if spill.is_disk_full() {
         !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE)

@@ -4,7 +4,7 @@
 //! replicas that it holds. So, a little below its limit, it divides its excess by the bytes that it holds for each owner and for itself,
 //! and reports each owner's share with its acknowledgements.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use annulet_store::DbKind;
@@ -16,16 +16,18 @@ pub(crate) struct MemoryPressure {
     pub(crate) excess_bytes: u64,
     /// Whether the replica is above its limit, so that writes must not add to it.
     pub(crate) is_full: bool,
+    /// Whether the replica cannot write its spill file, so that evicting spilled keys makes no room there.
+    pub(crate) is_spill_unwritable: bool,
 }
 
 impl MemoryPressure {
     /// Returns the report as one number.
     pub(crate) fn encode(self) -> u64 {
-        self.excess_bytes << 1 | u64::from(self.is_full)
+        self.excess_bytes << 2 | u64::from(self.is_spill_unwritable) << 1 | u64::from(self.is_full)
     }
 
     pub(crate) fn decode(word: u64) -> Self {
-        Self { excess_bytes: word >> 1, is_full: word & 1 == 1 }
+        Self { excess_bytes: word >> 2, is_full: word & 1 != 0, is_spill_unwritable: word & 2 != 0 }
     }
 }
 
@@ -37,6 +39,7 @@ pub(crate) struct ReplicaMemory([KeyspacePressure; 2]);
 struct KeyspacePressure {
     excess_bytes: AtomicU64,
     is_full: AtomicBool,
+    is_spill_unwritable: AtomicBool,
     /// Whether the owner found no key to evict when it last tried.
     is_exhausted: AtomicBool,
 }
@@ -45,17 +48,24 @@ impl ReplicaMemory {
     /// Stores a report.
     pub(crate) fn report(&self, kind: DbKind, pressure: MemoryPressure) {
         let state = &self.0[kind as usize];
-        state.excess_bytes.store(pressure.excess_bytes, Relaxed);
+        state.is_spill_unwritable.store(pressure.is_spill_unwritable, Relaxed);
+        // The thread that takes the bytes also sees which keys to evict for them.
+        state.excess_bytes.store(pressure.excess_bytes, Release);
         state.is_full.store(pressure.is_full, Relaxed);
     }
 
     /// Takes the bytes to evict, so that one report is acted on once.
     pub(crate) fn take_excess_bytes(&self, kind: DbKind) -> u64 {
-        self.0[kind as usize].excess_bytes.swap(0, Relaxed)
+        self.0[kind as usize].excess_bytes.swap(0, Acquire)
     }
 
     pub(crate) fn is_full(&self, kind: DbKind) -> bool {
         self.0[kind as usize].is_full.load(Relaxed)
+    }
+
+    /// Returns whether the replica cannot write its spill file.
+    pub(crate) fn is_spill_unwritable(&self) -> bool {
+        self.0.iter().any(|it| it.is_spill_unwritable.load(Relaxed))
     }
 
     /// Returns whether the owner has keys to evict for the replica, as far as it knows.
