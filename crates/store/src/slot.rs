@@ -27,7 +27,7 @@ mod export;
 mod flush;
 pub(crate) mod guard;
 mod import;
-mod metadata;
+pub(crate) mod metadata;
 mod partial_export;
 mod replicate;
 mod scan;

@@ -219,6 +219,28 @@ fn scripts_transactions_sort_and_blocked_clients_find_their_spilled_values() {
 }
 
 #[test]
+fn a_script_leaves_on_disk_what_it_only_reads_and_keeps_what_it_writes() {
+    let cluster = Cluster::start_with(1, &EAGERLY);
+    let port = cluster.ports()[0] + UNSHARDED;
+    let mut client = Client::connect(port);
+    for (commands, expected, writes) in [
+        ("", "old", 0),
+        ("call('SET', 'other', 'x')", "old", 1),
+        ("call('APPEND', 'key', '!')", "old!", 1),
+        ("call('SET', 'key', 'new')", "new", 1),
+        ("call('RENAME', 'other', 'key')", "renamed", 1),
+        ("call('FLUSHDB') call('SET', 'key', 'new')", "new", 1),
+    ] {
+        client.call(&["MSET", "key", "old", "other", "renamed"]);
+        let written = info(port, "spill_writes");
+        let script = format!("local call = redis.call call('GET', 'key') {commands} return 1");
+        assert_eq!(client.call(&["EVAL", &script, "0"]), Value::Integer(1));
+        assert_eq!(client.call(&["GET", "key"]), Value::bulk(expected), "{commands}");
+        assert_eq!(info(port, "spill_writes") - written, writes, "{commands}");
+    }
+}
+
+#[test]
 fn slow_reads_of_more_than_the_memory_leave_their_values_on_disk() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0] + UNSHARDED;
@@ -426,12 +448,24 @@ fn a_failing_disk_costs_no_spilled_key_and_writes_resume_after_it() {
     let replies = each(port, KEYS..2 * KEYS, set);
     assert!(replies[KEYS - 1].text().starts_with("OOM"));
     assert!(info(port, "evicted_keys") > 0);
+    // Values that scripts and transactions only read must not stay in memory, where they would be evicted.
+    let (mut client, script) = (Client::connect(port), "return redis.call('STRLEN', KEYS[1])");
+    for key in (0..KEYS).step_by(5).map(|number| format!("k{number}")) {
+        let replies = client.pipeline(&[
+            vec!["MULTI"],
+            vec!["STRLEN", &key],
+            vec!["DEL", &format!("{{{key}}}other")],
+            vec!["EXEC"],
+            vec!["EVAL", script, "1", &key],
+        ]);
+        assert!(!replies.iter().any(Value::is_error), "{replies:?}");
+    }
     let is_kept = |(number, reply): &(usize, Value)| *reply == Value::bulk(value(*number));
     let kept = each(port, 0..KEYS, get).into_iter().enumerate().filter(is_kept).count() as u64;
     assert!(kept >= spilled, "{kept} of {spilled} spilled keys are left");
 
-    break_disk(&mut cluster, port, false);
     let written = info(port, "spill_writes");
+    break_disk(&mut cluster, port, false);
     wait::until("values are spilled again", WITHIN, || info(port, "spill_writes") > written);
     fill(port);
     assert_values(port, KEYS, "");

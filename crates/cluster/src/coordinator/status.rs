@@ -412,7 +412,7 @@ fn load_warnings(id: &NodeId, load: &Load, is_replicated: bool) -> impl Iterator
     });
     let spill = load.spill.as_deref();
     let unwritable = spill.and_then(|it| it.write_error.as_ref()).map(|error| {
-        format!("{id} cannot spill more values ({error}), so its eviction policy applies; raise spill-max, free disk space or add a node")
+        format!("{id} cannot spill more values ({error}), so its eviction policy applies; check its disk and free space, raise spill-max or add a node")
     });
     let unreadable = spill.map(|it| it.read_errors).filter(|count| *count > 0).map(|count| {
         format!("{id} could not read spilled values (errors: {count}); check its disk, and restart it if replicas or a data directory have its keys")

@@ -196,7 +196,10 @@ impl<'n> Invocation<'n> {
         }
         let outcome =
             context.load_values(call.spec, call.args).and_then(|()| self.run(call, context, reply));
-        if only_reads && context.has_loaded() {
+        // A script or a transaction that has failed is rolled back, which restores its stubs.
+        if context.has_loaded()
+            && (only_reads || call.spec.runs_other_commands() && outcome.is_ok())
+        {
             context.unload_values(spill::promotion_budget(node));
         }
         if matches!(outcome, Err(Error::NeedsOffload)) {

@@ -59,8 +59,6 @@ const EVICTING_WRITE_MS: u64 = 250;
 const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
 /// The most that one round of eviction frees, in bytes.
 const ROUND_BYTES_MAX: u64 = 1024 * 1024;
-/// A search that has skipped this many stubs in vain delays the next one by a millisecond, several times as long as they took.
-const STUBS_PER_BACKOFF_MS: u64 = 2000;
 /// Entries are not defragmented if that can free less than 1/50 of the limit.
 const DEFRAG_GAIN_SHARE: u64 = 50;
 
@@ -327,10 +325,8 @@ fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
     let mut evictor = eviction.evictor.lock();
     let _pending = mark_evictions_pending(node);
     let round = select_and_evict(node, &mut evictor, rule, bytes, lock);
-    // To find nothing takes long: all slots are examined, and all stubs that the rule skips.
-    let stubs = node.spill.as_ref().filter(|_| rule.skips_spilled).map_or(0, |it| it.area.values());
-    let backoff_ms = INTERVAL.as_millis() as u64 + stubs / STUBS_PER_BACKOFF_MS;
-    let rest_ms = if round.is_exhausted { backoff_ms } else { 0 };
+    // To find nothing takes long: all slots are examined.
+    let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
     eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
     eviction.has_skipped.store(round.has_skipped, Relaxed);
     drop(evictor);

@@ -12,6 +12,7 @@ use crate::keyspace::eviction_threshold::{EvictionThreshold, RANKS};
 use crate::log::Effect;
 use crate::primitives::eviction_scorer::HeatTuner;
 use crate::primitives::{Db, DbKind, UnixMillis};
+use crate::slot::metadata::KeyCounts;
 use crate::slot::{Entries, SlotGuard};
 use crate::table::tables::{index_of, parts_of};
 use crate::table::{DetachedEntries, bucket, prefetch};
@@ -222,9 +223,7 @@ impl Evictor {
         round: &mut EvictionRound,
     ) -> Option<usize> {
         // The slot may have millions of keys that the rule does not evict.
-        let candidates =
-            |db| if round.rule.volatile_only { slot.expires(db) } else { slot.len(db) };
-        if self.spills.is_none() && self.kind.databases().all(|db| candidates(db) == 0) {
+        if self.spills.is_none() && !self.has_candidates(slot, round.rule) {
             return None;
         }
         let (number, first) = parts_of(from);
@@ -262,6 +261,18 @@ impl Evictor {
             slot.shrink_if_sparse(index_of(number, 0));
         }
         next
+    }
+
+    /// Returns whether a slot has a key that the rule allows to evict. Looks at no entry.
+    fn has_candidates(&self, slot: &Entries<'_>, rule: EvictionRule) -> bool {
+        let count =
+            |it: KeyCounts| u64::from(if rule.volatile_only { it.expires } else { it.keys });
+        let skipped = if rule.skips_spilled { count(slot.metadata.stubs(self.kind)) } else { 0 };
+        let mut keys = 0;
+        self.kind.databases().any(|db| {
+            keys += count(slot.metadata.count(db));
+            keys > skipped
+        })
     }
 
     /// Returns whether to evict an entry, and updates the statistics.

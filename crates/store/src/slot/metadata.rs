@@ -1,8 +1,8 @@
 //! Counters and rarely used state of one slot.
 
 use crate::entry::Entry;
-use crate::primitives::Db;
 use crate::primitives::db::ALL_DATABASES;
+use crate::primitives::{Db, DbKind};
 use crate::slot::dump::SlotDump;
 use crate::slot::expiry::ExpiryScan;
 use crate::slot::export::ExportState;
@@ -74,8 +74,16 @@ struct ColdMetadata {
     /// The counts of the other databases.
     others: [KeyCounts; ALL_DATABASES as usize - 1],
     unsharded: UnshardedBytes,
-    /// The memory that the spilled values would take, in bytes.
-    spilled_bytes: u64,
+    spilled: SpilledCounts,
+}
+
+/// The spilled values of a slot.
+#[derive(Clone, Copy, Default)]
+struct SpilledCounts {
+    /// The memory that they would take.
+    bytes: u64,
+    /// By [`DbKind`].
+    stubs: [KeyCounts; 2],
 }
 
 /// What a slot remembers while its entries are checked out.
@@ -115,8 +123,8 @@ impl SlotMetadata {
     /// Counts an entry that was added.
     pub(crate) fn add(&mut self, entry: &Entry) {
         self.add_bytes(entry.db(), entry.allocated_bytes());
-        if let Some(value) = entry.spilled() {
-            self.count_spilled(value.bytes().cast_signed());
+        if entry.spilled().is_some() {
+            self.count_stub(entry, 1);
         }
         let expires = u32::from(entry.expires_at().is_some());
         let count = self.count_mut(entry.db());
@@ -127,8 +135,8 @@ impl SlotMetadata {
     /// Subtracts an entry that is removed or about to change.
     pub(crate) fn subtract(&mut self, entry: &Entry) {
         self.subtract_bytes(entry.db(), entry.allocated_bytes());
-        if let Some(value) = entry.spilled() {
-            self.count_spilled(-value.bytes().cast_signed());
+        if entry.spilled().is_some() {
+            self.count_stub(entry, -1);
         }
         let expires = u32::from(entry.expires_at().is_some());
         let count = self.count_mut(entry.db());
@@ -136,10 +144,22 @@ impl SlotMetadata {
         count.expires -= expires;
     }
 
+    /// Counts a stub that was added (`sign` is 1) or is removed (-1).
     #[cold]
-    fn count_spilled(&mut self, added_bytes: i64) {
-        let cold = self.cold.get_or_insert_default();
-        cold.spilled_bytes = cold.spilled_bytes.wrapping_add_signed(added_bytes);
+    fn count_stub(&mut self, stub: &Entry, sign: i32) {
+        let spilled = &mut self.cold.get_or_insert_default().spilled;
+        let bytes = stub.spilled().map_or(0, |value| value.bytes().cast_signed());
+        spilled.bytes = spilled.bytes.wrapping_add_signed(bytes * i64::from(sign));
+        let count = &mut spilled.stubs[stub.db().kind() as usize];
+        count.keys = count.keys.wrapping_add_signed(sign);
+        if stub.expires_at().is_some() {
+            count.expires = count.expires.wrapping_add_signed(sign);
+        }
+    }
+
+    /// Returns the number of stubs in the databases of one kind.
+    pub(crate) fn stubs(&self, kind: DbKind) -> KeyCounts {
+        self.cold.as_ref().map(|cold| cold.spilled.stubs[kind as usize]).unwrap_or_default()
     }
 
     /// Returns false only if the slot has no stub.
@@ -151,7 +171,7 @@ impl SlotMetadata {
     /// Returns the memory that the spilled values would take, in bytes.
     #[inline]
     pub(crate) fn spilled_bytes(&self) -> u64 {
-        self.cold.as_ref().map_or(0, |cold| cold.spilled_bytes)
+        self.cold.as_ref().map_or(0, |cold| cold.spilled.bytes)
     }
 
     /// Counts bytes by which the entries of `db` have grown.
@@ -191,7 +211,7 @@ impl SlotMetadata {
             cold.scan = None;
             cold.others = Default::default();
             cold.unsharded.entries = 0;
-            cold.spilled_bytes = 0;
+            cold.spilled = SpilledCounts::default();
         }
         self.drop_cold_if_unused();
     }
@@ -348,7 +368,7 @@ impl SlotMetadata {
         let (cold, other) = (self.cold.get_or_insert_default(), other.cold.as_deref());
         cold.others = other.map(|other| other.others).unwrap_or_default();
         cold.unsharded.entries = other.map_or(0, |other| other.unsharded.entries);
-        cold.spilled_bytes = other.map_or(0, |other| other.spilled_bytes);
+        cold.spilled = other.map(|other| other.spilled).unwrap_or_default();
     }
 
     /// Returns the metadata that stays in the keyspace during a checkout. It accounts for the same memory.
@@ -414,7 +434,7 @@ impl SlotMetadata {
     fn drop_cold_if_unused(&mut self) {
         let none = [KeyCounts::default(); ALL_DATABASES as usize - 1];
         let is_unused = |cold: &ColdMetadata| {
-            if cold.unsharded != UnshardedBytes::default() || cold.spilled_bytes > 0 {
+            if cold.unsharded != UnshardedBytes::default() || cold.spilled.bytes > 0 {
                 return false;
             }
             let is_idle = cold.scan.is_none()

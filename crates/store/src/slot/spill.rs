@@ -101,7 +101,7 @@ impl Entries<'_> {
         let Some(pin) = stub.spilled().map(SpilledValue::pin) else { return Ok(()) };
         let entry = loaded(stub, &pin)?;
         // So a script that runs again finds its pinned values, however soon the entry would have been spilled anew.
-        self.save(db, key, None, WriteKind::Replace);
+        self.save(db, key, None, WriteKind::Load);
         self.set(location, entry);
         Ok(())
     }

@@ -62,6 +62,8 @@ struct SavedKey {
     patch: Option<Box<ValuePatch>>,
     /// Memory that only the log keeps allocated.
     bytes: u64,
+    /// False while the key has only had its spilled value loaded.
+    is_written: bool,
 }
 
 /// Where the value of a [`SavedKey`] is.
@@ -97,6 +99,8 @@ pub(super) enum WriteKind {
     Overwrite(Range<usize>),
     Replace,
     Remove,
+    /// Replaces a stub with its value, which no client can see.
+    Load,
 }
 
 impl SavedKey {
@@ -121,7 +125,7 @@ impl SavedKey {
             }
             Some(entry) => (entry.clone(), SavedValue::Cloned, None),
         };
-        SavedKey { bytes: entry.allocated_bytes(), entry, value, patch }
+        SavedKey { bytes: entry.allocated_bytes(), entry, value, patch, is_written: false }
     }
 
     /// Saves the blocks of `string` that overlap `range` and are not saved yet.
@@ -158,6 +162,14 @@ impl Entries<'_> {
         let bytes =
             |undo: &UndoLog| undo.bytes + (table_bytes(undo) + self.open_record_bytes()) as u64;
         self.metadata.undo().map_or(0, bytes)
+    }
+
+    /// Returns whether `key` was [loaded](Self::load) and has not been written since [`begin_undo`](Self::begin_undo).
+    pub fn is_only_loaded(&self, db: Db, key: &[u8]) -> bool {
+        let undo = self.metadata.undo().filter(|undo| undo.flushed.is_none());
+        let hash = self.hash.of(self.slot, db, key);
+        undo.and_then(|undo| undo.keys.find(hash, |saved| saved.entry.is(db, key)))
+            .is_some_and(|saved| !saved.is_written)
     }
 
     /// Closes the undo log, if one is open, and keeps the writes. A large log becomes garbage.
@@ -307,11 +319,12 @@ impl Entries<'_> {
                 saved.into_mut()
             }
         };
+        saved.is_written |= write != WriteKind::Load;
         match (write, current) {
             // Starts the count that `count_copied_pages` reads.
             (WriteKind::Modify, _) | (_, None) => _ = take_copied_bytes(),
             (WriteKind::Overwrite(range), Some(entry)) => saved.save_blocks(entry.string(), range),
-            (WriteKind::Replace | WriteKind::Remove, Some(entry)) => {
+            (WriteKind::Replace | WriteKind::Remove | WriteKind::Load, Some(entry)) => {
                 if saved.value == SavedValue::InSlot {
                     (saved.entry, saved.value) = (entry.clone(), SavedValue::Cloned);
                 }

@@ -397,15 +397,17 @@ fn a_rule_that_skips_spilled_keys_is_exhausted_when_only_they_are_left() {
             None,
         );
     };
-    (0..2000).for_each(|number| put(number, DAWN));
+    (0..5000).for_each(|number| put(number, DAWN));
     node.spill(&mut node.keyspace.lock(slot()).entries());
-    (2000..2500).for_each(|number| put(number, now));
+    (5000..5500).for_each(|number| put(number, now));
     let (mut evictor, goal) =
         (Evictor::new(db(0).kind(), 1), EvictionGoal { bytes: 50_000, samples: 5 });
-    for (skips_spilled, kept) in [(true, 2000), (false, 0)] {
+    for (skips_spilled, kept) in [(true, 5000), (false, 0)] {
         let rule =
             EvictionRule { volatile_only: false, skips_spilled, first: EvictionOrder::Coldest };
         while !evictor.round(&node.keyspace, rule, now, lock, goal).is_exhausted {}
+        // There are more stubs than a round looks at.
+        assert!(evictor.round(&node.keyspace, rule, now, lock, goal).is_exhausted);
         assert_eq!(node.area.values(), kept);
         assert_eq!(node.keyspace.lock(slot()).entries().total_len() as u64, kept);
     }

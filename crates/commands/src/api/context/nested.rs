@@ -154,6 +154,7 @@ impl<'a> Context<'a> {
         };
         nested.locked.iter_mut().for_each(Entries::begin_undo);
         let outcome = run(&mut nested);
+        nested.retain_unwritten_loads();
         (self.events, self.load_state) = (nested.events, nested.load_state);
         if outcome.is_ok() {
             nested.locked.iter_mut().for_each(Entries::commit);

@@ -6,7 +6,7 @@
 
 use annulet_catalogue::Flags;
 use annulet_resp::{Args, Error, Reply};
-use annulet_store::{Entries, SpilledValue, UnreadableValue, ValuePin};
+use annulet_store::{Db, Entries, SpilledValue, UnreadableValue, ValuePin};
 
 use super::Context;
 use crate::api::spec::{Outcome, Spec};
@@ -33,12 +33,15 @@ pub(super) struct LoadState {
     /// Whether a load fails with `-OOM`.
     is_refused: bool,
     loaded_bytes: u64,
-    /// The loaded values, unless the command is a script or a transaction.
+    /// The loaded values. After a script or a transaction: those that it has not written.
     loaded: Vec<LoadedValue>,
     missing: Vec<SpilledValue>,
 }
 
 struct LoadedValue {
+    /// The index of its slot among the locked ones.
+    slot_index: usize,
+    db: Db,
     key: Vec<u8>,
     value: SpilledValue,
     /// Whether the key [was warm](Entries::is_warm) before the command.
@@ -129,16 +132,26 @@ impl Context<'_> {
         self.load_state.as_ref().is_some_and(|state| !state.loaded.is_empty())
     }
 
-    /// Puts the stubs of the loaded values back, except for those within `budget`. The command must [only read](Spec::only_reads).
+    /// Puts the stubs of the loaded values back, except for those within `budget`. The command must [only read](Spec::only_reads), or be a
+    /// script or a transaction.
     pub fn unload_values(&mut self, budget: PromotionBudget) {
         let loaded = self.load_state.as_mut().map(|state| std::mem::take(&mut state.loaded));
-        let (db, mut bytes) = (self.db, 0);
-        for LoadedValue { key, value, was_warm } in loaded.unwrap_or_default() {
+        let mut bytes = 0;
+        for LoadedValue { slot_index, db, key, value, was_warm } in loaded.unwrap_or_default() {
             if bytes < budget.bytes && (was_warm || !budget.only_warm) {
                 bytes += value.bytes();
             } else {
-                self.slot_of(&key).unload(db, &key, value);
+                self.locked[slot_index].unload(db, &key, value);
             }
+        }
+    }
+
+    /// Forgets the loaded values that a script or a transaction has written: they must not be unloaded. Must be called while its
+    /// undo logs are open.
+    #[inline]
+    pub(super) fn retain_unwritten_loads(&mut self) {
+        if let Some(state) = &mut *self.load_state {
+            state.loaded.retain(|it| self.locked[it.slot_index].is_only_loaded(it.db, &it.key));
         }
     }
 
@@ -178,11 +191,9 @@ impl Context<'_> {
         let _pins = self.pin(values.clone())?;
         for (key, value) in keys.into_iter().zip(values) {
             self.slot_of(key).load(db, key).map_err(unreadable)?;
-            if self.nested.is_none() {
-                let was_warm = self.slot_of(key).is_warm(now, db, key);
-                let loaded = LoadedValue { key: key.to_vec(), value, was_warm };
-                self.load_state.get_or_insert_default().loaded.push(loaded);
-            }
+            let (slot_index, was_warm) = (self.index(key), self.slot_of(key).is_warm(now, db, key));
+            let loaded = LoadedValue { slot_index, db, key: key.to_vec(), value, was_warm };
+            self.load_state.get_or_insert_default().loaded.push(loaded);
         }
         Ok(())
     }

@@ -191,7 +191,7 @@ impl Spill {
     }
 
     /// Returns whether a write has failed, and too little has been freed in the store since.
-    fn is_disk_full(&self) -> bool {
+    fn is_write_blocked(&self) -> bool {
         self.area.bytes() >= self.bytes_at_write_failure.load(Relaxed)
     }
 
@@ -199,7 +199,7 @@ impl Spill {
     pub(crate) fn write_error(&self) -> Option<String> {
         let latest = self.write_error.lock().clone();
         let is_recent =
-            |at_ms| self.is_disk_full() || clock::boot_millis() < at_ms + WRITE_ERROR_MS;
+            |at_ms| self.is_write_blocked() || clock::boot_millis() < at_ms + WRITE_ERROR_MS;
         latest.filter(|(_, at_ms)| is_recent(*at_ms)).map(|(error, _)| error)
     }
 
@@ -284,7 +284,7 @@ impl Spill {
                 .is_none_or(|(_, at_ms)| clock::boot_millis() >= at_ms + WRITE_RETRY_MS)
         };
         (self.area.buffered_bytes() > 0 || self.area.has_pending_removals())
-            && (!self.is_disk_full() || may_retry())
+            && (!self.is_write_blocked() || may_retry())
     }
 
     /// Writes the write buffer. Waits for the disk.
@@ -328,7 +328,7 @@ fn exceeds(node: &Node, bytes: u64) -> bool {
 #[inline]
 pub(crate) fn is_active(node: &Node) -> bool {
     node.spill.as_ref().is_some_and(|spill| {
-        !spill.is_disk_full()
+        !spill.is_write_blocked()
             && (!spill.lacks_candidates(node) || spill.has_skipped_candidates.load(Relaxed))
     })
 }
@@ -343,12 +343,15 @@ pub(super) fn is_unwritable(node: &Node) -> bool {
 pub(crate) fn is_overdrawn(node: &Node) -> bool {
     let max = node.memory.max();
     let overdraft = (max / OVERDRAFT_SHARE).max(LOAD_OVERDRAFT_BYTES_MIN);
-    node.spill.as_ref().is_some_and(|spill| spill.is_disk_full())
+    node.spill.as_ref().is_some_and(|spill| spill.is_write_blocked())
         && exceeds(node, max.saturating_add(overdraft))
 }
 
 /// Returns which of the values that a read has loaded may stay in memory.
 pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
+    if node.config.spill_eagerly {
+        return PromotionBudget { bytes: 0, only_warm: false };
+    }
     let (Some(spill), max @ 1..) = (&node.spill, node.memory.max()) else {
         return PromotionBudget { bytes: u64::MAX, only_warm: false };
     };
@@ -358,7 +361,7 @@ pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
         || node.replication.streams().iter().any(|it| it.memory.is_spill_unwritable());
     let has_room = if spill.lacks_candidates(node) || is_any_disk_unwritable {
         false
-    } else if spill.is_disk_full() {
+    } else if spill.is_write_blocked() {
         !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE)
     } else {
         !exceeds(node, high_watermark(max))

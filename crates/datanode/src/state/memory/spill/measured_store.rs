@@ -28,7 +28,7 @@ pub(crate) struct SpillCounters {
     /// The number of values written.
     pub(crate) writes: AtomicU64,
     pub(crate) written_bytes: AtomicU64,
-    /// The number of batches that could not be written.
+    /// The number of batches that could not be written or removed.
     pub(crate) write_errors: AtomicU64,
 }
 
@@ -69,6 +69,7 @@ impl ValueStore for MeasuredStore {
     fn remove(&self, ids: &[u64]) -> io::Result<()> {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         self.store.remove(ids).inspect_err(|error| {
+            stats::add(&self.counters.write_errors, 1);
             LOG.log(
                 |others| tracing::warn!(%error, others, "space in the spill file cannot be freed"),
             );
