@@ -1,16 +1,15 @@
 //! Nodes that hold more data than memory: cold values go to disk, and come back when they are used.
 
+mod unwritable_file;
+
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use crate::disk_faults::break_disk;
 use crate::persistence::{read_all_types, write_twice};
-use crate::support::cluster::{
-    DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, key_of_each, text,
-};
+use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text};
 use crate::support::resp::request;
 use crate::support::{Client, Cluster, Value, process, wait};
 
@@ -226,6 +225,7 @@ fn a_script_leaves_on_disk_what_it_only_reads_and_keeps_what_it_writes() {
     for (commands, expected, writes) in [
         ("", "old", 0),
         ("call('SET', 'other', 'x')", "old", 1),
+        ("call('EXPIRE', 'key', 1000)", "old", 0),
         ("call('APPEND', 'key', '!')", "old!", 1),
         ("call('SET', 'key', 'new')", "new", 1),
         ("call('RENAME', 'other', 'key')", "renamed", 1),
@@ -237,6 +237,7 @@ fn a_script_leaves_on_disk_what_it_only_reads_and_keeps_what_it_writes() {
         assert_eq!(client.call(&["EVAL", &script, "0"]), Value::Integer(1));
         assert_eq!(client.call(&["GET", "key"]), Value::bulk(expected), "{commands}");
         assert_eq!(info(port, "spill_writes") - written, writes, "{commands}");
+        assert_eq!(client.call(&["TTL", "key"]).integer() > 0, commands.contains("EXPIRE"));
     }
 }
 
@@ -434,62 +435,6 @@ fn a_full_disk_falls_back_to_the_policy_of_each_keyspace() {
     assert!(replies[accepted].text().starts_with("OOM"));
     assert_values(port + UNSHARDED, accepted, "");
     assert!(info(port, "spill_disk_bytes") <= 32 << 20);
-}
-
-#[test]
-fn a_failing_disk_costs_no_spilled_key_and_writes_resume_after_it() {
-    let volatile = ("ANNULET_DATANODE__MAXMEMORY_POLICY", "volatile-lru");
-    let mut cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK, volatile]);
-    let port = cluster.ports()[0];
-    each(port, 0..KEYS, |number| [set(number), vec!["EX".into(), "10000".into()]].concat());
-    break_disk(&mut cluster, port, true);
-    let spilled = info(port, "spill_values");
-    // Keys without a TTL take the place of all those that the policy finds in memory.
-    let replies = each(port, KEYS..2 * KEYS, set);
-    assert!(replies[KEYS - 1].text().starts_with("OOM"));
-    assert!(info(port, "evicted_keys") > 0);
-    // Values that scripts and transactions only read must not stay in memory, where they would be evicted.
-    let (mut client, script) = (Client::connect(port), "return redis.call('STRLEN', KEYS[1])");
-    for key in (0..KEYS).step_by(5).map(|number| format!("k{number}")) {
-        let replies = client.pipeline(&[
-            vec!["MULTI"],
-            vec!["STRLEN", &key],
-            vec!["DEL", &format!("{{{key}}}other")],
-            vec!["EXEC"],
-            vec!["EVAL", script, "1", &key],
-        ]);
-        assert!(!replies.iter().any(Value::is_error), "{replies:?}");
-    }
-    let is_kept = |(number, reply): &(usize, Value)| *reply == Value::bulk(value(*number));
-    let kept = each(port, 0..KEYS, get).into_iter().enumerate().filter(is_kept).count() as u64;
-    assert!(kept >= spilled, "{kept} of {spilled} spilled keys are left");
-
-    let written = info(port, "spill_writes");
-    break_disk(&mut cluster, port, false);
-    wait::until("values are spilled again", WITHIN, || info(port, "spill_writes") > written);
-    fill(port);
-    assert_values(port, KEYS, "");
-}
-
-#[test]
-fn an_owner_evicts_no_spilled_key_for_a_replica_whose_disk_fails() {
-    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK, ONE_REPLICA]);
-    let [healthy, failing] = cluster.ports()[..] else { panic!("two nodes") };
-    // All keys have the healthy owner, so only that node evicts.
-    let tag = &key_of_each(&cluster)[&healthy];
-    let key = |number| format!("{{{tag}}}{number}");
-    let set = |number| vec!["SET".to_owned(), key(number), value(number)];
-    each(healthy, 0..KEYS, set);
-    break_disk(&mut cluster, failing, true);
-    let spilled = info(healthy, "spill_values");
-    each(healthy, KEYS..2 * KEYS, set);
-    assert!(info(healthy, "evicted_keys") > 0);
-    // Values that are read often must not return to memory, where they would be evicted.
-    each(healthy, 0..KEYS, |number| vec!["STRLEN".to_owned(), key(number / 10)]);
-    each(healthy, 2 * KEYS..3 * KEYS, set);
-    let exists = |number| vec!["EXISTS".to_owned(), key(number)];
-    let kept = each(healthy, 0..KEYS, exists).iter().map(Value::integer).sum::<i64>() as u64;
-    assert!(kept >= spilled, "{kept} of {spilled} spilled keys are left");
 }
 
 /// Fills the keyspace behind `port` of the only node, and corrupts one value in the spill file. Returns the number of its key.

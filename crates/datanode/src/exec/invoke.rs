@@ -190,7 +190,7 @@ impl<'n> Invocation<'n> {
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,
     ) -> Outcome {
-        let (node, only_reads) = (self.node, call.spec.only_reads());
+        let (node, only_reads) = (self.node, call.spec.only_reads_values());
         if !only_reads && !call.is_blocked && spill::is_overdrawn(node) {
             context.refuse_loads();
         }

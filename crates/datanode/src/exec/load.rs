@@ -92,7 +92,7 @@ impl<'n> PinnedValues<'n> {
         // if the spiller needs a slot that slow commands keep busy.
         let needs_room = checks_out
             && !call.is_blocked
-            && (!call.head.spec.only_reads() || spill::is_blocked_by_busy_slots(node));
+            && (!call.head.spec.only_reads_values() || spill::is_blocked_by_busy_slots(node));
         self.add(node, values, needs_room).await;
         // A script may run for ever. What it loads counts towards the memory limit of running scripts.
         self.permit.take_if(|_| call.head.spec.runs_other_commands());
@@ -136,7 +136,7 @@ pub(super) async fn run<'n>(
             missing.append(&mut declared_values(node, call));
         }
         // A read needs no room: it leaves its values on disk if there is none.
-        pinned.add(node, missing, !spec.only_reads()).await;
+        pinned.add(node, missing, !spec.only_reads_values()).await;
     }
     (pinned.pins, pinned.permit) = (Vec::new(), None);
     Err(NotRun::NeedsOffload)

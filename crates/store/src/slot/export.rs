@@ -341,9 +341,10 @@ impl Entries<'_> {
             Effect::WriteAt { db, key, offset, part } => {
                 self.save_key(db, key, WriteKind::Overwrite(offset..offset + part.len()));
             }
-            Effect::Append { db, key, .. }
-            | Effect::Expire { db, key, .. }
-            | Effect::Persist { db, key } => self.save_key(db, key, WriteKind::Modify),
+            Effect::Append { db, key, .. } => self.save_key(db, key, WriteKind::Modify),
+            Effect::Expire { db, key, .. } | Effect::Persist { db, key } => {
+                self.save_key(db, key, WriteKind::Expiry)
+            }
             // These are saved where the value, the entry or the tables are taken out.
             Effect::Edit { .. } | Effect::Delete { .. } | Effect::Flush { .. } => {}
             Effect::Reserve { .. } | Effect::Access { .. } | Effect::Copy { .. } => {}

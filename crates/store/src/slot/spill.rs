@@ -124,7 +124,7 @@ impl Entries<'_> {
         Some(EntryRef(entry))
     }
 
-    /// Reverses a [`load`](Self::load) of `value`, which needs no write to disk. The key must not have been written since.
+    /// Reverses a [`load`](Self::load) of `value`, which needs no write to disk. The value must not have been written since; the deadline may have.
     pub fn unload(&mut self, db: Db, key: &[u8], value: SpilledValue) {
         let location = self.locate(db, key);
         if let Some(entry) = location.bucket.and_then(|index| self.tables.get(index)) {

@@ -62,8 +62,8 @@ struct SavedKey {
     patch: Option<Box<ValuePatch>>,
     /// Memory that only the log keeps allocated.
     bytes: u64,
-    /// False while the key has only had its spilled value loaded.
-    is_written: bool,
+    /// False while the value has only been loaded from disk, or the deadline changed.
+    is_value_written: bool,
 }
 
 /// Where the value of a [`SavedKey`] is.
@@ -93,8 +93,10 @@ struct ValuePatch {
 /// What a write is about to do to a key.
 #[derive(PartialEq, Eq)]
 pub(super) enum WriteKind {
-    /// Changes members or the deadline, or appends to a string.
+    /// Changes members, or appends to a string.
     Modify,
+    /// Sets or clears the deadline of the key.
+    Expiry,
     /// Overwrites these bytes of a string.
     Overwrite(Range<usize>),
     Replace,
@@ -125,7 +127,7 @@ impl SavedKey {
             }
             Some(entry) => (entry.clone(), SavedValue::Cloned, None),
         };
-        SavedKey { bytes: entry.allocated_bytes(), entry, value, patch, is_written: false }
+        SavedKey { bytes: entry.allocated_bytes(), entry, value, patch, is_value_written: false }
     }
 
     /// Saves the blocks of `string` that overlap `range` and are not saved yet.
@@ -164,12 +166,12 @@ impl Entries<'_> {
         self.metadata.undo().map_or(0, bytes)
     }
 
-    /// Returns whether `key` was [loaded](Self::load) and has not been written since [`begin_undo`](Self::begin_undo).
+    /// Returns whether the value of `key`, which was [loaded](Self::load) since [`begin_undo`](Self::begin_undo), has not been written.
     pub fn is_only_loaded(&self, db: Db, key: &[u8]) -> bool {
         let undo = self.metadata.undo().filter(|undo| undo.flushed.is_none());
         let hash = self.hash.of(self.slot, db, key);
         undo.and_then(|undo| undo.keys.find(hash, |saved| saved.entry.is(db, key)))
-            .is_some_and(|saved| !saved.is_written)
+            .is_some_and(|saved| !saved.is_value_written)
     }
 
     /// Closes the undo log, if one is open, and keeps the writes. A large log becomes garbage.
@@ -319,10 +321,10 @@ impl Entries<'_> {
                 saved.into_mut()
             }
         };
-        saved.is_written |= write != WriteKind::Load;
+        saved.is_value_written |= !matches!(write, WriteKind::Load | WriteKind::Expiry);
         match (write, current) {
             // Starts the count that `count_copied_pages` reads.
-            (WriteKind::Modify, _) | (_, None) => _ = take_copied_bytes(),
+            (WriteKind::Modify | WriteKind::Expiry, _) | (_, None) => _ = take_copied_bytes(),
             (WriteKind::Overwrite(range), Some(entry)) => saved.save_blocks(entry.string(), range),
             (WriteKind::Replace | WriteKind::Remove | WriteKind::Load, Some(entry)) => {
                 if saved.value == SavedValue::InSlot {

@@ -77,12 +77,13 @@ impl Spec {
         }
     }
 
-    /// Returns whether the command changes no value, so that those it has loaded can be [unloaded](Context::unload_values).
+    /// Returns whether the command changes no value (GETEX changes only a deadline), so that those it has loaded can be [unloaded](Context::unload_values).
     #[inline]
-    pub fn only_reads(&self) -> bool {
+    pub fn only_reads_values(&self) -> bool {
         self.flags.contains(Flags::READ)
             && !self.flags.contains(Flags::MAY_REPLICATE)
             && !self.runs_other_commands()
+            || self.name == "getex"
     }
 }
 
@@ -132,7 +133,7 @@ impl Context<'_> {
         self.load_state.as_ref().is_some_and(|state| !state.loaded.is_empty())
     }
 
-    /// Puts the stubs of the loaded values back, except for those within `budget`. The command must [only read](Spec::only_reads), or be a
+    /// Puts the stubs of the loaded values back, except for those within `budget`. The command must [only read](Spec::only_reads_values), or be a
     /// script or a transaction.
     pub fn unload_values(&mut self, budget: PromotionBudget) {
         let loaded = self.load_state.as_mut().map(|state| std::mem::take(&mut state.loaded));

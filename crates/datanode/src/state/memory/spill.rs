@@ -334,7 +334,7 @@ pub(crate) fn is_active(node: &Node) -> bool {
 }
 
 /// Returns whether the spill file is [unwritable](SpillArea::is_unwritable).
-pub(super) fn is_unwritable(node: &Node) -> bool {
+pub(crate) fn is_unwritable(node: &Node) -> bool {
     node.spill.as_ref().is_some_and(|spill| spill.area.is_unwritable())
 }
 

@@ -214,6 +214,9 @@ impl Importer<'_> {
         if let Some(error) = self.node.log().and_then(LogQueue::error) {
             return Err(format!("it cannot write to its disk: {error}").into());
         }
+        if learn.kind != MigrationKind::Switchover {
+            check_spill_file(self.node)?;
+        }
         let attempt = learn.attempt;
         let capacity = ImportCapacity::of(self.node);
         let kept = learn.offers.iter().filter(|offer| {
@@ -296,6 +299,7 @@ impl Importer<'_> {
 
     /// Evicts keys for what has arrived, as a write would: the background eviction may be slower than the source.
     fn evict_to_fit(&mut self) -> Result<(), ImportRefusal> {
+        check_spill_file(self.node)?;
         for db in [Mode::Standalone, Mode::Unsharded].map(Mode::first_db) {
             // If nothing can be evicted, the reservation decides.
             if !memory::is_below_limit(self.node, db, None) {
@@ -429,6 +433,14 @@ impl BatchImport<'_> {
         if ImportCapacity::of(node).may_keep(slot) {
             self.reservation.note_arrival(before, after);
         }
+    }
+}
+
+/// Returns an error if the spill file is unwritable. Keys that arrive would be evicted, while their source can keep them.
+fn check_spill_file(node: &Node) -> Result<(), String> {
+    match spill::is_unwritable(node) {
+        true => Err("it cannot write to its spill file".to_owned()),
+        false => Ok(()),
     }
 }
 

@@ -1,16 +1,16 @@
 //! Loads the data directory into the keyspace. Values are spilled as they come, but nothing is evicted and nothing expires: only
 //! an owner does that.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use annulet_cluster::message::Config as Topology;
 use annulet_cluster::slot::{Slot as SlotRole, SlotState};
-use annulet_disk::{DiskError, LogEnd, Record};
+use annulet_disk::{LogEnd, Record, SPILL_FILE_BYTES_MIN};
 use annulet_net::{clock, task};
 use annulet_ring::Slot;
-use annulet_store::{ClockShift, UnixMillis};
+use annulet_store::{ClockShift, UnixMillis, ValueStore};
 
 use crate::state::memory::{self, spill};
 use crate::state::node::Node;
@@ -22,7 +22,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Loads the data directory, if there is one. A node that [is loading](Node::is_loading) must have joined the directory's cluster.
 ///
 /// # Errors
-/// When a file cannot be read or is damaged.
+/// When a file cannot be read or is damaged, or the disk of the spill file does not take the values.
 pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
     let Some(persistence) = &node.persistence else { return Ok(()) };
     let loading_node = Arc::clone(node);
@@ -32,7 +32,7 @@ pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
     let end = loop {
         tokio::select! {
             biased;
-            end = &mut loading => break end.map_err(|it| it.to_string())?.transpose().map_err(|it| it.to_string())?,
+            end = &mut loading => break end.map_err(|it| it.to_string())?.transpose()?,
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                 let progress = &persistence.load_progress;
                 let (loaded, total) = (progress.loaded_bytes.load(Relaxed), progress.total_bytes.load(Relaxed));
@@ -44,7 +44,7 @@ pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
     Ok(())
 }
 
-fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, DiskError> {
+fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
     let (log, started_ms, now) =
         (&persistence.log, clock::boot_millis(), UnixMillis(clock::unix_millis()));
     // Deadlines stay as they are, so the time for which the node was down counts.
@@ -52,12 +52,16 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, DiskError> {
     if node.spill.is_some() {
         memory::set_limit(node, &node.current_config.lock());
     }
+    let spill_error = OnceLock::new();
     let end = persistence.directory.load(&persistence.load_progress, |record| {
-        match node.is_loading() {
-            true => apply(node, persistence, record, shift),
-            false => Err("a record in a directory that belongs to no cluster".to_owned()),
+        if !node.is_loading() {
+            return Err("a record in a directory that belongs to no cluster".to_owned());
         }
-    })?;
+        apply(node, persistence, record, shift)?;
+        check_spill_disk(node).inspect_err(|error| _ = spill_error.set(error.clone()))
+    });
+    // The directory would report the error of the spill file as damage of its own.
+    let end = end.map_err(|error| spill_error.into_inner().unwrap_or_else(|| error.to_string()))?;
     log.start_at(end.position);
     if !node.is_loading() {
         return Ok(end);
@@ -87,6 +91,23 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, DiskError> {
         (persistence.directory.path().display(), clock::boot_millis() - started_ms);
     tracing::info!("loaded {keys} keys in {slots} slots from {path} in {took_ms} ms");
     Ok(end)
+}
+
+/// Returns an error if values pile up in memory because the spill file has failed before it has reached `spill_max`. Going on would
+/// exhaust the memory, and then evict keys that the node is configured to hold.
+fn check_spill_disk(node: &Node) -> Result<(), String> {
+    let Some(spill) = node.spill.as_ref().filter(|_| spill::is_overdrawn(node)) else {
+        return Ok(());
+    };
+    // A full file may lack the space of its write-ahead log and of one batch.
+    let has_reached_max = spill.store.size_bytes() + SPILL_FILE_BYTES_MIN >= node.config.spill_max;
+    if has_reached_max && !spill.area.is_unwritable() {
+        return Ok(());
+    }
+    Err(format!(
+        "the data directory does not fit into maxmemory, and its values cannot be spilled: {}; nothing was changed. Check the disk of spill-dir and its free space, or raise maxmemory",
+        spill.write_error().unwrap_or_default()
+    ))
 }
 
 fn apply(

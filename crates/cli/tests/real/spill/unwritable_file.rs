@@ -1,0 +1,116 @@
+//! Nodes whose spill file cannot be written.
+
+use super::*;
+use crate::disk_faults::break_disk;
+use crate::support::cluster::key_of_each;
+
+#[test]
+fn a_failing_disk_costs_no_spilled_key_and_writes_resume_after_it() {
+    let volatile = ("ANNULET_DATANODE__MAXMEMORY_POLICY", "volatile-lru");
+    let mut cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK, volatile]);
+    let port = cluster.ports()[0];
+    each(port, 0..KEYS, |number| [set(number), vec!["EX".into(), "10000".into()]].concat());
+    break_disk(&mut cluster, port, true);
+    let spilled = info(port, "spill_values");
+    // Keys without a TTL take the place of all those that the policy finds in memory.
+    let replies = each(port, KEYS..2 * KEYS, set);
+    assert!(replies[KEYS - 1].text().starts_with("OOM"));
+    assert!(info(port, "evicted_keys") > 0);
+    // Values that are only read must not stay in memory, where they would be evicted.
+    let (mut client, script) = (Client::connect(port), "return redis.call('STRLEN', KEYS[1])");
+    for key in (0..KEYS).step_by(5).map(|number| format!("k{number}")) {
+        let replies = client.pipeline(&[
+            vec!["MULTI"],
+            vec!["STRLEN", &key],
+            vec!["DEL", &format!("{{{key}}}other")],
+            vec!["EXEC"],
+            vec!["EVAL", script, "1", &key],
+            vec!["GETEX", &key, "EX", "20000"],
+        ]);
+        assert!(!replies.iter().any(Value::is_error), "{replies:?}");
+    }
+    let is_kept = |(number, reply): &(usize, Value)| *reply == Value::bulk(value(*number));
+    let kept = each(port, 0..KEYS, get).into_iter().enumerate().filter(is_kept).count() as u64;
+    assert!(kept >= spilled, "{kept} of {spilled} spilled keys are left");
+
+    let written = info(port, "spill_writes");
+    break_disk(&mut cluster, port, false);
+    wait::until("values are spilled again", WITHIN, || info(port, "spill_writes") > written);
+    fill(port);
+    assert_values(port, KEYS, "");
+}
+
+#[test]
+fn an_owner_evicts_no_spilled_key_for_a_replica_whose_disk_fails() {
+    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK, ONE_REPLICA]);
+    let [healthy, failing] = cluster.ports()[..] else { panic!("two nodes") };
+    // All keys have the healthy owner, so only that node evicts.
+    let tag = &key_of_each(&cluster)[&healthy];
+    let key = |number| format!("{{{tag}}}{number}");
+    let set = |number| vec!["SET".to_owned(), key(number), value(number)];
+    each(healthy, 0..KEYS, set);
+    break_disk(&mut cluster, failing, true);
+    let spilled = info(healthy, "spill_values");
+    each(healthy, KEYS..2 * KEYS, set);
+    assert!(info(healthy, "evicted_keys") > 0);
+    // Values that are read often must not return to memory, where they would be evicted.
+    each(healthy, 0..KEYS, |number| vec!["STRLEN".to_owned(), key(number / 10)]);
+    each(healthy, 2 * KEYS..3 * KEYS, set);
+    let exists = |number| vec!["EXISTS".to_owned(), key(number)];
+    let kept = each(healthy, 0..KEYS, exists).iter().map(Value::integer).sum::<i64>() as u64;
+    assert!(kept >= spilled, "{kept} of {spilled} spilled keys are left");
+}
+
+#[test]
+fn slots_migrate_to_a_node_only_when_its_disk_works_again() {
+    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+    let [healthy, failing] = cluster.ports()[..] else { panic!("two nodes") };
+    fill(healthy);
+    break_disk(&mut cluster, failing, true);
+    let mut drain = cluster.start_subcommand(&["drain", &address(healthy)]);
+    wait::until("the target refuses", WITHIN, || {
+        cluster.namenode().log().contains("cannot write to its spill file")
+    });
+    break_disk(&mut cluster, failing, false);
+    assert!(drain.wait_for_exit(2 * WITHIN).success());
+    // The frames that arrive before the first write fails may cost some keys.
+    assert!(Client::connect(failing).call(&["DBSIZE"]).integer() as usize > KEYS - KEYS / 20);
+}
+
+#[test]
+fn a_restart_fails_instead_of_evicting_what_the_disk_does_not_take() {
+    const LARGE_KEYS: usize = 120;
+    let memory = (SMALL_MEMORY.0, "16mb");
+    let mut cluster = Cluster::start_with(1, &[memory, LARGE_DISK, DATA_DIRS]);
+    let (port, large) = (cluster.ports()[0], "v".repeat(1 << 20));
+    let mut client = Client::connect(port);
+    for number in 0..LARGE_KEYS {
+        assert_eq!(client.call(&["SET", &format!("k{number}"), &large]), Value::ok());
+    }
+    cluster.take_node(port).kill();
+    // A shell sets the limit, so that it holds from the first instruction on. It counts blocks of 512 bytes or more.
+    let (mut command, directory) = (std::process::Command::new("sh"), cluster.data_dir(port));
+    command
+        .args(["-c", "ulimit -f 4096 && exec \"$@\"", "sh"])
+        .arg(process::annulet().get_program());
+    command.args([
+        "datanode",
+        "--listen",
+        &address(port),
+        "--namenode",
+        &cluster.namenode_address(),
+    ]);
+    command
+        .arg("--data-dir")
+        .arg(&directory)
+        .arg("--spill-dir")
+        .arg(&directory)
+        .env_clear()
+        .envs([memory, LARGE_DISK]);
+    let mut process = process::Process::spawn(cluster.directory.path(), "limited", &mut command);
+    assert!(!process.wait_for_exit(WITHIN).success());
+    assert!(process.log().contains("its values cannot be spilled"), "{}", process.log());
+    cluster.start_node(port);
+    cluster.wait_until_loaded();
+    assert_eq!(Client::connect(port).call(&["DBSIZE"]).integer() as usize, LARGE_KEYS);
+}
