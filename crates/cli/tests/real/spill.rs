@@ -274,6 +274,19 @@ fn a_value_that_is_read_often_comes_back_into_a_full_memory() {
 }
 
 #[test]
+fn a_script_keeps_the_values_that_it_has_read_in_memory() {
+    let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
+    let port = cluster.ports()[0] + UNSHARDED;
+    fill(port);
+    // More than a plain read would keep, and with room for all of them.
+    each(port, 200..KEYS, |number| vec!["DEL".to_owned(), format!("k{number}")]);
+    assert!(info(port, "spill_values") > 0);
+    let script = "for n = 0, 199 do redis.call('STRLEN', 'k' .. n) end return 1";
+    assert_eq!(Client::connect(port).call(&["EVAL_RO", script, "0"]), Value::Integer(1));
+    wait::until("no value is left on disk", WITHIN, || info(port, "spill_values") == 0);
+}
+
+#[test]
 fn slow_scripts_that_load_more_than_the_memory_cause_no_eviction_and_no_error() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0];

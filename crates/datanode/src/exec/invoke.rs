@@ -197,10 +197,10 @@ impl<'n> Invocation<'n> {
         let outcome =
             context.load_values(call.spec, call.args).and_then(|()| self.run(call, context, reply));
         // A script or a transaction that has failed is rolled back, which restores its stubs.
-        if context.has_loaded()
+        if context.has_values_to_unload()
             && (only_reads || call.spec.runs_other_commands() && outcome.is_ok())
         {
-            context.unload_values(spill::promotion_budget(node));
+            context.unload_values(spill::promotion_budget(node, call.spec));
         }
         if matches!(outcome, Err(Error::NeedsOffload)) {
             self.deferred.get_or_insert_default().missing_values = context.take_missing_values();

@@ -267,7 +267,8 @@ impl Evictor {
     fn has_candidates(&self, slot: &Entries<'_>, rule: EvictionRule) -> bool {
         let count =
             |it: KeyCounts| u64::from(if rule.volatile_only { it.expires } else { it.keys });
-        let skipped = if rule.skips_spilled { count(slot.metadata.stubs(self.kind)) } else { 0 };
+        let skipped =
+            if rule.skips_spilled { count(slot.metadata.stub_counts(self.kind)) } else { 0 };
         let mut keys = 0;
         self.kind.databases().any(|db| {
             keys += count(slot.metadata.count(db));

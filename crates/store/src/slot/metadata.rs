@@ -158,7 +158,7 @@ impl SlotMetadata {
     }
 
     /// Returns the number of stubs in the databases of one kind.
-    pub(crate) fn stubs(&self, kind: DbKind) -> KeyCounts {
+    pub(crate) fn stub_counts(&self, kind: DbKind) -> KeyCounts {
         self.cold.as_ref().map(|cold| cold.spilled.stubs[kind as usize]).unwrap_or_default()
     }
 

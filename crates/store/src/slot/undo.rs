@@ -53,7 +53,7 @@ struct FlushedTables {
     counts: SlotMetadata,
 }
 
-/// The state of a key before its first write.
+/// The state of a key before its first write or load.
 struct SavedKey {
     /// Has an empty value unless `value` is [`SavedValue::Cloned`].
     entry: Entry,
@@ -101,7 +101,7 @@ pub(super) enum WriteKind {
     Overwrite(Range<usize>),
     Replace,
     Remove,
-    /// Replaces a stub with its value, which no client can see.
+    /// Replaces a stub with its value.
     Load,
 }
 

@@ -412,3 +412,30 @@ fn a_rule_that_skips_spilled_keys_is_exhausted_when_only_they_are_left() {
         assert_eq!(node.keyspace.lock(slot()).entries().total_len() as u64, kept);
     }
 }
+
+#[test]
+fn stubs_hide_no_volatile_key_after_changes_of_their_deadlines_and_a_rolled_back_flush() {
+    let (node, deadline) = (Spilling::new(u64::MAX), UnixMillis(99_000));
+    let mut guard = node.keyspace.lock(slot());
+    let mut entries = guard.entries();
+    (0..5000).for_each(|number| entries.put(DAWN, db(0), &key(number), &[0; 200], Some(deadline)));
+    node.spill(&mut entries);
+    entries.clear_expiry(DAWN, db(0), &key(0));
+    entries.remove(DAWN, db(0), &key(1));
+    entries.begin_undo();
+    entries.load(db(0), &key(2)).unwrap();
+    drop(entries.flush(None));
+    entries.rollback(DAWN);
+    entries.load(db(0), &key(3)).unwrap();
+    drop(guard);
+    let (mut evictor, goal) =
+        (Evictor::new(db(0).kind(), 1), EvictionGoal { bytes: 50_000, samples: 5 });
+    let rule =
+        EvictionRule { volatile_only: true, skips_spilled: true, first: EvictionOrder::Coldest };
+    let mut round =
+        || evictor.round(&node.keyspace, rule, DAWN, |slot| Some(node.keyspace.lock(slot)), goal);
+    // With too high a count the loaded key would stay. With too low a one, a round would end among the stubs.
+    while !round().is_exhausted {}
+    assert!(round().is_exhausted);
+    assert_eq!(node.keyspace.lock(slot()).entries().total_len(), 4998);
+}

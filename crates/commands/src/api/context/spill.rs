@@ -127,14 +127,14 @@ impl Context<'_> {
         self.load_state.get_or_insert_default().is_refused = true;
     }
 
-    /// Returns whether the command has loaded a value.
+    /// Returns whether the command has loaded a value. For a script or a transaction: one that it has not written.
     #[inline]
-    pub fn has_loaded(&self) -> bool {
+    pub fn has_values_to_unload(&self) -> bool {
         self.load_state.as_ref().is_some_and(|state| !state.loaded.is_empty())
     }
 
     /// Puts the stubs of the loaded values back, except for those within `budget`. The command must [only read](Spec::only_reads_values), or be a
-    /// script or a transaction.
+    /// committed script or transaction.
     pub fn unload_values(&mut self, budget: PromotionBudget) {
         let loaded = self.load_state.as_mut().map(|state| std::mem::take(&mut state.loaded));
         let mut bytes = 0;

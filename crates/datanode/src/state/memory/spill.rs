@@ -28,7 +28,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use annulet_cluster::message::SpillStats;
-use annulet_commands::PromotionBudget;
+use annulet_commands::{PromotionBudget, Spec};
 use annulet_net::{LogRateLimiter, clock, random, task};
 use annulet_resp::Args;
 use annulet_ring::Slot;
@@ -155,7 +155,7 @@ pub(crate) enum SpillRoom {
     Available,
     /// There will be room after a [change](Node::changes).
     Pending,
-    /// The node does not spill, its disk is full, or no value is left to spill: the eviction policy applies.
+    /// The node does not spill, its disk is full or unwritable, or no value is left to spill: the eviction policy applies.
     Exhausted,
 }
 
@@ -191,7 +191,7 @@ impl Spill {
     }
 
     /// Returns whether a write has failed, and too little has been freed in the store since.
-    fn is_write_blocked(&self) -> bool {
+    fn has_write_failed(&self) -> bool {
         self.area.bytes() >= self.bytes_at_write_failure.load(Relaxed)
     }
 
@@ -199,7 +199,7 @@ impl Spill {
     pub(crate) fn write_error(&self) -> Option<String> {
         let latest = self.write_error.lock().clone();
         let is_recent =
-            |at_ms| self.is_write_blocked() || clock::boot_millis() < at_ms + WRITE_ERROR_MS;
+            |at_ms| self.has_write_failed() || clock::boot_millis() < at_ms + WRITE_ERROR_MS;
         latest.filter(|(_, at_ms)| is_recent(*at_ms)).map(|(error, _)| error)
     }
 
@@ -284,7 +284,7 @@ impl Spill {
                 .is_none_or(|(_, at_ms)| clock::boot_millis() >= at_ms + WRITE_RETRY_MS)
         };
         (self.area.buffered_bytes() > 0 || self.area.has_pending_removals())
-            && (!self.is_write_blocked() || may_retry())
+            && (!self.has_write_failed() || may_retry())
     }
 
     /// Writes the write buffer. Waits for the disk.
@@ -328,7 +328,7 @@ fn exceeds(node: &Node, bytes: u64) -> bool {
 #[inline]
 pub(crate) fn is_active(node: &Node) -> bool {
     node.spill.as_ref().is_some_and(|spill| {
-        !spill.is_write_blocked()
+        !spill.has_write_failed()
             && (!spill.lacks_candidates(node) || spill.has_skipped_candidates.load(Relaxed))
     })
 }
@@ -338,30 +338,33 @@ pub(crate) fn is_unwritable(node: &Node) -> bool {
     node.spill.as_ref().is_some_and(|spill| spill.area.is_unwritable())
 }
 
-/// Returns whether the disk is full, and memory so far above the limit that no value may be loaded to be changed.
+/// Returns whether the disk is full or unwritable, and memory so far above the limit that no value may be loaded to be changed.
 #[inline]
 pub(crate) fn is_overdrawn(node: &Node) -> bool {
     let max = node.memory.max();
     let overdraft = (max / OVERDRAFT_SHARE).max(LOAD_OVERDRAFT_BYTES_MIN);
-    node.spill.as_ref().is_some_and(|spill| spill.is_write_blocked())
+    node.spill.as_ref().is_some_and(|spill| spill.has_write_failed())
         && exceeds(node, max.saturating_add(overdraft))
 }
 
-/// Returns which of the values that a read has loaded may stay in memory.
-pub(crate) fn promotion_budget(node: &Node) -> PromotionBudget {
-    if node.config.spill_eagerly {
+/// Returns which of the values that a command has only read may stay in memory.
+pub(crate) fn promotion_budget(node: &Node, spec: &Spec) -> PromotionBudget {
+    // For an unwritable file, also that of a replica, the values in this node's memory are evicted.
+    let has_unwritable_replica =
+        node.replication.streams().iter().any(|it| it.memory.is_spill_unwritable());
+    if is_unwritable(node) || has_unwritable_replica || node.config.spill_eagerly {
         return PromotionBudget { bytes: 0, only_warm: false };
     }
-    let (Some(spill), max @ 1..) = (&node.spill, node.memory.max()) else {
+    // A script keeps its values, since it starts over for each undeclared key that it finds on disk.
+    let (Some(spill), max @ 1.., false) =
+        (&node.spill, node.memory.max(), spec.runs_other_commands())
+    else {
         return PromotionBudget { bytes: u64::MAX, only_warm: false };
     };
-    // A read must not cause evictions: another value has to be able to take its place on disk. And for a replica that cannot spill, the
-    // values in this node's memory are evicted.
-    let is_any_disk_unwritable = spill.area.is_unwritable()
-        || node.replication.streams().iter().any(|it| it.memory.is_spill_unwritable());
-    let has_room = if spill.lacks_candidates(node) || is_any_disk_unwritable {
+    // A read must not cause evictions: another value has to be able to take its place on disk.
+    let has_room = if spill.lacks_candidates(node) {
         false
-    } else if spill.is_write_blocked() {
+    } else if spill.has_write_failed() {
         !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE)
     } else {
         !exceeds(node, high_watermark(max))
