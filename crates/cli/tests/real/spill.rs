@@ -218,7 +218,7 @@ fn scripts_transactions_sort_and_blocked_clients_find_their_spilled_values() {
 }
 
 #[test]
-fn a_script_leaves_on_disk_what_it_only_reads_and_keeps_what_it_writes() {
+fn with_eager_spilling_a_script_unloads_only_the_values_that_it_has_not_written() {
     let cluster = Cluster::start_with(1, &EAGERLY);
     let port = cluster.ports()[0] + UNSHARDED;
     let mut client = Client::connect(port);

@@ -46,7 +46,7 @@ pub(crate) fn pressure_on(node: &Node, owner: Option<&NodeRef>) -> [MemoryPressu
     let max = node.memory.max();
     let soft_limit = max - max / MARGIN_SHARE;
     let has_room = max == 0 || counted_bytes(node) <= soft_limit || spill::is_active(node);
-    // Read after `is_active`: a failed flush sets this flag before it ends spilling, so the excess is never reported without it.
+    // Read after `is_active`: a failed flush sets this flag before it ends spilling. A report that races with a flush may still lack it.
     let is_spill_unwritable = spill::is_unwritable(node);
     if has_room {
         return [MemoryPressure { is_spill_unwritable, ..MemoryPressure::default() }; 2];

@@ -349,7 +349,7 @@ pub(crate) fn is_overdrawn(node: &Node) -> bool {
 
 /// Returns which of the values that a command has only read may stay in memory.
 pub(crate) fn promotion_budget(node: &Node, spec: &Spec) -> PromotionBudget {
-    // For an unwritable file, also that of a replica, the values in this node's memory are evicted.
+    // While this node or a replica cannot write its spill file, a value that stayed in memory could be evicted.
     let has_unwritable_replica =
         node.replication.streams().iter().any(|it| it.memory.is_spill_unwritable());
     if is_unwritable(node) || has_unwritable_replica || node.config.spill_eagerly {

@@ -99,7 +99,7 @@ fn check_spill_disk(node: &Node) -> Result<(), String> {
     let Some(spill) = node.spill.as_ref().filter(|_| spill::is_overdrawn(node)) else {
         return Ok(());
     };
-    // A full file may lack the space of its write-ahead log and of one batch.
+    // A full file may be smaller than `spill_max` by the reserve for its write-ahead log and by one batch.
     let has_reached_max = spill.store.size_bytes() + SPILL_FILE_BYTES_MIN >= node.config.spill_max;
     if has_reached_max && !spill.area.is_unwritable() {
         return Ok(());
