@@ -1,6 +1,9 @@
 //! Nodes whose spill file cannot be written.
 
+use rustix::process::Signal;
+
 use super::*;
+use crate::databases::database_owner;
 use crate::disk_faults::break_disk;
 use crate::support::cluster::key_of_each;
 
@@ -75,6 +78,63 @@ fn slots_migrate_to_a_node_only_when_its_disk_works_again() {
     assert!(drain.wait_for_exit(2 * WITHIN).success());
     // The frames that arrive before the first write fails may cost some keys.
     assert!(Client::connect(failing).call(&["DBSIZE"]).integer() as usize > KEYS - KEYS / 20);
+}
+
+/// Fills a node with cache keys, most of them spilled, and breaks its disk. Returns when it has noticed.
+fn fill_and_break(cluster: &mut Cluster, port: u16) {
+    let tag = &key_of_each(cluster)[&port];
+    let set = |number| vec!["SET".to_owned(), format!("{{{tag}}}{number}"), value(number)];
+    each(port, 0..KEYS, set);
+    break_disk(cluster, port, true);
+    each(port, KEYS..KEYS + KEYS / 10, set);
+    wait::until("a write has failed", WITHIN, || info(port, "spill_write_errors") > 0);
+}
+
+/// Writes keys to unsharded database 0, stops its owner with SIGTERM, and checks them through `survivor`.
+fn assert_database_survives_sigterm(cluster: &mut Cluster, survivor: u16, keys: usize) {
+    let owner = database_owner(cluster, 0);
+    assert!(each(owner + UNSHARDED, 0..keys, set).iter().all(|reply| *reply == Value::ok()));
+    let mut process = cluster.take_node(owner);
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait_for_exit(2 * WITHIN).code(), Some(0), "{}", process.log());
+    assert_values(survivor + UNSHARDED, keys, "");
+}
+
+#[test]
+fn a_node_with_a_failing_disk_takes_the_slots_that_sigterm_would_lose() {
+    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+    let failing = database_owner(&cluster, 1);
+    fill_and_break(&mut cluster, failing);
+    assert_database_survives_sigterm(&mut cluster, failing, KEYS / 10);
+}
+
+#[test]
+fn after_sigterm_a_database_that_needs_a_disk_goes_to_the_node_that_has_one() {
+    // The weights select one of the two other nodes.
+    for database in [1, 2] {
+        let mut cluster = Cluster::start_with(3, &[SMALL_MEMORY, LARGE_DISK]);
+        let failing = database_owner(&cluster, database);
+        fill_and_break(&mut cluster, failing);
+        assert_database_survives_sigterm(&mut cluster, failing, KEYS * 2 / 3);
+        assert_ne!(database_owner(&cluster, 0), failing);
+    }
+}
+
+#[test]
+fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk_works() {
+    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+    let (owner, failing) = (database_owner(&cluster, 0), database_owner(&cluster, 1));
+    let keys = KEYS * 2 / 3;
+    fill_and_break(&mut cluster, failing);
+    each(owner + UNSHARDED, 0..keys, set);
+    let mut process = cluster.take_node(owner);
+    process.signal(Signal::TERM);
+    wait::until("the target refuses", WITHIN, || {
+        cluster.namenode().log().contains("it has no memory for")
+    });
+    break_disk(&mut cluster, failing, false);
+    assert_eq!(process.wait_for_exit(2 * WITHIN).code(), Some(0), "{}", process.log());
+    assert_values(failing + UNSHARDED, keys, "");
 }
 
 #[test]

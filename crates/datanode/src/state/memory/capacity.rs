@@ -28,7 +28,7 @@ pub(crate) struct ImportCapacity<'a> {
     node: &'a Node,
     limit_bytes: u64,
     /// Bytes of values that fit on disk, besides `limit_bytes`.
-    spill_bytes: u64,
+    spill_capacity_bytes: u64,
     /// What is evicted from the sharded keyspace; `None`: nothing.
     sharded: Option<EvictionRule>,
     /// What is evicted from unsharded databases; `None`: nothing.
@@ -45,7 +45,7 @@ impl<'a> ImportCapacity<'a> {
         Self {
             node,
             limit_bytes: if is_effective { max } else { system_bytes(SYSTEM_DEFAULT_PERCENT) },
-            spill_bytes: if is_effective {
+            spill_capacity_bytes: if is_effective {
                 spill::capacity_bytes(node)
             } else {
                 spill::spilled_bytes(node)
@@ -62,13 +62,28 @@ impl<'a> ImportCapacity<'a> {
         allocated.max(super::used_bytes(node)) > system_bytes(SYSTEM_EXHAUSTED_PERCENT)
     }
 
-    /// Returns the bytes that unevictable keys may take, with as many of `overcommit_bytes` as the system has.
+    /// Returns the bytes that unevictable keys may take, with as many of `overcommit_bytes` as the system has. Must not
+    /// be called with a locked slot.
     pub(crate) fn limit_bytes(&self, overcommit_bytes: u64) -> u64 {
         let memory = self
             .limit_bytes
             .saturating_add(overcommit_bytes)
             .min(system_bytes(SYSTEM_LIMIT_PERCENT));
-        memory.saturating_add(self.spill_bytes)
+        memory.saturating_add(self.spill_bytes())
+    }
+
+    /// Returns approximately the bytes that unevictable keys may take on disk.
+    fn spill_bytes(&self) -> u64 {
+        if !spill::is_unwritable(self.node) {
+            return self.spill_capacity_bytes;
+        }
+        // They cannot take the place of evictable values in the file, so only what they have there counts.
+        let spilled_bytes = |slot| {
+            let mut on_disk = self.node.slot_stats(slot);
+            on_disk.content_bytes -= on_disk.bytes;
+            self.slot_bytes(slot, &on_disk)
+        };
+        Slot::all().filter(|slot| self.may_keep(*slot)).map(spilled_bytes).sum()
     }
 
     /// Returns whether a slot may have unevictable keys.
@@ -134,7 +149,7 @@ impl<'a> ImportCapacity<'a> {
         }
         let slot_bytes = other_bytes / (served - large_slots.len() as u64).max(1);
         UnevictableMemory {
-            limit_bytes: self.limit_bytes.saturating_add(self.spill_bytes),
+            limit_bytes: self.limit_bytes.saturating_add(self.spill_bytes()),
             slot_bytes,
             large_slots,
         }

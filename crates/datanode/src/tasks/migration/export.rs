@@ -1,5 +1,7 @@
 //! Sends the slots of a batch: an export of each slot, its changes, and the end.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use annulet_cluster::message::{AttemptId, MigrationKind, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
@@ -92,11 +94,15 @@ impl<'a> BatchExport<'a> {
             let SlotStats { keys, content_bytes: bytes, .. } = self.node.slot_stats(exported.slot);
             SlotOffer { slot: exported.slot, epoch: exported.epoch, keys, bytes }
         });
+        let view = self.node.view();
+        let is_urgent = self.node.is_stopping.load(Relaxed)
+            && self.slots.iter().any(|exported| view.replicas(exported.slot).is_empty());
         ImportOfferFrame {
             attempt: self.attempt,
             now: now(),
             overcommit_bytes,
             kind: self.kind,
+            is_urgent,
             offers: offers.collect(),
         }
     }

@@ -20,7 +20,7 @@ pub(super) struct SlotOffer {
     pub(super) bytes: u64,
 }
 
-/// `LEARN attempt now-ms overcommit kind (epoch:slots sizes)...`
+/// `LEARN attempt now-ms overcommit kind urgent (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImportOfferFrame {
     pub(super) attempt: AttemptId,
@@ -28,6 +28,8 @@ pub(super) struct ImportOfferFrame {
     /// Bytes by which the target may exceed its memory limit.
     pub(super) overcommit_bytes: u64,
     pub(super) kind: MigrationKind,
+    /// Whether the source stops even if the target refuses, and a slot has no replica to take it over.
+    pub(super) is_urgent: bool,
     /// Slots grouped by epoch, in ascending order within each group.
     pub(super) offers: Vec<SlotOffer>,
 }
@@ -43,6 +45,7 @@ impl ImportOfferFrame {
             self.now.0.to_string().into_bytes(),
             self.overcommit_bytes.to_string().into_bytes(),
             kind_word(self.kind).to_vec(),
+            u8::from(self.is_urgent).to_string().into_bytes(),
         ];
         for group in self.offers.chunk_by(|one, next| one.epoch == next.epoch) {
             let slots: SlotSet = group.iter().map(|offer| offer.slot).collect();
@@ -56,7 +59,7 @@ impl ImportOfferFrame {
 
     pub(super) fn decode(args: Args<'_>) -> Option<Self> {
         let mut offers = Vec::new();
-        for at in (5..args.len()).step_by(2) {
+        for at in (6..args.len()).step_by(2) {
             let (epoch, slots) = wire::text(args.at(at))?.split_once(':')?;
             let (epoch, slots) = (Epoch(epoch.parse().ok()?), slots.parse::<SlotSet>().ok()?);
             let (sizes, rest) = args.get(at + 1)?.as_chunks::<SIZE_BYTES>();
@@ -72,7 +75,8 @@ impl ImportOfferFrame {
         let overcommit_bytes = number(args.get(3)?)?;
         let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
         let kind = kinds.into_iter().find(|kind| args.get(4) == Some(kind_word(*kind)))?;
-        Some(Self { attempt: decode_attempt(args.get(1)?)?, now, overcommit_bytes, kind, offers })
+        let (attempt, is_urgent) = (decode_attempt(args.get(1)?)?, args.get(5)? == b"1");
+        Some(Self { attempt, now, overcommit_bytes, kind, is_urgent, offers })
     }
 }
 

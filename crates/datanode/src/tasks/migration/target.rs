@@ -80,6 +80,8 @@ struct Importer<'a> {
 struct BatchImport<'a> {
     attempt: AttemptId,
     kind: MigrationKind,
+    /// See [`ImportOfferFrame::is_urgent`].
+    is_urgent: bool,
     /// For a switchover: the slots, which stay replicas until the commit.
     replicas: BTreeMap<Slot, SwitchoverSlot>,
     /// Slots without FIN, with the digest of their DATA so far.
@@ -214,7 +216,7 @@ impl Importer<'_> {
         if let Some(error) = self.node.log().and_then(LogQueue::error) {
             return Err(format!("it cannot write to its disk: {error}").into());
         }
-        if learn.kind != MigrationKind::Switchover {
+        if learn.kind != MigrationKind::Switchover && !learn.is_urgent {
             check_spill_file(self.node)?;
         }
         let attempt = learn.attempt;
@@ -228,6 +230,7 @@ impl Importer<'_> {
         let batch = self.batch.insert(BatchImport {
             attempt,
             kind: learn.kind,
+            is_urgent: learn.is_urgent,
             replicas: BTreeMap::new(),
             open: BTreeMap::new(),
             sealed: Vec::new(),
@@ -299,7 +302,9 @@ impl Importer<'_> {
 
     /// Evicts keys for what has arrived, as a write would: the background eviction may be slower than the source.
     fn evict_to_fit(&mut self) -> Result<(), ImportRefusal> {
-        check_spill_file(self.node)?;
+        if !self.batch.as_ref().is_some_and(|batch| batch.is_urgent) {
+            check_spill_file(self.node)?;
+        }
         for db in [Mode::Standalone, Mode::Unsharded].map(Mode::first_db) {
             // If nothing can be evicted, the reservation decides.
             if !memory::is_below_limit(self.node, db, None) {
@@ -436,7 +441,8 @@ impl BatchImport<'_> {
     }
 }
 
-/// Returns an error if the spill file is unwritable. Keys that arrive would be evicted, while their source can keep them.
+/// Returns an error if the spill file is unwritable. Keys that arrive would be evicted, while their source can keep them
+/// unless the batch is urgent.
 fn check_spill_file(node: &Node) -> Result<(), String> {
     match spill::is_unwritable(node) {
         true => Err("it cannot write to its spill file".to_owned()),

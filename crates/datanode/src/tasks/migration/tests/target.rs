@@ -30,6 +30,7 @@ impl FakePeer {
             attempt,
             now: UnixMillis(now),
             overcommit_bytes: 0,
+            is_urgent: false,
             offers,
         }
         .encode(&mut self.0.output);
