@@ -110,7 +110,7 @@ fn a_node_with_a_failing_disk_takes_the_slots_that_sigterm_would_lose() {
 
 #[test]
 fn after_sigterm_a_database_that_needs_a_disk_goes_to_the_node_that_has_one() {
-    // The weights select one of the two other nodes.
+    // Either other node may be the preferred target, so each fails in turn.
     for database in [1, 2] {
         let mut cluster = Cluster::start_with(3, &[SMALL_MEMORY, LARGE_DISK]);
         let failing = database_owner(&cluster, database);

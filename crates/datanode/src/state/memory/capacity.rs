@@ -28,7 +28,7 @@ pub(crate) struct ImportCapacity<'a> {
     node: &'a Node,
     limit_bytes: u64,
     /// Bytes of values that fit on disk, besides `limit_bytes`.
-    spill_capacity_bytes: u64,
+    spill_bytes: u64,
     /// What is evicted from the sharded keyspace; `None`: nothing.
     sharded: Option<EvictionRule>,
     /// What is evicted from unsharded databases; `None`: nothing.
@@ -45,7 +45,7 @@ impl<'a> ImportCapacity<'a> {
         Self {
             node,
             limit_bytes: if is_effective { max } else { system_bytes(SYSTEM_DEFAULT_PERCENT) },
-            spill_capacity_bytes: if is_effective {
+            spill_bytes: if is_effective {
                 spill::capacity_bytes(node)
             } else {
                 spill::spilled_bytes(node)
@@ -69,15 +69,15 @@ impl<'a> ImportCapacity<'a> {
             .limit_bytes
             .saturating_add(overcommit_bytes)
             .min(system_bytes(SYSTEM_LIMIT_PERCENT));
-        memory.saturating_add(self.spill_bytes())
+        memory.saturating_add(self.disk_limit_bytes())
     }
 
-    /// Returns approximately the bytes that unevictable keys may take on disk.
-    fn spill_bytes(&self) -> u64 {
+    /// Returns approximately the bytes that unevictable keys may take on disk. Must not be called with a locked slot.
+    fn disk_limit_bytes(&self) -> u64 {
         if !spill::is_unwritable(self.node) {
-            return self.spill_capacity_bytes;
+            return self.spill_bytes;
         }
-        // They cannot take the place of evictable values in the file, so only what they have there counts.
+        // Unevictable values cannot replace evictable ones in the file, so only what they have there counts.
         let spilled_bytes = |slot| {
             let mut on_disk = self.node.slot_stats(slot);
             on_disk.content_bytes -= on_disk.bytes;
@@ -134,7 +134,8 @@ impl<'a> ImportCapacity<'a> {
         figures.content_bytes / figures.keys * figures.keys.saturating_sub(volatile)
     }
 
-    /// Returns the summary for the NameNode. The node serves `served` slots, of which `slots` have a size.
+    /// Returns the summary for the NameNode. The node serves `served` slots, of which `slots` have a size. Must not be
+    /// called with a locked slot.
     pub(crate) fn summary(&self, slots: &[SlotSize], served: u64) -> UnevictableMemory {
         let total: u64 = slots.iter().map(|slot| slot.bytes).sum();
         let (mut large_slots, mut other_bytes) = (Vec::new(), 0);
@@ -149,7 +150,7 @@ impl<'a> ImportCapacity<'a> {
         }
         let slot_bytes = other_bytes / (served - large_slots.len() as u64).max(1);
         UnevictableMemory {
-            limit_bytes: self.limit_bytes.saturating_add(self.spill_bytes()),
+            limit_bytes: self.limit_bytes.saturating_add(self.disk_limit_bytes()),
             slot_bytes,
             large_slots,
         }

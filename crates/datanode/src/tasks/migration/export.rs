@@ -95,7 +95,8 @@ impl<'a> BatchExport<'a> {
             SlotOffer { slot: exported.slot, epoch: exported.epoch, keys, bytes }
         });
         let view = self.node.view();
-        let is_urgent = self.node.is_stopping.load(Relaxed)
+        let is_urgent = self.kind == MigrationKind::Move
+            && self.node.is_stopping.load(Relaxed)
             && self.slots.iter().any(|exported| view.replicas(exported.slot).is_empty());
         ImportOfferFrame {
             attempt: self.attempt,

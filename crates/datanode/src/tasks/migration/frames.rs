@@ -28,7 +28,7 @@ pub(super) struct ImportOfferFrame {
     /// Bytes by which the target may exceed its memory limit.
     pub(super) overcommit_bytes: u64,
     pub(super) kind: MigrationKind,
-    /// Whether the source stops even if the target refuses, and a slot has no replica to take it over.
+    /// Whether a refusal would lose keys: the source is stopping on SIGTERM, and a slot that moves has no replica.
     pub(super) is_urgent: bool,
     /// Slots grouped by epoch, in ascending order within each group.
     pub(super) offers: Vec<SlotOffer>,
