@@ -520,6 +520,8 @@ pub enum ToNode {
         slots: SlotSet,
         /// Bytes by which the target may exceed its memory limit, so that a drain loses no keys.
         overcommit_bytes: u64,
+        /// Whether the target is to accept the slots although its spill file is unwritable: they would be lost otherwise.
+        is_urgent: bool,
     },
     /// `GRANT`: answer to a heartbeat.
     Grant {

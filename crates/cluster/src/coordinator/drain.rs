@@ -2,7 +2,7 @@
 
 use annulet_ring::NodeId;
 
-use super::{AdminReply, Coordinator, DepartedNode, Effect, LinkId, RequestId};
+use super::{AdminReply, Coordinator, DepartedNode, Effect, LinkId, Member, RequestId};
 use crate::message::{MemberState, ToNode};
 
 impl Coordinator {
@@ -72,12 +72,18 @@ impl Coordinator {
         Ok(true)
     }
 
+    /// Returns the members that should get the slots of draining ones: if possible, none whose spill file is unwritable.
+    pub(super) fn drain_targets(&self) -> impl Iterator<Item = (&NodeId, &Member)> + Clone {
+        let sharing = self.members.iter().filter(|(_, member)| member.has_share());
+        let are_all_unwritable = sharing.clone().all(|(_, member)| member.is_spill_unwritable());
+        sharing.filter(move |(_, member)| are_all_unwritable || !member.is_spill_unwritable())
+    }
+
     /// Returns approximately how many bytes of keys will be evicted when the slots of a member move to the others in
     /// equal shares.
     pub(super) fn evicted_by_drain(&self, id: &NodeId) -> u64 {
         let Some(leaving) = self.members.get(id) else { return 0 };
-        let others =
-            self.members.iter().filter(|(other, member)| *other != id && member.has_share());
+        let others = self.drain_targets().filter(|(other, _)| *other != id);
         let share = leaving.load.used_bytes / others.clone().count().max(1) as u64;
         let missing = |free: Option<u64>| free.map_or(0, |free| share.saturating_sub(free));
         others.map(|(_, member)| missing(member.load.free_bytes)).sum()

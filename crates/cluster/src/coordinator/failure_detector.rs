@@ -42,12 +42,15 @@ impl Coordinator {
         if let Some(member) = self.members.get_mut(&node.id) {
             member.acknowledged = version;
             member.synced_position = member.synced_position.max(load.synced_position);
+            let was_spill_unwritable = member.is_spill_unwritable();
             member.load = load;
             member.health_check = None;
             member.absence_noted = false;
             member.slots_at_last_heartbeat = self.slots.owned(&node.id);
             if member.failure_checked_ms.take().is_some() {
                 self.log_info(format!("{node}: is back"));
+                self.replan();
+            } else if member.is_spill_unwritable() != was_spill_unwritable {
                 self.replan();
             }
         }

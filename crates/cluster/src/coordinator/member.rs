@@ -80,6 +80,11 @@ impl Member {
         &self.info.node
     }
 
+    /// Returns whether the node has reported that it cannot write its spill file.
+    pub(super) fn is_spill_unwritable(&self) -> bool {
+        self.load.spill.as_ref().is_some_and(|spill| spill.is_unwritable)
+    }
+
     /// Whether the node should have a share of the slots.
     pub(super) fn has_share(&self) -> bool {
         match self.info.state {

@@ -103,6 +103,11 @@ impl Coordinator {
         };
         let Some(link) = source.link else { return };
         let overcommit_bytes = self.overcommit_bytes(source, target, &slots);
+        // A target whose fault is not known here yet should refuse: the next plan may have a better one.
+        let is_urgent = kind == MigrationKind::Move
+            && source.load.is_stopping
+            && target.is_spill_unwritable()
+            && slots.iter().any(|slot| self.slots.get(slot).replicas.is_empty());
         self.plan.attempts += 1;
         let attempt =
             AttemptId { generation: self.identity.generation, number: self.plan.attempts };
@@ -113,6 +118,7 @@ impl Coordinator {
             target: target.clone(),
             slots: slots.clone(),
             overcommit_bytes,
+            is_urgent,
         };
         let batch = MigrationBatch {
             kind,

@@ -41,7 +41,7 @@ impl Coordinator {
     /// Returns the ring for the members, with these weights instead of their own.
     pub(super) fn place(&self, weights: &BTreeMap<NodeId, u32>) -> (Ring, Placement) {
         let places = self.projected_ring();
-        let ring = balance(&places, &self.ring_members(weights));
+        let ring = self.preferred_ring(&places, weights);
         let ring_members = self.members.iter().filter(|(_, member)| member.has_share());
         let ids: Vec<&NodeId> = ring_members.map(|(id, _)| id).collect();
         let items = self.sized_slots(&ids, &places, &ring, SlotSize::total_bytes);
@@ -70,6 +70,22 @@ impl Coordinator {
         placement.redirected = redirected.len();
         let owner = |slot| redirected.get(&slot).copied().or_else(|| ring.owner(slot)).cloned();
         (Ring::of_owners(owner), placement)
+    }
+
+    /// Returns the ring by the weights, except that the slots of draining members go only to [`Self::drain_targets`].
+    fn preferred_ring(&self, places: &Ring, weights: &BTreeMap<NodeId, u32>) -> Ring {
+        let mut members = self.ring_members(weights);
+        let balanced = balance(places, &members);
+        let targets: BTreeSet<&NodeId> = self.drain_targets().map(|(id, _)| id).collect();
+        if targets.len() == members.len() {
+            return balanced;
+        }
+        members.retain(|member| targets.contains(&member.id));
+        let (among_targets, draining) = (balance(&balanced, &members), self.draining());
+        Ring::of_owners(|slot| {
+            let is_leaving = places.owner(slot).is_some_and(|id| draining.contains(id));
+            if is_leaving { &among_targets } else { &balanced }.owner(slot).cloned()
+        })
     }
 
     /// Returns the slots that need room, the largest first. Bins are indices into `ids`. `needed_bytes` gives the room
@@ -160,7 +176,11 @@ impl Coordinator {
     ) -> u64 {
         let placement = &self.plan.placement;
         let helps = placement.unplaced.is_empty() || source.load.is_stopping;
-        let limit = target.load.unevictable.limit_bytes.min(BYTES_MAX);
+        // The limit for unevictable keys includes the spill file, but without that all of the excess is in memory.
+        let limit = match target.is_spill_unwritable() {
+            true => target.load.memory_bytes_max.min(BYTES_MAX),
+            false => target.load.unevictable.limit_bytes.min(BYTES_MAX),
+        };
         // The target reserves a whole database, since it can evict from it only after the migration.
         let large = source.load.unevictable.large_slots.iter();
         let moving = large.filter(|size| slots.contains(size.slot));

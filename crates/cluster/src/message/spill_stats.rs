@@ -22,6 +22,8 @@ pub struct SpillStats {
     pub read_p99_micros: u64,
     /// The number of those reads that have failed.
     pub read_errors: u64,
+    /// Whether writes to the file fail for another reason than its size limit.
+    pub is_unwritable: bool,
     /// Why a recent write to the file has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_error: Option<String>,

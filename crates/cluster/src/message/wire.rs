@@ -88,6 +88,8 @@ struct MigrateBody {
     slots: SlotSet,
     #[serde(default)]
     overcommit_bytes: u64,
+    #[serde(default)]
+    is_urgent: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -204,9 +206,10 @@ impl ToNode {
                 ("REFUSED", json(&RefusedBody { refusal, reason }))
             }
             Self::Config(config) => ("CONFIG", json(&config)),
-            Self::Migrate { attempt, kind, target, slots, overcommit_bytes } => {
-                ("MOVE", json(&MigrateBody { attempt, kind, target, slots, overcommit_bytes }))
-            }
+            Self::Migrate { attempt, kind, target, slots, overcommit_bytes, is_urgent } => (
+                "MOVE",
+                json(&MigrateBody { attempt, kind, target, slots, overcommit_bytes, is_urgent }),
+            ),
             Self::Grant { sequence } => ("GRANT", json(&GrantBody { sequence })),
             Self::Leaving { refused, stay, evicts_bytes } => {
                 ("LEAVING", json(&LeavingBody { refused, stay, evicts_bytes }))
@@ -237,9 +240,9 @@ impl ToNode {
             }
             b"CONFIG" => Self::Config(parse(verb, body)?),
             b"MOVE" => {
-                let MigrateBody { attempt, kind, target, slots, overcommit_bytes } =
+                let MigrateBody { attempt, kind, target, slots, overcommit_bytes, is_urgent } =
                     parse(verb, body)?;
-                Self::Migrate { attempt, kind, target, slots, overcommit_bytes }
+                Self::Migrate { attempt, kind, target, slots, overcommit_bytes, is_urgent }
             }
             b"GRANT" => Self::Grant { sequence: parse::<GrantBody>(verb, body)?.sequence },
             b"LEAVING" => {

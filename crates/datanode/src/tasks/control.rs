@@ -443,10 +443,10 @@ impl ControlLink<'_> {
     /// Carries out a message other than a configuration.
     fn handle_message(&self, message: ToNode) -> Result<(), DisconnectReason> {
         match message {
-            ToNode::Migrate { attempt, kind, target, slots, overcommit_bytes } => {
+            ToNode::Migrate { attempt, kind, target, slots, overcommit_bytes, is_urgent } => {
                 source::start(
                     self.node,
-                    MigrationOrder { attempt, kind, target, slots, overcommit_bytes },
+                    MigrationOrder { attempt, kind, target, slots, overcommit_bytes, is_urgent },
                 );
             }
             ToNode::Leaving { refused: Some(reason), .. } => {

@@ -121,20 +121,44 @@ fn after_sigterm_a_database_that_needs_a_disk_goes_to_the_node_that_has_one() {
 }
 
 #[test]
-fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk_works() {
-    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
-    let (owner, failing) = (database_owner(&cluster, 0), database_owner(&cluster, 1));
-    let keys = KEYS * 2 / 3;
+fn after_sigterm_cache_keys_go_to_the_node_whose_disk_works() {
+    let mut cluster = Cluster::start_with(3, &[SMALL_MEMORY, LARGE_DISK]);
+    let [leaving, failing, healthy] = cluster.ports()[..] else { panic!("three nodes") };
+    let keys = 2 * KEYS;
+    each(healthy, 0..keys, set);
     fill_and_break(&mut cluster, failing);
-    each(owner + UNSHARDED, 0..keys, set);
-    let mut process = cluster.take_node(owner);
+    let exists = |number| vec!["EXISTS".to_owned(), format!("k{number}")];
+    let count = || each(healthy, 0..keys, exists).iter().map(Value::integer).sum::<i64>();
+    let (before, mut process) = (count(), cluster.take_node(leaving));
     process.signal(Signal::TERM);
-    wait::until("the target refuses", WITHIN, || {
-        cluster.namenode().log().contains("it has no memory for")
-    });
-    break_disk(&mut cluster, failing, false);
     assert_eq!(process.wait_for_exit(2 * WITHIN).code(), Some(0), "{}", process.log());
-    assert_values(failing + UNSHARDED, keys, "");
+    assert_eq!(info(failing, "annulet_keys_received"), 0);
+    // The node with the fault may still be evicting a few keys of its own.
+    assert!(count() > before - 50);
+    break_disk(&mut cluster, failing, false);
+    wait::until("the node gets its share", WITHIN, || info(failing, "annulet_keys_received") > 0);
+}
+
+#[test]
+fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk_works() {
+    for is_fault_known in [true, false] {
+        let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+        let (owner, failing) = (database_owner(&cluster, 0), database_owner(&cluster, 1));
+        let keys = KEYS * 2 / 3;
+        match is_fault_known {
+            true => fill_and_break(&mut cluster, failing),
+            false => break_disk(&mut cluster, failing, true),
+        }
+        each(owner + UNSHARDED, 0..keys, set);
+        let mut process = cluster.take_node(owner);
+        process.signal(Signal::TERM);
+        wait::until("the target refuses", WITHIN, || {
+            cluster.namenode().log().contains("it has no memory for")
+        });
+        break_disk(&mut cluster, failing, false);
+        assert_eq!(process.wait_for_exit(2 * WITHIN).code(), Some(0), "{}", process.log());
+        assert_values(failing + UNSHARDED, keys, "");
+    }
 }
 
 #[test]

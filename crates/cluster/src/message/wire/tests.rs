@@ -143,6 +143,7 @@ fn all_to_node() -> Vec<ToNode> {
             slots: slots(&[1, 2, 3]),
             kind: MigrationKind::FullSync,
             overcommit_bytes: 9,
+            is_urgent: true,
         },
         ToNode::Grant { sequence: 12 },
         ToNode::Leaving { refused: Some("the last one".into()), stay: false, evicts_bytes: 0 },

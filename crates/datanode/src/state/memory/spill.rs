@@ -538,6 +538,7 @@ pub(crate) fn heartbeat_stats(node: &Node) -> Option<Box<SpillStats>> {
         reads: stats::get(&counters.reads),
         read_p99_micros: counters.read_latency.percentile(99.0),
         read_errors: stats::get(&counters.read_errors),
+        is_unwritable: spill.area.is_unwritable(),
         write_error: spill.write_error(),
     }))
 }

@@ -1,7 +1,5 @@
 //! Sends the slots of a batch: an export of each slot, its changes, and the end.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use annulet_cluster::message::{AttemptId, MigrationKind, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
@@ -89,15 +87,11 @@ impl<'a> BatchExport<'a> {
     }
 
     /// Returns the frame that offers the slots to the target.
-    pub(super) fn learn(&self, overcommit_bytes: u64) -> ImportOfferFrame {
+    pub(super) fn learn(&self, overcommit_bytes: u64, is_urgent: bool) -> ImportOfferFrame {
         let offers = self.slots.iter().map(|exported| {
             let SlotStats { keys, content_bytes: bytes, .. } = self.node.slot_stats(exported.slot);
             SlotOffer { slot: exported.slot, epoch: exported.epoch, keys, bytes }
         });
-        let view = self.node.view();
-        let is_urgent = self.kind == MigrationKind::Move
-            && self.node.is_stopping.load(Relaxed)
-            && self.slots.iter().any(|exported| view.replicas(exported.slot).is_empty());
         ImportOfferFrame {
             attempt: self.attempt,
             now: now(),

@@ -28,7 +28,7 @@ pub(super) struct ImportOfferFrame {
     /// Bytes by which the target may exceed its memory limit.
     pub(super) overcommit_bytes: u64,
     pub(super) kind: MigrationKind,
-    /// Whether a refusal would lose keys: the source is stopping on SIGTERM, and a slot that moves has no replica.
+    /// Whether the target is to accept the slots although its spill file is unwritable.
     pub(super) is_urgent: bool,
     /// Slots grouped by epoch, in ascending order within each group.
     pub(super) offers: Vec<SlotOffer>,

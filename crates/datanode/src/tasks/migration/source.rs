@@ -50,6 +50,8 @@ pub(crate) struct MigrationOrder {
     pub(crate) slots: SlotSet,
     /// Bytes by which the target may exceed its memory limit.
     pub(crate) overcommit_bytes: u64,
+    /// Whether the target is to accept the slots although its spill file is unwritable.
+    pub(crate) is_urgent: bool,
 }
 
 /// Starts to migrate a batch of slots.
@@ -62,7 +64,7 @@ pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {
 }
 
 async fn run(node: Arc<Node>, order: MigrationOrder) {
-    let MigrationOrder { attempt, kind, target, slots, overcommit_bytes } = order;
+    let MigrationOrder { attempt, kind, target, slots, overcommit_bytes, is_urgent } = order;
     if node.replication.is_promoting.load(Relaxed) {
         // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
         let _ = node.changes().wait_for(|_| !node.replication.is_promoting.load(Relaxed)).await;
@@ -85,6 +87,7 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
         node: &node,
         target,
         overcommit_bytes,
+        is_urgent,
         export,
         backpressure,
         socket: None,
@@ -260,6 +263,8 @@ struct MigrationStream<'a> {
     target: NodeRef,
     /// Bytes by which the target may exceed its memory limit.
     overcommit_bytes: u64,
+    /// See [`MigrationOrder::is_urgent`].
+    is_urgent: bool,
     export: BatchExport<'a>,
     backpressure: Backpressure<'a>,
     /// The connection; `None` before it is established and after it has broken.
@@ -402,7 +407,7 @@ impl MigrationStream<'_> {
             write_request(&mut socket.output, [b"SCRIPT", &scripts::encode(&cached)[..]]);
             sequence = cached.sequence;
         }
-        self.export.learn(self.overcommit_bytes).encode(&mut socket.output);
+        self.export.learn(self.overcommit_bytes, self.is_urgent).encode(&mut socket.output);
         loop {
             if let Some(answer) = take_answer(socket)? {
                 sent.lock().insert(self.target.clone(), sequence);

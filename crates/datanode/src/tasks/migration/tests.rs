@@ -35,6 +35,13 @@ fn start(source: &Member, target: &NodeRef, attempt: AttemptId, slots: &SlotSet)
     let (kind, target, slots) = (Default::default(), target.clone(), slots.clone());
     super::source::start(
         &node,
-        super::source::MigrationOrder { attempt, kind, target, slots, overcommit_bytes: 0 },
+        super::source::MigrationOrder {
+            attempt,
+            kind,
+            target,
+            slots,
+            overcommit_bytes: 0,
+            is_urgent: false,
+        },
     );
 }
