@@ -176,7 +176,7 @@ impl Coordinator {
     ) -> u64 {
         let placement = &self.plan.placement;
         let helps = placement.unplaced.is_empty() || source.load.is_stopping;
-        // The limit for unevictable keys includes the spill file, but without that all of the excess is in memory.
+        // The limit for unevictable keys includes the spill file. If that is unwritable, all overcommit stays in memory.
         let limit = match target.is_spill_unwritable() {
             true => target.load.memory_bytes_max.min(BYTES_MAX),
             false => target.load.unevictable.limit_bytes.min(BYTES_MAX),

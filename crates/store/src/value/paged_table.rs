@@ -257,6 +257,7 @@ impl<const VALUES: bool> PagedTable<VALUES> {
     }
 
     /// Changes one page and updates the counters.
+    #[inline(always)]
     fn change_page(
         &mut self,
         number: usize,
@@ -291,6 +292,7 @@ impl<const VALUES: bool> PagedTable<VALUES> {
     }
 
     /// Adds a page if the pages are full, or removes some if they are half empty.
+    #[inline(always)]
     fn resize(&mut self) {
         let full = (self.rows / PAGE_ROWS).max(self.row_bytes / PAGE_BYTES);
         if full >= self.pages {
@@ -305,6 +307,7 @@ impl<const VALUES: bool> PagedTable<VALUES> {
     }
 
     /// Adds a page and moves the rows in the upper half of the first range to it.
+    #[cold]
     fn split(&mut self) {
         let (source, target) = (page_of(self.pages), self.pages);
         let page = self.page(source).page.clone();
@@ -317,6 +320,7 @@ impl<const VALUES: bool> PagedTable<VALUES> {
     }
 
     /// Removes the last page and returns its rows to the page from which it was split.
+    #[cold]
     fn merge(&mut self) {
         let last = self.pages - 1;
         let target = page_of(last);
