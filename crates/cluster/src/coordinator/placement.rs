@@ -83,7 +83,9 @@ impl Coordinator {
         members.retain(|member| targets.contains(&member.id));
         let (among_targets, draining) = (balance(&balanced, &members), self.draining());
         Ring::of_owners(|slot| {
-            let is_leaving = places.owner(slot).is_some_and(|id| draining.contains(id));
+            // Not by `places`, which expects the batches in flight to succeed.
+            let owner = self.slots.get(slot).owner.as_ref();
+            let is_leaving = owner.is_some_and(|owner| draining.contains(&owner.id));
             if is_leaving { &among_targets } else { &balanced }.owner(slot).cloned()
         })
     }

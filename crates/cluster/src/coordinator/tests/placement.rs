@@ -1,7 +1,7 @@
 //! Tests of placement by memory, with nodes that report their sizes and refuse what does not fit.
 
 use super::*;
-use crate::message::{SlotSize, UnevictableMemory};
+use crate::message::{SlotSize, SpillStats, UnevictableMemory};
 
 /// One percent of the memory limit of every node, in bytes.
 const PERCENT: u64 = 1 << 20;
@@ -167,4 +167,20 @@ fn a_join_ends_without_a_database_that_does_not_fit() {
     cluster.run();
     assert_eq!(cluster.world.state("b"), Some(MemberState::Active));
     assert_eq!(cluster.large_of(&cluster.world.node("a").id).len(), 1);
+}
+
+#[test]
+fn a_drain_avoids_an_unwritable_spill_file_also_with_the_batches_in_flight() {
+    let mut world = SizedCluster::new(&[&[], &[], &[]]).world;
+    let (leaving, failing) = (world.owned("a"), world.node("b").id);
+    world.drain("a", false).unwrap();
+    assert!(world.coordinator.plan.touches(&failing));
+    for is_unwritable in [true, false] {
+        let spill = Some(Box::new(SpillStats { is_unwritable, ..SpillStats::default() }));
+        let (load, version) =
+            (Load { spill, ..Load::default() }, world.process("b").view.version());
+        world.send("b", ToNameNode::Heartbeat { sequence: 1, version, load });
+        let is_target = |slot| world.coordinator.ring.owner(slot) == Some(&failing);
+        assert_eq!(leaving.iter().any(is_target), !is_unwritable);
+    }
 }
