@@ -138,6 +138,7 @@ impl Coordinator {
                 limit_bytes: scale(limit_bytes(&self.members[*id])),
                 free_bytes: self.members[*id].load.free_bytes.unwrap_or(u64::MAX),
                 is_refusing: self.plan.is_refusing(self.last_tick_ms, id),
+                is_spill_unwritable: self.members[*id].is_spill_unwritable(),
             };
             ids.iter().map(bin).collect()
         };

@@ -34,6 +34,8 @@ pub(super) struct NodeBin {
     pub(super) free_bytes: u64,
     /// Whether the node refuses slots, whatever its figures say.
     pub(super) is_refusing: bool,
+    /// Whether the node cannot write its spill file. It is then the last choice, and only for slots of draining nodes.
+    pub(super) is_spill_unwritable: bool,
 }
 
 /// Sums over the slots of one bin, in bytes.
@@ -148,7 +150,8 @@ impl<'a> BinPacking<'a> {
             let moves = item.current != Some(bin);
             let free = self.bins[bin].free_bytes.saturating_sub(self.contents[bin].arriving_total);
             let evicted_bytes = if moves { item.total_bytes.saturating_sub(free) } else { 0 };
-            (evicted_bytes, bin != item.preferred, moves, Reverse(self.room(bin)))
+            let is_last_choice = self.bins[bin].is_spill_unwritable && bin != item.preferred;
+            (is_last_choice, evicted_bytes, bin != item.preferred, moves, Reverse(self.room(bin)))
         });
         bins
     }
@@ -195,11 +198,14 @@ impl<'a> BinPacking<'a> {
     }
 
     fn fits(&self, item: &SizedSlot, bin: usize) -> bool {
-        let (NodeBin { limit_bytes, is_refusing, .. }, contents) =
+        let (NodeBin { limit_bytes, is_refusing, is_spill_unwritable, .. }, contents) =
             (self.bins[bin], self.contents[bin]);
         if item.current == Some(bin) {
             // A node above its limit may keep what it has.
             return contents.arriving == 0 || item.bytes <= self.room(bin);
+        }
+        if is_spill_unwritable && item.current.is_some() {
+            return false;
         }
         // Else two nodes might each wait for the other to give a large slot away.
         let can_move_now = contents.present_large + item.bytes <= limit_bytes;

@@ -13,13 +13,15 @@ struct SizedCluster {
     /// Bytes in every slot, besides those of `large`.
     slot_bytes: u64,
     is_stopping: bool,
+    /// The node whose spill file is unwritable. The others are then full of cache keys.
+    unwritable: Option<&'static str>,
     refusals: usize,
 }
 
 impl SizedCluster {
     /// Creates nodes with large slots of these sizes in percent. They are neighbours, which the weights keep together.
     fn new(nodes: &[&[u64]]) -> Self {
-        let names = &["a", "b", "c"][..nodes.len()];
+        let names = &["a", "b", "c", "d"][..nodes.len()];
         let mut world = TestCluster::of(names);
         let mut large = Vec::new();
         for (name, sizes) in names.iter().zip(nodes) {
@@ -28,7 +30,7 @@ impl SizedCluster {
                 |(slot, percent)| SlotSize { slot, bytes: percent * PERCENT, evictable_bytes: 0 };
             large.extend(world.owned(name).iter().zip(sizes.iter().copied()).map(size));
         }
-        Self { world, large, slot_bytes: 0, is_stopping: false, refusals: 0 }
+        Self { world, large, slot_bytes: 0, is_stopping: false, unwritable: None, refusals: 0 }
     }
 
     /// Makes this percentage of every large slot evictable.
@@ -56,8 +58,12 @@ impl SizedCluster {
                 slot_bytes: self.slot_bytes,
                 large_slots,
             };
-            let load =
+            let mut load =
                 Load { unevictable, free_bytes, is_stopping: self.is_stopping, ..Load::default() };
+            if let Some(unwritable) = self.unwritable {
+                load.spill = spill_stats(name == unwritable);
+                load.free_bytes = Some(if name == unwritable { PERCENT } else { 0 });
+            }
             let version = self.world.process(name).view.version();
             self.world.send(name, ToNameNode::Heartbeat { sequence: 1, version, load });
         }
@@ -87,7 +93,9 @@ impl SizedCluster {
         large.extend(arriving.map(|size| SlotSize { bytes: size.total_bytes(), ..*size }));
         let count = (self.world.coordinator.slots.owned(&target.id) + slots.len()) as u64;
         let bytes = large.iter().map(|size| size.bytes).sum::<u64>() + count * self.slot_bytes;
-        let answer = if is_empty || bytes <= 100 * PERCENT + overcommit_bytes {
+        let answer = if self.unwritable.is_some_and(|name| self.world.node(name) == target) {
+            ToNameNode::Abort { attempt, reason: "unwritable".to_owned(), cause: AbortCause::Other }
+        } else if is_empty || bytes <= 100 * PERCENT + overcommit_bytes {
             ToNameNode::Commit { attempt, target, slots: self.world.process(name).at_epoch(&slots) }
         } else {
             self.refusals += 1;
@@ -103,6 +111,10 @@ impl SizedCluster {
         self.run();
         self.world.state("a")
     }
+}
+
+fn spill_stats(is_unwritable: bool) -> Option<Box<SpillStats>> {
+    Some(Box::new(SpillStats { is_unwritable, ..SpillStats::default() }))
 }
 
 #[test]
@@ -176,11 +188,19 @@ fn a_drain_avoids_an_unwritable_spill_file_also_with_the_batches_in_flight() {
     world.drain("a", false).unwrap();
     assert!(world.coordinator.plan.touches(&failing));
     for is_unwritable in [true, false] {
-        let spill = Some(Box::new(SpillStats { is_unwritable, ..SpillStats::default() }));
+        let spill = spill_stats(is_unwritable);
         let (load, version) =
             (Load { spill, ..Load::default() }, world.process("b").view.version());
         world.send("b", ToNameNode::Heartbeat { sequence: 1, version, load });
         let is_target = |slot| world.coordinator.ring.owner(slot) == Some(&failing);
         assert_eq!(leaving.iter().any(is_target), !is_unwritable);
     }
+}
+
+#[test]
+fn no_database_is_packed_onto_an_unwritable_spill_file_while_another_node_has_room() {
+    // In the second case another database has to make room.
+    let cases: [&[&[u64]]; 2] = [&[&[40], &[], &[]], &[&[85], &[20], &[40], &[40]]];
+    let drain = |nodes| SizedCluster { unwritable: Some("b"), ..SizedCluster::new(nodes) }.drain();
+    assert_eq!(cases.map(drain), [None; 2]);
 }
