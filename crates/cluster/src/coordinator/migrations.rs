@@ -105,9 +105,8 @@ impl Coordinator {
         let overcommit_bytes = self.overcommit_bytes(source, target, &slots);
         // A target whose fault is not known here yet should refuse: the next plan may have a better one.
         let is_urgent = kind == MigrationKind::Move
-            && source.load.is_stopping
             && target.is_spill_unwritable()
-            && slots.iter().any(|slot| self.slots.get(slot).replicas.is_empty());
+            && slots.iter().any(|slot| self.are_all_holders_stopping(slot));
         self.plan.attempts += 1;
         let attempt =
             AttemptId { generation: self.identity.generation, number: self.plan.attempts };
@@ -131,6 +130,12 @@ impl Coordinator {
         };
         self.plan.under_way.insert(attempt, batch);
         self.send(link, message);
+    }
+
+    /// Returns whether the owner and every replica of a slot are stopping, so that it is lost unless it moves.
+    fn are_all_holders_stopping(&self, slot: Slot) -> bool {
+        let mut holders = self.slots.get(slot).holders().filter_map(|it| self.members.get(&it.id));
+        holders.all(|member| member.load.is_stopping)
     }
 
     /// Handles a request to commit: all slots of the batch get the new owner or replica, or none.

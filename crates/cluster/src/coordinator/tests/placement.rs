@@ -204,3 +204,25 @@ fn no_database_is_packed_onto_an_unwritable_spill_file_while_another_node_has_ro
     let drain = |nodes| SizedCluster { unwritable: Some("b"), ..SizedCluster::new(nodes) }.drain();
     assert_eq!(cases.map(drain), [None; 2]);
 }
+
+#[test]
+fn a_move_is_urgent_only_if_the_replica_is_stopping_too() {
+    for is_replica_stopping in [false, true] {
+        let mut world = TestCluster::replicated(&["a", "b", "c", "d"], 1);
+        for (name, is_stopping) in
+            [("a", true), ("b", false), ("c", is_replica_stopping), ("d", false)]
+        {
+            let load = Load { is_stopping, spill: spill_stats(true), ..Load::default() };
+            let version = world.process(name).view.version();
+            world.send(name, ToNameNode::Heartbeat { sequence: 1, version, load });
+        }
+        // No batch is committed until both nodes drain.
+        world.hold_after(0);
+        world.drain("c", false).unwrap();
+        world.drain("a", false).unwrap();
+        world.let_go();
+        let is_urgent =
+            |message: &ToNode| matches!(message, ToNode::Migrate { is_urgent: true, .. });
+        assert_eq!(world.process("a").inbox.iter().any(is_urgent), is_replica_stopping);
+    }
+}
