@@ -28,6 +28,8 @@ pub(super) struct MemoryReservation<'a> {
     granted_bytes: u64,
     /// The memory that the batch takes now.
     memory_bytes: u64,
+    /// Whether the latest grant has counted on free space in the spill file.
+    relies_on_spilling: bool,
 }
 
 impl<'a> MemoryReservation<'a> {
@@ -41,8 +43,14 @@ impl<'a> MemoryReservation<'a> {
         bytes: u64,
         overcommit_bytes: u64,
     ) -> Result<Self, ImportRefusal> {
-        let mut reservation =
-            Self { node, kind, overcommit_bytes, granted_bytes: 0, memory_bytes: 0 };
+        let mut reservation = Self {
+            node,
+            kind,
+            overcommit_bytes,
+            granted_bytes: 0,
+            memory_bytes: 0,
+            relies_on_spilling: false,
+        };
         if bytes > 0 {
             reservation.reserve(bytes, 0)?;
         }
@@ -70,9 +78,9 @@ impl<'a> MemoryReservation<'a> {
             return Err(ImportRefusal { cause: AbortCause::TargetFull, reason });
         }
         if self.memory_bytes <= self.granted_bytes {
-            // The grant has counted on the spill file, which may have turned out not to take these values.
+            // The spill file may have turned out not to take these values. A recheck may lock every slot, so it is done once.
             let needs_recheck =
-                self.memory_bytes > 0 && self.node.spill.is_some() && !spill::is_active(self.node);
+                self.memory_bytes > 0 && self.relies_on_spilling && !spill::is_active(self.node);
             return if needs_recheck { self.reserve(0, 0) } else { Ok(()) };
         }
         self.granted_bytes = self.memory_bytes;
@@ -91,7 +99,10 @@ impl<'a> MemoryReservation<'a> {
 
     /// Reserves `needed` bytes, and as many of `spare` further ones as fit.
     fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), ImportRefusal> {
+        // Read before and after the capacity, since the spiller may change it in between.
+        let was_spilling = spill::is_active(self.node);
         let capacity = ImportCapacity::of(self.node);
+        self.relies_on_spilling = was_spilling || spill::is_active(self.node);
         let (mut limit, used) =
             (capacity.limit_bytes(self.overcommit_bytes), capacity.used_bytes());
         if self.kind == MigrationKind::FullSync {
