@@ -40,7 +40,7 @@ impl AdminClient {
     pub(crate) async fn connect(args: &AdminArgs) -> CliResult<Self> {
         let address = &args.namenode;
         let secret = secret::for_admin_command(args.secret_file.as_deref())?;
-        let connection = connect_to_leader(address).await?;
+        let connection = connect_to_leader(args).await?;
         let mut connection = connection.with_call_timeout(CALL_TIMEOUT);
         if let Some(secret) = secret {
             connection.prove(&secret).await.map_err(|error| {
@@ -169,13 +169,14 @@ pub(crate) enum DepartureReason {
     Unknown,
 }
 
-/// Opens a connection to the leader among the NameNodes at `address`, and waits for an election that is under way.
+/// Opens a connection to the leader among the NameNodes that `args` name, and waits for an election that is under way.
 ///
 /// # Errors
 /// When none answers or leads; the text says what to do.
-pub(crate) async fn connect_to_leader(address: &str) -> CliResult<Connection> {
-    let stream = leader::connect(address, CONNECT_TIMEOUT).await;
-    stream.map(Connection::over).map_err(|error| unreachable(address, &error))
+pub(crate) async fn connect_to_leader(args: &AdminArgs) -> CliResult<Connection> {
+    let stream =
+        leader::connect(&args.namenode, &args.tls.client_context()?, CONNECT_TIMEOUT).await;
+    stream.map(Connection::over).map_err(|error| unreachable(&args.namenode, &error))
 }
 
 fn is_unknown_command(error: &ServerError) -> bool {
@@ -188,6 +189,11 @@ fn unreachable(address: &str, error: &io::Error) -> CliError {
         // Starting a NameNode would not help, and one without etcd would do harm.
         io::ErrorKind::ResourceBusy => {
             return CliError::Failed(format!("no NameNode at {address} leads: {error}"));
+        }
+        io::ErrorKind::PermissionDenied => {
+            return CliError::Failed(format!(
+                "cannot connect to the NameNode at {address}: {error}"
+            ));
         }
         io::ErrorKind::InvalidData => {
             return CliError::Failed(format!("{address} is {NOT_A_NAMENODE}"));

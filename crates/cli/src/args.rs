@@ -8,6 +8,7 @@ use annulet_net::leader::parse_addresses;
 use annulet_net::settings::SettingsTable;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 
+use crate::tls::TlsArgs;
 use crate::transfer::args::{BackupArgs, ImportArgs, RestoreArgs};
 
 /// An elastic cache cluster that speaks the Redis protocol.
@@ -90,6 +91,11 @@ pub(crate) struct DevArgs {
     /// Disk space that each DataNode may take there, as in 20gb
     #[arg(long, value_name = "SIZE", requires = "spill_dir")]
     pub(crate) spill_max: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
+    /// Whether clients need a certificate [default: no]
+    #[arg(long, value_name = "MODE", value_parser = ["no", "optional", "yes"], help_heading = "TLS")]
+    pub(crate) tls_auth_clients: Option<String>,
 }
 
 /// The most DataNodes of `annulet dev`.
@@ -113,6 +119,8 @@ pub(crate) struct NamenodeArgs {
     /// Members of an etcd, with commas, to use instead of that file; further NameNodes on it are stand-bys
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) etcd: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
     #[command(flatten)]
     pub(crate) other: SettingFlags<annulet_namenode::Config>,
 }
@@ -155,6 +163,8 @@ pub(crate) struct DatanodeArgs {
     /// Disk space that this node may take there, as in 20gb
     #[arg(long, value_name = "SIZE")]
     pub(crate) spill_max: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
     #[command(flatten)]
     pub(crate) other: SettingFlags<annulet_datanode::Config>,
 }
@@ -222,6 +232,8 @@ pub(crate) struct AdminArgs {
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
 }
 
 #[derive(Debug, Args)]

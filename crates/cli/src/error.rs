@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The reason for an exit code other than 0.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CliError {
     /// Wrong usage or a wrong setting: the same command would fail again. Exit code 2.
     Usage(String),

@@ -10,6 +10,7 @@ mod logging;
 mod output;
 mod secret;
 mod signals;
+mod tls;
 mod transfer;
 
 use std::future::Future;

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use std::{fmt, io};
 
+use annulet_net::Stream;
 use annulet_net::secret::{CLIENT_IDENTITY, ClientHandshake, Secret};
-use annulet_net::tcp::{self, TcpStream};
+use annulet_net::tls::TlsContext;
 use annulet_resp::write_request;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -29,7 +30,7 @@ const CALL_TIMEOUT_MS: u64 = 10_000;
 ///
 /// A call that fails halfway leaves an outstanding reply, so every error except [`CallError::Server`] makes the
 /// connection unusable. So does dropping the future of a call.
-pub struct Connection<S = TcpStream> {
+pub struct Connection<S = Stream> {
     stream: S,
     decoder: ReplyDecoder,
     input: BytesMut,
@@ -40,12 +41,24 @@ pub struct Connection<S = TcpStream> {
 }
 
 impl Connection {
-    /// Connects to `address` ("host:port") within `timeout`.
+    /// Connects to `address` ("host:port") within `timeout`, without TLS.
     ///
     /// # Errors
     /// When no connection can be opened in that time.
     pub async fn connect(address: &str, timeout: Duration) -> io::Result<Self> {
-        tcp::connect(address, timeout).await.map(Self::over)
+        Self::connect_with(address, &TlsContext::default(), timeout).await
+    }
+
+    /// Connects to `address` ("host:port") and performs the handshake of `tls`, each within `timeout`.
+    ///
+    /// # Errors
+    /// When no connection can be opened in that time; `PermissionDenied` when the TLS handshake fails.
+    pub async fn connect_with(
+        address: &str,
+        tls: &TlsContext,
+        timeout: Duration,
+    ) -> io::Result<Self> {
+        tls.connect(address, timeout).await.map(Self::over)
     }
 }
 

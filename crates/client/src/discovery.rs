@@ -149,13 +149,17 @@ async fn ask_namenode(namenode: Option<&NameNode>, options: &Options) -> Option<
 
 /// Connects to the leader among the NameNodes at `addresses`, or to the DataNode there.
 async fn connect_to_leader(addresses: &str, options: &Options) -> Result<Connection, CallError> {
-    let stream = leader::connect(addresses, options.connect_timeout).await?;
+    let stream = leader::connect(addresses, &options.tls, options.connect_timeout).await?;
     authenticate(Connection::over(stream), options).await
 }
 
 /// Connects to a DataNode, to ask about the cluster.
 async fn connect(address: &str, options: &Options) -> Result<Connection, CallError> {
-    authenticate(Connection::connect(address, options.connect_timeout).await?, options).await
+    authenticate(
+        Connection::connect_with(address, &options.tls, options.connect_timeout).await?,
+        options,
+    )
+    .await
 }
 
 async fn authenticate(connection: Connection, options: &Options) -> Result<Connection, CallError> {

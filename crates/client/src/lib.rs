@@ -19,6 +19,7 @@ mod value;
 mod watch;
 
 pub use annulet_net::secret::{Secret, SecretError};
+pub use annulet_net::tls::{TlsConfigError, TlsContext, TlsOptions};
 pub use annulet_ring::{Slot, SlotRange, SlotSet};
 pub use client::{Client, SetOptions, Ttl};
 pub use command::Command;

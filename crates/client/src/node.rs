@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use annulet_net::Backoff;
-use annulet_net::tcp::TcpStream;
+use annulet_net::Stream;
 
 use crate::options::{Credentials, Options};
 use crate::router::NewNode;
@@ -52,8 +52,9 @@ pub(crate) async fn serve(shared: Arc<ClientState>, node: NewNode) {
 }
 
 /// Connects, and negotiates the protocol before anything else is sent.
-async fn open(address: &str, options: &Options) -> Result<TcpStream, CallError> {
-    let connection = Connection::connect(address, options.connect_timeout).await?;
+async fn open(address: &str, options: &Options) -> Result<Stream, CallError> {
+    let connection =
+        Connection::connect_with(address, &options.tls, options.connect_timeout).await?;
     let connection = connection.with_call_timeout(options.connect_timeout);
     handshake(connection, options).await.map(Connection::into_stream)
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use annulet_net::secret::{Secret, SecretError};
+use annulet_net::tls::TlsContext;
 
 use crate::{Client, Error};
 
@@ -29,6 +30,7 @@ pub struct Options {
     pub(crate) reply_bytes: usize,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) secret: Option<Secret>,
+    pub(crate) tls: TlsContext,
     pub(crate) on_demand: bool,
 }
 
@@ -66,6 +68,7 @@ impl Default for Options {
             reply_bytes: REPLY_BYTES,
             credentials: None,
             secret: None,
+            tls: TlsContext::default(),
             on_demand: false,
         }
     }
@@ -141,6 +144,22 @@ impl Options {
     #[must_use]
     pub fn cluster_secret(mut self, secret: Secret) -> Self {
         self.secret = Some(secret);
+        self
+    }
+
+    /// Sets the TLS context for all connections; by default they have no TLS.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use annulet_client::{Options, TlsContext, TlsOptions};
+    ///
+    /// let tls = TlsOptions { ca_cert_file: Some("ca.crt".into()), ..TlsOptions::default() };
+    /// let client = Options::new().tls(TlsContext::client(tls)?).connect(["10.0.0.2:7001"]).await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn tls(mut self, tls: TlsContext) -> Self {
+        self.tls = tls;
         self
     }
 

@@ -37,6 +37,9 @@ const PORT_OFF: &str = "off";
 /// A setting that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
+    /// The TLS settings or their files cannot be used.
+    #[error(transparent)]
+    Tls(#[from] annulet_net::tls::TlsConfigError),
     /// Two ports have the same address.
     #[error("{key} and {other} are both {address}; give each a port of its own")]
     SamePort {

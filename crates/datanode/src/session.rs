@@ -17,6 +17,7 @@
 //!   that [may pop](annulet_commands::Spec::may_pop) or has to wait for its slot.
 //! - Each request is recorded in the statistics once, when its reply is final.
 
+mod accept;
 mod barrier;
 mod batch;
 mod blocking;
@@ -55,18 +56,19 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use annulet_commands::{Mode, Session};
+use annulet_commands::Session;
 use annulet_net::clock;
-use annulet_net::tcp::{self, TcpStream};
-use annulet_resp::{Error, Limits, Reply, RequestParser, Version};
+use annulet_net::tcp::TcpStream;
+use annulet_resp::{Error, Limits, Reply, RequestParser};
 use bytes::BytesMut;
 
+use self::accept::AcceptedClient;
+pub(crate) use self::accept::ClientAcceptor;
 use self::batch::WorkerBuffers;
 use self::connection_state::ConnectionState;
 use self::subscriptions::Subscriptions;
 use self::transaction::TransactionQueue;
 use crate::state::clients::{BufferUsage, Client};
-use crate::state::node::Node;
 use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
 use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
@@ -97,37 +99,23 @@ const BATCHES_PER_TURN: usize = 16;
 const TURN_MICROS_MAX: u64 = 5000;
 
 /// Serves one client until its connection ends.
-pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream, mode: Mode) {
-    let now_micros = clock::unix_micros();
-    let address = |address: io::Result<std::net::SocketAddr>| {
-        address.map_or_else(|_| "?:0".to_owned(), |a| a.to_string())
-    };
-    let (remote, local) = (address(stream.peer_addr()), address(stream.local_addr()));
-    let mut session = Session::new(node.clients.next_id(), remote, local, now_micros);
-    session.db = mode.first_db();
-    session.fd = tcp::descriptor(&stream);
-    session.authenticated = node.config.requirepass.is_none();
-    crate::state::stats::add(&node.stats.connections_received, 1);
-    let is_remote = !stream.peer_addr().is_ok_and(|a| a.ip().to_canonical().is_loopback());
-    if is_remote
-        && node.is_protected.load(std::sync::atomic::Ordering::Relaxed)
-        && session.authenticated
-    {
-        return refuse_connection(&node, stream, &Error::ProtectedMode).await;
-    }
-    let Some(record) = node.clients.admit(&session) else {
-        return refuse_connection(&node, stream, &Error::TooManyClients).await;
+pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream: TcpStream) {
+    let node = &acceptor.node;
+    // Boxed, so that an idle connection does not keep the memory of its handshake.
+    let Some(AcceptedClient { session, record, stream }) = Box::pin(acceptor.accept(stream)).await
+    else {
+        return;
     };
     let id = session.id;
     let mut connection = Connection {
         local: session.local.as_ref().into(),
         buffers: worker.local(),
         shared: Rc::new(ConnectionState::new(
-            Arc::clone(&node),
+            Arc::clone(node),
             worker,
             Arc::clone(&record),
             id,
-            mode,
+            acceptor.mode,
         )),
         parser: RequestParser::new(limits(&session)),
         session,
@@ -151,14 +139,6 @@ pub(crate) async fn serve(node: Arc<Node>, worker: Rc<Worker>, stream: TcpStream
     connection.discard_transaction();
     connection.end_subscriptions();
     node.clients.forget(id);
-}
-
-/// Replies with an error and closes the connection.
-async fn refuse_connection(node: &Node, stream: TcpStream, reason: &Error) {
-    crate::state::stats::add(&node.stats.rejected_connections, 1);
-    let mut socket = Socket::new(stream);
-    Reply::new(&mut socket.output, Version::Resp2).error(reason);
-    socket.finish().await;
 }
 
 /// Returns the limits for requests, which are lower before authentication.
@@ -526,7 +506,7 @@ impl Connection {
 mod tests {
     use super::*;
 
-    fn future_bytes<A, B, C, D, F: Future>(_: fn(A, B, C, D) -> F) -> usize {
+    fn future_bytes<A, B, C, F: Future>(_: fn(A, B, C) -> F) -> usize {
         size_of::<F>()
     }
 

@@ -30,6 +30,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::config::Config;
+use crate::peer;
 use crate::server::start::accept;
 use crate::state::lifecycle::ControlLinkState;
 use crate::state::memory::spill::Spill;
@@ -37,7 +38,6 @@ use crate::state::node::{Node, WAITING_BYTES_MAX};
 use crate::state::paused_slots::WritePause;
 use crate::state::stats;
 use crate::state::workers::Workers;
-use crate::{peer, session};
 
 const ATTEMPT: AttemptId = AttemptId { generation: Generation(1), number: 1 };
 const EPOCH: Epoch = Epoch(1);
@@ -81,9 +81,7 @@ impl Member {
         ] {
             assert!(member.node.slot_event(slot, event));
         }
-        accept(&member.node, client, |node, worker, stream| {
-            session::serve(node, worker, stream, Mode::Standalone)
-        });
+        accept(&member.node, client, Mode::Standalone);
         crate::server::handshake::listen(&member.node, peer);
         member
     }

@@ -8,6 +8,7 @@ use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode, ReplicationPol
 use annulet_net::leader::parse_addresses;
 use annulet_net::secret::Secret;
 use annulet_net::settings::{boolean, duration, integer, path, string};
+use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext, TlsOptions, TlsServerOptions};
 use annulet_net::{process, tcp};
 
 annulet_net::settings! {
@@ -52,6 +53,18 @@ annulet_net::settings! {
         replication: String = ReplicationMode::default().to_string(), replication_mode;
         /// File with the cluster secret.
         secret_file: Option<PathBuf> = None, path;
+        /// PEM file with the certificate of this process, followed by intermediate ones. With it, connections use TLS.
+        tls_cert_file: Option<PathBuf> = None, path;
+        /// PEM file with the key of `tls_cert_file`.
+        tls_key_file: Option<PathBuf> = None, path;
+        /// PEM file with the CAs that issue the certificates of nodes and clients.
+        tls_ca_cert_file: Option<PathBuf> = None, path;
+        /// The name for which the certificates of all nodes must be valid; by default the host in the address of each.
+        tls_server_name: Option<String> = None, string;
+        /// Whether clients and other nodes need a certificate: "no", "optional" or "yes".
+        tls_auth_clients: ClientAuth = ClientAuth::No, ClientAuth::parse;
+        /// Accepts plaintext too, and uses it with nodes that have no TLS: for switching a running cluster over.
+        tls_allow_plaintext: bool = false, boolean;
         /// How long a connection may stay open without proving the cluster secret, in milliseconds.
         auth_timeout_ms: u64 = 5000, duration(100);
         /// The largest number of connections: nodes, watchers and administrators together.
@@ -66,6 +79,25 @@ annulet_net::settings! {
 }
 
 impl Config {
+    /// Loads the certificates, if there are any.
+    ///
+    /// # Errors
+    /// When the TLS settings are incomplete, or a file cannot be used.
+    pub fn load_tls(&self) -> Result<TlsContext, TlsConfigError> {
+        let options = TlsOptions {
+            ca_cert_file: self.tls_ca_cert_file.clone(),
+            cert_file: self.tls_cert_file.clone(),
+            key_file: self.tls_key_file.clone(),
+            server_name: self.tls_server_name.clone(),
+        };
+        let server = TlsServerOptions {
+            client_auth: self.tls_auth_clients,
+            allow_plaintext: self.tls_allow_plaintext,
+            address: self.announce.clone(),
+        };
+        TlsContext::server(options, server)
+    }
+
     /// Returns the cluster secret, if there is one.
     ///
     /// # Errors

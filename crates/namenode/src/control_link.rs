@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::{Event, LinkId};
 use annulet_cluster::message::{Registration, ToNameNode, ToNode};
-use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use annulet_net::{FrameReader, FrameWriter};
+use annulet_net::{FrameReader, FrameWriter, Stream};
 use bytes::Bytes;
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 
 use crate::event_loop::{self, LoopInput};
@@ -25,8 +25,8 @@ const KEEPALIVE_HEARTBEATS: Range<u64> = 5..150;
 pub(crate) async fn run(
     inbox: &mpsc::Sender<LoopInput>,
     link: LinkId,
-    mut reader: FrameReader<OwnedReadHalf>,
-    writer: FrameWriter<OwnedWriteHalf>,
+    mut reader: FrameReader<ReadHalf<Stream>>,
+    writer: FrameWriter<WriteHalf<Stream>>,
     registration: Registration,
 ) {
     let node = registration.node.clone();
@@ -45,7 +45,7 @@ pub(crate) async fn run(
 
 /// Sends the messages for the node until there are no more.
 async fn write(
-    mut writer: FrameWriter<OwnedWriteHalf>,
+    mut writer: FrameWriter<WriteHalf<Stream>>,
     mut messages: mpsc::Receiver<Bytes>,
     heartbeats: &Notify,
 ) {
@@ -76,13 +76,13 @@ async fn write(
         }
     }
     // The connection ends; an error changes nothing.
-    let _ = writer.shutdown().await;
+    let _ = tokio::time::timeout(WRITE_TIMEOUT, writer.shutdown()).await;
 }
 
 /// Passes the node's messages to the event loop. Returns why the link has ended.
 async fn read(
     inbox: &mpsc::Sender<LoopInput>,
-    reader: &mut FrameReader<OwnedReadHalf>,
+    reader: &mut FrameReader<ReadHalf<Stream>>,
     link: LinkId,
     heartbeats: &Notify,
 ) -> String {

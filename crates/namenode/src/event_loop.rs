@@ -15,7 +15,8 @@ use annulet_cluster::coordinator::{
 };
 use annulet_cluster::message::{Registration, ToNode};
 use annulet_cluster::mutant::{self, Mutant};
-use annulet_net::{Backoff, FrameReader, FrameWriter, clock, task, tcp};
+use annulet_net::tls::TlsContext;
+use annulet_net::{Backoff, FrameReader, FrameWriter, Stream, clock, task};
 use annulet_resp::{Limits, write_request};
 use annulet_ring::{NodeId, NodeRef};
 use bytes::{Bytes, BytesMut};
@@ -111,6 +112,8 @@ impl PendingEffects {
 #[derive(Debug)]
 pub(crate) struct EffectDispatcher {
     runtime: Handle,
+    /// For the connections of probes.
+    tls: TlsContext,
     /// Receives the answers to probes.
     inbox: mpsc::Sender<LoopInput>,
     stop: watch::Receiver<bool>,
@@ -123,9 +126,14 @@ pub(crate) struct EffectDispatcher {
 
 impl EffectDispatcher {
     /// Creates a dispatcher without links and clients. Must be called inside the runtime that sends the probes.
-    pub(crate) fn new(inbox: mpsc::Sender<LoopInput>, stop: watch::Receiver<bool>) -> Self {
+    pub(crate) fn new(
+        inbox: mpsc::Sender<LoopInput>,
+        stop: watch::Receiver<bool>,
+        tls: TlsContext,
+    ) -> Self {
         Self {
             runtime: Handle::current(),
+            tls,
             inbox,
             stop,
             links: BTreeMap::new(),
@@ -179,16 +187,17 @@ impl EffectDispatcher {
     }
 
     fn probe(&self, probe: ProbeId, address: String, expected: &NodeRef) {
-        let (inbox, expected) = (self.inbox.clone(), expected.clone());
+        let (inbox, expected, tls) = (self.inbox.clone(), expected.clone(), self.tls.clone());
         self.runtime.spawn(async move {
             let limit = Duration::from_millis(PROBE_TIMEOUT_MS);
-            let outcome = match tokio::time::timeout(limit, probe_identity(&address, limit)).await {
-                Ok(Ok(Some(node))) => ProbeOutcome::Alive(node),
-                Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                    ProbeOutcome::Refused
-                }
-                Ok(_) | Err(_) => ProbeOutcome::Silent,
-            };
+            let outcome =
+                match tokio::time::timeout(limit, probe_identity(&address, &tls, limit)).await {
+                    Ok(Ok(Some(node))) => ProbeOutcome::Alive(node),
+                    Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                        ProbeOutcome::Refused
+                    }
+                    Ok(_) | Err(_) => ProbeOutcome::Silent,
+                };
             tracing::debug!(%expected, %address, ?outcome, "probed");
             // Fails only when the event loop has stopped.
             let _ = inbox.send(LoopInput::Event(Event::ProbeAnswered { probe, outcome })).await;
@@ -377,13 +386,17 @@ pub(crate) fn frame(message: &ToNode) -> Bytes {
 ///
 /// # Errors
 /// When there is no connection.
-async fn probe_identity(address: &str, connect_timeout: Duration) -> io::Result<Option<NodeRef>> {
-    let stream = tcp::connect(address, connect_timeout).await?;
+async fn probe_identity(
+    address: &str,
+    tls: &TlsContext,
+    connect_timeout: Duration,
+) -> io::Result<Option<NodeRef>> {
+    let stream = tls.connect(address, connect_timeout).await?;
     Ok(greet(stream).await)
 }
 
-async fn greet(stream: tcp::TcpStream) -> Option<NodeRef> {
-    let (read, write) = stream.into_split();
+async fn greet(stream: Stream) -> Option<NodeRef> {
+    let (read, write) = tokio::io::split(stream);
     FrameWriter::new(write).send([b"PROBE".as_slice()]).await.ok()?;
     let mut reader = FrameReader::new(read, PROBE_LIMITS);
     let answer = reader.next().await.ok()??;

@@ -70,6 +70,13 @@ const SERVER: &[MetricRow] = &[
         .exported("annulet_namenode_cpu_sys_seconds_total", "CPU time in the kernel"),
     MetricRow::seconds("used_cpu_user", |_| process::cpu_seconds().0)
         .exported("annulet_namenode_cpu_user_seconds_total", "CPU time in the program"),
+    MetricRow::gauge("tls_certificate_expiry", |it| it.shared.tls.expires_at_s().unwrap_or(0))
+        .exported(
+            "annulet_tls_certificate_expiry_seconds",
+            "Unix time at which the certificate expires; 0 without TLS",
+        ),
+    MetricRow::gauge("tls_reload_failed", |it| it.shared.tls.has_reload_failed().into())
+        .exported("annulet_tls_reload_failed", "Whether the certificate files are unusable now"),
     MetricRow::text("os", |_| process::operating_system()),
 ];
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::coordinator::{Coordinator, Decision, DurableState, Event, Options};
+use annulet_net::tls::TlsContext;
 use annulet_net::{clock, random, task};
 use annulet_ring::Generation;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -38,10 +39,11 @@ impl Leader {
     pub(crate) async fn start(
         options: Options,
         mut store: Box<dyn MetaStore>,
+        tls: TlsContext,
     ) -> Result<Self, StartError> {
         let (stop, stopped) = watch::channel(false);
         let (inbox, inputs) = mpsc::channel(INBOX_INPUTS_MAX);
-        let dispatcher = EffectDispatcher::new(inbox.clone(), stopped);
+        let dispatcher = EffectDispatcher::new(inbox.clone(), stopped, tls);
         let event_loop = task::blocking(move || {
             let stored = next_generation(store.as_mut())?;
             let mut coordinator = Coordinator::new(stored, options, random::u64(), clock::boot_millis());

@@ -9,6 +9,7 @@ use std::time::Duration;
 use annulet_cluster::coordinator::{LinkId, Options};
 use annulet_net::secret::Secret;
 use annulet_net::tcp::{ReservedPort, TcpListener, TcpStream};
+use annulet_net::tls::{TlsAcceptor, TlsContext};
 use annulet_net::{ConnectionLimiter, clock, http, process, task, tcp};
 use annulet_resp::{Error, Reply, Version};
 use bytes::BytesMut;
@@ -56,6 +57,8 @@ pub(crate) struct ServerState {
     pub(crate) local_address: SocketAddr,
     /// The cluster secret, if there is one.
     pub(crate) secret: Option<Secret>,
+    pub(crate) tls: TlsContext,
+    pub(crate) tls_acceptor: TlsAcceptor,
     /// How long a connection may stay open without authentication.
     pub(crate) auth_timeout: Duration,
     pub(crate) started_ms: u64,
@@ -136,7 +139,7 @@ impl NameNode {
     pub async fn start(config: Config, store: Box<dyn MetaStore>) -> Result<Self, StartError> {
         // The ports first: if one is taken, the store is not touched.
         let ports = Ports::open(&config)?;
-        let mut leader = Leader::start(config.options(), store).await?;
+        let mut leader = Leader::start(config.options(), store, ports.tls.clone()).await?;
         Self::serve(&config, ports, None, |shared, mut stopped| {
             shared.set_leader(Some(&leader));
             async move {
@@ -176,7 +179,7 @@ impl NameNode {
         election: Option<watch::Receiver<ElectionState>>,
         role: impl FnOnce(Arc<ServerState>, watch::Receiver<bool>) -> F,
     ) -> Result<Self, StartError> {
-        let Ports { listener, metrics, secret } = ports;
+        let Ports { listener, metrics, secret, tls } = ports;
         let local_address = listener.local_addr()?;
         let ceiling = process::connections_max();
         let unauthenticated_max = UNAUTHENTICATED_MAX.min(ceiling / 4);
@@ -192,6 +195,8 @@ impl NameNode {
             election,
             local_address,
             secret,
+            tls_acceptor: TlsAcceptor::new(&tls),
+            tls,
             auth_timeout: Duration::from_millis(config.auth_timeout_ms),
             started_ms: clock::boot_millis(),
             links: AtomicU64::new(0),
@@ -203,7 +208,7 @@ impl NameNode {
         let (stop, stopped) = watch::channel(false);
         let role = role(Arc::clone(&shared), stopped);
         if let Some(port) = metrics {
-            http::serve(port, stop.subscribe(), info::pages(&shared))?;
+            http::serve(port, &shared.tls, stop.subscribe(), info::pages(&shared))?;
         }
         let server = task::spawn(accept_during(role, shared, listener));
         Ok(Self { local_address, stop, server })
@@ -238,19 +243,21 @@ impl Drop for NameNode {
     }
 }
 
-/// The ports of a NameNode that is about to start, and the secret that protects them.
+/// The ports of a NameNode that is about to start, and the secret and certificates that protect them.
 struct Ports {
     listener: TcpListener,
     metrics: Option<ReservedPort>,
     secret: Option<Secret>,
+    tls: TlsContext,
 }
 
 impl Ports {
     fn open(config: &Config) -> Result<Self, StartError> {
         let secret = config.cluster_secret().map_err(StartError::Config)?;
+        let tls = config.load_tls().map_err(|error| StartError::Config(error.to_string()))?;
         let listener = tcp::listen(&config.listen)?;
         let metrics = config.metrics_listen.as_deref().map(tcp::reserve).transpose()?;
-        Ok(Self { listener, metrics, secret })
+        Ok(Self { listener, metrics, secret, tls })
     }
 }
 
@@ -268,7 +275,8 @@ async fn lead_when_elected(
     loop {
         let lease = election.won().await;
         let lead = async {
-            let mut leader = Leader::start(options.clone(), election.store(lease)).await?;
+            let mut leader =
+                Leader::start(options.clone(), election.store(lease), shared.tls.clone()).await?;
             shared.set_leader(Some(&leader));
             Ok::<_, StartError>(leader.run().await?)
         };
@@ -323,8 +331,9 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 }
 
 fn admit(shared: &Arc<ServerState>, sessions: &mut JoinSet<()>, stream: TcpStream) {
-    // With a secret, the new connection may belong to a node, which is always accepted.
+    // With a secret, the new connection may belong to a node, which is always accepted. With TLS, the session sends the error.
     if shared.secret.is_none()
+        && !shared.tls.is_enabled()
         && shared.authenticated.load(Ordering::Relaxed) >= shared.authenticated_max
     {
         return drop(sessions.spawn(refuse(stream)));

@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use annulet_cluster::message::{Refusal, Registration, ToNode};
 use annulet_net::secret::{self, ServerHandshake};
-use annulet_net::tcp::{OwnedWriteHalf, TcpStream};
-use annulet_net::{FrameError, FrameReader, FrameWriter, LogRateLimiter, Permit, sanitize, tcp};
+use annulet_net::tcp::TcpStream;
+use annulet_net::{
+    FrameError, FrameReader, FrameWriter, LogRateLimiter, Permit, Stream, sanitize, tcp,
+};
 use annulet_resp::{Args, Error, ForeignProtocol, Limits, ProtocolError, Reply, Version};
 use annulet_ring::NodeRef;
 use bytes::Bytes;
+use tokio::io::WriteHalf;
 use tokio::sync::oneshot;
 
 use crate::command::{CHANNEL, Command};
@@ -60,7 +63,7 @@ struct Session {
     caller: String,
     version: Version,
     watcher: Option<TopologyWatcher>,
-    writer: FrameWriter<OwnedWriteHalf>,
+    writer: FrameWriter<WriteHalf<Stream>>,
 }
 
 /// Counts a connection as unauthenticated or authenticated, until it is dropped.
@@ -94,7 +97,9 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
     let caller = stream.peer_addr().map_or_else(|_| "?".to_owned(), |address| address.to_string());
     // Fails only for a broken connection, which the next read notices.
     let _ = tcp::tune(&stream);
-    let (read, write) = stream.into_split();
+    let accepted = tokio::time::timeout(shared.auth_timeout, shared.tls_acceptor.accept(stream));
+    let Ok(Some(stream)) = accepted.await else { return };
+    let (read, write) = tokio::io::split(stream);
     let handshake = ServerHandshake::new(shared.secret.clone());
     let limits = if handshake.is_authenticated() { LIMITS } else { UNAUTHENTICATED_LIMITS };
     let mut reader = FrameReader::new(read, limits);

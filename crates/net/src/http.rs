@@ -1,6 +1,6 @@
 //! An HTTP server that answers `GET` requests with short texts: metrics, and the health of a process.
 //!
-//! Each connection gets one response. Clients are not authenticated, so that the size of requests, the number of
+//! Each connection gets one response. Clients need not be authenticated, so that the size of requests, the number of
 //! connections and their duration are limited. Everything runs on a thread of its own: a slow page delays only others
 //! of this port.
 
@@ -22,6 +22,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
 use crate::tcp::{ReservedPort, TcpListener, TcpStream};
+use crate::tls::{TlsAcceptor, TlsContext};
 use crate::{ConnectionLimiter, task};
 
 /// The largest size of a request line and its headers.
@@ -33,6 +34,8 @@ const CONNECTIONS_MAX: usize = 64;
 /// Pause after an accept that failed, mostly because there are no file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The pages that need no client certificate, since the probes of Kubernetes and load balancers have none.
+const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 /// The content type of Prometheus's text format.
 const TEXT_PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -63,24 +66,30 @@ impl Response {
 ///
 /// # Errors
 /// When the thread cannot be spawned.
-pub fn serve<P>(port: ReservedPort, mut stop: watch::Receiver<bool>, page: P) -> io::Result<()>
+pub fn serve<P>(
+    port: ReservedPort,
+    tls: &TlsContext,
+    mut stop: watch::Receiver<bool>,
+    page: P,
+) -> io::Result<()>
 where
     P: Fn(&str) -> Option<Response> + Send + 'static,
 {
+    let acceptor = TlsAcceptor::for_http(tls);
     task::thread("annulet-http", async move || {
         let listener = match port.listen() {
             Ok(listener) => listener,
             Err(error) => return tracing::error!(%error, "cannot open the metrics port"),
         };
         tokio::select! {
-            () = accept(&listener, Rc::new(page)) => {}
+            () = accept(&listener, &acceptor, Rc::new(page)) => {}
             // Fails only when the process ends.
             _ = stop.wait_for(|stop| *stop) => {}
         }
     })
 }
 
-async fn accept<P>(listener: &TcpListener, page: Rc<P>)
+async fn accept<P>(listener: &TcpListener, acceptor: &TlsAcceptor, page: Rc<P>)
 where
     P: Fn(&str) -> Option<Response> + 'static,
 {
@@ -91,10 +100,11 @@ where
             continue;
         };
         let (permit, page) = (limiter.acquire(address.ip()), Rc::clone(&page));
+        let acceptor = acceptor.clone();
         tokio::task::spawn_local(async move {
             // Clients that send no request in time, or close the connection, get no response.
             tokio::select! {
-                _ = tokio::time::timeout(EXCHANGE_TIMEOUT, respond(stream, &*page)) => {}
+                _ = tokio::time::timeout(EXCHANGE_TIMEOUT, respond(stream, &acceptor, &*page)) => {}
                 () = permit.revoked() => {}
             }
         });
@@ -103,11 +113,18 @@ where
 
 /// Serves one request, and waits until the client closes the connection.
 async fn respond(
-    mut stream: TcpStream,
+    stream: TcpStream,
+    acceptor: &TlsAcceptor,
     page: &impl Fn(&str) -> Option<Response>,
 ) -> io::Result<u64> {
+    let mut stream = acceptor.accept(stream).await.ok_or(io::ErrorKind::PermissionDenied)?;
+    let lacks_certificate = acceptor.lacks_certificate(&stream);
     let service = service_fn(|request| {
         let Response { status, text } = match *request.method() {
+            _ if lacks_certificate && !HEALTH_PATHS.contains(&request.uri().path()) => Response {
+                status: StatusCode::FORBIDDEN,
+                text: "this page requires a client certificate\n".to_owned(),
+            },
             Method::GET | Method::HEAD => {
                 page(request.uri().path()).unwrap_or_else(|| Response::error(StatusCode::NOT_FOUND))
             }

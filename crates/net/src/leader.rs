@@ -12,7 +12,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::Stream;
 use crate::tcp::{self, TcpStream};
+use crate::tls::{RESP_REFUSAL, TlsContext};
 
 /// Pause before an address is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,7 +49,7 @@ pub fn is_host_and_port(address: &str) -> bool {
 /// What a task of the search has found.
 enum Finding {
     Resolved { name: String, addresses: io::Result<Vec<SocketAddr>> },
-    Leader(TcpStream),
+    Leader(Stream),
     Standby { address: SocketAddr, answer: String },
     Failed { address: SocketAddr, error: io::Error },
 }
@@ -65,16 +67,17 @@ enum Candidate {
 ///
 /// # Errors
 /// As soon as all addresses have failed, or after `timeout` if one is silent or a stand-by (`ResourceBusy`). With several addresses, the text
-/// has the reason for each.
-pub async fn connect(addresses: &str, timeout: Duration) -> io::Result<TcpStream> {
-    search(addresses, timeout, |name| async move { tcp::resolve(&name).await }).await
+/// has the reason for each. `PermissionDenied`: the TLS settings of the two sides do not match.
+pub async fn connect(addresses: &str, tls: &TlsContext, timeout: Duration) -> io::Result<Stream> {
+    search(addresses, tls, timeout, |name| async move { tcp::resolve(&name).await }).await
 }
 
 async fn search<F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static>(
     addresses: &str,
+    tls: &TlsContext,
     timeout: Duration,
     resolver: impl Fn(String) -> F,
-) -> io::Result<TcpStream> {
+) -> io::Result<Stream> {
     let (findings, mut found) = mpsc::channel(CANDIDATES_MAX);
     // Dropping the set ends all tasks.
     let mut tasks = JoinSet::new();
@@ -107,10 +110,12 @@ async fn search<F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static
                     candidates.remove(&name);
                 }
                 for address in addresses {
-                    if asked.len() < CANDIDATES_MAX && !asked.contains(&address) {
+                    // A certificate may be valid for only one of two names with the same address.
+                    let is_new = tls.is_enabled() || !asked.contains(&address);
+                    if is_new && asked.len() < CANDIDATES_MAX {
                         asked.push(address);
                         candidates.insert(address.to_string(), Candidate::Pending);
-                        tasks.spawn(poll(address, findings.clone()));
+                        tasks.spawn(poll(name.clone(), address, tls.clone(), findings.clone()));
                     }
                 }
             }
@@ -137,10 +142,10 @@ async fn resolve(
     let _ = findings.send(Finding::Resolved { name, addresses }).await;
 }
 
-/// Asks one address again and again, until it leads.
-async fn poll(address: SocketAddr, findings: mpsc::Sender<Finding>) {
+/// Asks one address of `name` again and again, until it leads.
+async fn poll(name: String, address: SocketAddr, tls: TlsContext, findings: mpsc::Sender<Finding>) {
     loop {
-        let finding = match wait_until_leading(address, &findings).await {
+        let finding = match wait_until_leading(&name, address, &tls, &findings).await {
             Ok(stream) => return drop(findings.send(Finding::Leader(stream)).await),
             Err(error) => Finding::Failed { address, error },
         };
@@ -150,11 +155,14 @@ async fn poll(address: SocketAddr, findings: mpsc::Sender<Finding>) {
 }
 
 async fn wait_until_leading(
+    name: &str,
     address: SocketAddr,
+    tls: &TlsContext,
     findings: &mpsc::Sender<Finding>,
-) -> io::Result<TcpStream> {
-    let mut stream = TcpStream::connect(address).await?;
+) -> io::Result<Stream> {
+    let stream = TcpStream::connect(address).await?;
     tcp::tune(&stream)?;
+    let mut stream = tls.handshake(name, stream).await?;
     loop {
         stream.write_all(b"*1\r\n$4\r\nPING\r\n").await?;
         let line = read_line(&mut stream).await?;
@@ -163,6 +171,10 @@ async fn wait_until_leading(
             ("-NOTLEADER", answer) => {
                 let _ = findings.send(Finding::Standby { address, answer: answer.into() }).await;
                 tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            _ if line == RESP_REFUSAL.trim_end() => {
+                let reason = "it requires TLS; set the TLS options, such as --tls-ca-cert-file";
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
             }
             _ if line.starts_with('-') => return Err(io::Error::other(&line[1..])),
             _ => {
@@ -174,7 +186,7 @@ async fn wait_until_leading(
 }
 
 /// Reads an answer up to its first control character, and at most [`ANSWER_BYTES_MAX`] bytes.
-async fn read_line(stream: &mut TcpStream) -> io::Result<String> {
+async fn read_line(stream: &mut Stream) -> io::Result<String> {
     let (mut buffer, mut length) = ([0; ANSWER_BYTES_MAX], 0);
     while length < buffer.len() && !buffer[..length].contains(&b'\n') {
         match stream.read(&mut buffer[length..]).await? {
@@ -209,7 +221,10 @@ fn search_error(candidates: BTreeMap<String, Candidate>, timeout: Duration) -> i
     let reasons: Vec<String> =
         errors.iter().map(|(address, it)| format!("{address}: {it}")).collect();
     let kinds = || errors.values().map(io::Error::kind);
-    let kind = match kinds().find(|it| *it == io::ErrorKind::ResourceBusy) {
+    let kind = match [io::ErrorKind::ResourceBusy, io::ErrorKind::PermissionDenied]
+        .into_iter()
+        .find(|kind| kinds().any(|it| it == *kind))
+    {
         Some(kind) => kind,
         None if kinds().all(|it| it == io::ErrorKind::ConnectionRefused) => {
             io::ErrorKind::ConnectionRefused

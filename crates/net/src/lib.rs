@@ -17,10 +17,13 @@ pub mod secret;
 pub mod settings;
 #[cfg(annulet_sim)]
 pub mod sim;
+mod stream;
 pub mod task;
 pub mod tcp;
+pub mod tls;
 
 pub use backoff::Backoff;
 pub use frames::{FrameError, FrameReader, FrameWriter};
 pub use limiter::{ConnectionLimiter, Permit};
 pub use log::{LogRateLimiter, sanitize};
+pub use stream::{DetachedStream, Stream};

@@ -14,8 +14,8 @@ use self::real as system;
 use self::sim as system;
 
 pub use self::system::{
-    DetachedStream, OwnedReadHalf, OwnedWriteHalf, ReservedPort, TcpListener, TcpStream, all_sent,
-    descriptor, is_loopback, limit_unsent, reserve, tune,
+    DetachedTcpStream, ReservedPort, TcpListener, TcpStream, all_sent, descriptor, is_loopback,
+    limit_unsent, reserve, tune,
 };
 
 use std::io;

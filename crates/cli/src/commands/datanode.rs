@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::Addresses;
 use annulet_datanode::{Config, DataNode, DrainError, StartError, Workers};
+use annulet_net::tls::ClientAuth;
 
 use crate::args::DatanodeArgs;
 use crate::config;
@@ -21,9 +22,8 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
     let cannot_start = |error| CliError::Failed(format!("cannot start: {error}"));
     let mut signals = StopSignals::listen(HangupAction::Ignore).map_err(cannot_start)?;
     let workers = Workers::start(config.threads).map_err(cannot_start)?;
-    let namenode = config.namenode.clone();
-    let node = DataNode::start(config, workers).map_err(start_error)?;
-    tracing::info!("registering with the NameNode at {namenode}");
+    let node = DataNode::start(config.clone(), workers).map_err(start_error)?;
+    tracing::info!("registering with the NameNode at {}", config.namenode);
     tokio::select! {
         opened = node.opened() => opened.map_err(start_error)?,
         signal = stop_request(&mut signals, &node) => {
@@ -31,7 +31,7 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
             return node.close().await.map_err(unsynced_error);
         }
     }
-    announce(&banner(&node));
+    announce(&banner(&node, &config));
     tokio::select! {
         summary = node.finished() => {
             announce(&summary);
@@ -89,7 +89,7 @@ fn settings(args: &DatanodeArgs) -> CliResult<Config> {
         ("spill_max", args.spill_max.clone()),
         ("weight", args.weight.map(|weight| weight.to_string())),
     ];
-    let flags = [&flags, &args.other.values[..]].concat();
+    let flags = [&flags[..], &args.tls.settings(), &args.other.values[..]].concat();
     let config = config::load("DATANODE", args.config.as_deref(), &flags)?;
     Ok(Config { secret: secret::load(args.secret_file.as_deref())?, ..config })
 }
@@ -124,23 +124,28 @@ async fn leave(node: &DataNode, timeout: Duration) -> CliResult {
     }
 }
 
-fn banner(node: &DataNode) -> String {
+fn banner(node: &DataNode, config: &Config) -> String {
     let addresses = node.addresses();
     let drain = match addresses.drain.as_str() {
         "" if node.is_persistent() => "annulet drain".to_owned(),
         "" => "Ctrl-C or SIGTERM".to_owned(),
         address => format!("telnet {}, then k", address.replace(':', " ")),
     };
-    let ports = client_ports(addresses);
+    let ports = client_ports(addresses, config);
     format!("annulet DataNode {} is open\n{ports}to drain it: {drain}", addresses.client)
 }
 
 /// Returns one line for each client port that is open: how to connect, and which applications it suits.
-pub(super) fn client_ports(addresses: &Addresses) -> String {
+pub(super) fn client_ports(addresses: &Addresses, config: &Config) -> String {
     let line = |name: &str, address: &str, flag: &str, suits: &str| match address {
         "" => String::new(),
         _ => format!("  {name:<14}  {}{flag:<3}  {suits}\n", redis_cli(address)),
     };
+    let tls = config.tls_ca_cert_file.as_ref().map_or_else(String::new, |ca| {
+        let is_mutual = config.tls_auth_clients == ClientAuth::Required;
+        let identity = if is_mutual { " --cert FILE --key FILE" } else { "" };
+        format!("  all with TLS    add --tls --cacert {}{identity}\n", ca.display())
+    });
     let Addresses { client, unsharded, cluster, .. } = addresses;
     line("sharded port", client, "", "caches, sessions: keys are spread over all nodes")
         + &line(
@@ -155,6 +160,7 @@ pub(super) fn client_ports(addresses: &Addresses) -> String {
             " -c",
             "Redis Cluster clients: the keys of the sharded port",
         )
+        + &tls
 }
 
 /// Returns the command that connects to `address`.

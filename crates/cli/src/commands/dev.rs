@@ -34,6 +34,8 @@ const IGNORED_VARIABLES: &[&str] = &[
     "ANNULET_NAMENODE__BOOTSTRAP_NODES",
     "ANNULET_NAMENODE__FORMATION_NODES",
     "ANNULET_NAMENODE__DATA_DIR",
+    "ANNULET_NAMENODE__TLS_CERT_FILE",
+    "ANNULET_NAMENODE__TLS_AUTH_CLIENTS",
 ];
 
 pub(crate) async fn run(args: &DevArgs) -> CliResult {
@@ -46,12 +48,19 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
     }
     let mut signals =
         StopSignals::listen(HangupAction::Terminate).map_err(|error| cannot_start(&error))?;
-    let (mut namenode, nodes) = start(args).await?;
+    let flags = [
+        ("spill_dir", args.spill_dir.clone()),
+        ("spill_max", args.spill_max.clone()),
+        ("tls_auth_clients", args.tls_auth_clients.clone()),
+    ];
+    let common: Config =
+        config::load("DATANODE", None, &[&flags[..], &args.tls.settings()].concat())?;
+    let (mut namenode, nodes) = start(args, &common).await?;
     let reason = tokio::select! {
         signal = signals.next() => signal.to_string(),
         () = shutdown_requested(&nodes) => "SHUTDOWN".to_owned(),
         ended = namenode.ended() => return ended.map_err(|error| CliError::Failed(format!("the NameNode stopped: {error}"))),
-        error = announce_when_open(args, &nodes) => return Err(error),
+        error = announce_when_open(args, &common, &nodes) => return Err(error),
     };
     let persistent = nodes.iter().filter(|node| node.is_persistent());
     // All clients first: one node may still need another for its last replies.
@@ -80,7 +89,7 @@ async fn shutdown_requested(nodes: &[DataNode]) {
 }
 
 /// Prints the addresses when all nodes are open. Returns only if one cannot start.
-async fn announce_when_open(args: &DevArgs, nodes: &[DataNode]) -> CliError {
+async fn announce_when_open(args: &DevArgs, common: &Config, nodes: &[DataNode]) -> CliError {
     // At once, since a node that cannot start may keep the others from opening.
     let mut openings: Vec<_> = nodes.iter().map(|node| Box::pin(node.opened())).collect();
     let failure = std::future::poll_fn(|context| {
@@ -97,7 +106,7 @@ async fn announce_when_open(args: &DevArgs, nodes: &[DataNode]) -> CliError {
         return cannot_start(&error);
     }
     if let Some(first) = nodes.first() {
-        announce(&banner(args, first.addresses(), &namenode_address(args), &program()));
+        announce(&banner(args, common, first.addresses(), &namenode_address(args), &program()));
     }
     std::future::pending().await
 }
@@ -127,12 +136,10 @@ fn node_directory(directory: &Path, number: u16) -> PathBuf {
     directory.join(format!("node-{number}"))
 }
 
-/// Starts the NameNode and the DataNodes.
-async fn start(args: &DevArgs) -> CliResult<(NameNode, Vec<DataNode>)> {
+/// Starts the NameNode and the DataNodes, which have the settings `common`.
+async fn start(args: &DevArgs, common: &Config) -> CliResult<(NameNode, Vec<DataNode>)> {
     let namenode = namenode_address(args);
     let secret = secret::load(None)?;
-    let flags = [("spill_dir", args.spill_dir.clone()), ("spill_max", args.spill_max.clone())];
-    let common: Config = config::load("DATANODE", None, &flags)?;
     let defaults: annulet_namenode::Config = config::load("NAMENODE", None, &[])?;
     let settings = annulet_namenode::Config {
         replicas: args.replicas.map_or(defaults.replicas, usize::from),
@@ -141,6 +148,12 @@ async fn start(args: &DevArgs) -> CliResult<(NameNode, Vec<DataNode>)> {
         bootstrap_nodes: usize::from(args.nodes),
         secret: secret.clone(),
         password_secret: secret::from_password(),
+        tls_cert_file: common.tls_cert_file.clone(),
+        tls_key_file: common.tls_key_file.clone(),
+        tls_ca_cert_file: common.tls_ca_cert_file.clone(),
+        tls_server_name: common.tls_server_name.clone(),
+        tls_auth_clients: common.tls_auth_clients,
+        tls_allow_plaintext: common.tls_allow_plaintext,
         ..defaults
     };
     for name in IGNORED_VARIABLES.iter().filter(|name| std::env::var_os(name).is_some()) {
@@ -197,25 +210,36 @@ fn shifted(address: &str, distance: u16) -> String {
 }
 
 /// Returns the start message. `addresses` are those of the first node.
-fn banner(args: &DevArgs, addresses: &Addresses, namenode: &str, annulet: &str) -> String {
+fn banner(
+    args: &DevArgs,
+    common: &Config,
+    addresses: &Addresses,
+    namenode: &str,
+    annulet: &str,
+) -> String {
     let (first, last) = (args.port, args.port + args.nodes - 1);
     let ports = if first == last { first.to_string() } else { format!("{first} to {last}") };
     let another = last + 1;
+    let tls = args.tls.command_line();
+    let auth = args
+        .tls_auth_clients
+        .as_ref()
+        .map_or_else(String::new, |it| format!(" --tls-auth-clients {it}"));
     let kept = args
         .data_dir
         .as_ref()
         .map_or("nothing is kept".to_owned(), |it| format!("the data stays in {}", it.display()));
     let drain = match addresses.drain.as_str() {
-        "" => format!("{annulet} drain 127.0.0.1:{last} --namenode {namenode}"),
+        "" => format!("{annulet} drain 127.0.0.1:{last} --namenode {namenode}{tls}"),
         address => format!("telnet {}    then k", shifted(address, last - first).replace(':', " ")),
     };
     format!(
         "annulet dev: NameNode on {namenode}, DataNodes on ports {ports}; Ctrl-C stops all, {kept}\n\n\
          {}\n\
-         \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}\n\
+         \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}{tls}{auth}\n\
          \x20 drain one   {drain}\n\
-         \x20 look at it  {annulet} status --namenode {namenode}    (also nodes, ring, watch)\n",
-        client_ports(addresses),
+         \x20 look at it  {annulet} status --namenode {namenode}{tls}    (also nodes, ring, watch)\n",
+        client_ports(addresses, common),
     )
 }
 
@@ -237,8 +261,10 @@ mod tests {
             fsync: None,
             spill_dir: None,
             spill_max: None,
+            tls: Default::default(),
+            tls_auth_clients: None,
         };
-        let text = banner(&args, &addresses, "127.0.0.1:8000", "annulet");
+        let text = banner(&args, &config, &addresses, "127.0.0.1:8000", "annulet");
         for part in [
             "DataNodes on ports 8001 to 8003",
             " sharded port    redis-cli -p 8001     caches",

@@ -9,6 +9,7 @@ use std::time::Duration;
 use annulet_client::{CallError, Connection};
 use annulet_commands::{CommandArgs, RestorePlan, has_idempotent_ids};
 use annulet_net::clock;
+use annulet_net::tls::TlsOptions;
 use tokio::sync::watch;
 
 use crate::error::{CliError, CliResult};
@@ -63,7 +64,13 @@ struct Import<'a> {
 }
 
 pub(crate) async fn run(args: &ImportArgs) -> CliResult {
-    let source = Source::parse(&args.url, args.source_password.as_deref())?;
+    let tls = TlsOptions {
+        ca_cert_file: args.source_tls_ca_cert_file.clone(),
+        cert_file: args.source_tls_cert_file.clone(),
+        key_file: args.source_tls_key_file.clone(),
+        server_name: args.source_tls_server_name.clone(),
+    };
+    let source = Source::parse(&args.url, args.source_password.as_deref(), tls)?;
     let (stop, node, keyspace) =
         (&StopRequest::listen(deadlines::RESUME_ADVICE)?, &args.load.node, args.keyspace);
     let mut target = Target::connect(node, keyspace).await?;

@@ -26,6 +26,7 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
         StopSignals::listen(HangupAction::Ignore).map_err(|error| cannot_start(&error))?;
     // Checked first, so that a NameNode that cannot start leaves nothing on disk.
     config.cluster_secret().map_err(CliError::Usage)?;
+    config.load_tls().map_err(|error| CliError::Usage(error.to_string()))?;
     drop(tcp::reserve(&config.listen).map_err(|error| cannot_start(&error))?);
     let banner = banner(&config, &program());
     let (started, location) = match config.etcd {
@@ -70,7 +71,7 @@ fn settings(args: &NamenodeArgs) -> CliResult<Config> {
         ("data_dir", args.data_dir.clone()),
         ("etcd", args.etcd.clone()),
     ];
-    let flags = [&flags, &args.other.values[..]].concat();
+    let flags = [&flags[..], &args.tls.settings(), &args.other.values[..]].concat();
     let config = config::load("NAMENODE", args.config.as_deref(), &flags)?;
     let secret = secret::load(args.secret_file.as_deref())?;
     Ok(Config { secret, password_secret: secret::from_password(), ..config })
@@ -95,7 +96,12 @@ fn banner(config: &Config, annulet: &str) -> String {
     };
     let standbys =
         if config.etcd.is_some() { "\n(give --namenode all NameNodes, with commas)" } else { "" };
-    format!("annulet NameNode on {listen}, data in {data_dir}\nadd a node: {hint}{standbys}")
+    let tls = if config.tls_cert_file.is_some() {
+        "\n(add its --tls-cert-file, --tls-key-file and --tls-ca-cert-file)"
+    } else {
+        ""
+    };
+    format!("annulet NameNode on {listen}, data in {data_dir}\nadd a node: {hint}{standbys}{tls}")
 }
 
 #[cfg(test)]
@@ -118,6 +124,7 @@ mod tests {
     fn flags_reach_the_settings() {
         let args = NamenodeArgs {
             other: Default::default(),
+            tls: Default::default(),
             config: None,
             listen: Some("127.0.0.1:9".to_owned()),
             data_dir: Some("d".to_owned()),

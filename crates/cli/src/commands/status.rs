@@ -50,6 +50,7 @@ async fn wait(args: &StatusArgs) -> CliResult {
             Ok(Ok((status, document))) => {
                 latest = LastPoll::Unsettled { status: Box::new(status), document }
             }
+            Ok(Err(error @ CliError::Usage(_))) => return Err(error),
             Ok(Err(error)) => {
                 namenode = None;
                 latest = LastPoll::Failed(error.to_string());

@@ -49,12 +49,12 @@ async fn departures(args: &AdminArgs, change: &Change) -> Vec<DepartureReason> {
 }
 
 async fn connect(args: &AdminArgs) -> CliResult<Client> {
-    let mut options = Options::new().connect_on_demand();
+    let mut options = Options::new().connect_on_demand().tls(args.tls.client_context()?);
     if let Some(secret) = secret::for_admin_command(args.secret_file.as_deref())? {
         options = options.cluster_secret(secret);
     }
     // The library would give up before an election has ended.
-    connect_to_leader(&args.namenode).await?;
+    connect_to_leader(args).await?;
     options.connect([&args.namenode]).await.map_err(|error| connect_error(&args.namenode, &error))
 }
 

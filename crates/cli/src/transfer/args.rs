@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 use crate::args::host_port;
+use crate::tls::TlsArgs;
 
 /// The DataNode through which keys are read or written.
 #[derive(Debug, Args)]
@@ -19,6 +20,8 @@ pub(crate) struct NodeArgs {
     /// annulet's password for clients
     #[arg(long, env = "ANNULET_DATANODE__REQUIREPASS", hide_env_values = true)]
     pub(crate) password: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
 }
 
 #[derive(Debug, Args)]
@@ -62,7 +65,7 @@ pub(crate) struct RestoreArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// A Redis or Valkey server, or any node of a Redis Cluster: redis://USER:PASSWORD@HOST:PORT; only HOST is required
+    /// A Redis or Valkey server, or any node of a Redis Cluster: redis://USER:PASSWORD@HOST:PORT; only HOST is required. With TLS: rediss://
     pub(crate) url: String,
     /// The keyspace to fill
     #[arg(long, default_value = "sharded")]
@@ -73,6 +76,18 @@ pub(crate) struct ImportArgs {
     /// The password of the source, if the URL has none
     #[arg(long, value_name = "PASSWORD", env = "ANNULET_SOURCE_PASSWORD", hide_env_values = true)]
     pub(crate) source_password: Option<String>,
+    /// PEM file with the CAs of the source's certificates [default: those of the system]
+    #[arg(long, value_name = "FILE", help_heading = "TLS of the source")]
+    pub(crate) source_tls_ca_cert_file: Option<PathBuf>,
+    /// PEM file with a client certificate for the source
+    #[arg(long, value_name = "FILE", help_heading = "TLS of the source")]
+    pub(crate) source_tls_cert_file: Option<PathBuf>,
+    /// PEM file with the key of that certificate
+    #[arg(long, value_name = "FILE", help_heading = "TLS of the source")]
+    pub(crate) source_tls_key_file: Option<PathBuf>,
+    /// Name for which the certificates of the source's nodes must be valid [default: the host of each]
+    #[arg(long, value_name = "NAME", help_heading = "TLS of the source")]
+    pub(crate) source_tls_server_name: Option<String>,
     #[command(flatten)]
     pub(crate) load: LoadArgs,
 }

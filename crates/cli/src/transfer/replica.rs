@@ -7,8 +7,8 @@ use std::io::{self, BufRead, Read, Write};
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection};
+use annulet_net::Stream;
 use annulet_net::clock;
-use annulet_net::tcp::TcpStream;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 
@@ -25,7 +25,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// The length of the mark that ends a snapshot of unknown length, in bytes.
 const END_MARK_BYTES: usize = 40;
 
-type Link = BufReader<TcpStream>;
+type Link = BufReader<Stream>;
 
 /// What the task and its owner tell each other. Offsets are positions in the replication stream.
 #[derive(Default)]

@@ -4,7 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
-use annulet_net::tcp::{self, TcpStream};
+use annulet_net::Stream;
+use annulet_net::tls::{TlsContext, TlsOptions};
 use percent_encoding::percent_decode_str;
 
 use super::target::{CONNECT_TIMEOUT, KeyCounts};
@@ -15,13 +16,14 @@ use crate::error::{CliError, CliResult};
 pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Source {
     pub(crate) address: String,
     /// The arguments of AUTH; empty without a password.
     credentials: Vec<Vec<u8>>,
     /// The slots of a primary of a cluster, as CLUSTER NODES lists them.
     slots: Option<String>,
+    tls: TlsContext,
 }
 
 /// The state of a source at one moment, which is never within a transaction.
@@ -34,14 +36,19 @@ pub(crate) struct SourceState {
 }
 
 impl Source {
-    /// Reads `redis://USER:PASSWORD@HOST:PORT`. `password` counts if the URL has none.
-    pub(crate) fn parse(url: &str, password: Option<&str>) -> CliResult<Self> {
+    /// Reads `redis://USER:PASSWORD@HOST:PORT`, or `rediss://` with TLS. `password` counts if the URL has none.
+    pub(crate) fn parse(url: &str, password: Option<&str>, tls: TlsOptions) -> CliResult<Self> {
         // The URL is not repeated, since it may hold a password.
         let wrong = |reason: &str| CliError::Usage(format!("wrong URL: {reason}"));
-        let rest = match url.split_once("://") {
-            Some(("redis" | "valkey", rest)) => rest,
-            Some(("rediss" | "valkeys", _)) => {
-                return Err(wrong("TLS is not supported; use a tunnel such as stunnel"));
+        let (rest, tls) = match url.split_once("://") {
+            Some(("redis" | "valkey", rest)) if tls == TlsOptions::default() => {
+                (rest, TlsContext::default())
+            }
+            Some(("redis" | "valkey", _)) => {
+                return Err(wrong("the --source-tls options need rediss://"));
+            }
+            Some(("rediss" | "valkeys", rest)) => {
+                (rest, TlsContext::client(tls).map_err(|it| CliError::Usage(it.to_string()))?)
             }
             _ => return Err(wrong("expected redis://HOST:PORT")),
         };
@@ -61,12 +68,12 @@ impl Source {
         let credentials = [percent_decode_str(user).collect(), password];
         let credentials =
             credentials.into_iter().filter(|word: &Vec<u8>| !word.is_empty()).collect();
-        Ok(Self { address, credentials, slots: None })
+        Ok(Self { address, credentials, slots: None, tls })
     }
 
     /// Opens a connection and authenticates it.
-    pub(crate) async fn connect(&self) -> Result<TcpStream, CallError> {
-        let mut stream = tcp::connect(&self.address, CONNECT_TIMEOUT).await?;
+    pub(crate) async fn connect(&self) -> Result<Stream, CallError> {
+        let mut stream = self.tls.connect(&self.address, CONNECT_TIMEOUT).await?;
         if !self.credentials.is_empty() {
             let auth = [&[b"AUTH".to_vec()], &self.credentials[..]].concat();
             Connection::over(&mut stream).with_call_timeout(SOURCE_TIMEOUT).call(&auth).await?;
@@ -127,6 +134,14 @@ impl Source {
     pub(crate) fn failed(&self, error: &CallError) -> CliError {
         let advice = match error {
             CallError::Server(error) if error.code == "NOAUTH" => "; set ANNULET_SOURCE_PASSWORD",
+            CallError::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                " (see the --source-tls options)"
+            }
+            CallError::Io(error)
+                if error.kind() == io::ErrorKind::ConnectionReset && !self.tls.is_enabled() =>
+            {
+                "; if it has TLS, use rediss://"
+            }
             _ => "",
         };
         CliError::Failed(format!("cannot use the source {}: {error}{advice}", self.address))
@@ -177,12 +192,12 @@ mod tests {
             ("redis://:a%40b@host:1", Some("p"), "host:1 a@b"),
             ("valkey://u:a:@/b@host:1", None, "host:1 u,a:@/b"),
         ] {
-            let source = Source::parse(url, password).unwrap();
+            let source = Source::parse(url, password, TlsOptions::default()).unwrap();
             let credentials = String::from_utf8(source.credentials.join(&b',')).unwrap();
             assert_eq!(format!("{} {credentials}", source.address), expected);
         }
-        for url in ["host:1", "rediss://host", "redis://host/2", "redis://"] {
-            assert!(Source::parse(url, None).is_err(), "{url}");
+        for url in ["host:1", "https://host", "redis://host/2", "redis://"] {
+            assert!(Source::parse(url, None, TlsOptions::default()).is_err(), "{url}");
         }
     }
 }

@@ -48,6 +48,8 @@ impl Target {
         let failed = |reason: &str| {
             CliError::Failed(format!("cannot use the {keyspace} port at {address}: {reason}"))
         };
+        // A bad file is a usage error, and no fault of the port.
+        args.tls.client_context()?;
         let opened = open(&address, args).await;
         let (connection, info) =
             opened.map_err(|reason| failed(&format!("{reason}; the port is set by {flag}")))?;
@@ -200,8 +202,10 @@ impl Target {
 
 /// Connects to a port and authenticates. Returns the connection with its reply to INFO, or the reason for a failure.
 pub(super) async fn open(address: &str, args: &NodeArgs) -> Result<(Connection, Value), String> {
-    let mut connection =
-        Connection::connect(address, CONNECT_TIMEOUT).await.map_err(|it| it.to_string())?;
+    let tls = args.tls.client_context().map_err(|it| it.to_string())?;
+    let mut connection = Connection::connect_with(address, &tls, CONNECT_TIMEOUT)
+        .await
+        .map_err(|it| it.to_string())?;
     let mut info = connection.call(&["INFO"]).await;
     if matches!(&info, Err(CallError::Server(error)) if error.code == "NOAUTH") {
         let missing = "it needs a password; set ANNULET_DATANODE__REQUIREPASS";

@@ -58,6 +58,7 @@ mod slow_readers;
 mod spill;
 mod stalled_migration;
 mod status;
+mod tls;
 mod topology_watch;
 mod transactions;
 mod unsharded;

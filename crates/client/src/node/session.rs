@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_net::tcp::TcpStream;
+use annulet_net::Stream;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
@@ -110,8 +110,8 @@ impl Session {
     }
 
     /// Uses one connection until it ends.
-    pub(crate) async fn run(&mut self, stream: TcpStream) -> ConnectionOutcome {
-        let (reader, writer) = stream.into_split();
+    pub(crate) async fn run(&mut self, stream: Stream) -> ConnectionOutcome {
+        let (reader, writer) = tokio::io::split(stream);
         self.serve(reader, writer).await
     }
 

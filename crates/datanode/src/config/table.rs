@@ -9,6 +9,7 @@ use annulet_commands::EventClasses;
 use annulet_net::process;
 use annulet_net::secret::Secret;
 use annulet_net::settings::{boolean, duration, integer, path, string};
+use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext, TlsOptions, TlsServerOptions};
 use annulet_store::SPILLED_VALUE_BYTES_MAX;
 
 use super::eviction_policy::EvictionPolicy;
@@ -81,6 +82,19 @@ annulet_net::settings! {
         /// Delay before the next request of a client that has sent several wrong passwords, in milliseconds.
         auth_failure_delay_ms: u64 = 1000, duration(0);
 
+        /// PEM file with the certificate of this process, followed by intermediate ones. With it, connections use TLS.
+        tls_cert_file: Option<PathBuf> = None, path;
+        /// PEM file with the key of `tls_cert_file`.
+        tls_key_file: Option<PathBuf> = None, path;
+        /// PEM file with the CAs that issue the certificates of nodes and clients.
+        tls_ca_cert_file: Option<PathBuf> = None, path;
+        /// The name for which the certificates of all nodes must be valid; by default the host in the address of each.
+        tls_server_name: Option<String> = None, string;
+        /// Whether clients and other nodes need a certificate: "no", "optional" or "yes".
+        tls_auth_clients: ClientAuth = ClientAuth::No, ClientAuth::parse;
+        /// Accepts plaintext too, and uses it with nodes that have no TLS: for switching a running cluster over.
+        tls_allow_plaintext: bool = false, boolean;
+
         /// The largest number of client connections.
         maxclients | clients_max: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
         /// Seconds after which an idle client is closed; 0 = never.
@@ -133,6 +147,25 @@ annulet_net::settings! {
 }
 
 impl Config {
+    /// Loads the certificates, if there are any, of a node that announces `peer_address` to other nodes.
+    ///
+    /// # Errors
+    /// When the TLS settings are incomplete, or a file cannot be used.
+    pub(crate) fn load_tls(&self, peer_address: &str) -> Result<TlsContext, TlsConfigError> {
+        let options = TlsOptions {
+            ca_cert_file: self.tls_ca_cert_file.clone(),
+            cert_file: self.tls_cert_file.clone(),
+            key_file: self.tls_key_file.clone(),
+            server_name: self.tls_server_name.clone(),
+        };
+        let server = TlsServerOptions {
+            client_auth: self.tls_auth_clients,
+            allow_plaintext: self.tls_allow_plaintext,
+            address: Some(peer_address.to_owned()),
+        };
+        TlsContext::server(options, server)
+    }
+
     /// Returns `maxmemory` in bytes; `None` for "auto".
     pub(crate) fn maxmemory_bytes(&self) -> Option<u64> {
         size::memory_or_percent(&self.maxmemory, process::memory_limit_bytes())

@@ -93,13 +93,13 @@ impl Server for ServerView<'_> {
             ),
             ("hz", text("10")),
             ("latency-tracking", text("yes")),
-            ("port", port),
+            ("port", port.clone()),
             ("proto-max-bulk-len", text("536870912")),
             ("replica-read-only", text("yes")),
             ("save", String::new()),
             ("slave-read-only", text("yes")),
             ("tcp-keepalive", text("300")),
-            ("tls-port", text("0")),
+            ("tls-port", if self.node.tls.is_enabled() { port } else { text("0") }),
         ];
         settings.extend(settings::current_values(self.node, self.mode));
         settings.sort_unstable_by_key(|(name, _)| *name);

@@ -465,7 +465,8 @@ pub(crate) async fn open(
         .await
         .map_err(|error| error.to_string())?;
     tcp::limit_unsent(&stream).map_err(|error| error.to_string())?;
-    let mut socket = Socket::new(stream);
+    let stream = node.tls.handshake(&member.addresses.peer, stream).await;
+    let mut socket = Socket::new(stream.map_err(|error| error.to_string())?);
     let greeting =
         PeerGreeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.me(), purpose };
     if let Some(secret) = &node.secret {

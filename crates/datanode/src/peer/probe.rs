@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::message::MemberState;
 use annulet_net::tcp;
+use annulet_net::tls::TlsContext;
 use annulet_resp::write_request;
 use bytes::BytesMut;
 use tokio::task::JoinSet;
@@ -30,7 +31,7 @@ pub(crate) async fn has_staying_peer(node: &Node) -> bool {
     for member in node.view().members() {
         let takes_slots = matches!(member.state, MemberState::Joining | MemberState::Active);
         if takes_slots && member.node.id != node.resolved.id {
-            probes.spawn(is_staying(member.addresses.peer.clone()));
+            probes.spawn(is_staying(member.addresses.peer.clone(), node.tls.clone()));
         }
     }
     while let Some(answer) = probes.join_next().await {
@@ -42,11 +43,15 @@ pub(crate) async fn has_staying_peer(node: &Node) -> bool {
 }
 
 /// Returns whether a DataNode that is not stopping runs at a peer port.
-async fn is_staying(address: String) -> bool {
+async fn is_staying(address: String, tls: TlsContext) -> bool {
     let Ok(stream) = tcp::connect(&address, OPEN_TIMEOUT).await else { return false };
-    let mut socket = Socket::new(stream);
-    write_request(&mut socket.output, [b"PROBE".as_slice()]);
-    match tokio::time::timeout(OPEN_TIMEOUT, next_frame(&mut socket)).await {
+    let probe = async {
+        let stream = tls.handshake(&address, stream).await.map_err(|error| error.to_string())?;
+        let mut socket = Socket::new(stream);
+        write_request(&mut socket.output, [b"PROBE".as_slice()]);
+        next_frame(&mut socket).await
+    };
+    match tokio::time::timeout(OPEN_TIMEOUT, probe).await {
         Ok(Ok(answer)) => {
             answer.as_args().name() == b"ALIVE" && answer.as_args().get(3) != Some(STOPPING)
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use annulet_net::secret::ServerHandshake;
 use annulet_net::tcp::{self, TcpListener, TcpStream};
+use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, LogRateLimiter, Permit, clock};
 use annulet_resp::{Args, Limits, Progress, RequestParser, write_request};
 use annulet_store::UnixMillis;
@@ -48,12 +49,14 @@ static REVOKED: LogRateLimiter = LogRateLimiter::new();
 /// Accepts connections on the peer port until the node stops. Must be called inside the control runtime.
 pub(crate) fn listen(node: &Arc<Node>, listener: TcpListener) {
     let (node, limiter) = (Arc::clone(node), ConnectionLimiter::new(UNAUTHENTICATED_MAX));
+    let acceptor = TlsAcceptor::new(&node.tls);
     tokio::spawn(async move {
         while let Some(stream) = next_connection(&node, &listener).await {
             // Fails only for a broken connection, which the next read notices.
             let _ = tcp::limit_unsent(&stream);
             let address = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |a| a.ip());
-            tokio::spawn(serve(Arc::clone(&node), stream, address, limiter.acquire(address)));
+            let permit = limiter.acquire(address);
+            tokio::spawn(serve(Arc::clone(&node), acceptor.clone(), stream, address, permit));
         }
     });
 }
@@ -72,9 +75,15 @@ impl From<String> for HandshakeError {
     }
 }
 
-async fn serve(node: Arc<Node>, stream: TcpStream, caller: IpAddr, permit: Permit) {
+async fn serve(
+    node: Arc<Node>,
+    acceptor: TlsAcceptor,
+    stream: TcpStream,
+    caller: IpAddr,
+    permit: Permit,
+) {
     let handshake_at = UnixMillis(clock::unix_millis());
-    let ended = match greet(&node, stream, caller, permit).await {
+    let ended = match greet(&node, &acceptor, stream, caller, permit).await {
         Ok(Some((socket, greeting))) => {
             pass_on(&node, socket, greeting, handshake_at).await.map_err(HandshakeError::from)
         }
@@ -158,13 +167,14 @@ impl Drop for InboundGuard {
 /// Answers probes until the caller names its purpose; `None` when it closes the connection instead.
 async fn greet(
     node: &Node,
+    acceptor: &TlsAcceptor,
     stream: TcpStream,
     caller: IpAddr,
     permit: Permit,
 ) -> Result<Option<(Socket, PeerGreeting)>, HandshakeError> {
     let mut stop = node.stop.subscribe();
     tokio::select! {
-        greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, Socket::new(stream))) => {
+        greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, acceptor, stream)) => {
             greeting.map_err(|_| format!("no handshake within {GREETING_TIMEOUT:?}"))?
         }
         () = permit.revoked() => {
@@ -177,8 +187,10 @@ async fn greet(
 
 async fn greeting(
     node: &Node,
-    mut socket: Socket,
+    acceptor: &TlsAcceptor,
+    stream: TcpStream,
 ) -> Result<Option<(Socket, PeerGreeting)>, HandshakeError> {
+    let Some(mut socket) = acceptor.accept(stream).await.map(Socket::new) else { return Ok(None) };
     let mut parser = RequestParser::new(GREETING_LIMITS);
     let mut handshake = ServerHandshake::new(node.secret.clone());
     let mut frames = 0;

@@ -1,6 +1,5 @@
 //! Starting, draining and stopping a DataNode.
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,8 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulet_cluster::message::Addresses;
+use annulet_commands::Mode;
 use annulet_disk::{DataDirectory, open_value_store};
-use annulet_net::tcp::{self, DetachedStream, TcpListener, TcpStream};
+use annulet_net::tcp::{self, DetachedTcpStream, TcpListener, TcpStream};
 use annulet_net::{LogRateLimiter, http, task};
 use tokio::sync::{mpsc, watch};
 
@@ -18,6 +18,7 @@ use super::{handshake, ports};
 use crate::config::{Config, ConfigError};
 use crate::info::metrics;
 use crate::peer::scripts;
+use crate::session::ClientAcceptor;
 use crate::state::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use crate::state::memory;
 use crate::state::memory::spill::{self, Spill};
@@ -119,6 +120,7 @@ impl DataNode {
         {
             return Err(ConfigError::RemoteDrainPort { listen: drain.clone() }.into());
         }
+        let tls = config.load_tls(&resolved.announce.peer).map_err(ConfigError::from)?;
         let BoundPorts { clients, peer, drain, metrics } = BoundPorts::bind(ports)?;
         let directory = config.data_dir.as_deref().map(DataDirectory::open).transpose();
         let directory = directory.map_err(|error| StartError::Disk(error.to_string()))?;
@@ -144,6 +146,7 @@ impl DataNode {
             .transpose();
         let spill = spill.map_err(|error| StartError::Disk(error.to_string()))?;
         let mut node = Node::new((config, secret), resolved, workers, control);
+        node.tls = tls;
         node.spill = spill.map(|store| Box::new(Spill::new(&node, store)));
         let node = Arc::new(match directory {
             Some(directory) => node.with_persistence(Persistence::new(directory)),
@@ -158,7 +161,7 @@ impl DataNode {
         let (opened, opened_seen) = watch::channel(None);
         if let Some(port) = metrics {
             let pages = metrics::pages(&node, opened_seen.clone());
-            http::serve(port, node.stop.subscribe(), pages)
+            http::serve(port, &node.tls, node.stop.subscribe(), pages)
                 .map_err(ports::naming("metrics_listen"))?;
         }
         let slot_work = JobThread::start()?;
@@ -395,9 +398,7 @@ async fn open(
 fn accept_clients(node: &Arc<Node>, ports: Vec<ClientPort>) -> io::Result<()> {
     for port in ports {
         let mode = port.mode;
-        accept(node, port.listen()?, move |node, worker, stream| {
-            session::serve(node, worker, stream, mode)
-        });
+        accept(node, port.listen()?, mode);
     }
     node.has_opened_ports.store(true, Ordering::Relaxed);
     node.changed();
@@ -405,14 +406,8 @@ fn accept_clients(node: &Arc<Node>, ports: Vec<ClientPort>) -> io::Result<()> {
 }
 
 /// Accepts connections while the node serves clients, and gives each to the worker that has the fewest.
-pub(crate) fn accept<S, F>(node: &Arc<Node>, mut listener: TcpListener, serve: S)
-where
-    S: Fn(Arc<Node>, std::rc::Rc<crate::state::workers::Worker>, TcpStream) -> F
-        + Copy
-        + Send
-        + 'static,
-    F: Future<Output = ()> + 'static,
-{
+pub(crate) fn accept(node: &Arc<Node>, mut listener: TcpListener, mode: Mode) {
+    let acceptor = Arc::new(ClientAcceptor::new(node, mode));
     let node = Arc::clone(node);
     let (mut state, mut stop) = (node.client_ports.subscribe(), node.stop.subscribe());
     let address = listener.local_addr().map(|it| it.to_string()).unwrap_or_default();
@@ -429,12 +424,12 @@ where
                 listener = reopen(&mut state, &address).await;
                 continue;
             };
-            let Ok(stream) = DetachedStream::new(stream) else { continue };
-            let served = Arc::clone(&node);
+            let Ok(stream) = DetachedTcpStream::new(stream) else { continue };
+            let acceptor = Arc::clone(&acceptor);
             let serve = move |worker| async move {
                 // Fails only if the connection has broken on its way to the worker.
                 if let Ok(stream) = stream.attach() {
-                    serve(served, worker, stream).await;
+                    session::serve(&acceptor, worker, stream).await;
                 }
             };
             node.workers.spawn(serve).await;

@@ -11,6 +11,7 @@ use annulet_cluster::slot::{Access, Slot as SlotRole};
 use annulet_cluster::view::View;
 use annulet_commands::ScriptCache;
 use annulet_net::secret::{self, Secret};
+use annulet_net::tls::TlsContext;
 use annulet_net::{clock, process, random};
 use annulet_resp::Error;
 use annulet_ring::{FailureDomain, Incarnation, NodeRef, SLOT_COUNT, Slot};
@@ -58,6 +59,7 @@ pub(crate) struct Node {
     pub(crate) resolved: ResolvedAddresses,
     /// The cluster secret, if there is one.
     pub(crate) secret: Option<Secret>,
+    pub(crate) tls: TlsContext,
     pub(crate) workers: Arc<Workers>,
     pub(crate) clients: Clients,
     /// Clients that wait in blocking commands such as BLPOP.
@@ -180,6 +182,7 @@ impl Node {
             current_config: Mutex::new(config.clone()),
             config,
             secret,
+            tls: TlsContext::default(),
             resolved,
             stats: Stats::new(workers.count()),
             busy: BusySlots::default(),

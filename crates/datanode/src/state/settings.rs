@@ -204,6 +204,9 @@ fn parse_into(
         "requirepass" => {
             "the password cannot change while a node runs; set requirepass in the settings of each node and restart the nodes one at a time"
         }
+        "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
+            "the path cannot change while a node runs; replace the file, which is reloaded within a second"
+        }
         _ => "can't set immutable config",
     })?;
     if text.eq_ignore_ascii_case(DEFAULT) {

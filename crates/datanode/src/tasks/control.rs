@@ -13,14 +13,15 @@ use annulet_cluster::slot::SlotEvent;
 use annulet_cluster::view::ViewUpdateError;
 use annulet_disk::ClusterIdentity;
 use annulet_net::secret::ClientHandshake;
-use annulet_net::tcp::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
+use annulet_net::tcp::TcpStream;
 use annulet_net::{
-    Backoff, FrameError, FrameReader, FrameWriter, clock, leader, process, task, tcp,
+    Backoff, FrameError, FrameReader, FrameWriter, Stream, clock, leader, process, task, tcp,
 };
 use annulet_resp::{Args, Limits};
 use annulet_ring::SlotSet;
 use annulet_store::DetachedEntries;
 use tokio::io::AsyncWrite;
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::drain::shutdown;
@@ -144,8 +145,8 @@ struct ControlLink<'a> {
 
 /// The result of a configuration that is being applied.
 type PendingConfig = oneshot::Receiver<Result<Vec<DetachedEntries>, ViewUpdateError>>;
-type Reader = FrameReader<OwnedReadHalf>;
-type Writer = FrameWriter<OwnedWriteHalf>;
+type Reader = FrameReader<ReadHalf<Stream>>;
+type Writer = FrameWriter<WriteHalf<Stream>>;
 
 impl ControlLink<'_> {
     async fn run(mut self) -> DisconnectReason {
@@ -164,13 +165,13 @@ impl ControlLink<'_> {
     async fn open(&mut self) -> Result<(Reader, Writer, Duration), DisconnectReason> {
         let broken = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let disk = self.disk_report().await?;
-        let stream: TcpStream = leader::connect(&self.node.config.namenode, CONNECT_TIMEOUT)
+        let stream = leader::connect(&self.node.config.namenode, &self.node.tls, CONNECT_TIMEOUT)
             .await
             .map_err(|error| broken(&error))?;
-        if let Some(reason) = self.unreachable_address_reason(&stream) {
+        if let Some(reason) = self.unreachable_address_reason(stream.tcp()) {
             return Err(DisconnectReason::Refused(reason));
         }
-        let (read, write) = stream.into_split();
+        let (read, write) = tokio::io::split(stream);
         let (mut reader, mut writer) =
             (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
         if let Some(secret) = &self.node.secret {

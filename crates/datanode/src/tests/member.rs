@@ -184,7 +184,7 @@ impl FakePeer {
     /// Accepts a connection as a target does.
     pub(crate) async fn answer(listener: &TcpListener, member: &Member) -> FakePeer {
         let (stream, _) = listener.accept().await.expect("a call");
-        let mut peer = FakePeer(Socket::new(stream));
+        let mut peer = FakePeer(Socket::new(annulet_net::Stream::plaintext(stream)));
         let greeting = peer.next().await.expect("a greeting");
         assert_eq!(greeting.as_args().name(), b"PEER");
         let (id, inc) = (member.info.node.id.to_string(), member.info.node.inc.to_string());

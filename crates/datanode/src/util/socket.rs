@@ -12,7 +12,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use annulet_net::tcp::{self, DetachedStream, TcpStream};
+use annulet_net::{DetachedStream, Stream, tcp};
 use annulet_resp::{Attachments, LargeArg, Reply, Version};
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -38,7 +38,7 @@ const LINGER_QUIET: Duration = Duration::from_millis(100);
 
 /// A non-blocking connection and its buffers.
 pub(crate) struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     /// Received bytes that are not parsed yet.
     pub(crate) input: BytesMut,
     /// The last read filled its buffer.
@@ -97,7 +97,7 @@ pub(crate) enum IoOutcome {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream) -> Self {
+    pub(crate) fn new(stream: Stream) -> Self {
         Self {
             stream,
             input: BytesMut::new(),
@@ -119,7 +119,7 @@ impl Socket {
             "only the output is taken along"
         );
         let (input, output) = (std::mem::take(&mut self.input), std::mem::take(&mut self.output));
-        Ok(DetachedSocket { stream: DetachedStream::new(self.stream)?, input, output })
+        Ok(DetachedSocket { stream: self.stream.detach()?, input, output })
     }
 
     /// The number of bytes that wait to be sent.
@@ -167,7 +167,7 @@ impl Socket {
         fits
     }
 
-    /// Drops all unsent bytes.
+    /// Drops all unsent bytes of a broken connection.
     pub(crate) fn discard_output(&mut self) {
         self.truncate_output(0);
         self.output_queue = OutputQueue::default();
@@ -332,14 +332,17 @@ impl Socket {
     /// Closes a connection whose output is written and whose peer may still send, and discards what arrives meanwhile.
     /// Input for a closed socket would reset the connection, which destroys the replies that the kernel has not sent.
     pub(crate) async fn linger(&mut self) {
-        let sent = tokio::time::timeout(LINGER_SEND_TIMEOUT, tcp::all_sent(&self.stream));
+        let sent = tokio::time::timeout(LINGER_SEND_TIMEOUT, tcp::all_sent(self.stream.tcp()));
         tokio::select! {
             biased;
             _ = sent => {}
             () = self.discard(LINGER_SEND_TIMEOUT) => {}
         }
-        let _ = self.stream.shutdown().await;
-        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, self.discard(LINGER_QUIET)).await;
+        let close = async {
+            let _ = self.stream.shutdown().await;
+            self.discard(LINGER_QUIET).await;
+        };
+        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, close).await;
     }
 
     /// Reads and drops input until the peer closes its sending side or sends nothing for `quiet`.

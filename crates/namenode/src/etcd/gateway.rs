@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use annulet_net::{leader, sanitize};
@@ -319,11 +319,7 @@ fn tls_config(config: &Config) -> Result<Option<TlsConfig>, String> {
     let convert = |chain: &[CertificateDer<'_>]| -> Vec<Certificate<'static>> {
         chain.iter().map(|it| Certificate::from_der(it).to_owned()).collect()
     };
-    #[allow(
-        deprecated,
-        reason = "the other provider takes minutes to compile (docs/decisions/0059)"
-    )]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = annulet_net::tls::crypto_provider();
     let client_cert =
         match (&config.etcd_cert_file, &config.etcd_key_file) {
             (None, None) => None,

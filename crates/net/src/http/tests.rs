@@ -17,7 +17,8 @@ async fn with_server(client: impl AsyncFnOnce(std::net::SocketAddr)) {
     let listener = crate::tcp::listen("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let tasks = tokio::task::LocalSet::new();
-    tasks.spawn_local(async move { accept(&listener, Rc::new(pages)).await });
+    let acceptor = TlsAcceptor::for_http(&TlsContext::default());
+    tasks.spawn_local(async move { accept(&listener, &acceptor, Rc::new(pages)).await });
     tasks.run_until(client(address)).await;
 }
 

@@ -24,7 +24,13 @@ fn server(answers: &[&str]) -> String {
 }
 
 async fn found(addresses: &str) -> String {
-    connect(addresses, LONG).await.unwrap().peer_addr().unwrap().to_string()
+    connect(addresses, &TlsContext::default(), LONG)
+        .await
+        .unwrap()
+        .tcp()
+        .peer_addr()
+        .unwrap()
+        .to_string()
 }
 
 #[tokio::test]
@@ -41,8 +47,11 @@ async fn all_addresses_of_a_dns_name_are_asked() {
     let leader = server(&["+PONG"]);
     let all = [&server(&[]), &server(&["-NOTLEADER no leader is known"]), &leader];
     let resolved: Vec<SocketAddr> = all.iter().map(|it| it.parse().unwrap()).collect();
-    let stream = search("namenodes:7000", LONG, |_| std::future::ready(Ok(resolved.clone()))).await;
-    assert_eq!(stream.unwrap().peer_addr().unwrap().to_string(), leader);
+    let stream = search("namenodes:7000", &TlsContext::default(), LONG, |_| {
+        std::future::ready(Ok(resolved.clone()))
+    })
+    .await;
+    assert_eq!(stream.unwrap().tcp().peer_addr().unwrap().to_string(), leader);
 }
 
 #[tokio::test]
@@ -61,10 +70,14 @@ async fn the_search_lasts_through_an_election() {
 #[tokio::test]
 async fn the_error_has_the_reason_for_each_address() {
     let full = server(&["-ERR max number of clients reached"]);
-    let error = connect(&format!("127.0.0.1:1,{full}"), LONG).await.unwrap_err().to_string();
+    let error = connect(&format!("127.0.0.1:1,{full}"), &TlsContext::default(), LONG)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("127.0.0.1:1: Connection refused"), "{error}");
     assert!(error.contains(&format!("{full}: ERR max number")), "{error}");
-    let error = connect(&server(&[]), Duration::from_millis(10)).await.unwrap_err();
+    let error =
+        connect(&server(&[]), &TlsContext::default(), Duration::from_millis(10)).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
 }
 

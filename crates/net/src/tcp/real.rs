@@ -12,7 +12,6 @@ use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 pub use listener::TcpListener;
 pub use tokio::net::TcpStream;
 pub(super) use tokio::net::lookup_host;
-pub use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 /// Connections that may wait to be accepted; the kernel cuts it to net.core.somaxconn.
 const BACKLOG_CONNECTIONS: i32 = 1024;
@@ -154,9 +153,9 @@ pub fn descriptor(stream: &TcpStream) -> i32 {
 
 /// A connection that moves from the runtime that accepted it to the one that will serve it.
 #[derive(Debug)]
-pub struct DetachedStream(std::net::TcpStream);
+pub struct DetachedTcpStream(std::net::TcpStream);
 
-impl DetachedStream {
+impl DetachedTcpStream {
     /// Takes `stream` out of its runtime.
     ///
     /// # Errors

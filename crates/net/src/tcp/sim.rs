@@ -7,7 +7,6 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use turmoil::net::tcp;
 
 use crate::sim;
 
@@ -150,10 +149,12 @@ impl TcpStream {
         self.0.peer_addr()
     }
 
-    /// Splits the connection into its two directions.
-    pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
-        let (read, write) = self.0.into_split();
-        (OwnedReadHalf(read), OwnedWriteHalf(write))
+    /// Waits for bytes, and returns them without consuming them.
+    ///
+    /// # Errors
+    /// When the connection is broken.
+    pub async fn peek(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        sim::pausable(self.0.peek(bytes)).await
     }
 }
 
@@ -188,54 +189,15 @@ impl AsyncWrite for TcpStream {
     }
 }
 
-/// The reading direction of a connection.
-#[derive(Debug)]
-pub struct OwnedReadHalf(tcp::OwnedReadHalf);
-
-impl AsyncRead for OwnedReadHalf {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        ready!(sim::poll_running(cx));
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-/// The writing direction of a connection.
-#[derive(Debug)]
-pub struct OwnedWriteHalf(tcp::OwnedWriteHalf);
-
-impl AsyncWrite for OwnedWriteHalf {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        ready!(sim::poll_running(cx));
-        Pin::new(&mut self.0).poll_write(cx, segment(bytes))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(sim::poll_running(cx));
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-}
-
 fn segment(bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.len().min(SEGMENT_BYTES_MAX)]
 }
 
 /// A connection that moves between two tasks; a simulated host has one runtime.
 #[derive(Debug)]
-pub struct DetachedStream(TcpStream);
+pub struct DetachedTcpStream(TcpStream);
 
-impl DetachedStream {
+impl DetachedTcpStream {
     /// Wraps `stream`.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use super::ports::{NODES_MAX, PortRange};
 use super::process::{self, Process};
 use super::resp::{Client, Value};
+use super::tls::{self, CertificateAuthority, TLS};
 use super::wait;
 
 /// The longest time until a process opens its port.
@@ -56,8 +57,10 @@ pub(crate) struct Cluster {
     block: PortRange,
     /// The cluster secret, which every process of the test has.
     secret: Option<&'static str>,
-    /// The settings of every process.
-    variables: Vec<Variable>,
+    /// The settings of every process that starts from now on.
+    pub(crate) variables: Vec<Variable>,
+    /// The issuer of the certificates `node` and `client` in the directory, which are used with [`TLS`].
+    pub(crate) ca: CertificateAuthority,
 }
 
 impl Cluster {
@@ -98,6 +101,9 @@ impl Cluster {
         variables: &[Variable],
     ) -> Self {
         let directory = TempDir::new().expect("a temporary directory");
+        let ca = CertificateAuthority::new(directory.path(), "ca");
+        ca.issue("node", "127.0.0.1", 2100);
+        ca.issue("client", "client", 2100);
         let bootstrap = nodes.to_string();
         let namenode = start_namenode(&directory, block.base, &bootstrap, secret, variables);
         let last_port = block.base;
@@ -110,7 +116,11 @@ impl Cluster {
             block,
             secret,
             variables: variables.to_vec(),
+            ca,
         };
+        if variables.contains(&TLS[0]) {
+            cluster.connect_with_tls();
+        }
         wait_open(&mut cluster.namenode, cluster.block.base);
         for _ in 0..nodes {
             let port = cluster.next_port();
@@ -122,6 +132,11 @@ impl Cluster {
         }
         cluster.settle();
         cluster
+    }
+
+    /// Makes the tests' client use TLS for this cluster from now on.
+    pub(crate) fn connect_with_tls(&self) {
+        tls::set_client_config(self.block.all(), Some(self.ca.client_config(Some("client"))));
     }
 
     /// Starts one more DataNode and returns its port, which is open.
@@ -259,6 +274,8 @@ impl Cluster {
         let mut command = process::annulet();
         command.args(arguments).args(["--namenode", &self.namenode_address()]);
         command.envs(self.secret.map(|secret| (SECRET, secret)));
+        let files = self.variables.iter().filter(|it| TLS.contains(it));
+        command.envs(files.map(|(name, file)| (name, self.directory.path().join(file))));
         command
     }
 
@@ -269,10 +286,7 @@ impl Cluster {
 
     /// Starts `annulet ARGUMENTS --namenode ...`, whose output can be read while it runs.
     pub(crate) fn start_subcommand(&self, arguments: &[&str]) -> Process {
-        let namenode = self.namenode_address();
-        let all = [arguments, &["--namenode", &namenode]].concat();
-        let variables: Vec<_> = self.secret.map(|secret| (SECRET, secret)).into_iter().collect();
-        Process::start(self.directory.path(), arguments[0], &all, &variables)
+        Process::spawn(self.directory.path(), arguments[0], &mut self.command(arguments))
     }
 
     /// Waits until the cluster is settled, with `annulet status --wait`.

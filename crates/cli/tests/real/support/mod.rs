@@ -8,6 +8,7 @@ pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod proxy;
 pub(crate) mod resp;
+pub(crate) mod tls;
 pub(crate) mod tools;
 pub(crate) mod wait;
 

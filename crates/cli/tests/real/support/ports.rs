@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::wait;
+use super::{tls, wait};
 
 /// Number of clusters that may run at a time, over all test processes of this checkout.
 const CLUSTERS_AT_A_TIME: u16 = 3;
@@ -38,12 +38,23 @@ impl PortRange {
         })
     }
 
+    /// Returns all ports of the block.
+    pub(crate) fn all(&self) -> std::ops::Range<u16> {
+        self.base..self.base + BLOCK_PORTS
+    }
+
     /// Waits until no other cluster runs, for a test that measures time, and makes others wait.
     pub(crate) fn take_all() -> Self {
         // Always in the same order, to prevent a deadlock between two tests.
         let turns: Vec<File> = (0..CLUSTERS_AT_A_TIME).map(lock_file).collect();
         turns.iter().for_each(|turn| turn.lock().expect("a turn"));
         Self { base: free_base(0), _turns: turns }
+    }
+}
+
+impl Drop for PortRange {
+    fn drop(&mut self) {
+        tls::set_client_config(self.all(), None);
     }
 }
 

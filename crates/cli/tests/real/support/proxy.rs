@@ -55,11 +55,13 @@ struct FaultTrigger {
 struct ProxyState {
     trap: Mutex<Option<FaultTrigger>>,
     fired: AtomicU32,
+    /// The bytes of both directions; `None`: they are not captured.
+    capture: Mutex<Option<Vec<u8>>>,
 }
 
 /// A proxy in front of one port.
 pub(crate) struct Proxy {
-    port: u16,
+    pub(crate) port: u16,
     state: Arc<ProxyState>,
 }
 
@@ -88,6 +90,19 @@ impl Proxy {
         });
         wait_for_port(port);
         Self { port, state }
+    }
+
+    /// Captures all bytes from now on.
+    pub(crate) fn capturing(self) -> Self {
+        *self.state.capture.lock().expect("not poisoned") = Some(Vec::new());
+        self
+    }
+
+    /// Returns whether the captured bytes contain `text`.
+    pub(crate) fn has_captured(&self, text: &str) -> bool {
+        let capture = self.state.capture.lock().expect("not poisoned");
+        let bytes = capture.as_deref().filter(|it| !it.is_empty()).expect("captured traffic");
+        bytes.windows(text.len()).any(|window| window == text.as_bytes())
     }
 
     pub(crate) fn address(&self) -> String {
@@ -128,8 +143,17 @@ pub(crate) struct ProxiedNode {
 impl ProxiedNode {
     /// Starts a DataNode behind two proxies.
     pub(crate) fn start(cluster: &mut Cluster) -> Self {
+        Self::start_behind(cluster, Proxy::start)
+    }
+
+    /// Starts a DataNode behind two proxies that capture all bytes.
+    pub(crate) fn start_capturing(cluster: &mut Cluster) -> Self {
+        Self::start_behind(cluster, |port| Proxy::start(port).capturing())
+    }
+
+    fn start_behind(cluster: &mut Cluster, proxy: fn(u16) -> Proxy) -> Self {
         let port = cluster.next_port();
-        let (control, peer) = (Proxy::start(cluster.namenode_port()), Proxy::start(port + 200));
+        let (control, peer) = (proxy(cluster.namenode_port()), proxy(port + 200));
         let mut proxied = Self { port, pid: 0, control, peer };
         proxied.run(cluster);
         proxied
@@ -165,6 +189,9 @@ fn pump(
         while let Ok(count) = from.read(&mut bytes) {
             if count == 0 {
                 break;
+            }
+            if let Some(capture) = &mut *state.capture.lock().expect("not poisoned") {
+                capture.extend_from_slice(&bytes[..count]);
             }
             let then = strike(&state, way, &mut tail, &bytes[..count]);
             if matches!(then, FrameAction::Swallow | FrameAction::ForwardAndCut) {

@@ -2,7 +2,12 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
+
+use rustls::{ClientConfig, ClientConnection};
+
+use super::tls;
 
 /// Time-out for a reply.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -91,7 +96,22 @@ pub(crate) fn request<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
 
 /// A connection.
 pub(crate) struct Client {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Transport>,
+}
+
+/// A socket with or without TLS. The handshake happens at the first read or write.
+struct Transport {
+    socket: TcpStream,
+    tls: Option<ClientConnection>,
+}
+
+impl Read for Transport {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        match &mut self.tls {
+            Some(tls) => rustls::Stream::new(tls, &mut self.socket).read(bytes),
+            None => self.socket.read(bytes),
+        }
+    }
 }
 
 impl Client {
@@ -104,19 +124,27 @@ impl Client {
     }
 
     pub(crate) fn try_connect(port: u16) -> io::Result<Self> {
-        Self::over(TcpStream::connect(("127.0.0.1", port))?)
+        Self::over(TcpStream::connect(("127.0.0.1", port))?, tls::client_config(port))
+    }
+
+    /// Connects to a port of this machine with this configuration of TLS, or without TLS.
+    pub(crate) fn connect_with(port: u16, tls: Option<Arc<ClientConfig>>) -> Self {
+        let client = TcpStream::connect(("127.0.0.1", port)).and_then(|it| Self::over(it, tls));
+        client.unwrap_or_else(|error| panic!("connecting to {port}: {error}"))
     }
 
     /// Connects to any address.
     pub(crate) fn connect_to(address: SocketAddr) -> Self {
-        let client = TcpStream::connect(address).and_then(Self::over);
+        let client = TcpStream::connect(address).and_then(|it| Self::over(it, None));
         client.unwrap_or_else(|error| panic!("connecting to {address}: {error}"))
     }
 
-    fn over(stream: TcpStream) -> io::Result<Self> {
+    fn over(stream: TcpStream, tls: Option<Arc<ClientConfig>>) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(READ_TIMEOUT))?;
-        Ok(Self { stream: BufReader::with_capacity(1 << 16, stream) })
+        let name = std::net::Ipv4Addr::LOCALHOST.into();
+        let tls = tls.map(|config| ClientConnection::new(config, name).expect("a TLS client"));
+        Ok(Self { stream: BufReader::with_capacity(1 << 16, Transport { socket: stream, tls }) })
     }
 
     /// Connects and selects RESP3.
@@ -153,12 +181,15 @@ impl Client {
     }
 
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.get_mut().write_all(bytes)
+        let Transport { socket, tls } = self.stream.get_mut();
+        let Some(tls) = tls else { return socket.write_all(bytes) };
+        let mut stream = rustls::Stream::new(tls, socket);
+        stream.write_all(bytes).and_then(|()| stream.flush())
     }
 
     /// Returns the socket, for unusual uses.
     pub(crate) fn socket(&self) -> &TcpStream {
-        self.stream.get_ref()
+        &self.stream.get_ref().socket
     }
 
     /// Reads one reply or push message.
@@ -201,7 +232,8 @@ impl Client {
         Ok(Some(bytes))
     }
 
-    fn line(&mut self) -> io::Result<String> {
+    /// Reads one line, without its end.
+    pub(crate) fn line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
         self.stream.read_until(b'\n', &mut line)?;
         match line.strip_suffix(b"\r\n") {

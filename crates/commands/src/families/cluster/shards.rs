@@ -19,13 +19,15 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let topology = cx.server.topology();
+    let has_tls =
+        cx.server.config().iter().any(|(name, value)| *name == "tls-port" && value != "0");
     reply.array(topology.members.len());
-    topology.members.iter().for_each(|member| write(member, reply));
+    topology.members.iter().for_each(|member| write(member, has_tls, reply));
     Ok(())
 }
 
 /// Writes a shard of one node: replicas serve no client, and are not listed.
-fn write(member: &ClusterMember, reply: &mut Reply<'_>) {
+fn write(member: &ClusterMember, has_tls: bool, reply: &mut Reply<'_>) {
     reply.map(2);
     reply.bulk(b"slots");
     reply.array(2 * member.slots.ranges().count());
@@ -35,7 +37,7 @@ fn write(member: &ClusterMember, reply: &mut Reply<'_>) {
     }
     reply.bulk(b"nodes");
     reply.array(1);
-    reply.map(7);
+    reply.map(7 + usize::from(has_tls));
     let text = |name: &str, value: &str, reply: &mut Reply<'_>| {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
@@ -46,6 +48,9 @@ fn write(member: &ClusterMember, reply: &mut Reply<'_>) {
     };
     text("id", &member.node_id, reply);
     number("port", member.port.into(), reply);
+    if has_tls {
+        number("tls-port", member.port.into(), reply);
+    }
     text("ip", &member.host, reply);
     text("endpoint", &member.host, reply);
     text("role", "master", reply);

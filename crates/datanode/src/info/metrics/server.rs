@@ -36,6 +36,13 @@ pub(super) const SERVER: &[MetricRow] = &[
     MetricRow::unlisted(|it| (it.node.started_at_millis / 1000) as f64)
         .exported("redis_start_time_seconds", "Start time as a Unix timestamp"),
     MetricRow::gauge("uptime_in_days", |it| it.uptime_seconds() / SECONDS_PER_DAY),
+    MetricRow::gauge("tls_certificate_expiry", |it| it.node.tls.expires_at_s().unwrap_or(0))
+        .exported(
+            "annulet_tls_certificate_expiry_seconds",
+            "Unix time at which the certificate expires; 0 without TLS",
+        ),
+    MetricRow::gauge("tls_reload_failed", |it| it.node.tls.has_reload_failed().into())
+        .exported("annulet_tls_reload_failed", "Whether the certificate files are unusable now"),
     MetricRow::fixed("hz", "10"),
     MetricRow::fixed("configured_hz", "10"),
     MetricRow::text("executable", |_| {

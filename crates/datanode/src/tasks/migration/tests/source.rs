@@ -167,7 +167,12 @@ async fn an_idle_connection_that_is_dead_is_replaced() {
     let silent = tcp::listen("127.0.0.1:0").expect("a port");
     let address = silent.local_addr().expect("an address").to_string();
     let stream = tcp::connect(&address, Duration::from_secs(5)).await.expect("a connection");
-    world.source.node.migration.sockets.put(world.target.node.me(), Socket::new(stream));
+    world
+        .source
+        .node
+        .migration
+        .sockets
+        .put(world.target.node.me(), Socket::new(annulet_net::Stream::plaintext(stream)));
     world.start(ATTEMPT);
     let mut peer = world.called().await;
     let learn = ImportOfferFrame::decode(peer.until("LEARN").await.as_args()).expect("LEARN");

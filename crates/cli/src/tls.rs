@@ -1,0 +1,67 @@
+//! The TLS options that all commands share.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use annulet_net::tls::{TlsContext, TlsOptions};
+use clap::Args;
+
+use crate::error::{CliError, CliResult};
+
+/// The certificates of a server, or of a command that connects to the cluster.
+#[derive(Debug, Default, Args)]
+pub(crate) struct TlsArgs {
+    /// Use TLS, and trust the CAs in this PEM file
+    #[arg(long, value_name = "FILE", env = "ANNULET_TLS_CA_CERT_FILE", help_heading = "TLS")]
+    tls_ca_cert_file: Option<String>,
+    /// PEM file with the certificate of this process
+    #[arg(long, value_name = "FILE", env = "ANNULET_TLS_CERT_FILE", help_heading = "TLS")]
+    tls_cert_file: Option<String>,
+    /// PEM file with the key of that certificate
+    #[arg(long, value_name = "FILE", env = "ANNULET_TLS_KEY_FILE", help_heading = "TLS")]
+    tls_key_file: Option<String>,
+    /// Name for which the certificates of all nodes must be valid [default: the host of each]
+    #[arg(long, value_name = "NAME", env = "ANNULET_TLS_SERVER_NAME", help_heading = "TLS")]
+    tls_server_name: Option<String>,
+    #[arg(skip)]
+    client_context: OnceLock<CliResult<TlsContext>>,
+}
+
+impl TlsArgs {
+    /// Returns the flags by the names of a server's settings.
+    pub(crate) fn settings(&self) -> [(&'static str, Option<String>); 4] {
+        [
+            ("tls-ca-cert-file", self.tls_ca_cert_file.clone()),
+            ("tls-cert-file", self.tls_cert_file.clone()),
+            ("tls-key-file", self.tls_key_file.clone()),
+            ("tls-server-name", self.tls_server_name.clone()),
+        ]
+    }
+
+    /// Returns the flags as they are typed, each behind a space: for commands that a banner suggests.
+    pub(crate) fn command_line(&self) -> String {
+        self.settings()
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!(" --{name} {}", value?)))
+            .collect()
+    }
+
+    /// Returns the context for connections to the cluster, which is loaded once. It has no TLS if no flag is given.
+    ///
+    /// # Errors
+    /// When a file cannot be used.
+    pub(crate) fn client_context(&self) -> CliResult<TlsContext> {
+        let options = TlsOptions {
+            ca_cert_file: self.tls_ca_cert_file.as_ref().map(PathBuf::from),
+            cert_file: self.tls_cert_file.as_ref().map(PathBuf::from),
+            key_file: self.tls_key_file.as_ref().map(PathBuf::from),
+            server_name: self.tls_server_name.clone(),
+        };
+        if options == TlsOptions::default() {
+            return Ok(TlsContext::default());
+        }
+        let load =
+            || TlsContext::client(options).map_err(|error| CliError::Usage(error.to_string()));
+        self.client_context.get_or_init(load).clone()
+    }
+}

@@ -1,0 +1,109 @@
+//! A client connection before its first request: protected mode, `maxclients`, and the TLS handshake.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use annulet_commands::{Mode, Session};
+use annulet_net::tcp::{self, TcpStream};
+use annulet_net::tls::TlsAcceptor;
+use annulet_net::{ConnectionLimiter, Stream, clock};
+use annulet_resp::{Error, Reply, Version};
+
+use crate::state::clients::{BufferUsage, Client};
+use crate::state::node::Node;
+use crate::state::stats;
+use crate::util::socket::Socket;
+
+/// Refused connections of one port that may be in their TLS handshake, after which they get the error.
+const REFUSED_HANDSHAKES_MAX: usize = 32;
+
+/// Admits the connections of one client port.
+pub(crate) struct ClientAcceptor {
+    pub(super) node: Arc<Node>,
+    pub(super) mode: Mode,
+    tls: TlsAcceptor,
+    refused: ConnectionLimiter,
+}
+
+/// A connection that is in the registry of clients.
+pub(super) struct AcceptedClient {
+    pub(super) session: Session,
+    pub(super) record: Arc<Client>,
+    pub(super) stream: Stream,
+}
+
+impl ClientAcceptor {
+    pub(crate) fn new(node: &Arc<Node>, mode: Mode) -> Self {
+        let refused = ConnectionLimiter::new(REFUSED_HANDSHAKES_MAX);
+        Self { node: Arc::clone(node), mode, tls: TlsAcceptor::new(&node.tls), refused }
+    }
+
+    /// Registers a connection and performs its handshake. Returns `None` if it was refused or has ended.
+    pub(super) async fn accept(&self, stream: TcpStream) -> Option<AcceptedClient> {
+        let node = &self.node;
+        let text = |address: io::Result<SocketAddr>| {
+            address.map_or_else(|_| "?:0".to_owned(), |it| it.to_string())
+        };
+        let (remote, local) = (text(stream.peer_addr()), text(stream.local_addr()));
+        let mut session = Session::new(node.clients.next_id(), remote, local, clock::unix_micros());
+        session.db = self.mode.first_db();
+        session.fd = tcp::descriptor(&stream);
+        stats::add(&node.stats.connections_received, 1);
+        let caller = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |it| it.ip());
+        let needs_password = node.config.requirepass.is_some();
+        if !caller.to_canonical().is_loopback()
+            && node.is_protected.load(Ordering::Relaxed)
+            && !needs_password
+        {
+            self.refuse(stream, caller, &Error::ProtectedMode).await;
+            return None;
+        }
+        // During its handshake a connection counts as unauthenticated, so at `maxclients` a stalled one yields to a new one.
+        session.authenticated = !needs_password && !node.tls.is_enabled();
+        let Some(record) = node.clients.admit(&session) else {
+            self.refuse(stream, caller, &Error::TooManyClients).await;
+            return None;
+        };
+        let closed = std::future::poll_fn(|cx| {
+            // The waker is set before the flag is read, so a concurrent close is not missed.
+            record.wake_with(cx.waker());
+            if record.is_closing() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        let Some(stream) = self.handshake(stream, closed).await else {
+            node.clients.forget(session.id);
+            return None;
+        };
+        session.authenticated = !needs_password;
+        node.clients.measured(&record, BufferUsage::default(), needs_password);
+        Some(AcceptedClient { session, record, stream })
+    }
+
+    /// Replies with an error and closes the connection.
+    async fn refuse(&self, stream: TcpStream, caller: IpAddr, reason: &Error) {
+        stats::add(&self.node.stats.rejected_connections, 1);
+        let permit = self.refused.acquire(caller);
+        if let Some(stream) = self.handshake(stream, permit.revoked()).await {
+            let mut socket = Socket::new(stream);
+            Reply::new(&mut socket.output, Version::Resp2).error(reason);
+            socket.finish().await;
+        }
+    }
+
+    /// Performs the TLS handshake, unless `cancelled` or the timeout comes first. Without TLS it returns at once.
+    async fn handshake(
+        &self,
+        stream: TcpStream,
+        cancelled: impl Future<Output = ()>,
+    ) -> Option<Stream> {
+        tokio::select! {
+            biased;
+            stream = self.tls.accept(stream) => stream,
+            () = cancelled => None,
+            () = tokio::time::sleep(Duration::from_millis(self.node.config.auth_timeout_ms)) => None,
+        }
+    }
+}

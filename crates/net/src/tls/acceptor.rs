@@ -1,0 +1,128 @@
+//! The server's side of the handshake.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::{ServerConfig, ServerConnection};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::Semaphore;
+
+use super::error::connection_error;
+use super::{ClientAuth, TlsContext, TlsSession};
+use crate::tcp::TcpStream;
+use crate::{LogRateLimiter, Stream};
+
+/// The first byte that a TLS client sends. No request of RESP or HTTP begins with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+/// The most bytes that a client may send without completing the handshake.
+const HANDSHAKE_BYTES_MAX: usize = 32 * 1024;
+/// Handshakes of one acceptor that compute at the same time.
+const HANDSHAKE_THREADS_MAX: usize = 2;
+/// How long a refused client may take to read the reason.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reply to a RESP client without TLS.
+pub(crate) const RESP_REFUSAL: &str = "-ERR this port requires TLS\r\n";
+const HTTP_REFUSAL: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 25\r\n\r\nthis port requires HTTPS\n";
+
+static REFUSED: LogRateLimiter = LogRateLimiter::new();
+static PLAINTEXT: LogRateLimiter = LogRateLimiter::new();
+
+/// Performs the handshakes of a port. Each acceptor has a queue of its own, so a flood of clients delays no other node.
+#[derive(Debug, Clone)]
+pub struct TlsAcceptor {
+    context: TlsContext,
+    is_http: bool,
+    threads: Arc<Semaphore>,
+}
+
+impl TlsAcceptor {
+    /// Creates an acceptor for a port that speaks RESP.
+    pub fn new(context: &TlsContext) -> Self {
+        let threads = Arc::new(Semaphore::new(HANDSHAKE_THREADS_MAX));
+        Self { context: context.clone(), is_http: false, threads }
+    }
+
+    /// Creates an acceptor for HTTP, which lets in clients without a certificate; see [`Self::lacks_certificate`].
+    pub(crate) fn for_http(context: &TlsContext) -> Self {
+        Self { is_http: true, ..Self::new(context) }
+    }
+
+    /// Returns whether a client has come with TLS but without the certificate that `tls-auth-clients` requires.
+    pub(crate) fn lacks_certificate(&self, stream: &Stream) -> bool {
+        self.context.server_options().is_some_and(|it| it.client_auth == ClientAuth::Required)
+            && stream.tls.as_ref().is_some_and(|tls| !tls.has_peer_certificate())
+    }
+
+    /// Performs the handshake; without TLS it returns at once. The caller has to limit the duration and the number of calls.
+    ///
+    /// Returns `None` if the client is gone or was refused. The reason for a refusal is logged, and sent to the client.
+    pub async fn accept(&self, mut tcp: TcpStream) -> Option<Stream> {
+        let Some(options) = self.context.server_options() else {
+            return Some(Stream::plaintext(tcp));
+        };
+        let (caller, port) = (tcp.peer_addr(), tcp.local_addr().ok()?.port());
+        let caller = caller.map_or_else(|_| "?".to_owned(), |it| it.to_string());
+        let mut first = [0];
+        // The health checks of load balancers close without sending anything.
+        tcp.peek(&mut first).await.ok().filter(|&count| count > 0)?;
+        let reason = if first == [HANDSHAKE_RECORD] {
+            let configs = self.context.configs()?;
+            let server = configs.server.as_ref()?;
+            let config = Arc::clone(if self.is_http { &server.http } else { &server.resp });
+            match self.handshake(&mut tcp, config).await {
+                Ok(session) => return Some(Stream { tcp, tls: Some(session) }),
+                Err(error) => error.to_string(),
+            }
+        } else if options.allow_plaintext {
+            PLAINTEXT.log(|suppressed| tracing::warn!(%caller, port, suppressed, "accepted a plaintext connection"));
+            return Some(Stream::plaintext(tcp));
+        } else {
+            let refusal = if self.is_http { HTTP_REFUSAL } else { RESP_REFUSAL };
+            tcp.write_all(refusal.as_bytes()).await.ok()?;
+            "it does not use TLS".to_owned()
+        };
+        REFUSED.log(
+            |suppressed| tracing::warn!(%caller, port, %reason, suppressed, "TLS handshake failed"),
+        );
+        // Closing with unread input would reset the connection before the client has read the reason.
+        tcp.shutdown().await.ok()?;
+        let _ = tokio::time::timeout(
+            REFUSAL_TIMEOUT,
+            tokio::io::copy(&mut tcp, &mut tokio::io::sink()),
+        )
+        .await;
+        None
+    }
+
+    async fn handshake(
+        &self,
+        tcp: &mut TcpStream,
+        config: Arc<ServerConfig>,
+    ) -> io::Result<Box<TlsSession>> {
+        let mut session =
+            TlsSession::new(ServerConnection::new(config).map_err(connection_error)?.into());
+        let mut received_bytes = 0;
+        while session.connection.is_handshaking() {
+            if received_bytes > HANDSHAKE_BYTES_MAX {
+                return Err(io::Error::other(format!(
+                    "its handshake exceeds {HANDSHAKE_BYTES_MAX} bytes"
+                )));
+            }
+            received_bytes += session.receive(tcp).await?;
+            // A signature takes up to milliseconds, and any host can request one, so it must not delay the heartbeats or
+            // requests of this thread. The permit moves along, because the work goes on when this future is dropped.
+            let permit = Arc::clone(&self.threads).acquire_owned().await;
+            let processed;
+            (processed, session) = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                (session.connection.process_new_packets(), session)
+            })
+            .await?;
+            let sent = session.send_queued(tcp).await;
+            processed.map_err(connection_error).and(sent)?;
+        }
+        Ok(session)
+    }
+}

@@ -1,0 +1,196 @@
+//! Reads and checks PEM files, and builds rustls's configurations from them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+
+use super::error::certificate_fault;
+use super::{ClientAuth, TlsOptions, TlsServerOptions};
+
+/// Returns the cryptographic algorithms for all uses of rustls.
+#[allow(deprecated, reason = "the other provider takes minutes to compile (docs/decisions/0061)")]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// The content of the files that [`TlsOptions`] name.
+#[derive(PartialEq, Eq)]
+pub(super) struct PemFiles {
+    ca_cert: Option<PemFile>,
+    cert: Option<PemFile>,
+    key: Option<PemFile>,
+}
+
+#[derive(PartialEq, Eq)]
+struct PemFile {
+    path: PathBuf,
+    bytes: Vec<u8>,
+}
+
+/// The configurations for one version of the files.
+pub(super) struct RustlsConfigs {
+    pub(super) client: Arc<ClientConfig>,
+    pub(super) server: Option<ServerConfigs>,
+}
+
+pub(super) struct ServerConfigs {
+    pub(super) resp: Arc<ServerConfig>,
+    /// Never requires a client certificate, because health probes have none.
+    pub(super) http: Arc<ServerConfig>,
+    /// When the certificate expires, in Unix seconds.
+    pub(super) not_after_s: u64,
+}
+
+impl PemFiles {
+    pub(super) fn read(options: &TlsOptions) -> Result<Self, String> {
+        let read = |what: &str, path: &Option<PathBuf>| {
+            let read = |path: &Path| match std::fs::read(path) {
+                Ok(bytes) => Ok(PemFile { path: path.to_owned(), bytes }),
+                Err(error) => Err(format!("cannot read the TLS {what} file {path:?}: {error}")),
+            };
+            path.as_deref().map(read).transpose()
+        };
+        Ok(Self {
+            ca_cert: read("CA", &options.ca_cert_file)?,
+            cert: read("certificate", &options.cert_file)?,
+            key: read("key", &options.key_file)?,
+        })
+    }
+
+    /// Builds the configurations. A server's certificate must pass the checks that other nodes will make: a node that
+    /// can connect to others but cannot be reached would get slots and not serve them.
+    pub(super) fn configure(
+        &self,
+        options: &TlsOptions,
+        server: Option<&TlsServerOptions>,
+    ) -> Result<RustlsConfigs, String> {
+        let roots = Arc::new(self.roots()?);
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider())
+                .build()
+                .map_err(|_| "this system has no CA certificates; name a TLS CA file")?;
+        let identity = match (&self.cert, &self.key) {
+            (Some(cert), Some(key)) => Some((&cert.path, Arc::new(cert.with_key(key)?))),
+            (None, None) => None,
+            _ => {
+                return Err(
+                    "set both the TLS certificate file and the TLS key file, or neither".to_owned()
+                );
+            }
+        };
+        let resolver = |key: &Arc<CertifiedKey>| Arc::new(SingleCertAndKey::from(Arc::clone(key)));
+        let builder = ClientConfig::builder_with_provider(crypto_provider())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_webpki_verifier(Arc::clone(&verifier));
+        let mut client = match &identity {
+            Some((_, key)) => builder.with_client_cert_resolver(resolver(key)),
+            None => builder.with_no_client_auth(),
+        };
+        client.resumption = Resumption::disabled();
+        let client = Arc::new(client);
+        let (Some(server), Some((path, key))) = (server, identity) else {
+            return Ok(RustlsConfigs { client, server: None });
+        };
+
+        let rejected =
+            |error: Error| format!("the certificate in {path:?} {}", certificate_fault(&error));
+        let (leaf, intermediates) = (&key.cert[0], &key.cert[1..]);
+        let is_name_known = server.address.is_some() || options.server_name.is_some();
+        let name = options.name_of(server.address.as_deref().unwrap_or("localhost"))?;
+        let verify_at = |time| verifier.verify_server_cert(leaf, intermediates, &name, &[], time);
+        match verify_at(UnixTime::now()) {
+            Ok(_) => {}
+            // The name is checked last.
+            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }))
+                if !is_name_known => {}
+            Err(error) => return Err(rejected(error)),
+        }
+        // rustls shows the expiry only in this error, which saves a second X.509 parser.
+        let not_after_s = match verify_at(UnixTime::since_unix_epoch(Duration::MAX)) {
+            Err(Error::InvalidCertificate(CertificateError::ExpiredContext {
+                not_after, ..
+            })) => not_after.as_secs(),
+            _ => return Err(format!("the certificate in {path:?} has no expiry date")),
+        };
+        let server_config = |auth: ClientAuth| {
+            let builder =
+                WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider());
+            let verifier = match auth {
+                ClientAuth::No => Ok(WebPkiClientVerifier::no_client_auth()),
+                ClientAuth::Optional => builder.allow_unauthenticated().build(),
+                ClientAuth::Required => builder.build(),
+            };
+            let verifier = verifier.map_err(|error| error.to_string())?;
+            if auth != ClientAuth::No {
+                verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).map_err(
+                    |error| {
+                        rejected(error)
+                            + "; with tls-auth-clients, nodes use it as a client certificate too"
+                    },
+                )?;
+            }
+            let mut config = ServerConfig::builder_with_provider(crypto_provider())
+                .with_safe_default_protocol_versions()
+                .map_err(|error| error.to_string())?
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(resolver(&key));
+            // A resumed session would skip the check of the client's certificate. And a client that closes with unread tickets
+            // resets the connection, which can destroy its last requests.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+            Ok::<_, String>(Arc::new(config))
+        };
+        let resp = server_config(server.client_auth)?;
+        let http = server_config(server.client_auth.min(ClientAuth::Optional))?;
+        Ok(RustlsConfigs { client, server: Some(ServerConfigs { resp, http, not_after_s }) })
+    }
+
+    /// Returns the trusted CAs: those of the CA file, or else those of the system.
+    fn roots(&self) -> Result<RootCertStore, String> {
+        let mut roots = RootCertStore::empty();
+        let Some(file) = &self.ca_cert else {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            return Ok(roots);
+        };
+        for certificate in file.certificates()? {
+            roots.add(certificate).map_err(|error| {
+                format!("a certificate in {:?} {}", file.path, certificate_fault(&error))
+            })?;
+        }
+        Ok(roots)
+    }
+}
+
+impl PemFile {
+    /// Returns the certificates in this file: at least one.
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+        let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
+        let found = parsed.ok().filter(|it| !it.is_empty());
+        found.ok_or_else(|| {
+            format!("{:?} is incomplete, or has no certificate in PEM format", self.path)
+        })
+    }
+
+    /// Returns the certificate chain in this file with its private key.
+    fn with_key(&self, key: &Self) -> Result<CertifiedKey, String> {
+        let (cert_path, key_path) = (&self.path, &key.path);
+        // The parser's error could quote a part of the key.
+        let der = PrivateKeyDer::from_pem_slice(&key.bytes)
+            .map_err(|_| format!("{key_path:?} has no unencrypted private key in PEM format"))?;
+        CertifiedKey::from_der(self.certificates()?, der, &crypto_provider()).map_err(|error| match error {
+            Error::InconsistentKeys(_) => format!("the key in {key_path:?} does not match the first certificate in {cert_path:?}"),
+            Error::InvalidCertificate(_) => format!("the certificate in {cert_path:?} {}", certificate_fault(&error)),
+            _ => format!("the key in {key_path:?} is not supported; use RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"),
+        })
+    }
+}

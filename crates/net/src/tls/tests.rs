@@ -1,0 +1,69 @@
+//! A TLS stream on real sockets. Certificates and ports are tested with real processes.
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::*;
+
+/// Returns the context of a server that trusts only its own certificate.
+fn context(allow_plaintext: bool) -> TlsContext {
+    let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, generated.cert.pem() + &generated.signing_key.serialize_pem()).unwrap();
+    let path = || Some(file.path().to_owned());
+    let options =
+        TlsOptions { ca_cert_file: path(), cert_file: path(), key_file: path(), server_name: None };
+    TlsContext::server(options, TlsServerOptions { allow_plaintext, ..Default::default() }).unwrap()
+}
+
+async fn connect(client: &TlsContext, server: &TlsContext) -> io::Result<[Stream; 2]> {
+    let listener = tcp::listen("127.0.0.1:0")?;
+    let address = listener.local_addr()?.to_string();
+    let accept = async { TlsAcceptor::new(server).accept(listener.accept().await.ok()?.0).await };
+    let (client, server) = tokio::join!(client.connect(&address, Duration::from_secs(30)), accept);
+    Ok([client?, server.expect("accepted")])
+}
+
+#[tokio::test]
+async fn bytes_arrive_once_and_without_a_flush_although_the_socket_was_full() {
+    let context = context(false);
+    for size in [1, 1000, 16_384, 100_000] {
+        let [mut client, mut server] = connect(&context, &context).await.unwrap();
+        let mut sent = Vec::new();
+        // Ends with the first message that is not written completely.
+        let mut written = 0;
+        while written == sent.len() {
+            sent.extend((written..written + size).map(|it| (it % 251) as u8));
+            while let Ok(count @ 1..) = client.try_write(&sent[written..]) {
+                written += count;
+            }
+        }
+        let mut received = vec![0; sent.len()];
+        let both = async {
+            tokio::try_join!(client.write_all(&sent[written..]), server.read_exact(&mut received))
+        };
+        tokio::time::timeout(Duration::from_secs(30), both)
+            .await
+            .expect("no byte stays buffered")
+            .unwrap();
+        assert!(received == sent);
+        drop(client);
+        assert_eq!(server.read(&mut [0]).await.unwrap(), 0, "an end without close_notify");
+    }
+}
+
+#[tokio::test]
+async fn a_forged_record_is_an_error_after_the_bytes_before_it() {
+    let context = context(false);
+    let [mut client, mut server] = connect(&context, &context).await.unwrap();
+    client.write_all(b"PING").await.unwrap();
+    client.tcp.write_all(b"\x17\x03\x03\x00\x14FLUSHALL\r\nFLUSHALL\r\n").await.unwrap();
+    let mut received = Vec::new();
+    assert_eq!(server.read_to_end(&mut received).await.unwrap_err().kind(), PermissionDenied);
+    assert_eq!(received, b"PING");
+}
+
+#[tokio::test]
+async fn an_untrusted_certificate_does_not_lead_to_the_plaintext_fallback() {
+    let error = connect(&context(true), &context(true)).await.unwrap_err();
+    assert!(error.to_string().contains("not issued by a trusted CA"), "{error}");
+}
