@@ -1,6 +1,7 @@
 //! The client: finds the cluster, follows its changes, and sends each command to the node that runs it.
 
 mod keys;
+mod scan;
 mod strings;
 
 use std::fmt;
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 use crate::command::{CommandRequests, EncodedCommand, SlotRequest};
 use crate::options::Options;
 use crate::reply_channel::{self, CancelOutcome, ReplyFuture};
-use crate::router::{Port, Request, Target};
+use crate::router::{Request, Target};
 use crate::state::ClientState;
 use crate::{Command, Error, Pipeline, Stats, Topology, Value, Watch, discovery};
 
@@ -30,7 +31,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 #[derive(Clone)]
 pub struct Client {
     pub(crate) shared: Arc<ClientState>,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     /// Ends the tasks of this client when the last handle is dropped.
     _open: Arc<watch::Sender<()>>,
 }
@@ -57,13 +58,25 @@ impl Client {
     }
 
     pub(crate) async fn open(addresses: Vec<String>, options: Options) -> Result<Self, Error> {
+        let is_unsharded = options.database.is_some();
+        let refused = |reason| Err(Error::Refused { command: "SELECT".to_owned(), reason });
+        if is_unsharded && options.database_slot().is_none() {
+            return refused("the unsharded databases have the numbers 0 to 15");
+        }
         let (open, closed) = watch::channel(());
         let timeout = options.timeout;
         let shared = Arc::new(ClientState::new(options, closed));
         let sources = discovery::find(&shared, addresses).await?;
         shared.spawn(shared.clone().run_ticks());
         shared.spawn(discovery::listen(shared.clone(), sources.clone()));
-        shared.spawn(discovery::poll_when_stale(shared.clone(), sources));
+        // DataNodes report their cluster ports only, which have the other keyspace.
+        if !is_unsharded {
+            shared.spawn(discovery::poll_when_stale(shared.clone(), sources));
+        } else if shared.topology.borrow().members().iter().all(|it| it.unsharded.is_empty()) {
+            return refused(
+                "no unsharded port is known; connect by a NameNode, and check unsharded_listen",
+            );
+        }
         Ok(Self { shared, timeout, _open: Arc::new(open) })
     }
 
@@ -89,44 +102,39 @@ impl Client {
         &self,
         args: impl IntoIterator<Item = A>,
     ) -> Result<Value, Error> {
-        let mut args = args.into_iter();
-        let Some(name) = args.next() else {
-            return Err(Error::Refused {
-                command: String::new(),
-                reason: "a command needs a name",
-            });
-        };
-        self.run(Command::new(name).args(args)).await
+        self.run(Command::from_args(args)).await
     }
 
     /// Runs a command. Those whose keys are in several slots are split, if their replies can be merged: MGET, MSET,
     /// DEL, UNLINK, EXISTS, TOUCH. Each part is atomic, the whole is not.
     ///
+    /// A blocking command, such as BLPOP, waits on a connection of its own, for its own timeout plus that of the client.
+    /// Dropping its future closes that connection and ends the wait, but an element that the node pops before it notices is
+    /// lost. Use BLMOVE or XREADGROUP for elements that must not be lost.
+    ///
     /// # Errors
     /// See [`Error`].
+    ///
+    /// # Examples
+    /// ```no_run
+    #[doc = include_str!("../examples/blocking.rs")]
+    /// ```
     pub async fn run(&self, command: Command) -> Result<Value, Error> {
-        match command.into_requests()? {
+        match self.requests(command)? {
+            CommandRequests::One(target, encoded) => self.request(target, encoded).await,
             CommandRequests::Split { parts, keys, merge } => self.split(parts, keys, merge).await,
-            CommandRequests::One(target, encoded) => {
-                self.check_target(target)?;
-                self.request(target, encoded).await
-            }
+            // Boxed, to keep the futures of all other commands small.
+            CommandRequests::Blocking(request) => Box::pin(self.run_blocking(request)).await,
         }
     }
 
-    /// Checks that a sharded port is known, if the target needs one.
-    pub(crate) fn check_target(&self, target: Target) -> Result<(), Error> {
-        if target != Target::Any(Port::Sharded) || self.shared.route(|router| router.has_sharded())
-        {
-            return Ok(());
-        }
-        Err(Error::Refused {
-            command: "a command on the whole cluster".to_owned(),
-            reason: "no sharded port of a DataNode is known; connect by a NameNode or a sharded port",
-        })
+    /// Converts a command to requests for the keyspace and the ports that this client has.
+    pub(crate) fn requests(&self, command: Command) -> Result<CommandRequests, Error> {
+        let has_sharded_port = || self.shared.route(|router| !router.sharded_ports().is_empty());
+        command.into_requests(self.shared.options.database_slot(), has_sharded_port)
     }
 
-    /// Starts a pipeline: commands that are sent together.
+    /// Starts a pipeline: commands that are sent together, or run as a transaction.
     pub fn pipeline(&self) -> Pipeline {
         Pipeline::new(self.clone())
     }

@@ -7,14 +7,14 @@ mod tests;
 use std::fmt;
 use std::ops::Range;
 
-use annulet_catalogue::ArgList;
+use annulet_catalogue::{ArgList, Keys};
 use annulet_ring::Slot;
 use bytes::Bytes;
 
 use crate::Error;
 use crate::reply::BULK_BYTES_MAX;
 
-pub(crate) use parse::{CommandRequests, SlotRequest};
+pub(crate) use parse::{BlockingRequest, CommandRequests, NO_SHARDED_PORT, SlotRequest};
 
 /// Room for `*<count>\r\n`, which is written when the number of arguments is known.
 const HEADER_BYTES: usize = 1 + 20 + 2;
@@ -63,6 +63,12 @@ impl Command {
             Self { wire: Vec::with_capacity(64), args: Vec::with_capacity(4), reads_only: false };
         command.wire.resize(HEADER_BYTES, 0);
         command.arg(name)
+    }
+
+    /// Creates a command from its name and arguments.
+    pub(crate) fn from_args<A: AsRef<[u8]>>(args: impl IntoIterator<Item = A>) -> Self {
+        let mut args = args.into_iter();
+        args.next().map_or_else(|| Self::new(""), Self::new).args(args)
     }
 
     /// Adds an argument.
@@ -125,9 +131,12 @@ impl Command {
         EncodedCommand { wire: Bytes::from(self.wire).slice(start..), access }
     }
 
-    /// Checks the limits for the number and the length of arguments.
+    /// Checks the name, and the limits for the number and the length of arguments.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        let refused = |reason| Err(Error::Refused { command: self.name(), reason });
+        let refused = |reason| Err(self.refused(reason));
+        if self.at(0).is_none_or(<[u8]>::is_empty) {
+            return refused("a command needs a name");
+        }
         if self.args.len() > ARGUMENTS_MAX {
             return refused("more than a million arguments; split it");
         }
@@ -137,10 +146,18 @@ impl Command {
         Ok(())
     }
 
-    /// Returns the common slot of the keys, or an error if there are several.
-    pub(crate) fn slot_of(&self, keys: impl Iterator<Item = usize>) -> Result<Option<Slot>, Error> {
+    /// Returns the error that says why the command is not sent.
+    pub(crate) fn refused(&self, reason: &'static str) -> Error {
+        Error::Refused { command: self.name(), reason }
+    }
+
+    /// Returns the slot of the unsharded `database`, or else the common slot of the keys, or an error if there are several.
+    pub(crate) fn slot(&self, keys: Keys, database: Option<Slot>) -> Result<Option<Slot>, Error> {
+        if database.is_some() {
+            return Ok(database);
+        }
         let mut slot = None;
-        for index in keys {
+        for index in keys.positions(self) {
             let next = self.at(index).map(Slot::of_key);
             if slot.is_some() && next.is_some() && slot != next {
                 return Err(Error::CrossSlot { command: self.name() });

@@ -1,5 +1,6 @@
 //! A single connection: sends requests, and receives replies and messages of subscriptions.
 
+mod duplex;
 #[cfg(test)]
 mod tests;
 

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use annulet_net::leader;
+use futures_util::future::join_all;
 
 use crate::options::Options;
 use crate::router::Router;
@@ -107,7 +108,11 @@ pub(crate) async fn find(
                 sources.datanodes.insert(0, address);
                 match ask_namenode(namenode.as_ref(), &shared.options).await {
                     Some(topology) => accept(shared, topology),
-                    None => apply_node_report(shared, topology, 0, &sources.sharded),
+                    None => {
+                        let others = untried.iter().flat_map(|list| entries(list)).collect();
+                        sources.sharded.extend(sharded_ports(others, &shared.options).await);
+                        apply_node_report(shared, topology, 0, &sources.sharded);
+                    }
                 }
                 // The NameNode may be down for now.
                 sources.namenodes.splice(0..0, namenode);
@@ -120,6 +125,15 @@ pub(crate) async fn find(
         return Ok(sources);
     }
     Err(Error::NoCluster { tried })
+}
+
+/// Returns the addresses that answer as sharded ports. Without a NameNode the client learns of no others.
+async fn sharded_ports(addresses: Vec<String>, options: &Options) -> Vec<String> {
+    let servers = join_all(addresses.iter().map(|address| identify(address, options))).await;
+    let sharded = addresses.into_iter().zip(servers).filter(|(_, server)| {
+        matches!(server, Ok(DiscoveredServer::DataNode { is_sharded: true, .. }))
+    });
+    sharded.map(|(address, _)| address).collect()
 }
 
 /// Finds out which kind of server listens at an address.
@@ -181,7 +195,10 @@ fn is_unknown(error: &ServerError) -> bool {
 
 /// Applies the NameNode's topology: first to the routes, then to the watchers.
 fn accept(shared: &Arc<ClientState>, topology: Topology) {
-    shared.route(|router| router.apply(&topology));
+    shared.route(|router| match shared.options.database {
+        None => router.apply(&topology),
+        Some(_) => router.apply_unsharded(&topology),
+    });
     shared.topology.send_replace(Arc::new(topology));
 }
 

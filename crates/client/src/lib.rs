@@ -1,6 +1,7 @@
 //! The public client library.
 #![doc = include_str!("../README.md")]
 
+mod blocking;
 mod client;
 mod command;
 mod connection;
@@ -9,12 +10,18 @@ mod error;
 mod node;
 mod options;
 mod pipeline;
+mod pool;
+#[cfg(feature = "redis")]
+mod redis_rs;
 mod reply;
 mod reply_channel;
+mod retry;
 mod router;
 mod state;
 mod stats;
+mod subscriber;
 mod topology;
+mod transaction;
 mod value;
 mod watch;
 
@@ -27,7 +34,11 @@ pub use connection::Connection;
 pub use error::{CallError, Error, ReplyError, ServerError};
 pub use options::Options;
 pub use pipeline::Pipeline;
+#[cfg(feature = "redis")]
+pub use redis_rs::RedisConnection;
 pub use stats::Stats;
+pub use subscriber::{Subscriber, SubscriberEvent, Subscription};
 pub use topology::{Change, Member, MemberState, MigratedSlots, Topology};
+pub use transaction::WatchedKeys;
 pub use value::{Message, Value};
 pub use watch::Watch;

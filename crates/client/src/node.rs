@@ -14,6 +14,8 @@ use crate::state::ClientState;
 use crate::{CallError, Connection, ServerError};
 use session::Session;
 
+pub(crate) use session::{SILENT_TICKS_MAX, ticks};
+
 /// First and longest pause before connecting again.
 const RECONNECT_FIRST_MS: u64 = 20;
 const RECONNECT_MS_MAX: u64 = 1000;
@@ -51,12 +53,16 @@ pub(crate) async fn serve(shared: Arc<ClientState>, node: NewNode) {
     }
 }
 
-/// Connects, and negotiates the protocol before anything else is sent.
-async fn open(address: &str, options: &Options) -> Result<Stream, CallError> {
+/// Connects, negotiates the protocol and selects the database before anything else is sent.
+pub(crate) async fn open(address: &str, options: &Options) -> Result<Stream, CallError> {
     let connection =
         Connection::connect_with(address, &options.tls, options.connect_timeout).await?;
     let connection = connection.with_call_timeout(options.connect_timeout);
-    handshake(connection, options).await.map(Connection::into_stream)
+    let mut connection = handshake(connection, options).await?;
+    if let Some(database @ 1..) = options.database {
+        connection.call(&["SELECT", &database.to_string()]).await?;
+    }
+    Ok(connection.into_stream())
 }
 
 /// Selects RESP3, if the server supports it, and authenticates.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulet_net::secret::{Secret, SecretError};
 use annulet_net::tls::TlsContext;
 
-use crate::{Client, Error};
+use crate::{Client, Error, Slot};
 
 /// Options of a [`Client`], each with a sensible default.
 ///
@@ -26,6 +26,8 @@ pub struct Options {
     pub(crate) timeout: Duration,
     pub(crate) connect_timeout: Duration,
     pub(crate) silence: Duration,
+    /// The number of the unsharded database; `None` for the sharded keyspace.
+    pub(crate) database: Option<u8>,
     pub(crate) queue_bytes: usize,
     pub(crate) reply_bytes: usize,
     pub(crate) credentials: Option<Credentials>,
@@ -64,6 +66,7 @@ impl Default for Options {
             timeout: Duration::from_millis(TIMEOUT_MS),
             connect_timeout: Duration::from_millis(CONNECT_TIMEOUT_MS),
             silence: Duration::from_millis(SILENCE_MS),
+            database: None,
             queue_bytes: QUEUE_BYTES,
             reply_bytes: REPLY_BYTES,
             credentials: None,
@@ -78,6 +81,24 @@ impl Options {
     /// Creates the default options.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Selects the unsharded database with this number (0 to 15) instead of the sharded keyspace. It is on one node, so any
+    /// of its keys can be used together. The client needs a NameNode, which tells it the unsharded ports.
+    ///
+    /// # Examples
+    /// ```no_run
+    #[doc = include_str!("../examples/unsharded.rs")]
+    /// ```
+    #[must_use]
+    pub fn unsharded(mut self, database: u8) -> Self {
+        self.database = Some(database);
+        self
+    }
+
+    /// Returns the slot of the unsharded database, if one is selected.
+    pub(crate) fn database_slot(&self) -> Option<Slot> {
+        self.database.and_then(Slot::of_database)
     }
 
     /// Sets the timeout of a call, which includes waiting for room in the queue, for a connection, for a slot, and for
@@ -174,7 +195,8 @@ impl Options {
     /// Finds the cluster and connects to it; see [`Client::connect`].
     ///
     /// # Errors
-    /// [`Error::NoCluster`] when no address belongs to a cluster.
+    /// [`Error::NoCluster`] when no address belongs to a cluster; [`Error::Refused`] when the
+    /// [unsharded](Self::unsharded) database cannot be used.
     pub async fn connect<A: AsRef<str>>(
         self,
         addresses: impl IntoIterator<Item = A>,

@@ -7,8 +7,8 @@ use crate::{Client, Command, Error, SetOptions, Value};
 /// A list of commands that are sent without waiting for each other's replies; made by [`Client::pipeline`].
 ///
 /// The replies have the order of the commands. Commands on one slot run in that order too; commands on different slots
-/// run concurrently. Nothing is atomic, and a command that fails does not stop the others. The keys of a command must
-/// be in one slot; use [`Client::run`] for MGET and others over several slots.
+/// run concurrently. Only [`Self::exec`] is atomic. A command that fails does not stop the others. The keys of a command
+/// must be in one slot; use [`Client::run`] for MGET and others over several slots.
 ///
 /// ```no_run
 /// # async fn example(client: annulet_client::Client) -> Result<(), annulet_client::Error> {
@@ -20,7 +20,7 @@ use crate::{Client, Command, Error, SetOptions, Value};
 #[must_use = "a pipeline sends nothing until it is run"]
 pub struct Pipeline {
     client: Client,
-    commands: Vec<Command>,
+    pub(crate) commands: Vec<Command>,
 }
 
 impl Pipeline {
@@ -36,11 +36,7 @@ impl Pipeline {
 
     /// Adds a command given as its name and arguments.
     pub fn cmd<A: AsRef<[u8]>>(self, args: impl IntoIterator<Item = A>) -> Self {
-        let mut args = args.into_iter();
-        match args.next() {
-            Some(name) => self.command(Command::new(name).args(args)),
-            None => self.command(Command::new("")),
-        }
+        self.command(Command::from_args(args))
     }
 
     /// Adds a GET.
@@ -85,8 +81,13 @@ impl Pipeline {
 
     /// Sends all commands and waits for all replies. Returns one result for each command, in their order. The client's
     /// timeout applies to the whole pipeline.
+    ///
+    /// A blocking command is refused. If a command such as MULTI or SELECT would change the meaning of the others, all are.
     pub async fn run(self) -> Vec<Result<Value, Error>> {
         let Self { client, commands } = self;
+        if let Some(error) = commands.iter().find_map(|command| command.shareable_route().err()) {
+            return vec![Err(error); commands.len()];
+        }
         let mut refused = Vec::new();
         let mut requests = Vec::with_capacity(commands.len());
         for command in commands {
@@ -105,13 +106,24 @@ impl Pipeline {
         };
         refused.into_iter().map(outcome).collect()
     }
+
+    /// Runs the commands as a transaction (MULTI and EXEC), and returns one result for each. As in Redis, a command that
+    /// fails while the transaction runs does not undo the others. For a condition, see [`Client::watch_keys`].
+    ///
+    /// # Errors
+    /// [`Error::CrossSlot`] unless all keys are in one slot or in an unsharded database; see [`Error`] for the others. After
+    /// an error nothing has run, or, if [`Error::may_have_run`], possibly the whole transaction.
+    pub async fn exec(self) -> Result<Vec<Result<Value, Error>>, Error> {
+        self.client.run_transaction(self.commands).await
+    }
 }
 
 fn request(client: &Client, command: Command) -> Result<(Target, EncodedCommand), Error> {
     let name = command.name();
-    match command.into_requests()? {
-        CommandRequests::One(target, encoded) => {
-            client.check_target(target).map(|()| (target, encoded))
+    match client.requests(command)? {
+        CommandRequests::One(target, encoded) => Ok((target, encoded)),
+        CommandRequests::Blocking(request) => {
+            Err(request.command.refused("it blocks; run it outside the pipeline"))
         }
         CommandRequests::Split { .. } => Err(Error::CrossSlot { command: name }),
     }

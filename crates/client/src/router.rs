@@ -26,8 +26,7 @@ use routing_table::RoutingTable;
 use slot_queue::SlotQueue;
 
 pub(crate) use nodes::{NewNode, NodeIndex, Port};
-pub(crate) use request::{Request, Target};
-use request::{RetryableError, refusal};
+pub(crate) use request::{Request, RetryableError, Target, refusal};
 
 /// Outcomes that are delivered after the router's lock is released.
 pub(crate) type CompletedRequests = Vec<(ReplySender, Outcome)>;
@@ -200,6 +199,24 @@ impl Router {
         let clusters = topology.members().iter().map(|member| member.cluster.as_str());
         let nodes: Vec<NodeIndex> = self.nodes.set_members(clusters);
         self.nodes.set_sharded(topology.members().iter().map(|member| member.client.as_str()));
+        for member in topology.members().iter().filter(|member| member.is_leaving()) {
+            self.nodes.avoid_sharded(&member.client);
+        }
+        self.apply_owners(topology, &nodes);
+    }
+
+    /// Applies a topology for a client of an unsharded database, for which the unsharded ports take the role of the cluster
+    /// ports. If the owner's port is off, another node forwards.
+    pub(crate) fn apply_unsharded(&mut self, topology: &Topology) {
+        let ports = topology.members().iter().map(|member| member.unsharded.as_str());
+        let fallback = ports.clone().find(|port| !port.is_empty()).unwrap_or_default();
+        let nodes =
+            self.nodes.set_members(ports.map(|port| if port.is_empty() { fallback } else { port }));
+        self.apply_owners(topology, &nodes);
+    }
+
+    /// Routes each slot to its owner; `nodes` are in the order of the members.
+    fn apply_owners(&mut self, topology: &Topology, nodes: &[NodeIndex]) {
         let owner_of = |owner: u16| nodes.get(usize::from(owner)).copied();
         let is_member = |node: NodeIndex| self.nodes.is_member(node);
         let changed = self.routes.apply(topology, owner_of, is_member);
@@ -258,9 +275,9 @@ impl Router {
         !self.routes.name(node) && self.nodes.retire(node)
     }
 
-    /// Whether a sharded port is known, for commands on the whole cluster.
-    pub(crate) fn has_sharded(&self) -> bool {
-        self.nodes.has_sharded()
+    /// Returns the known sharded ports.
+    pub(crate) fn sharded_ports(&self) -> &[String] {
+        self.nodes.sharded_ports()
     }
 
     /// Returns addresses for cluster clients, those of connected nodes first.

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::node;
 use crate::options::Options;
+use crate::pool::ConnectionPool;
 use crate::router::Router;
 use crate::topology::Topology;
 
@@ -18,6 +19,7 @@ const TICK: Duration = Duration::from_millis(2);
 pub(crate) struct ClientState {
     pub(crate) options: Options,
     router: Mutex<Router>,
+    pub(crate) pool: ConnectionPool,
     /// Permits for the bytes of requests.
     pub(crate) room: Arc<Semaphore>,
     pub(crate) topology: watch::Sender<Arc<Topology>>,
@@ -35,6 +37,7 @@ impl ClientState {
     pub(crate) fn new(options: Options, closed: watch::Receiver<()>) -> Self {
         Self {
             router: Mutex::new(Router::new()),
+            pool: ConnectionPool::new(),
             room: Arc::new(Semaphore::new(options.queue_bytes)),
             topology: watch::Sender::new(Arc::new(Topology::unknown())),
             waiting: Notify::new(),

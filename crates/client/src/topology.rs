@@ -27,12 +27,22 @@ pub struct Member {
     pub client: String,
     /// The node's cluster port ("host:port"), which accepts its own keys.
     pub cluster: String,
+    /// The node's unsharded port ("host:port"); empty when it is off or not known.
+    #[serde(default)]
+    pub unsharded: String,
     /// The node's state.
     #[serde(default)]
     pub state: MemberState,
     /// The node's share of the slots relative to other members, 100 by default.
     #[serde(default)]
     pub weight: u32,
+}
+
+impl Member {
+    /// Returns whether the node drains or has drained, and so may close its connections soon.
+    pub(crate) fn is_leaving(&self) -> bool {
+        matches!(self.state, MemberState::Draining | MemberState::Drained)
+    }
 }
 
 /// The state of a member.

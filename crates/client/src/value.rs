@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::ServerError;
+use crate::{Error, ServerError};
 
 /// A reply, or a part of one. Byte strings share the buffer in which they were received: copy those that are kept for
 /// long.
@@ -39,6 +39,8 @@ pub enum Value {
 pub struct Message {
     /// The channel on which the message was published.
     pub channel: Bytes,
+    /// The pattern that matched the channel, if the subscription has one.
+    pub pattern: Option<Bytes>,
     /// The published data.
     pub payload: Bytes,
 }
@@ -73,15 +75,26 @@ impl Value {
         }
     }
 
-    /// Returns the message, if this value is one of a subscription in either protocol version.
+    /// Returns the message, if this value is one of SUBSCRIBE in either protocol version, or of PSUBSCRIBE or SSUBSCRIBE in
+    /// RESP3.
     pub fn as_message(&self) -> Option<Message> {
-        match self.as_elements()? {
-            [kind, Self::Bulk(channel), Self::Bulk(payload)]
-                if kind.as_bytes() == Some(b"message") =>
-            {
-                Some(Message { channel: channel.clone(), payload: payload.clone() })
-            }
-            _ => None,
+        let [kind, between @ .., Self::Bulk(channel), Self::Bulk(payload)] = self.as_elements()?
+        else {
+            return None;
+        };
+        let pattern = match (self, kind.as_bytes()?, between) {
+            (_, b"message", []) | (Self::Push(_), b"smessage", []) => None,
+            (Self::Push(_), b"pmessage", [Self::Bulk(pattern)]) => Some(pattern.clone()),
+            _ => return None,
+        };
+        Some(Message { channel: channel.clone(), pattern, payload: payload.clone() })
+    }
+
+    /// Converts an error reply to `Err`.
+    pub(crate) fn into_result(self) -> Result<Self, Error> {
+        match self {
+            Self::Error(error) => Err(Error::Server(error)),
+            value => Ok(value),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Converts a command to requests: a single one, or one for each slot of its keys.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use annulet_catalogue::{CommandRoute, Keys, MergePolicy, Route};
 use annulet_ring::Slot;
@@ -16,6 +17,19 @@ pub(crate) enum CommandRequests {
     One(Target, EncodedCommand),
     /// One request per slot, and how to merge their replies.
     Split { parts: Vec<SlotRequest>, keys: usize, merge: MergePolicy },
+    /// A request that needs a connection of its own.
+    Blocking(BlockingRequest),
+}
+
+/// A command that waits for an element, such as BLPOP.
+#[derive(Debug)]
+pub(crate) struct BlockingRequest {
+    pub(crate) command: Command,
+    pub(crate) slot: Option<Slot>,
+    /// The command's own timeout; [`Duration::MAX`] if it has none.
+    pub(crate) timeout: Duration,
+    /// Whether the command reads from the current end of a stream, so that a retry could skip entries.
+    pub(crate) reads_from_end: bool,
 }
 
 /// The part of a split command for one slot.
@@ -31,45 +45,91 @@ pub(crate) struct SlotRequest {
 const UNKNOWN: CommandRoute =
     CommandRoute { name: "", keys: Keys::At(1), writes: true, route: Route::Owner, tips: &[] };
 
-const BLOCKS: &str =
-    "it blocks, and would hold up everything behind it; give it a Connection of its own";
-const CHANGES_CONNECTION: &str =
-    "it changes the state of the connection, which is shared; use a Connection of your own";
+const USES_CONNECTION: &str = "it uses the state of the connection, which is shared; \
+    use Pipeline::exec, Client::watch_keys, Client::subscriber or a Connection of your own";
+pub(crate) const NO_SHARDED_PORT: &str =
+    "no sharded port of a DataNode is known; connect by a NameNode or a sharded port";
 
 impl Command {
-    /// Determines where the command has to be sent.
+    /// Determines where the command has to be sent. `database` is the slot of the client's unsharded database.
     ///
     /// # Errors
     /// [`Error::CrossSlot`] and [`Error::Refused`].
-    pub(crate) fn into_requests(self) -> Result<CommandRequests, Error> {
+    pub(crate) fn into_requests(
+        self,
+        database: Option<Slot>,
+        has_sharded_port: impl Fn() -> bool,
+    ) -> Result<CommandRequests, Error> {
         self.check()?;
-        let known = annulet_catalogue::find(&self).unwrap_or(&UNKNOWN);
+        let known = self.shareable_route()?;
         let access = if known.writes { Access::Write } else { Access::Read };
-        let one = |target, command: Self| Ok(CommandRequests::One(target, command.encode(access)));
-        let refused = |reason| Err(Error::Refused { command: self.name(), reason });
-        match known.route {
-            Route::Waiting => refused(BLOCKS),
-            Route::Connection => refused(CHANGES_CONNECTION),
-            Route::Whole => one(Target::Any(Port::Sharded), self),
-            Route::Anywhere => one(Target::Any(Port::Cluster), self),
-            Route::Owner if self.waits_for_streams(known.keys) => refused(BLOCKS),
-            Route::Owner | Route::Owners(_) => {
-                match (self.slot_of(known.keys.positions(&self)), known.route) {
-                    (Ok(Some(slot)), _) => one(Target::Slot(slot), self),
-                    // Without a key a server replies with the error for the missing argument.
-                    (Ok(None), _) => one(Target::Any(Port::Cluster), self),
-                    (Err(_), Route::Owners(merge)) => self.split(known.keys, access, merge),
-                    (Err(error), _) => Err(error),
-                }
+        let slot = match (self.slot(known.keys, database), known.route) {
+            (Err(_), Route::Owners(merge)) => return self.split(known.keys, access, merge),
+            (slot, _) => slot?,
+        };
+        if let Some(timeout) = self.blocking_timeout(known) {
+            let reads_from_end = known.name == "xread"
+                && (1..self.len()).any(|index| matches!(self.at(index), Some(b"$" | b"+")));
+            let request = BlockingRequest { command: self, slot, timeout, reads_from_end };
+            return Ok(CommandRequests::Blocking(request));
+        }
+        let is_pubsub =
+            || matches!(known.name.split('|').next(), Some("publish" | "spublish" | "pubsub"));
+        let target = match (known.route, slot) {
+            (Route::Anywhere, _) if !is_pubsub() => Target::Any(Port::Cluster),
+            // FLUSHALL may have run in part when it gets TRYAGAIN, after which requests on a slot are retried.
+            (Route::Whole, Some(_)) if known.name == "flushall" => Target::Any(Port::Cluster),
+            (_, Some(slot)) => Target::Slot(slot),
+            // A cluster port counts the keys and subscribers of its own node only.
+            (Route::Whole | Route::Anywhere, None) if has_sharded_port() => {
+                Target::Any(Port::Sharded)
             }
+            (Route::Whole, None) => return Err(self.refused(NO_SHARDED_PORT)),
+            (_, None) => Target::Any(Port::Cluster),
+        };
+        Ok(CommandRequests::One(target, self.encode(access)))
+    }
+
+    /// Looks the command up in the catalogue.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] when the command reads or changes the state of its connection.
+    pub(crate) fn shareable_route(&self) -> Result<&'static CommandRoute, Error> {
+        let known = annulet_catalogue::find(self).unwrap_or(&UNKNOWN);
+        match (known.route, known.keys) {
+            // WAIT and WAITAOF are about the writes of their connection.
+            (Route::Connection, _) | (Route::Waiting, Keys::None) => {
+                Err(self.refused(USES_CONNECTION))
+            }
+            _ => Ok(known),
         }
     }
 
-    /// Whether this is XREAD or XREADGROUP with the option BLOCK.
-    fn waits_for_streams(&self, keys: Keys) -> bool {
-        let options = (1..self.len()).filter_map(|index| self.at(index));
-        let mut options = options.take_while(|arg| !arg.eq_ignore_ascii_case(b"streams"));
-        matches!(keys, Keys::Streams(_)) && options.any(|arg| arg.eq_ignore_ascii_case(b"block"))
+    /// Returns the timeout of a command that blocks. It is [`Duration::MAX`] for 0, and for an invalid number, which the
+    /// server refuses.
+    fn blocking_timeout(&self, known: &CommandRoute) -> Option<Duration> {
+        let (index, units_per_second) = match (known.route, known.keys) {
+            (Route::Waiting, Keys::Counted(_)) => (1, 1.0),
+            (Route::Waiting, _) => (self.len() - 1, 1.0),
+            (_, Keys::Streams(_)) => (self.block_option()? + 1, 1000.0),
+            _ => return None,
+        };
+        let number = self.at(index).and_then(|arg| str::from_utf8(arg).ok()?.parse::<f64>().ok());
+        let timeout = number.and_then(|it| Duration::try_from_secs_f64(it / units_per_second).ok());
+        Some(timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(Duration::MAX))
+    }
+
+    /// Returns the position of the option BLOCK of XREAD or XREADGROUP.
+    fn block_option(&self) -> Option<usize> {
+        let mut index = 1;
+        loop {
+            index += match self.at(index)?.to_ascii_lowercase().as_slice() {
+                b"block" => return Some(index),
+                b"streams" => return None,
+                b"group" => 3,
+                _ => 1,
+            };
+        }
     }
 
     /// Returns one request per slot, in the order in which the slots first occur; keys of one slot keep their order.
@@ -81,8 +141,7 @@ impl Command {
     ) -> Result<CommandRequests, Error> {
         let stride = if let Keys::Every { step, .. } = keys { usize::from(step) } else { 1 };
         if !(self.len() - 1).is_multiple_of(stride) {
-            let reason = "a key without a value; give it one value for each key";
-            return Err(Error::Refused { command: self.name(), reason });
+            return Err(self.refused("a key without a value; give it one value for each key"));
         }
         let name = self.at(0).unwrap_or_default();
         let mut parts: Vec<(Slot, Command, Vec<usize>)> = Vec::new();

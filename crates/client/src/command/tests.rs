@@ -1,5 +1,7 @@
 //! Tests of the targets of commands, and of their encoding.
 
+use std::time::Duration;
+
 use annulet_ring::Slot;
 
 use super::*;
@@ -12,7 +14,7 @@ fn command(text: &str) -> Command {
 
 #[track_caller]
 fn target(text: &str) -> (Target, Access) {
-    match command(text).into_requests() {
+    match command(text).into_requests(None, || true) {
         Ok(CommandRequests::One(target, encoded)) => (target, encoded.access),
         other => panic!("{text}: {other:?}"),
     }
@@ -49,7 +51,7 @@ fn commands_go_to_the_owner_of_their_keys_wherever_these_stand() {
 #[test]
 fn a_command_that_says_that_it_only_reads_is_believed() {
     let Ok(CommandRequests::One(_, encoded)) =
-        command("NOBODY.KNOWS k").reads_only().into_requests()
+        command("NOBODY.KNOWS k").reads_only().into_requests(None, || true)
     else {
         panic!("one request")
     };
@@ -59,7 +61,7 @@ fn a_command_that_says_that_it_only_reads_is_believed() {
 #[test]
 fn keys_in_several_slots_are_refused_unless_the_command_can_be_split() {
     for text in ["RENAME a b", "MSETNX a 1 b 2", "SINTER a b", "EVAL script 2 a b", "LCS a b"] {
-        let error = command(text).into_requests().expect_err(text);
+        let error = command(text).into_requests(None, || true).expect_err(text);
         assert!(matches!(error, Error::CrossSlot { .. }), "{text}: {error}");
     }
 }
@@ -67,7 +69,7 @@ fn keys_in_several_slots_are_refused_unless_the_command_can_be_split() {
 #[test]
 fn a_split_has_one_part_per_slot_and_keeps_the_order_in_each() {
     let Ok(CommandRequests::Split { parts, keys, .. }) =
-        command("MSET {x}1 a {y}1 b {x}2 c {x}1 d").into_requests()
+        command("MSET {x}1 a {y}1 b {x}2 c {x}1 d").into_requests(None, || true)
     else {
         panic!("a split")
     };
@@ -80,20 +82,34 @@ fn a_split_has_one_part_per_slot_and_keeps_the_order_in_each() {
 
 #[test]
 fn what_would_disturb_a_shared_connection_is_refused_with_the_way_out() {
-    for text in [
-        "SUBSCRIBE c",
-        "MULTI",
-        "SELECT 1",
-        "CLIENT REPLY OFF",
-        "BLPOP k 0",
-        "XREAD BLOCK 0 STREAMS k 0",
-    ] {
-        let error = command(text).into_requests().expect_err(text);
+    for text in ["SUBSCRIBE c", "MULTI", "SELECT 1", "CLIENT REPLY OFF", "WAIT 1 0"] {
+        let error = command(text).into_requests(None, || true).expect_err(text);
         assert!(error.to_string().contains("a Connection of"), "{text}: {error}");
         assert!(!error.may_have_run());
     }
-    let error = command("MSET a 1 b").into_requests().expect_err("no value");
+    let error = command("MSET a 1 b").into_requests(None, || true).expect_err("no value");
     assert!(error.to_string().contains("a key without a value"), "{error}");
+}
+
+#[test]
+fn the_timeout_of_a_blocking_command_is_found_wherever_it_stands() {
+    let timeout = |text| match command(text).into_requests(None, || true) {
+        Ok(CommandRequests::Blocking(request)) => Some(request.timeout),
+        _ => None,
+    };
+    for text in [
+        "BLPOP k 1.5",
+        "BLMOVE k k LEFT LEFT 1.5",
+        "BZMPOP 1.5 1 k MIN",
+        "XREAD COUNT 2 block 1500 STREAMS k 0",
+        "XREADGROUP GROUP streams block BLOCK 1500 STREAMS k >",
+    ] {
+        assert_eq!(timeout(text), Some(Duration::from_millis(1500)), "{text}");
+    }
+    for text in ["BLPOP k 0", "BLPOP k -1", "BLPOP k nan", "BLPOP k 1e99", "BLPOP", "BLMPOP"] {
+        assert_eq!(timeout(text), Some(Duration::MAX), "{text}");
+    }
+    assert_eq!(timeout("XREAD STREAMS block 0"), None);
 }
 
 #[test]

@@ -79,7 +79,8 @@ pub(super) async fn identify_datanode(
         let mut fields = info.lines().filter_map(|line| line.split_once(':'));
         fields.find(|(key, _)| *key == name).map(|(_, value)| value.trim().to_owned())
     };
-    let is_sharded = field("redis_mode").is_none_or(|mode| mode == "standalone");
+    let is_sharded = field("redis_mode").is_none_or(|mode| mode == "standalone")
+        && field("annulet_keyspace").is_none_or(|keyspace| keyspace == "sharded");
     let namenode = field("annulet_namenode").zip(field("annulet_cluster_id"));
     let namenode = namenode.map(|(address, id)| NameNode { address, cluster_id: Some(id) });
     Ok(DiscoveredServer::DataNode { topology, is_sharded, namenode })
@@ -103,6 +104,7 @@ pub(super) fn read_slots(reply: &Value) -> Option<Topology> {
                 incarnation: String::new(),
                 client: String::new(),
                 cluster: address(host, port),
+                unsharded: String::new(),
                 state: MemberState::Unknown,
                 weight: 0,
             });

@@ -27,7 +27,7 @@ const READ_BYTES: usize = 16 * 1024;
 /// The input never grows by more than this ahead of the received bytes.
 const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
 /// A server is silent after this many ticks without sent or received bytes.
-const SILENT_TICKS_MAX: u32 = 4;
+pub(crate) const SILENT_TICKS_MAX: u32 = 4;
 /// How long the connection to a node that has left the cluster waits for the last replies.
 const CLOSE_GRACE: Duration = Duration::from_millis(250);
 
@@ -274,7 +274,8 @@ async fn over(sleep: &mut Option<Pin<Box<Sleep>>>) {
     }
 }
 
-fn ticks(silence: Duration) -> Interval {
+/// Returns a timer that ticks [`SILENT_TICKS_MAX`] times within `silence`.
+pub(crate) fn ticks(silence: Duration) -> Interval {
     let period = (silence / SILENT_TICKS_MAX).max(Duration::from_millis(1));
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

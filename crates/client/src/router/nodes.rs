@@ -50,10 +50,12 @@ pub(crate) struct NodeTable {
     nodes: Vec<Option<Node>>,
     by_address: HashMap<Arc<str>, NodeIndex>,
     new: Vec<NewNode>,
-    /// The sharded ports of members.
+    /// The sharded ports that take new requests.
     sharded: Vec<String>,
     /// Requests for any node while there is none.
     stranded: Vec<(Port, Request)>,
+    /// The sharded port that got the last request.
+    last_sharded: Option<NodeIndex>,
     turn: usize,
 }
 
@@ -95,8 +97,8 @@ impl NodeTable {
         indexes
     }
 
-    pub(crate) fn has_sharded(&self) -> bool {
-        !self.sharded.is_empty()
+    pub(crate) fn sharded_ports(&self) -> &[String] {
+        &self.sharded
     }
 
     /// Returns the node that a MOVED names; without a host it is that of the node that has replied.
@@ -156,28 +158,45 @@ impl NodeTable {
         }
     }
 
-    /// Adds the request to the queue of a node, preferably a connected one, in turn.
+    /// Adds the request to the queue of some node with this port.
     pub(crate) fn push_to_any(&mut self, port: Port, request: Request) {
         self.turn = self.turn.wrapping_add(1);
-        let all = self.indexes().into_iter().filter_map(|index| Some((index, self.node(index)?)));
-        let (connected, others): (Vec<_>, Vec<_>) = all
-            .filter(|(_, node)| node.port == port && node.member)
-            .partition(|(_, node)| node.connected);
-        let candidates = if connected.is_empty() { others } else { connected };
-        let chosen = match candidates.len() {
-            0 => None,
-            count => Some(candidates[self.turn % count].0),
+        let chosen = match port {
+            Port::Cluster => self.choose_cluster_port(),
+            Port::Sharded => self.choose_sharded_port(),
         };
-        let untried = match (chosen.is_none_or(|index| !self.is_connected(index)), port) {
-            (true, Port::Sharded) if !self.sharded.is_empty() => {
-                let address = self.sharded[self.turn % self.sharded.len()].clone();
-                self.ensure(&address, Port::Sharded)
-            }
-            _ => None,
-        };
-        match untried.or(chosen) {
+        match chosen {
             Some(index) => self.push(index, request),
             None => self.stranded.push((port, request)),
+        }
+    }
+
+    /// Returns the cluster ports in turn, preferably connected ones.
+    fn choose_cluster_port(&self) -> Option<NodeIndex> {
+        let all = self.indexes().into_iter().filter_map(|index| Some((index, self.node(index)?)));
+        let (connected, others): (Vec<_>, Vec<_>) = all
+            .filter(|(_, node)| node.port == Port::Cluster && node.member)
+            .partition(|(_, node)| node.connected);
+        let candidates = if connected.is_empty() { others } else { connected };
+        Some(candidates[self.turn.checked_rem(candidates.len())?].0)
+    }
+
+    /// Returns one sharded port for as long as it works, which keeps published messages in order.
+    fn choose_sharded_port(&mut self) -> Option<NodeIndex> {
+        let works = |node: &Node| {
+            node.connect_error.is_none() && self.sharded.iter().any(|it| **it == *node.address)
+        };
+        if !self.last_sharded.and_then(|index| self.node(index)).is_some_and(works) {
+            let address = self.sharded[self.turn.checked_rem(self.sharded.len())?].clone();
+            self.last_sharded = self.ensure(&address, Port::Sharded);
+        }
+        self.last_sharded
+    }
+
+    /// Sends no new requests to this sharded port, unless it is the last one. Those in progress go on.
+    pub(crate) fn avoid_sharded(&mut self, address: &str) {
+        if self.sharded.iter().any(|it| it != address) {
+            self.sharded.retain(|it| it != address);
         }
     }
 
@@ -232,10 +251,6 @@ impl NodeTable {
 
     pub(crate) fn is_member(&self, index: NodeIndex) -> bool {
         self.node(index).is_some_and(|node| node.member)
-    }
-
-    fn is_connected(&self, index: NodeIndex) -> bool {
-        self.node(index).is_some_and(|node| node.connected)
     }
 
     pub(crate) fn has_work(&self, index: NodeIndex) -> bool {

@@ -12,6 +12,7 @@ use model::Model;
 /// Creates a topology with these cluster ports; member `owner` owns every slot, since `epoch`.
 fn topology(addresses: &[&str], owner: u16, epoch: u64) -> Topology {
     let member = |address: &&str| Member {
+        unsharded: String::new(),
         id: (*address).to_owned(),
         incarnation: "1".to_owned(),
         client: format!("sharded.{address}"),

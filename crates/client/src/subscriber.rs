@@ -1,0 +1,264 @@
+//! A subscriber that reconnects, and reports each gap in its messages.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+
+use bytes::Bytes;
+use tokio::task::JoinHandle;
+use tokio::time::Interval;
+
+use crate::node::{SILENT_TICKS_MAX, ticks};
+use crate::pool::DedicatedConnection;
+use crate::retry::RetryBudget;
+use crate::{Client, Command, Error, Message, Value};
+
+/// The most memory for messages that arrive ahead of a confirmation, in bytes. More end the connection.
+const BACKLOG_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// A source of messages for a [`Subscriber`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subscription {
+    /// One channel of PUBLISH (SUBSCRIBE).
+    Channel(Bytes),
+    /// The channels that match a glob pattern (PSUBSCRIBE).
+    Pattern(Bytes),
+    /// One channel of SPUBLISH (SSUBSCRIBE).
+    ShardChannel(Bytes),
+}
+
+impl Subscription {
+    /// Returns the form of SUBSCRIBE or UNSUBSCRIBE for this subscription.
+    fn command(&self, verb: &str) -> Command {
+        match self {
+            Self::Channel(name) => Command::new(verb).arg(name),
+            Self::Pattern(pattern) => Command::new(format!("P{verb}")).arg(pattern),
+            Self::ShardChannel(name) => Command::new(format!("S{verb}")).arg(name),
+        }
+    }
+}
+
+/// An item of [`Subscriber::next`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SubscriberEvent {
+    /// A published message.
+    Message(Message),
+    /// The connection was lost, and **messages may have been missed**. All subscriptions are in effect again, so state that
+    /// depends on the messages can be reloaded now.
+    Reconnected,
+}
+
+impl SubscriberEvent {
+    fn memory_bytes(&self) -> usize {
+        let Self::Message(Message { channel, pattern, payload }) = self else {
+            return size_of::<Self>();
+        };
+        size_of::<Self>() + channel.len() + pattern.as_ref().map_or(0, Bytes::len) + payload.len()
+    }
+}
+
+/// Subscriptions on a connection of their own, which is replaced when it fails; made by [`Client::subscriber`].
+///
+/// Unread messages wait at the node. It closes a subscriber that falls too far behind, which then gets
+/// [`SubscriberEvent::Reconnected`].
+///
+/// ```no_run
+#[doc = include_str!("../examples/subscriber.rs")]
+/// ```
+pub struct Subscriber {
+    client: Client,
+    /// The subscriptions that a node has confirmed.
+    subscriptions: BTreeSet<Subscription>,
+    link: Option<SubscriberLink>,
+    /// Opens the next connection; a task, so that cancelled calls do not restart it.
+    connecting: Option<JoinHandle<Result<SubscriberLink, Error>>>,
+    backlog: VecDeque<SubscriberEvent>,
+    backlog_bytes: usize,
+}
+
+impl Client {
+    /// Returns a subscriber without subscriptions. It connects when it is first used.
+    pub fn subscriber(&self) -> Subscriber {
+        Subscriber {
+            client: self.clone(),
+            subscriptions: BTreeSet::new(),
+            link: None,
+            connecting: None,
+            backlog: VecDeque::new(),
+            backlog_bytes: 0,
+        }
+    }
+}
+
+impl Subscriber {
+    /// Adds a subscription, which is in effect when the call returns. Dropping the future adds none, and causes a reconnect.
+    ///
+    /// # Errors
+    /// [`Error::Server`], [`Error::TimedOut`] or [`Error::Refused`]; the subscription is not added.
+    pub async fn subscribe(&mut self, subscription: Subscription) -> Result<(), Error> {
+        self.change(subscription.command("SUBSCRIBE")).await?;
+        self.subscriptions.insert(subscription);
+        Ok(())
+    }
+
+    /// Removes a subscription; its earlier messages are still delivered. Dropping the future removes none, and causes a
+    /// reconnect.
+    ///
+    /// # Errors
+    /// [`Error::Server`], [`Error::TimedOut`] or [`Error::Refused`]; the subscription is not removed.
+    pub async fn unsubscribe(&mut self, subscription: &Subscription) -> Result<(), Error> {
+        self.change(subscription.command("UNSUBSCRIBE")).await?;
+        self.subscriptions.remove(subscription);
+        Ok(())
+    }
+
+    /// Waits for the next message or reconnect, without a timeout. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Error::TimedOut`] when reconnecting takes longer than the client's timeout, [`Error::Server`] when a subscription is
+    /// not allowed any more. The next call tries again.
+    pub async fn next(&mut self) -> Result<SubscriberEvent, Error> {
+        loop {
+            if let Some(event) = self.backlog.pop_front() {
+                self.backlog_bytes -= event.memory_bytes();
+                return Ok(event);
+            }
+            let Some(link) = &mut self.link else {
+                self.link = Some(self.connect().await?);
+                continue;
+            };
+            match link.receive(true).await.ok().and_then(|push| push.as_message()) {
+                Some(message) => return Ok(SubscriberEvent::Message(message)),
+                // Also an unrequested reply: the node may have ended a subscription.
+                None => self.link = None,
+            }
+        }
+    }
+
+    /// Sends a command that changes the subscriptions, until a node answers it.
+    async fn change(&mut self, command: Command) -> Result<(), Error> {
+        command.check()?;
+        let mut budget = RetryBudget::new(self.client.timeout);
+        loop {
+            let mut link = match self.link.take() {
+                Some(link) => link,
+                None => budget.prepare("a connection", self.connect()).await??,
+            };
+            link.dedicated.connection.enqueue(command.clone());
+            match budget.prepare("a confirmation", self.confirmation(&mut link)).await? {
+                Ok(reply) => {
+                    self.link = Some(link);
+                    return reply.into_result().map(drop);
+                }
+                Err(failure) => budget.back_off(failure).await?,
+            }
+        }
+    }
+
+    /// Returns the next reply, and keeps the messages ahead of it. An error says why the connection must be dropped.
+    async fn confirmation(&mut self, link: &mut SubscriberLink) -> Result<Value, String> {
+        loop {
+            let value = link.receive(false).await?;
+            let Some(message) = value.as_message() else { return Ok(value) };
+            if self.backlog_bytes >= BACKLOG_BYTES_MAX {
+                return Err("too many unread messages".to_owned());
+            }
+            self.keep(SubscriberEvent::Message(message));
+        }
+    }
+
+    /// Returns a new connection with all subscriptions, and notes the gap. Cancel safe.
+    async fn connect(&mut self) -> Result<SubscriberLink, Error> {
+        let open =
+            || tokio::spawn(SubscriberLink::open(self.client.clone(), self.subscriptions.clone()));
+        let opened = self.connecting.get_or_insert_with(open).await;
+        self.connecting = None;
+        let link = opened.map_err(|_| Error::Closed)??;
+        if !self.subscriptions.is_empty()
+            && self.backlog.back() != Some(&SubscriberEvent::Reconnected)
+        {
+            self.keep(SubscriberEvent::Reconnected);
+        }
+        Ok(link)
+    }
+
+    fn keep(&mut self, event: SubscriberEvent) {
+        self.backlog_bytes += event.memory_bytes();
+        self.backlog.push_back(event);
+    }
+}
+
+impl fmt::Debug for Subscriber {
+    /// Shows the number of subscriptions only; channels and messages may be private.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Subscriber({} subscriptions)", self.subscriptions.len())
+    }
+}
+
+/// One connection of a subscriber, checked with PING while it is quiet.
+struct SubscriberLink {
+    dedicated: DedicatedConnection,
+    ticks: Interval,
+    silent_ticks: u32,
+    awaits_pong: bool,
+}
+
+impl SubscriberLink {
+    /// Connects to any node and subscribes, within the client's timeout.
+    async fn open(client: Client, subscriptions: BTreeSet<Subscription>) -> Result<Self, Error> {
+        let mut budget = RetryBudget::new(client.timeout);
+        loop {
+            let (mut dedicated, _) =
+                client.checkout(None, Command::new("PING"), &mut budget).await?;
+            match budget
+                .prepare("a confirmation", resubscribe(&mut dedicated, &subscriptions))
+                .await?
+            {
+                Ok(()) => {
+                    let ticks = ticks(client.shared.options.silence);
+                    return Ok(Self { dedicated, ticks, silent_ticks: 0, awaits_pong: false });
+                }
+                Err(error @ Error::Server(_)) => return Err(error),
+                Err(error) => budget.back_off(error.to_string()).await?,
+            }
+        }
+    }
+
+    /// Returns the next push or reply, except those to PING. An error says why the connection must be dropped. Cancel safe.
+    ///
+    /// `may_ping` must be false while a confirmation is outstanding, whose error would be taken for the reply to PING.
+    async fn receive(&mut self, may_ping: bool) -> Result<Value, String> {
+        while self.silent_ticks <= SILENT_TICKS_MAX {
+            tokio::select! {
+                biased;
+                value = self.dedicated.connection.receive() => {
+                    let value = value.map_err(|error| error.to_string())?;
+                    self.silent_ticks = 0;
+                    if matches!(value, Value::Push(_)) || !std::mem::take(&mut self.awaits_pong) {
+                        return Ok(value);
+                    }
+                }
+                _ = self.ticks.tick() => self.silent_ticks += 1,
+            }
+            // After the second tick a whole period has been quiet.
+            if may_ping && self.silent_ticks > 1 && !std::mem::replace(&mut self.awaits_pong, true)
+            {
+                self.dedicated.connection.enqueue(Command::new("PING"));
+            }
+        }
+        Err(format!("{} does not answer", self.dedicated.address))
+    }
+}
+
+/// Subscribes on a new connection. Messages ahead of the last confirmation are dropped, as part of the reported gap.
+async fn resubscribe(
+    dedicated: &mut DedicatedConnection,
+    subscriptions: &BTreeSet<Subscription>,
+) -> Result<(), Error> {
+    for subscription in subscriptions {
+        dedicated.connection.enqueue(subscription.command("SUBSCRIBE"));
+    }
+    for _ in subscriptions {
+        while dedicated.receive().await?.into_result()?.as_message().is_some() {}
+    }
+    Ok(())
+}
