@@ -12,6 +12,8 @@ mod authentication;
 mod bank_transfers;
 mod blocking;
 mod busy_scripts;
+mod client_examples;
+mod client_features;
 mod client_library;
 mod cluster_clients;
 mod command_order;

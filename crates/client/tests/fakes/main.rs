@@ -1,5 +1,6 @@
 //! Tests the client with fake servers: the targets of commands, and the results of failures.
 
+mod dedicated;
 mod faults;
 mod routing;
 mod support;

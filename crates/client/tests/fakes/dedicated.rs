@@ -1,0 +1,92 @@
+//! Tests transactions, blocking commands and subscribers with servers that fail.
+
+use std::time::Duration;
+
+use annulet_client::{Error, SubscriberEvent, Subscription, Value};
+
+use crate::support::{FakeNode, FakeResponse, cluster_of, options, send, wire};
+
+const SUBSCRIBED: &str = ">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n";
+
+#[tokio::test]
+async fn no_command_of_a_transaction_is_sent_when_multi_is_refused() {
+    let node = FakeNode::start(|_| send("-NOPERM no\r\n")).await;
+    let (_namenode, client) = cluster_of(&[&node], options()).await;
+    let error = client.pipeline().incr("k").exec().await.expect_err("refused");
+    assert!(!error.may_have_run(), "{error}");
+    assert_eq!(node.heard(), ["MULTI"]);
+}
+
+#[tokio::test]
+async fn a_transaction_is_repeated_only_while_it_certainly_did_not_run() {
+    let node = FakeNode::start(|asked| match (asked.connection, asked.text().as_str()) {
+        (1, "EXEC") => send("-TRYAGAIN later\r\n"),
+        (0, _) | (_, "EXEC") => FakeResponse::Close(Vec::new()),
+        _ => send("+OK\r\n"),
+    })
+    .await;
+    let (_namenode, client) = cluster_of(&[&node], options().connect_on_demand()).await;
+    let error = client.pipeline().incr("k").exec().await.expect_err("no reply");
+    assert!(matches!(error, Error::Indeterminate { .. }), "{error}");
+    assert_eq!(node.heard(), ["MULTI", "MULTI", "INCR k", "EXEC", "MULTI", "INCR k", "EXEC"]);
+}
+
+#[tokio::test]
+async fn a_blocking_command_without_a_reply_times_out_and_is_not_repeated() {
+    let node = FakeNode::start(|asked| match asked.text().as_str() {
+        "CLIENT ID" => send(":1\r\n"),
+        "BLPOP ready 0" => send("_\r\n"),
+        _ => FakeResponse::Ignore,
+    })
+    .await;
+    let (_namenode, client) = cluster_of(&[&node], options().connect_on_demand()).await;
+    assert_eq!(client.cmd(["BLPOP", "ready", "0"]).await, Ok(Value::Null));
+    let outcome = client.with_timeout(Duration::from_secs(1)).cmd(["BLPOP", "k", "0.25"]).await;
+    assert!(
+        matches!(outcome, Err(Error::TimedOut { sent: true, after, .. }) if after.as_millis() == 1250),
+        "{outcome:?}"
+    );
+    node.wait_for_connections(0).await;
+    assert_eq!(node.heard()[2..], ["CLIENT ID", "BLPOP k 0.25"]);
+}
+
+#[tokio::test]
+async fn a_subscriber_leaves_a_silent_node_although_each_call_is_cancelled() {
+    let node = FakeNode::start(|asked| match asked.text().as_str() {
+        "PING" => send("+PONG\r\n"),
+        // The value that begins here never ends, and swallows all later replies.
+        _ => send(format!("{SUBSCRIBED}$100000\r\n")),
+    })
+    .await;
+    let (_namenode, client) =
+        cluster_of(&[&node], options().silence(Duration::from_millis(100))).await;
+    let mut subscriber = client.subscriber();
+    subscriber.subscribe(Subscription::Channel("a".into())).await.expect("confirmed");
+    let event = loop {
+        if let Ok(event) = tokio::time::timeout(Duration::ZERO, subscriber.next()).await {
+            break event;
+        }
+    };
+    assert_eq!(event, Ok(SubscriberEvent::Reconnected));
+}
+
+#[tokio::test]
+async fn messages_ahead_of_a_confirmation_are_kept_up_to_a_limit_and_then_the_gap_is_reported() {
+    let message =
+        [&b">3\r\n$7\r\nmessage\r\n$1\r\na\r\n"[..], &wire::bulk(&vec![0; 1 << 20])].concat();
+    let node = FakeNode::start(move |asked| match (asked.connection, asked.text().as_str()) {
+        (_, "PING") => send("+PONG\r\n"),
+        (0, "SUBSCRIBE b") => send(message.repeat(40)),
+        _ => send(SUBSCRIBED),
+    })
+    .await;
+    let (_namenode, client) = cluster_of(&[&node], options().connect_on_demand()).await;
+    let mut subscriber = client.subscriber();
+    for channel in ["a", "b"] {
+        subscriber.subscribe(Subscription::Channel(channel.into())).await.expect("confirmed");
+    }
+    for _ in 0..32 {
+        assert!(matches!(subscriber.next().await, Ok(SubscriberEvent::Message(_))));
+    }
+    assert!(matches!(subscriber.next().await, Ok(SubscriberEvent::Reconnected)));
+}
