@@ -28,3 +28,4 @@ pub(crate) mod script_cache;
 pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod spec;
+pub(crate) mod value_condition;

@@ -94,6 +94,14 @@ fn commands_on_few_but_long_values_are_offloaded() {
 }
 
 #[test]
+fn the_digest_of_a_long_string_is_offloaded() {
+    let mut server = Harness::new();
+    server.run("SETRANGE k 9000000 x");
+    let slow = "DIGEST k; SET k v GET IFDNE 0123456789abcdef; DELEX k IFDNE 0123456789abcdef";
+    check(&mut server, slow, "SET k v IFEQ short; DELIFEQ k short; DELEX k");
+}
+
+#[test]
 fn sort_takes_any_number_of_members_and_stores_no_more_than_maxmemory() {
     let mut server = Harness::new();
     fill(&mut server, "RPUSH k", MEMBERS, 1);

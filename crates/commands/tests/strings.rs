@@ -215,6 +215,14 @@ fn setrange_stays_within_the_longest_string_and_keeps_the_deadline() {
 }
 
 #[test]
+fn set_takes_one_condition() {
+    let mut server = Harness::new();
+    for options in ["IFEQ", "IFEQ a NX", "XX IFEQ a", "IFNE a XX", "IFEQ a IFNE b"] {
+        assert_eq!(server.text(&format!("SET k v {options}")), "-ERR syntax error\r\n");
+    }
+}
+
+#[test]
 fn msetnx_sets_all_or_nothing() {
     check(
         &mut Harness::new(),

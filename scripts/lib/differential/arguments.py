@@ -272,6 +272,14 @@ class Arguments:
                 return b""
         return self.word()
 
+    def token(self):
+        """Returns one of so few values that they are often equal. Some are also names of options."""
+        return self.random.choice((b"1", b"", b"ex", b"get"))
+
+    def digest(self):
+        """Returns the DIGEST of a token."""
+        return self.random.choice((b"65cd25028f98f158", b"0F7FAA0C03E435F7"))
+
     def integer(self):
         match self.random.randrange(16):
             case 0:

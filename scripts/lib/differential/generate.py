@@ -4,7 +4,7 @@ import random
 from . import grammar, command_filter
 from .arguments import Arguments
 
-# How often a template of a group has its turn, against one of another. `field_expiry` and `floats` run when they are asked for.
+# How often a template of a group has its turn, against one of another. Other groups run when they are asked for.
 WEIGHTS = {
     "strings": 1, "hashes": 1, "lists": 1, "sets": 1, "sorted_sets": 1, "lex_sets": 1, "streams": 1, "keys": 1,
     "sort": 1, "keyspace": 0.5, "transactions": 0.7, "encodings": 0.1, "connections": 0.4, "server": 0.3, "unknown_commands": 0.1, "flushes": 0.02,
@@ -22,15 +22,15 @@ BROKEN_ONE_IN = 16
 class CommandGenerator:
     """An endless stream of batches."""
 
-    def __init__(self, seed, only, connections, others=(), unsharded=False):
+    def __init__(self, seed, only, connections, others=(), unsharded=False, oracle_name=None):
         self.random = random.Random(seed)
         self.connections = connections
         self.unsharded = unsharded
         weights = {only: 1} if only else WEIGHTS
-        pairs = [(template, weight) for group, weight in weights.items() for template in grammar.load(group)]
+        pairs = [(template, weight) for group, weight in weights.items() for template in grammar.load(group, oracle_name)]
         pairs += [([command], OTHERS_WEIGHT) for command in others]
         self.templates, self.weights = zip(*pairs)
-        inside = [template[0] for group in INSIDE for template in grammar.load(group)]
+        inside = [template[0] for group in INSIDE for template in grammar.load(group, oracle_name)]
         self.arguments = Arguments(self.random, inside, b"" if unsharded else b"{t}")
         self.begin()
 

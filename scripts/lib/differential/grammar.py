@@ -6,12 +6,14 @@ A word in capitals stands for itself, one in small letters for a random argument
     ( a | b c )   one of these
     { a b ... }   these once or several times; with # in front, their number comes first
     a ; b         several commands, one after the other
+    valkey: a     only if the name and version of the other server begin with this pattern
 
 A template is a list of commands. A command is a list of words and of pairs: what brackets mean, and what they contain.
 """
 import functools
 import glob
 import os
+import re
 
 FOLDER = os.path.join(os.path.dirname(os.path.abspath(__file__)), "templates")
 
@@ -25,10 +27,12 @@ def groups():
 
 
 @functools.cache
-def load(group):
-    """The templates of a group."""
+def load(group, oracle_name=None):
+    """Returns the templates of a group: those for one server, or all."""
     with open(os.path.join(FOLDER, f"{group}.txt")) as file:
         lines = [line.strip() for line in file if line.strip() and not line.startswith("#")]
+    parts = [line.rpartition(": ") for line in lines]
+    lines = [line for oracle, _, line in parts if oracle_name is None or re.match(oracle, oracle_name)]
     return [[parse(command) for command in line.split(" ; ")] for line in lines]
 
 

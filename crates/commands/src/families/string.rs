@@ -3,6 +3,9 @@
 pub(crate) mod append;
 pub(crate) mod decr;
 pub(crate) mod decrby;
+pub(crate) mod delex;
+pub(crate) mod delifeq;
+pub(crate) mod digest;
 pub(crate) mod get;
 pub(crate) mod getdel;
 pub(crate) mod getex;
@@ -31,6 +34,9 @@ pub(crate) const ROWS: &[&Spec] = &[
     &append::SPEC,
     &decr::SPEC,
     &decrby::SPEC,
+    &delex::SPEC,
+    &delifeq::SPEC,
+    &digest::SPEC,
     &get::SPEC,
     &getdel::SPEC,
     &getex::SPEC,

@@ -29,9 +29,9 @@ def run(comparison, _random):
     comparison.same("CONFIG SET maxmemory 0")
 
 
-def requests():
+def requests(oracle_name):
     """Yields pipelines to send to a full node."""
-    for command in writes.COMMANDS:
+    for command in writes.commands_for(oracle_name):
         yield [command]
         yield [writes.in_script(command, FIRST_CALLS[2])]
     for command in ("GET @s", "LPOP @l", "INCR @s"):
@@ -42,7 +42,7 @@ def requests():
 
 
 def on_a_full_node(comparison):
-    cases = [(request, node) for request in requests() for node in range(min(comparison.nodes, 2))]
+    cases = [(request, node) for request in requests(comparison.oracle_name) for node in range(min(comparison.nodes, 2))]
     for clients in (comparison.ours, comparison.theirs):
         for number in range(len(cases)):
             clients[0].run(*writes.prefixed(f"{{m}}{number}", writes.SETUP))

@@ -9,7 +9,7 @@ INTERLEAVINGS, STEPS = 60, 30
 
 
 def run(comparison, random):
-    for command in writes.COMMANDS:
+    for command in writes.commands_for(comparison.oracle_name):
         for key in sorted(set(command.split()) & set(writes.KEYS)):
             change = random.choice([[command], ["MULTI", command, "EXEC"], [writes.in_script(command)]])
             between_watch_and_exec(comparison, key, change)

@@ -29,6 +29,18 @@ XACK @x g 1-1; XREADGROUP GROUP g c STREAMS @x >; XCLAIM @x g d 0 1-1; XAUTOCLAI
 XGROUP CREATE @n g 0 MKSTREAM; XGROUP SETID @x g 0; XGROUP CREATECONSUMER @x g d; XGROUP DELCONSUMER @x g c; XGROUP DESTROY @x g
 """.strip().splitlines() for command in line.split(";")]
 
+# Commands that Redis 7.2 does not have, by the beginning of the other server's name and version.
+LATER_COMMANDS = [
+    (("valkey", "redis-8"), "SET @s 1 IFEQ 10; SET @s 1 IFEQ 9; SET @n 1 IFEQ 9"),
+    ("valkey", "DELIFEQ @s 10; DELIFEQ @s 9; DELIFEQ @l 1"),
+    ("redis-8", "SET @n 1 IFNE 9; DELEX @l; DELEX @s IFEQ 10; DELEX @s IFNE 10; DELEX @s IFDNE 0123456789abcdef; DIGEST @s"),
+]
+
+
+def commands_for(oracle_name):
+    """Returns the commands that the other server has."""
+    return COMMANDS + [it for oracle, line in LATER_COMMANDS if oracle_name.startswith(oracle) for it in line.split("; ")]
+
 
 def prefixed(prefix, commands):
     """Returns the commands with a prefix in the place of each `@`."""

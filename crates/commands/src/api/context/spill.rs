@@ -10,6 +10,7 @@ use annulet_store::{Db, Entries, SpilledValue, UnreadableValue, ValuePin};
 
 use super::Context;
 use crate::api::spec::{Outcome, Spec};
+use crate::api::value_condition::{set_compares_value, set_has_option};
 
 /// One command, script or transaction may load half of `maxmemory`, or this many bytes if that is more.
 const LOAD_LIMIT_BYTES_MIN: u64 = 64 * 1024 * 1024;
@@ -61,7 +62,8 @@ impl Spec {
     /// Returns whether a request may look at the values of its keys. The commands of a script or a transaction decide for themselves.
     pub fn needs_values(&self, args: Args<'_>) -> bool {
         match self.name {
-            "set" => args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")),
+            "set" => set_has_option(args, "get") || set_compares_value(args),
+            "delex" => args.len() > 2,
             "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "restore" | "del" | "unlink" => {
                 false
             }

@@ -5,6 +5,7 @@ use annulet_resp::Args;
 use super::{ChangedKey, EventClass, EventCollector};
 use crate::api::group::Group;
 use crate::api::spec::Spec;
+use crate::api::value_condition::set_has_option;
 
 /// The class and the name of an event.
 type EventName = (EventClass, &'static str);
@@ -117,11 +118,13 @@ fn name(spec: &Spec, args: Args<'_>) -> EventName {
 
 /// Returns the second event of a command that has set a value together with a deadline.
 fn deadline(spec: &Spec, args: Args<'_>) -> Option<EventName> {
-    let has_deadline =
-        |from| ["ex", "px", "exat", "pxat"].iter().any(|it| has_option(args, from, it));
+    let options = ["ex", "px", "exat", "pxat"];
+    let has_deadline = |from| options.iter().any(|it| has_option(args, from, it));
     match spec.name {
         "setex" | "psetex" => Some((EventClass::Generic, "expire")),
-        "set" if has_deadline(3) => Some((EventClass::Generic, "expire")),
+        "set" if options.iter().any(|it| set_has_option(args, it)) => {
+            Some((EventClass::Generic, "expire"))
+        }
         "hsetex" if has_deadline(2) => Some((EventClass::Hash, "hexpire")),
         _ => None,
     }
@@ -163,7 +166,7 @@ fn after_keys(spec: &Spec, args: Args<'_>) -> usize {
 pub(super) fn reports_miss(spec: &Spec, args: Args<'_>, key: &[u8]) -> bool {
     match spec.name {
         "getset" | "getdel" | "getex" | "bitop" | "pfmerge" | "sort" => true,
-        "set" => has_option(args, 3, "get"),
+        "set" => set_has_option(args, "get"),
         "bitfield" => !has_option(args, 2, "set") && !has_option(args, 2, "incrby"),
         "copy" => args.get(1) == Some(key) && args.name().eq_ignore_ascii_case(b"copy"),
         "georadius" | "georadiusbymember" => true,

@@ -1,8 +1,11 @@
-//! SET key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT seconds | PXAT milliseconds | KEEPTTL]
+//! SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
+//! [EX seconds | PX milliseconds | EXAT seconds | PXAT milliseconds | KEEPTTL]
 //!
 //! Sets a key to a string, whatever it held.
 //!
 //! - `NX`: only when the key does not exist; `XX`: only when it does. Null when that keeps the key as it was.
+//! - `IFEQ`: only when the key holds this string; `IFNE`: only when it holds another string or does not exist.
+//! - `IFDEQ`, `IFDNE`: like `IFEQ` and `IFNE`, but compare the DIGEST of the value.
 //! - `GET`: the reply is the old value, or null, in place of OK.
 //! - `EX`, `PX`: the time to live; `EXAT`, `PXAT`: the deadline, counted from the epoch.
 //! - `KEEPTTL`: the old deadline stays. Without any of these options the key has none.
@@ -13,6 +16,10 @@
 //! (nil)
 //! > SET door shut XX GET
 //! "open"
+//! > SET door locked IFEQ open
+//! (nil)
+//! > SET door locked IFEQ shut
+//! OK
 //! > SET door ajar EX 100
 //! OK
 //! > TTL door
@@ -22,6 +29,7 @@
 
 use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
+use crate::api::value_condition::ValueCondition;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "set",
@@ -52,15 +60,12 @@ fn run_with_options(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>)
     let SetOptions { condition, lifetime, get } = SetOptions::parse(args, cx.now())?;
     let key = args.at(1);
 
-    let old = if get {
-        super::reply_before_change(cx, key, reply)?
-    } else {
-        condition != SetCondition::Always && cx.exists(key)
-    };
+    let replied_exists = if get { Some(super::reply_before_change(cx, key, reply)?) } else { None };
     let wanted = match condition {
         SetCondition::Always => true,
-        SetCondition::IfMissing => !old,
-        SetCondition::IfExists => old,
+        SetCondition::IfMissing => !replied_exists.unwrap_or_else(|| cx.exists(key)),
+        SetCondition::IfExists => replied_exists.unwrap_or_else(|| cx.exists(key)),
+        SetCondition::IfValue(condition, operand) => condition.holds(cx, key, operand)?,
     };
     if wanted {
         match lifetime {
@@ -80,17 +85,18 @@ fn run_with_options(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>)
 }
 
 /// The options after the value.
-struct SetOptions {
-    condition: SetCondition,
+struct SetOptions<'a> {
+    condition: SetCondition<'a>,
     lifetime: TtlOption,
     get: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SetCondition {
+#[derive(Clone, Copy)]
+enum SetCondition<'a> {
     Always,
     IfMissing,
     IfExists,
+    IfValue(ValueCondition, &'a [u8]),
 }
 
 enum TtlOption {
@@ -98,8 +104,8 @@ enum TtlOption {
     Unchanged,
 }
 
-impl SetOptions {
-    fn parse(args: Args<'_>, now: UnixMillis) -> Result<Self, Error> {
+impl<'a> SetOptions<'a> {
+    fn parse(args: Args<'a>, now: UnixMillis) -> Result<Self, Error> {
         let mut condition = SetCondition::Always;
         let mut get = false;
         let mut keep = false;
@@ -107,9 +113,13 @@ impl SetOptions {
 
         let mut options = args.iter().skip(3);
         while let Some(option) = options.next() {
-            if option.eq_ignore_ascii_case(b"nx") && condition != SetCondition::IfExists {
+            if option.eq_ignore_ascii_case(b"nx")
+                && matches!(condition, SetCondition::Always | SetCondition::IfMissing)
+            {
                 condition = SetCondition::IfMissing;
-            } else if option.eq_ignore_ascii_case(b"xx") && condition != SetCondition::IfMissing {
+            } else if option.eq_ignore_ascii_case(b"xx")
+                && matches!(condition, SetCondition::Always | SetCondition::IfExists)
+            {
                 condition = SetCondition::IfExists;
             } else if option.eq_ignore_ascii_case(b"get") {
                 get = true;
@@ -121,6 +131,11 @@ impl SetOptions {
                 && let Some(amount) = options.next()
             {
                 deadline = Some((kind, amount));
+            } else if matches!(condition, SetCondition::Always)
+                && let Some(kind) = ValueCondition::from_option(option)
+                && let Some(operand) = options.next()
+            {
+                condition = SetCondition::IfValue(kind, operand);
             } else {
                 return Err(Error::Syntax);
             }

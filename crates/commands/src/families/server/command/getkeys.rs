@@ -39,7 +39,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 /// A command among the arguments, from the third on.
 pub(super) struct InspectedCommand {
     pub(super) spec: &'static Spec,
-    args: OwnedArgs,
+    pub(super) args: OwnedArgs,
 }
 
 /// Where the command begins.

@@ -7,6 +7,7 @@ use super::getkeys::InspectedCommand;
 use super::info::write_names;
 use crate::api::key_spec::KeySpec;
 use crate::api::prelude::*;
+use crate::api::value_condition::{set_compares_value, set_has_option};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|getkeysandflags",
@@ -37,13 +38,17 @@ fn flags(call: &InspectedCommand, index: usize) -> Flags {
     if !flags.contains(Flags::VARIABLE) {
         return KeySpec::access(call.spec.keys, flags, index);
     }
-    // SET and BITFIELD: their options decide, which follow the value and the key.
-    let is_set = call.spec.name == "set";
-    if is_set && !call.has_option(3, b"get") {
-        Flags::OVERWRITE.and(Flags::UPDATE)
-    } else if is_set || call.has_option(2, b"set") || call.has_option(2, b"incrby") {
-        Flags::ACCESS.and(Flags::UPDATE)
-    } else {
-        Flags::READ.and(Flags::ACCESS)
+    // SET, DELEX and BITFIELD: their options decide.
+    let args = call.args.as_args();
+    match call.spec.name {
+        "set" if set_has_option(args, "get") => Flags::ACCESS.and(Flags::UPDATE),
+        "set" if set_compares_value(args) => Flags::UPDATE,
+        "set" => Flags::OVERWRITE.and(Flags::UPDATE),
+        "delex" if args.len() > 2 => Flags::WRITE.and(Flags::DELETE),
+        "delex" => Flags::KEYSPACE.and(Flags::DELETE),
+        _ if call.has_option(2, b"set") || call.has_option(2, b"incrby") => {
+            Flags::ACCESS.and(Flags::UPDATE)
+        }
+        _ => Flags::READ.and(Flags::ACCESS),
     }
 }
