@@ -108,3 +108,16 @@ fn streams_are_read_as_a_map_in_resp3() {
         "%1 $1 s *1 *2 $3 5-0 *2 $1 n $1 5 "
     );
 }
+
+#[test]
+fn plus_reads_the_last_entry_that_is_left() {
+    let mut server = server();
+    server.run("XDEL s 5");
+    assert_eq!(
+        server.text("XREAD COUNT 9 STREAMS {s}none s + +"),
+        server.text("XREAD STREAMS s 3")
+    );
+    server.run("XTRIM s MAXLEN 0");
+    assert_eq!(server.text("XREAD STREAMS s +"), "*-1\r\n");
+    assert!(server.text("XREADGROUP GROUP g c STREAMS s +").starts_with("-ERR The + ID"));
+}

@@ -1,6 +1,7 @@
 //! XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
 //!
 //! The entries of some streams after an id each, null when there are none. `$` is the last id of a stream.
+//! `+` reads the last entry; with BLOCK on an empty stream, the entry that is the last when the client is woken.
 //!
 //! > XADD orders 1 item tea
 //! "1-0"
@@ -11,6 +12,11 @@
 //!             2) "tea"
 //! > XREAD STREAMS orders $
 //! (nil)
+//! > XREAD STREAMS orders +
+//! 1) 1) "orders"
+//!    2) 1) 1) "1-0"
+//!          2) 1) "item"
+//!             2) "tea"
 
 use annulet_resp::{OwnedArgs, Version};
 use annulet_store::value::{Stream, StreamId, StreamView, Type};
@@ -42,6 +48,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         let last = stream.map_or(StreamId::MIN, StreamView::last_id);
         let after = match id {
             b"$" => last,
+            b"+" => {
+                let entry = stream.and_then(StreamView::last_entry);
+                entry.and_then(|entry| entry.id.previous()).unwrap_or(last)
+            }
             b">" => {
                 let problem =
                     "The > ID can be specified only when calling XREADGROUP using the GROUP";

@@ -115,12 +115,12 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 fn parse_from(id: &[u8]) -> Result<Option<StreamId>, Error> {
     match id {
         b">" => Ok(None),
-        b"$" => Err(Error::Other(
-            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this \
-             consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return \
-             an empty result set."
-                .into(),
-        )),
+        b"$" | b"+" => Err(Error::Other(format!(
+            "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this \
+             consumer by specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return \
+             an empty result set.",
+            id.escape_ascii()
+        ))),
         // In Redis, the highest id means new entries as well.
         _ => ids::parse(id, 0).map(|id| (id != StreamId::MAX).then_some(id)),
     }
