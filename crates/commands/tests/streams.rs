@@ -121,3 +121,21 @@ fn plus_reads_the_last_entry_that_is_left() {
     assert_eq!(server.text("XREAD STREAMS s +"), "*-1\r\n");
     assert!(server.text("XREADGROUP GROUP g c STREAMS s +").starts_with("-ERR The + ID"));
 }
+
+#[test]
+fn a_deletion_treats_other_groups_by_its_policy() {
+    for (policy, result, len, pending) in
+        [("KEEPREF", 1, 4, 1), ("DELREF", 1, 4, 0), ("ACKED", 2, 5, 1)]
+    {
+        let mut server = server();
+        server.run("XGROUP CREATE s other 0");
+        server.run("XREADGROUP GROUP g c STREAMS s >");
+        server.run("XREADGROUP GROUP other c STREAMS s >");
+        assert!(server.text("XACKDEL s g IDS 2 1 x").starts_with("-ERR Invalid stream ID"));
+        let reply = server.text(&format!("XACKDEL s g {policy} IDS 2 1 1"));
+        assert_eq!(reply, format!("*2\r\n:{result}\r\n:-1\r\n"), "{policy}");
+        assert_eq!(server.text("XLEN s"), format!(":{len}\r\n"), "{policy}");
+        assert_eq!(server.text("XACK s g 1"), ":0\r\n", "{policy}");
+        assert_eq!(server.text("XACK s other 1"), format!(":{pending}\r\n"), "{policy}");
+    }
+}

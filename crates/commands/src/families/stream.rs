@@ -1,14 +1,17 @@
 //! Commands on streams.
 
+mod deletion;
 mod ids;
 mod lag;
 mod replies;
 mod trimming;
 pub(crate) mod xack;
+pub(crate) mod xackdel;
 pub(crate) mod xadd;
 pub(crate) mod xautoclaim;
 pub(crate) mod xclaim;
 pub(crate) mod xdel;
+pub(crate) mod xdelex;
 pub(crate) mod xgroup;
 pub(crate) mod xinfo;
 pub(crate) mod xlen;
@@ -28,10 +31,12 @@ use crate::api::spec::Spec;
 /// The commands of this family, in any order.
 pub(crate) const ROWS: &[&Spec] = &[
     &xack::SPEC,
+    &xackdel::SPEC,
     &xadd::SPEC,
     &xautoclaim::SPEC,
     &xclaim::SPEC,
     &xdel::SPEC,
+    &xdelex::SPEC,
     &xgroup::SPEC,
     &xgroup::create::SPEC,
     &xgroup::createconsumer::SPEC,

@@ -97,6 +97,7 @@ fn name(spec: &Spec, args: Args<'_>) -> EventName {
         "zadd" if is_increment(args) => "zincr",
         "geoadd" => "zadd",
         "georadius" | "georadiusbymember" => "georadiusstore",
+        "xdelex" | "xackdel" => "xdel",
         "xgroup|create" => "xgroup-create",
         "xgroup|createconsumer" => "xgroup-createconsumer",
         "xgroup|delconsumer" => "xgroup-delconsumer",
