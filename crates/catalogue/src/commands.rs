@@ -229,6 +229,7 @@ pub(crate) const COMMANDS: &[CommandRoute] = &[
     writes("monitor", Keys::None, Route::Connection, &[]),
     writes("move", Keys::At(1), Route::Owner, &[]),
     writes("mset", Keys::Every { first: 1, step: 2 }, Route::Owners(MergePolicy::Ok), &["request_policy:multi_shard", "response_policy:all_succeeded"]),
+    writes("msetex", Keys::CountedPairs, Route::Owner, &[]),
     writes("msetnx", Keys::Every { first: 1, step: 2 }, Route::Owner, &[]),
     writes("multi", Keys::None, Route::Connection, &[]),
     reads("object", Keys::None, Route::Anywhere, &[]),

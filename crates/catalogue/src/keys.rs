@@ -49,6 +49,8 @@ pub enum Keys {
     AllButLast,
     /// The argument at this position says how many keys follow it: ZUNION and LMPOP (1), EVAL and BLMPOP (2).
     Counted(u8),
+    /// The argument at position 1 says how many pairs of a key and a value follow it: MSETEX.
+    CountedPairs,
     /// The result goes to the key at this position, all arguments after it are keys that are read: SINTERSTORE (1),
     /// BITOP (2). The command's flags concern the result.
     Into(u8),
@@ -118,9 +120,10 @@ impl Keys {
             | Self::Every { .. }
             | Self::Channels { .. } => KeyPositions::NONE,
             Self::AllButLast => KeyPositions::range(1, len.saturating_sub(1)),
-            Self::Counted(count) => counted(words, count.into()),
+            Self::Counted(count) => counted(words, count.into(), 1),
+            Self::CountedPairs => counted(words, 1, 2),
             Self::Into(destination) => KeyPositions::range(destination.into(), len),
-            Self::IntoCounted => match counted(words, 2) {
+            Self::IntoCounted => match counted(words, 2, 1) {
                 sources if sources.len() > 0 => sources.after_first(len),
                 nothing => nothing,
             },
@@ -132,14 +135,17 @@ impl Keys {
     }
 }
 
-/// Returns the keys that follow their number, which is the argument at `count`.
-fn counted(words: impl ArgList, count: usize) -> KeyPositions {
+/// Returns the keys that follow their number, which is the argument at `count`. Each key takes `step` arguments.
+#[inline]
+fn counted(words: impl ArgList, count: usize, step: usize) -> KeyPositions {
     if count >= words.count() {
         return KeyPositions::NONE;
     }
     let (first, len) = (count + 1, parse_integer(words.word(count)).unwrap_or(0));
     match usize::try_from(len) {
-        Ok(len) if len <= words.count() - first => KeyPositions::range(first, first + len),
+        Ok(len) if len <= (words.count() - first) / step => {
+            KeyPositions::range(first, first + len * step).every(step as u32)
+        }
         _ => KeyPositions::NONE,
     }
 }

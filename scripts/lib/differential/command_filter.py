@@ -14,6 +14,7 @@ IN_TEMPLATES = {b"multi", b"select", b"subscribe", b"psubscribe", b"ssubscribe",
 # A time to live that ends during the run, and not at the same moment on both servers.
 SOON_IN_SECONDS = re.compile(rb"[1-9]\d{0,2}")
 SOON_IN_MILLIS = re.compile(rb"[1-9]\d{0,5}")
+PAST_DEADLINE = re.compile(rb" (exat [1-9]\d{0,8}|pxat [1-9]\d{0,11})( |$)")
 # Redis 7.2 reads scores that are hexadecimal or begin with a space, Valkey 9 refuses them.
 READ_BY_C = re.compile(rb"\(?([-+]?0x|\s).*", re.DOTALL)
 # The id that CLIENT KILL may name: no connection has it.
@@ -66,7 +67,13 @@ def is_comparable(command, is_in_template, unsharded):
             return not SOON_IN_SECONDS.fullmatch(seconds)
         case [b"pexpire" | b"psetex" | b"hpexpire", _, millis, *_]:
             return not SOON_IN_MILLIS.fullmatch(millis)
-        case [b"set" | b"getex" | b"hgetex" | b"hsetex", *rest]:
+        case [b"msetex", *rest] if PAST_DEADLINE.search(b" ".join(rest)):
+            # annulet removes the keys at once, as for SET; the other servers store them and expire them a moment later.
+            return False
+        case [b"msetex", _, *rest] if not is_alone and len(set(rest[::2])) < len(rest[::2]):
+            # A key that is named twice has one event, and the rule for that does not see into a transaction.
+            return False
+        case [b"set" | b"msetex" | b"getex" | b"hgetex" | b"hsetex", *rest]:
             options = list(zip(rest, rest[1:]))
             return not any(
                 option == b"ex" and SOON_IN_SECONDS.fullmatch(number) or option == b"px" and SOON_IN_MILLIS.fullmatch(number)

@@ -34,7 +34,10 @@ pub(crate) enum FindKeys {
         limit: u8,
     },
     /// The first argument says how many keys follow it.
-    Counted,
+    Counted {
+        /// Distance from one key to the next.
+        step: u8,
+    },
     /// Only the command knows.
     Unknown,
 }
@@ -68,10 +71,10 @@ impl KeySpec {
             find: FindKeys::Range { last, step, limit: 0 },
         };
         let one = |access, position| range(access, position, 0, 1);
-        let counted = |access, position| KeySpec {
+        let counted = |access, position, step| KeySpec {
             access,
             begin: BeginSearch::Index(position),
-            find: FindKeys::Counted,
+            find: FindKeys::Counted { step },
         };
         let option = |word, from| KeySpec {
             access: flags,
@@ -85,11 +88,12 @@ impl KeySpec {
             Keys::Two(first, second) => vec![one(first, 1), one(second, 2)],
             Keys::Every { first, step } => vec![range(flags, first, -1, step)],
             Keys::AllButLast => vec![range(flags, 1, -2, 1)],
-            Keys::Counted(position) => vec![counted(flags, position)],
+            Keys::Counted(position) => vec![counted(flags, position, 1)],
+            Keys::CountedPairs => vec![counted(flags, 1, 2)],
             Keys::Channels { many: false } => vec![one(Flags::NOT_KEY, 1)],
             Keys::Channels { many: true } => vec![range(Flags::NOT_KEY, 1, -1, 1)],
             Keys::Into(position) => vec![one(flags, position), range(READ, position + 1, -1, 1)],
-            Keys::IntoCounted => vec![one(flags, 1), counted(READ, 2)],
+            Keys::IntoCounted => vec![one(flags, 1), counted(READ, 2, 1)],
             Keys::Streams(from) => vec![KeySpec {
                 access: READ,
                 begin: BeginSearch::Keyword("STREAMS", from),

@@ -17,10 +17,12 @@ pub(crate) mod incrbyfloat;
 pub(crate) mod lcs;
 pub(crate) mod mget;
 pub(crate) mod mset;
+pub(crate) mod msetex;
 pub(crate) mod msetnx;
 pub(crate) mod overwrite;
 pub(crate) mod psetex;
 pub(crate) mod set;
+mod set_options;
 pub(crate) mod setex;
 pub(crate) mod setnx;
 pub(crate) mod setrange;
@@ -48,6 +50,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &lcs::SPEC,
     &mget::SPEC,
     &mset::SPEC,
+    &msetex::SPEC,
     &msetnx::SPEC,
     &psetex::SPEC,
     &set::SPEC,

@@ -62,6 +62,7 @@ const KEYS: &[(&str, &str)] = &[
     ("index 1 range -2 1 0", "Keys::AllButLast"),
     ("index 1 keynum 0 1 1", "Keys::Counted(1)"),
     ("index 2 keynum 0 1 1", "Keys::Counted(2)"),
+    ("index 1 keynum 0 1 2", "Keys::CountedPairs"),
     ("index 1 range 0 1 0, index 2 range -1 1 0", "Keys::Into(1)"),
     ("index 2 range 0 1 0, index 3 range -1 1 0", "Keys::Into(2)"),
     ("index 1 range 0 1 0, index 2 keynum 0 1 1", "Keys::IntoCounted"),

@@ -35,6 +35,7 @@ LATER_COMMANDS = [
     ("valkey", "DELIFEQ @s 10; DELIFEQ @s 9; DELIFEQ @l 1"),
     ("redis-8", "SET @n 1 IFNE 9; DELEX @l; DELEX @s IFEQ 10; DELEX @s IFNE 10; DELEX @s IFDNE 0123456789abcdef; DIGEST @s"),
     ("redis-8", "XDELEX @x DELREF IDS 1 1-1; XDELEX @x ACKED IDS 1 1-1; XACKDEL @x g IDS 1 1-1; XACKDEL @x g IDS 1 2-1"),
+    (("valkey", "redis-8"), "MSETEX 2 @s 1 @n 2 EX 10000; MSETEX 2 @s 1 @n 2 NX; MSETEX 2 @t 1 @l 2 XX KEEPTTL"),
 ]
 
 

@@ -64,9 +64,8 @@ impl Spec {
         match self.name {
             "set" => set_has_option(args, "get") || set_compares_value(args),
             "delex" => args.len() > 2,
-            "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "restore" | "del" | "unlink" => {
-                false
-            }
+            "setex" | "psetex" | "setnx" | "mset" | "msetex" | "msetnx" => false,
+            "restore" | "del" | "unlink" => false,
             "exists" | "type" | "touch" | "object|idletime" | "object|freq" | "object|refcount" => {
                 false
             }

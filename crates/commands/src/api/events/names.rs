@@ -72,7 +72,7 @@ fn add_change(events: &mut EventCollector, change: &ChangedKey<'_>, names: &[Eve
 /// Returns the event of a command that has changed the value of a key.
 fn name(spec: &Spec, args: Args<'_>) -> EventName {
     let name = match spec.name {
-        "setnx" | "setex" | "psetex" | "getset" | "mset" | "msetnx" | "bitop" => "set",
+        "setnx" | "setex" | "psetex" | "getset" | "mset" | "msetex" | "msetnx" | "bitop" => "set",
         "incr" | "decr" | "decrby" => "incrby",
         "bitfield" => "setbit",
         "pfmerge" => "pfadd",
@@ -124,6 +124,9 @@ fn deadline(spec: &Spec, args: Args<'_>) -> Option<EventName> {
     match spec.name {
         "setex" | "psetex" => Some((EventClass::Generic, "expire")),
         "set" if options.iter().any(|it| set_has_option(args, it)) => {
+            Some((EventClass::Generic, "expire"))
+        }
+        "msetex" if has_deadline(after_keys(spec, args) + 1) => {
             Some((EventClass::Generic, "expire"))
         }
         "hsetex" if has_deadline(2) => Some((EventClass::Hash, "hexpire")),

@@ -27,9 +27,8 @@
 //! > SET door open EX 0
 //! (error) ERR invalid expire time in 'set' command
 
-use crate::api::expiry::ExpiryFormat;
+use super::set_options::{SetCondition, SetOptions};
 use crate::api::prelude::*;
-use crate::api::value_condition::ValueCondition;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "set",
@@ -57,7 +56,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 
 #[inline(never)]
 fn run_with_options(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let SetOptions { condition, lifetime, get } = SetOptions::parse(args, cx.now())?;
+    let SetOptions { condition, lifetime, get } = SetOptions::parse(&SPEC, args, 3, cx.now())?;
     let key = args.at(1);
 
     let replied_exists = if get { Some(super::reply_before_change(cx, key, reply)?) } else { None };
@@ -68,13 +67,8 @@ fn run_with_options(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>)
         SetCondition::IfValue(condition, operand) => condition.holds(cx, key, operand)?,
     };
     if wanted {
-        match lifetime {
-            TtlOption::Until(expiry) => cx.put_arg(key, args, 2, expiry),
-            TtlOption::Unchanged => {
-                let expiry = cx.expiry(key).unwrap_or(Expiry::Never);
-                cx.put_arg(key, args, 2, expiry);
-            }
-        }
+        let expiry = lifetime.expiry(cx, key);
+        cx.put_arg(key, args, 2, expiry);
     }
     match (get, wanted) {
         (true, _) => {}
@@ -82,71 +76,4 @@ fn run_with_options(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>)
         (false, false) => reply.null(),
     }
     Ok(())
-}
-
-/// The options after the value.
-struct SetOptions<'a> {
-    condition: SetCondition<'a>,
-    lifetime: TtlOption,
-    get: bool,
-}
-
-#[derive(Clone, Copy)]
-enum SetCondition<'a> {
-    Always,
-    IfMissing,
-    IfExists,
-    IfValue(ValueCondition, &'a [u8]),
-}
-
-enum TtlOption {
-    Until(Expiry),
-    Unchanged,
-}
-
-impl<'a> SetOptions<'a> {
-    fn parse(args: Args<'a>, now: UnixMillis) -> Result<Self, Error> {
-        let mut condition = SetCondition::Always;
-        let mut get = false;
-        let mut keep = false;
-        let mut deadline: Option<(ExpiryFormat, &[u8])> = None;
-
-        let mut options = args.iter().skip(3);
-        while let Some(option) = options.next() {
-            if option.eq_ignore_ascii_case(b"nx")
-                && matches!(condition, SetCondition::Always | SetCondition::IfMissing)
-            {
-                condition = SetCondition::IfMissing;
-            } else if option.eq_ignore_ascii_case(b"xx")
-                && matches!(condition, SetCondition::Always | SetCondition::IfExists)
-            {
-                condition = SetCondition::IfExists;
-            } else if option.eq_ignore_ascii_case(b"get") {
-                get = true;
-            } else if option.eq_ignore_ascii_case(b"keepttl") && deadline.is_none() {
-                keep = true;
-            } else if let Some(kind) = ExpiryFormat::from_option(option)
-                && !keep
-                && deadline.is_none_or(|(other, _)| other == kind)
-                && let Some(amount) = options.next()
-            {
-                deadline = Some((kind, amount));
-            } else if matches!(condition, SetCondition::Always)
-                && let Some(kind) = ValueCondition::from_option(option)
-                && let Some(operand) = options.next()
-            {
-                condition = SetCondition::IfValue(kind, operand);
-            } else {
-                return Err(Error::Syntax);
-            }
-        }
-        let lifetime = match deadline {
-            Some((kind, amount)) => {
-                TtlOption::Until(Expiry::At(kind.parse(amount, now, SPEC.name)?))
-            }
-            None if keep => TtlOption::Unchanged,
-            None => TtlOption::Until(Expiry::Never),
-        };
-        Ok(Self { condition, lifetime, get })
-    }
 }

@@ -113,11 +113,11 @@ fn write_key_spec(search: &KeySpec, reply: &mut Reply<'_>) {
             write_number("keystep", step.into(), reply);
             write_number("limit", limit.into(), reply);
         }
-        FindKeys::Counted => {
+        FindKeys::Counted { step } => {
             write_kind("keynum", 3, reply);
             write_number("keynumidx", 0, reply);
             write_number("firstkey", 1, reply);
-            write_number("keystep", 1, reply);
+            write_number("keystep", step.into(), reply);
         }
         FindKeys::Unknown => write_kind("unknown", 0, reply),
     }
