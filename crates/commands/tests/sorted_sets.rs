@@ -64,3 +64,19 @@ fn a_search_for_places_finds_its_key_once() {
         assert_eq!(harness.hits, 1, "{search}");
     }
 }
+
+#[test]
+fn lexicographic_ranges_work_when_scores_rise_with_the_members() {
+    for (len, members_per_score) in [(9, 1), (2000, 1), (2000, 300), (2000, 2000)] {
+        let mut server = Harness::new();
+        let pairs =
+            (0..len).flat_map(|at| [(at / members_per_score).to_string(), format!("{at:04}")]);
+        server.run_words(["ZADD", "z"].map(str::to_owned).into_iter().chain(pairs));
+        for at in 0..len {
+            assert_eq!(server.text(&format!("ZLEXCOUNT z - ({at:04}")), format!(":{at}\r\n"));
+            assert_eq!(server.text(&format!("ZLEXCOUNT z (0000 [{at:04}")), format!(":{at}\r\n"));
+        }
+        assert_eq!(server.text("ZREMRANGEBYLEX z [0003 (0006"), ":3\r\n");
+        assert_eq!(shown(&mut server, "ZRANGE z [0006 (0001 BYLEX REV"), "1) \"0006\" 2) \"0002\"");
+    }
+}

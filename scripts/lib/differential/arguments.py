@@ -102,6 +102,10 @@ class Arguments:
     def equal(self):
         return self.of_type(b"equal")
 
+    def rising(self):
+        """Returns the key of a sorted set whose scores rise with its members."""
+        return self.tag + b"rising"
+
     def stream(self):
         return self.of_type(b"stream")
 

@@ -1,4 +1,4 @@
-//! Ranges of a sorted set: by position, by score, or by the bytes of members whose scores are equal.
+//! Ranges of a sorted set: by position, by score, or by the bytes of members whose scores are equal or rise with them.
 
 use std::ops::Range;
 

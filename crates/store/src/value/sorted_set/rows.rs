@@ -78,7 +78,7 @@ impl<'a> Rows<'a> {
 }
 
 /// Returns the first index in `range` for which `is_before` is false, or the end. All later ones must be false too.
-fn partition(range: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
+pub(super) fn partition(range: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
     let Range { start: mut from, end: mut to } = range;
     while from < to {
         let middle = from.midpoint(to);

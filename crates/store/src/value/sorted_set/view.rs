@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::SortedSet;
-use super::rows::{Row, Rows};
+use super::rows::{Row, Rows, partition};
 use super::score::{from_ordered, to_ordered};
 use crate::value::member_hash::member_hash;
 use crate::value::packed_strings::PackedStrings;
@@ -89,18 +89,26 @@ impl<'v> SortedSetView<'v> {
         }
     }
 
-    /// Returns the number of members that are below `member` in byte order, or equal to it if `or_equal`. All scores of
-    /// the set must be equal.
+    /// Returns the number of members that are below `member` in byte order, or equal to it if `or_equal`. The members
+    /// must be in byte order: their scores are equal, or rise with them. Otherwise the result is some position in the set.
     pub fn count_before(self, member: &[u8], or_equal: bool) -> usize {
-        let (first, _) = self.rows(0);
-        let bound = Row { score: first.scores.get(0), member };
-        let is_before = |row: Row<'_>| row < bound || or_equal && row == bound;
+        let is_before = |other: &[u8]| other < member || or_equal && other == member;
+        let score_at = |position| {
+            let (rows, index) = self.rows(position);
+            rows.scores.get(index)
+        };
         match self.0 {
-            Pages::Packed(rows) => rows.partition(is_before),
-            Pages::Tree(set) => {
-                let (page, start) = set.pages.page_by(|separator| is_before(separator.row()));
-                start + page.rows().partition(is_before)
+            Pages::Packed(rows) => rows.partition(|row| is_before(row.member)),
+            Pages::Tree(set) if score_at(0) == score_at(self.len().saturating_sub(1)) => {
+                // A separator may still have the score of a member that was removed.
+                let bound = Row { score: score_at(0), member };
+                let (page, start) = set.pages.page_by(|separator| separator.is_reached_by(bound));
+                start + page.rows().partition(|row| is_before(row.member))
             }
+            // Separators between different scores hold no member, so this is a binary search by position.
+            Pages::Tree(_) => partition(0..self.len(), |position| {
+                self.get(position).is_some_and(|(other, _)| is_before(other))
+            }),
         }
     }
 
