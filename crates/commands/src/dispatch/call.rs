@@ -9,7 +9,7 @@ use crate::api::partial_result::PartialResult;
 use crate::api::spec::{BlockingSpec, Outcome, PubSub, Run, Spec};
 use crate::families::connection::ping;
 use crate::families::key::scan::{ScanArgs, ScanCursor, ScanPage};
-use crate::families::server::time;
+use crate::families::server::{lolwut, time};
 use crate::util::glob::Glob;
 
 /// Bytes of keys that are compared at a time.
@@ -112,6 +112,7 @@ fn without_session(
 ) -> Outcome {
     match spec.name {
         "ping" => ping::write(args, reply)?,
+        "lolwut" => lolwut::write(args, reply)?,
         "echo" => reply.bulk(args.at(1)),
         "time" => time::write(cx.nested()?.supervisor.unix_micros().max(cx.now().0 * 1000), reply),
         _ => return Err(needs_connection(spec)),

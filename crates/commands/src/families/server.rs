@@ -11,6 +11,7 @@ pub(crate) mod flushdb;
 pub(crate) mod info;
 pub(crate) mod lastsave;
 pub(crate) mod latency;
+pub(crate) mod lolwut;
 pub(crate) mod module;
 pub(crate) mod role;
 pub(crate) mod save;
@@ -55,6 +56,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &latency::history::SPEC,
     &latency::latest::SPEC,
     &latency::reset::SPEC,
+    &lolwut::SPEC,
     &module::SPEC,
     &module::help::SPEC,
     &module::list::SPEC,
