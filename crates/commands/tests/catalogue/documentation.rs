@@ -1,6 +1,8 @@
 //! Writes `docs/commands.md`.
 
-use annulet_commands::{Spec, TABLE, unsupported_reason};
+use std::collections::BTreeMap;
+
+use annulet_commands::{Spec, TABLE, find, unsupported_reason};
 
 use super::reference::Facts;
 
@@ -55,7 +57,37 @@ pub(crate) fn text() -> String {
             page += &format!("| {} | {status} |\n", name.replace('|', " ").to_ascii_uppercase());
         }
     }
-    page
+    page + &later_versions()
+}
+
+/// Returns the section on the commands of later versions that annulet does not have.
+///
+/// # Panics
+/// If one of them is refused without a reason.
+fn later_versions() -> String {
+    let mut by_reason = BTreeMap::<&str, Vec<String>>::new();
+    for name in include_str!("later-versions.txt").lines().filter(|line| !line.starts_with('#')) {
+        let container = name.split_once('|').map(|(container, _)| container);
+        if container.and_then(unsupported_reason).is_some() {
+            continue;
+        }
+        match (find(name.as_bytes()), unsupported_reason(name)) {
+            (Some(_), None) => {}
+            (Some(_), Some(_)) => panic!("{name} exists: take it out of table/unsupported.rs"),
+            (None, Some(reason)) => by_reason
+                .entry(reason)
+                .or_default()
+                .push(name.replace('|', " ").to_ascii_uppercase()),
+            (None, None) => panic!("{name} is missing: give the reason in table/unsupported.rs"),
+        }
+    }
+    let mut rows: Vec<String> = by_reason
+        .iter()
+        .map(|(reason, names)| format!("| {} | *No.* {reason} |\n", names.join(", ")))
+        .collect();
+    rows.sort();
+    "\n## Other commands of Redis 8.8 and Valkey 9.1\n\n| command | |\n|---|---|\n".to_owned()
+        + &rows.concat()
 }
 
 /// Returns what the command does, or why there is none.

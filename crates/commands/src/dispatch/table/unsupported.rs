@@ -1,4 +1,4 @@
-//! Commands of Redis that annulet leaves out on purpose, with the reasons for error replies and `docs/commands.md`.
+//! Commands of Redis and Valkey that annulet leaves out on purpose, with the reasons for error replies and `docs/commands.md`.
 
 use annulet_resp::Error;
 
@@ -9,15 +9,48 @@ const NAME_BYTES_MAX: usize = 32;
 pub fn unsupported_reason(name: &str) -> Option<&'static str> {
     Some(match name {
         "acl|load" | "acl|save" => "There is no file of users.",
+        "arcount" | "ardel" | "ardelrange" | "arget" | "argetrange" | "argrep" | "arinfo"
+        | "arinsert" | "arlastitems" | "arlen" | "armget" | "armset" | "arnext" | "arop"
+        | "arring" | "arscan" | "arseek" | "arset" => {
+            "There is no array type. Use a list or a hash."
+        }
+        "client|capa" => "Replicas serve no clients, so there is no redirect to enable.",
+        "client|import-source" => "Use 'annulet import' to copy the keys of another server.",
+        "cluster|flushslot" => "Use CLUSTER GETKEYSINSLOT and UNLINK to empty one slot.",
+        "cluster|slot-stats" => {
+            "Requests are not counted by slot. CLUSTER COUNTKEYSINSLOT counts keys."
+        }
+        "clusterscan" => "SCAN on the sharded port covers the whole cluster.",
+        "commandlog" => "Only slow commands are logged. Use SLOWLOG.",
+        "debug" => "It exposes the internals of Redis, which annulet does not share.",
         "failover" | "psync" | "replconf" | "replicaof" | "slaveof" | "sync" => {
             "The NameNode decides which node owns what."
         }
-        "migrate" | "restore-asking" => "Slots move by themselves when nodes come and go.",
+        "hotkeys" => {
+            "Requests are not tracked by key. Use 'redis-cli --hotkeys' with an LFU policy."
+        }
+        "increx" => "Use INCRBY and EXPIRE in a script or a transaction.",
+        "migrate"
+        | "restore-asking"
+        | "trimslots"
+        | "cluster|cancelslotmigrations"
+        | "cluster|getslotmigrations"
+        | "cluster|migrateslots"
+        | "cluster|migration"
+        | "cluster|syncslots" => "Slots move by themselves when nodes come and go.",
         "module|load" | "module|loadex" | "module|unload" => {
             "Redis's modules are libraries for its own process."
         }
         "pfdebug" | "pfselftest" => "It is for Redis's own tests.",
+        "script|debug" => "There is no Lua debugger. Use redis.log in the script.",
+        "script|show" => "A script that came with EVAL is not cached on every node.",
         "swapdb" => "Databases lie on several nodes, which cannot swap them at one moment.",
+        "vadd" | "vcard" | "vdim" | "vemb" | "vgetattr" | "vinfo" | "vismember" | "vlinks"
+        | "vrandmember" | "vrange" | "vrem" | "vsetattr" | "vsim" => "There is no vector set type.",
+        "xcfgset" | "xidmprecord" => {
+            "XADD does not deduplicate by producer. Give entries explicit ids."
+        }
+        "xnack" => "A pending entry always has a consumer. Use XCLAIM to hand it to another one.",
         _ => return None,
     })
 }

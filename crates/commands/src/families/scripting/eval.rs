@@ -341,6 +341,8 @@ fn command(
         Error::WrongArity { .. } => {
             other("ERR Wrong number of args calling Redis command from script")
         }
+        // The reason why the command is not supported.
+        Error::Other(_) => error,
         _ => other("ERR Unknown Redis command called from script"),
     })?;
     if spec.flags.contains(Flags::NO_SCRIPT) {
