@@ -8,7 +8,7 @@ use annulet_cluster::coordinator::DepartedRow;
 use annulet_net::{clock, leader};
 use serde::de::DeserializeOwned;
 
-use crate::args::AdminArgs;
+use crate::args::{AdminArgs, WatchArgs};
 use crate::error::{CliError, CliResult};
 use crate::secret;
 
@@ -53,6 +53,25 @@ impl AdminClient {
             })?;
         }
         Ok(Self { address: address.clone(), connection })
+    }
+
+    /// Connects as the user that `args` name, or else like [`Self::connect`].
+    ///
+    /// # Errors
+    /// When no connection can be opened, or the NameNode refuses the credentials.
+    pub(crate) async fn connect_watcher(args: &WatchArgs) -> CliResult<Self> {
+        let Some((user, password)) = args.credentials() else {
+            return Self::connect(&args.admin).await;
+        };
+        let (address, mut connection) =
+            (args.admin.namenode.clone(), connect_to_leader(&args.admin).await?);
+        // Unlike AUTH, this also succeeds in a cluster without a secret.
+        match connection.call(&["HELLO", "2", "AUTH", user, password]).await {
+            Ok(_) => Ok(Self { address, connection }),
+            Err(error) => Err(CliError::Failed(format!(
+                "the NameNode at {address} refused the user {user}, who needs +cluster|slots: {error}"
+            ))),
+        }
     }
 
     /// Sends a command whose reply is a JSON document, and returns its text.

@@ -46,7 +46,9 @@ pub(crate) enum Command {
     /// Migrate slots until every node has the share that its weight says, or show what would migrate
     Rebalance(RebalanceArgs),
     /// Print every change of the topology as it happens
-    Watch(AdminArgs),
+    Watch(WatchArgs),
+    /// Delete all users and passwords that ACL and CONFIG SET have stored, if you are locked out
+    ResetUsers(AdminArgs),
     /// Write all keys to RDB files, one for each keyspace
     Backup(BackupArgs),
     /// Load RDB files of annulet, Redis or Valkey
@@ -234,6 +236,25 @@ pub(crate) struct AdminArgs {
     pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WatchArgs {
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+    /// A user who may run CLUSTER SLOTS, instead of the cluster secret
+    #[arg(long, value_name = "NAME", requires = "password")]
+    pub(crate) user: Option<String>,
+    /// The password of that user
+    #[arg(long, env = "ANNULET_PASSWORD", hide_env_values = true)]
+    pub(crate) password: Option<String>,
+}
+
+impl WatchArgs {
+    /// Returns the user and the password, if a user is given.
+    pub(crate) fn credentials(&self) -> Option<(&str, &str)> {
+        self.user.as_deref().zip(self.password.as_deref())
+    }
 }
 
 #[derive(Debug, Args)]

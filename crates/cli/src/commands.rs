@@ -10,6 +10,7 @@ pub(crate) mod import;
 pub(crate) mod namenode;
 pub(crate) mod nodes;
 pub(crate) mod rebalance;
+pub(crate) mod reset_users;
 pub(crate) mod restore;
 pub(crate) mod ring;
 pub(crate) mod status;

@@ -52,6 +52,7 @@ fn run(command: Command) -> CliResult {
         Command::Forget(args) => on_runtime(commands::forget::run(&args)),
         Command::Drain(args) => on_runtime(commands::drain::run(&args)),
         Command::Rebalance(args) => on_runtime(commands::rebalance::run(&args)),
+        Command::ResetUsers(args) => on_runtime(commands::reset_users::run(&args)),
         Command::Watch(args) => on_runtime(commands::watch::run(&args)),
         Command::Backup(args) => on_runtime(commands::backup::run(&args)),
         Command::Restore(args) => on_runtime(commands::restore::run(&args)),

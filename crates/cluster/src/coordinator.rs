@@ -260,6 +260,7 @@ impl Coordinator {
             Event::ProbeAnswered { probe, outcome } => self.probe_answered(now_ms, probe, outcome),
             Event::Drain { request, id, stay } => self.drain_requested(request, &id, stay),
             Event::Forget { request, id } => self.forget_requested(request, &id),
+            Event::ResetUsers { request } => self.reset_users_requested(request),
             Event::Rebalance { request, weights, dry_run } => {
                 self.rebalance_requested(request, &weights, dry_run)
             }
@@ -325,8 +326,8 @@ impl Coordinator {
                 self.replica_removal_requested(now_ms, &node, &replica, &slots, &reason)
             }
             ToNameNode::Leave { stay } => self.leave(link, &node.id, stay),
-            ToNameNode::Change { number, settings } => {
-                self.change_requested(link, number, settings)
+            ToNameNode::Change { number, settings, acl_version } => {
+                self.change_requested(link, number, settings, acl_version)
             }
             ToNameNode::RestoredCopies { slots } => self.restored_copies_reported(&node.id, &slots),
         }

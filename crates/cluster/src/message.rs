@@ -17,7 +17,7 @@ pub use disk_report::{CopyVersion, DiskReport};
 pub use spill_stats::SpillStats;
 
 /// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
-pub const PROTOCOL_VERSION: u32 = 16;
+pub const PROTOCOL_VERSION: u32 = 17;
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;
@@ -455,6 +455,8 @@ pub enum ToNameNode {
         number: u64,
         /// Names and values.
         settings: BTreeMap<String, String>,
+        /// The version of the setting `acl` from which a new value of it was derived.
+        acl_version: u64,
     },
     /// `RESTORED_COPIES`: the answer to `LIST_RESTORED`.
     RestoredCopies {

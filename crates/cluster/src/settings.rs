@@ -10,11 +10,28 @@ use serde::{Deserialize, Serialize};
 /// The largest number of settings.
 pub const SETTINGS_MAX: usize = 256;
 /// The largest total length of names and values in bytes: they are sent to every node that registers.
-pub const SETTINGS_BYTES_MAX: usize = 64 * 1024;
+pub const SETTINGS_BYTES_MAX: usize = 512 * 1024;
 
 /// The value that undoes a setting: each node returns to its own. It is stored like any value, so that it also
 /// overrides the older one on nodes that hear of it late.
 pub const DEFAULT: &str = "default";
+
+/// The setting with all users, which only DataNodes can read.
+pub const ACL: &str = "acl";
+/// The setting with a [line](watcher_line) for each password of the users who may watch the topology. It changes with [`ACL`].
+pub const ACL_WATCHERS: &str = "acl-watchers";
+/// The reason for refusing a change of [`ACL`] that does not start from its latest version.
+pub const ACL_CONFLICT: &str = "the users have changed meanwhile";
+
+/// Returns whether a setting has password hashes, so that no log and no status may show it.
+pub fn is_sensitive(name: &str) -> bool {
+    matches!(name, ACL | ACL_WATCHERS)
+}
+
+/// Returns a line of [`ACL_WATCHERS`]. `hash` is the SHA-256 of a password, in hexadecimal.
+pub fn watcher_line(user: &str, hash: &str) -> String {
+    format!("{user} {hash}\n")
+}
 
 /// The value of one setting.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -41,14 +58,33 @@ impl Settings {
         self.0.get(name).map(|setting| setting.value.as_str())
     }
 
+    /// Returns the topology version at which a setting was decided; 0 if it is not set.
+    pub fn version_of(&self, name: &str) -> u64 {
+        self.0.get(name).map_or(0, |setting| setting.version)
+    }
+
+    /// Returns the password hashes with which a user may watch the topology.
+    pub fn watcher_hashes(&self, user: &[u8]) -> impl Iterator<Item = &str> {
+        let lines = self
+            .get(ACL_WATCHERS)
+            .unwrap_or_default()
+            .lines()
+            .filter_map(|line| line.split_once(' '));
+        lines.filter(move |(name, _)| name.as_bytes() == user).map(|(_, hash)| hash)
+    }
+
     /// Returns the names of all settings, including those whose value is [`DEFAULT`].
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }
 
-    /// Returns the names and values of the settings that override those of the nodes: all that are not [`DEFAULT`].
+    /// Returns the names and values of the settings that override those of the nodes: all that are neither [`DEFAULT`] nor
+    /// [sensitive](is_sensitive).
     pub fn overrides(&self) -> BTreeMap<String, String> {
-        let set = self.0.iter().filter(|(_, it)| !it.value.eq_ignore_ascii_case(DEFAULT));
+        let set = self
+            .0
+            .iter()
+            .filter(|(name, it)| !is_sensitive(name) && !it.value.eq_ignore_ascii_case(DEFAULT));
         set.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
     }
 
@@ -63,7 +99,7 @@ impl Settings {
             next.0.iter().map(|(name, setting)| name.len() + setting.value.len()).sum();
         if next.0.len() > SETTINGS_MAX || bytes > SETTINGS_BYTES_MAX {
             return Err(format!(
-                "a cluster has at most {SETTINGS_MAX} settings of {SETTINGS_BYTES_MAX} bytes together"
+                "a cluster has at most {SETTINGS_MAX} settings of {SETTINGS_BYTES_MAX} bytes together, its users included"
             ));
         }
         *self = next;

@@ -6,10 +6,11 @@
 //! - [`context::SlotContext`]: one slot at a time, for commands on a whole database, which add to a [`partial_result`];
 //! - [`session::SessionContext`]: its connection and the [`server::Server`], for commands without keys.
 //!
-//! A context lives for one call on one thread, a worker or an offload thread. Only the [`script_cache`] is
+//! A context lives for one call on one thread, a worker or an offload thread. Only the [`script_cache`] and the [`acl`] are
 //! shared between threads. Every change of a key goes through a context, which feeds slot migration, WATCH
 //! and keyspace [`events`], so a command cannot forget them.
 
+pub(crate) mod acl;
 pub(crate) mod blocking;
 pub(crate) mod container;
 pub(crate) mod context;

@@ -30,6 +30,14 @@ impl Dispatcher for CommandTable {
         table::find(name)
     }
 
+    fn number(&self, spec: &Spec) -> usize {
+        table::number(spec)
+    }
+
+    fn is_unsupported(&self, name: &str) -> bool {
+        table::is_unsupported(name)
+    }
+
     fn resolve(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
         table::resolve(args)
     }

@@ -19,6 +19,8 @@ mod util;
 
 pub use annulet_catalogue::{Flags, KeyPositions, Keys, MergePolicy};
 pub use annulet_scripting::{LogLevel, Sha1};
+pub use api::acl::script_user::{command_name, resolve_checked, with_permissions};
+pub use api::acl::{AclLog, DEFAULT_USER, Denial, DenialContext, DenialReason, User, Users};
 pub use api::blocking::WakeCondition;
 pub use api::context::{
     Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor,
@@ -32,8 +34,8 @@ pub use api::group::Group;
 pub use api::partial_result::{PartialResult, ResultCheckpoint};
 pub use api::script_cache::{CachedScript, ScriptCache};
 pub use api::server::{
-    ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode,
-    REDIS_VERSION, SaveAction, Server, SlowLogEntry, UnblockMode,
+    AclFileAction, ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram,
+    Mode, REDIS_VERSION, SaveAction, Server, SlowLogEntry, UnblockMode,
 };
 pub use api::session::{Session, SessionContext};
 pub use api::spec::{

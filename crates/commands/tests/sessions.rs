@@ -54,7 +54,7 @@ fn a_session_is_let_in_by_the_password_and_shut_out_again_by_reset() {
         server.text("AUTH secret"),
         "-ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?\r\n"
     );
-    server.node.password = Some("secret");
+    server.node.users.replace(annulet_commands::Users::new(Some(b"secret")).into());
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     for (line, expected, authenticated) in [
         ("RESET", "+RESET\r\n", false),

@@ -37,6 +37,9 @@ const PORT_OFF: &str = "off";
 /// A setting that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
+    /// The ACL file cannot be used; the text names it.
+    #[error("{0}")]
+    AclFile(String),
     /// The TLS settings or their files cannot be used.
     #[error(transparent)]
     Tls(#[from] annulet_net::tls::TlsConfigError),

@@ -18,6 +18,7 @@
 //! - Each request is recorded in the statistics once, when its reply is final.
 
 mod accept;
+mod acl;
 mod barrier;
 mod batch;
 mod blocking;
@@ -41,6 +42,7 @@ mod retry;
 mod scan;
 mod scatter_gather;
 mod scripts;
+mod settings;
 mod split;
 mod subscriptions;
 mod transaction;
@@ -328,7 +330,10 @@ impl Connection {
             // The wait begins again, with the new limit.
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
-        if self.has_messages() || self.shared.wake.poll_raised(cx).is_ready() {
+        if self.is_user_stale()
+            || self.has_messages()
+            || self.shared.wake.poll_raised(cx).is_ready()
+        {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
         if self.shared.held_count.get() > 0 && self.shared.poll_held(cx).is_ready() {
@@ -436,6 +441,9 @@ impl Connection {
         while self.batches < BATCHES_PER_TURN {
             self.batches += 1;
             let had_backlog = self.socket.unsent_bytes() > 0;
+            if self.is_user_stale() {
+                self.refresh_user();
+            }
             self.take_messages();
             let more = self.run_batch(buffers);
             let now_micros = self.session.active_at_micros;
@@ -492,6 +500,9 @@ impl Connection {
             (session.command, session.db, session.version);
         (record.no_evict, record.no_touch) = (session.no_evict, session.no_touch);
         record.subscriptions = session.subscriptions;
+        if !Arc::ptr_eq(&record.user, &session.user) {
+            record.user = Arc::clone(&session.user);
+        }
         if record.name != session.name {
             record.name.clone_from(&session.name);
         }
@@ -513,6 +524,6 @@ mod tests {
     #[test]
     fn ten_thousand_idle_connections_take_little() {
         let each = future_bytes(serve) + size_of::<ConnectionState>() + size_of::<Client>();
-        assert!(each <= 2536, "{each} bytes, without what tokio and the kernel keep");
+        assert!(each <= 2600, "{each} bytes, without what tokio and the kernel keep");
     }
 }

@@ -6,6 +6,7 @@
 //! Lock order: a blocked request or the evictor, then slots in ascending order, then any one registry (busy slots, blocked clients,
 //! replication, log, pub/sub, clients). No such lock is held across an `await`.
 
+pub(crate) mod acl;
 mod assignment;
 pub(crate) mod blocked_clients;
 pub(crate) mod busy_slots;

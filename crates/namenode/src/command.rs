@@ -14,10 +14,10 @@ pub(crate) const CHANNEL: &str = "topology";
 pub(crate) enum Command {
     /// `PING [message]`.
     Ping(Option<Vec<u8>>),
-    /// `HELLO [version [AUTH default secret] ...]`.
-    Hello { version: Option<Version>, password: Option<Vec<u8>> },
-    /// `AUTH [default] secret`.
-    Auth(Vec<u8>),
+    /// `HELLO [version [AUTH user password] ...]`.
+    Hello { version: Option<Version>, credentials: Option<Credentials> },
+    /// `AUTH [user] password`.
+    Auth(Credentials),
     /// `INFO [section ...]`, sections in lower case.
     Info(Vec<String>),
     /// `TOPOLOGY`.
@@ -38,6 +38,8 @@ pub(crate) enum Command {
     Drain { id: NodeId, stay: bool },
     /// `FORGET id`.
     Forget { id: NodeId },
+    /// `RESETUSERS`.
+    ResetUsers,
     /// `REBALANCE [DRYRUN] [WEIGHT id weight ...]`.
     Rebalance { weights: BTreeMap<NodeId, u32>, dry_run: bool },
     /// `CLIENT ID`.
@@ -52,6 +54,13 @@ pub(crate) enum Command {
     Quit,
     /// `REGISTER json`: the connection becomes a control link.
     Register(Box<Registration>),
+}
+
+/// The user `default` with the cluster secret, or a user of the DataNodes who may watch the topology.
+#[derive(Debug)]
+pub(crate) struct Credentials {
+    pub(crate) user: Vec<u8>,
+    pub(crate) password: Vec<u8>,
 }
 
 /// The reply to an unknown command, which most likely was meant for a DataNode.
@@ -87,6 +96,7 @@ impl Command {
             b"drain" => parse_drain(args)?,
             b"forget" => exactly(2, "forget")
                 .and_then(|()| Ok(Self::Forget { id: parse_id(args.at(1))? }))?,
+            b"resetusers" => exactly(1, "resetusers").map(|()| Self::ResetUsers)?,
             b"rebalance" => parse_rebalance(args)?,
             b"client" => parse_client(args)?,
             b"command" => Self::Commands,
@@ -105,6 +115,22 @@ impl Command {
     /// Returns whether a client may send the command before authentication. REGISTER has an error message of its own.
     pub(crate) fn is_allowed_before_auth(&self) -> bool {
         matches!(self, Self::Hello { .. } | Self::Auth(_) | Self::Quit | Self::Register(_))
+    }
+
+    /// Returns whether a user who may only watch the topology may send the command.
+    pub(crate) fn is_allowed_for_watchers(&self) -> bool {
+        self.is_allowed_while_subscribed()
+            || matches!(
+                self,
+                Self::Hello { .. }
+                    | Self::Auth(_)
+                    | Self::Topology
+                    | Self::Departed
+                    | Self::ClientId
+                    | Self::ClientName
+                    | Self::Accepted
+                    | Self::Commands
+            )
     }
 
     /// Returns whether a stand-by refuses the command. It refuses PING, by which callers find the leader.
@@ -138,6 +164,7 @@ impl Command {
             Self::Status => "status",
             Self::Drain { .. } => "drain",
             Self::Forget { .. } => "forget",
+            Self::ResetUsers => "resetusers",
             Self::Rebalance { .. } => "rebalance",
             Self::ClientId | Self::ClientName | Self::Accepted => "client",
             Self::Commands => "command",
@@ -151,26 +178,28 @@ fn lower_case(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).to_ascii_lowercase()
 }
 
-/// `AUTH [user] password`. The only user is `default`.
+/// `AUTH [user] password`.
 fn parse_auth(args: Args<'_>) -> Result<Command, Error> {
-    match (args.get(1), args.get(2), args.len()) {
-        (None, ..) => Err(Error::WrongArity { command: "auth" }),
-        (Some(password), None, _) | (Some(b"default"), Some(password), 3) => {
-            Ok(Command::Auth(password.to_vec()))
-        }
-        (Some(_), Some(_), 3) => Err(Error::WrongPassword),
-        _ => Err(Error::Syntax),
-    }
+    let user = match args.len() {
+        1 => return Err(Error::WrongArity { command: "auth" }),
+        2 => b"default",
+        3 => args.at(1),
+        _ => return Err(Error::Syntax),
+    };
+    Ok(Command::Auth(Credentials {
+        user: user.to_vec(),
+        password: args.at(args.len() - 1).to_vec(),
+    }))
 }
 
-/// `HELLO [version [AUTH user password] [SETNAME name]]`. The password is the cluster secret; names are not stored.
+/// `HELLO [version [AUTH user password] [SETNAME name]]`. Names are not stored.
 fn parse_hello(args: Args<'_>) -> Result<Command, Error> {
     let Some(number) = args.get(1) else {
-        return Ok(Command::Hello { version: None, password: None });
+        return Ok(Command::Hello { version: None, credentials: None });
     };
     let number = parse_integer(number).ok_or(Error::ProtocolVersionNotAnInteger)?;
     let version = Version::from_number(number).ok_or(Error::UnsupportedProtocol)?;
-    let (mut password, mut at) = (None, 2);
+    let (mut credentials, mut at) = (None, 2);
     while let Some(option) = args.get(at) {
         let values = match option.to_ascii_lowercase().as_slice() {
             b"auth" => 2,
@@ -183,11 +212,14 @@ fn parse_hello(args: Args<'_>) -> Result<Command, Error> {
             });
         }
         if values == 2 {
-            password = args.get(at + 2).map(<[u8]>::to_vec);
+            credentials = Some(Credentials {
+                user: args.at(at + 1).to_vec(),
+                password: args.at(at + 2).to_vec(),
+            });
         }
         at += 1 + values;
     }
-    Ok(Command::Hello { version: Some(version), password })
+    Ok(Command::Hello { version: Some(version), credentials })
 }
 
 fn check_channels(args: Args<'_>) -> Result<(), Error> {
@@ -322,7 +354,7 @@ mod tests {
         assert!(matches!(parsed(&["Topology"]), Command::Topology));
         assert!(matches!(
             parsed(&["hello", "3", "auth", "u", "p", "SetName", "n"]),
-            Command::Hello { version: Some(Version::Resp3), password: Some(password) } if password == b"p"
+            Command::Hello { version: Some(Version::Resp3), credentials: Some(it) } if it.password == b"p"
         ));
         assert!(matches!(
             parsed(&["drain", "127.0.0.1:7001", "STAY"]),

@@ -84,8 +84,8 @@ impl Election {
             etcd: Arc::clone(&etcd),
             keys: keys.clone(),
             address,
-            secret_fingerprint: secret
-                .map_or_else(|| "none".to_owned(), |it| it.fingerprint(&keys.head())),
+            secret: secret.cloned(),
+            stored_fingerprint: String::new(),
             etcd_members: leader::split(config.etcd.as_deref().unwrap_or_default()).count(),
             ttl_s: config.etcd_lease_s,
             lease: None,
@@ -137,7 +137,9 @@ struct Candidate {
     etcd: Arc<dyn Etcd>,
     keys: EtcdKeys,
     address: String,
-    secret_fingerprint: String,
+    secret: Option<Secret>,
+    /// The fingerprint of the secret that this NameNode has last seen in etcd, or put there.
+    stored_fingerprint: String,
     /// The number of etcd's members in the settings.
     etcd_members: usize,
     ttl_s: u64,
@@ -216,6 +218,18 @@ impl Candidate {
                 *self.lease.insert(CandidateLease { id, has_key: false, is_given_up: false })
             }
         };
+        let fingerprint = self.fingerprints().swap_remove(0);
+        if fingerprint != self.stored_fingerprint {
+            // The secret may be in a rotation. The next NameNode that starts has to know the line that this one proves.
+            let put = Operation::Put {
+                key: self.keys.secret_fingerprint(),
+                value: fingerprint.clone().into(),
+                lease: None,
+            };
+            let transaction = Transaction { success: vec![put], ..Transaction::default() };
+            task::on_disk(|| etcd.transaction(&transaction)).await?;
+            self.stored_fingerprint = fingerprint;
+        }
         // etcd renews the lease after this moment, so it ends there later than here.
         let sent_ms = clock::boot_millis();
         let ttl_s = task::on_disk(|| etcd.renew_lease(lease.id)).await?;
@@ -259,19 +273,31 @@ impl Candidate {
         Ok(())
     }
 
-    /// Compares the cluster secret with that of the first NameNode that has used the prefix.
-    async fn check_secret(&self) -> Result<(), StoreError> {
-        let (key, value) = (self.keys.secret_fingerprint(), self.secret_fingerprint.as_bytes());
+    /// Returns the fingerprints of the lines of the cluster secret: at least one.
+    fn fingerprints(&self) -> Vec<String> {
+        self.secret
+            .as_ref()
+            .map_or_else(|| vec!["none".to_owned()], |it| it.fingerprints(&self.keys.head()))
+    }
+
+    /// Compares the cluster secret with that of the NameNodes that have used the prefix.
+    async fn check_secret(&mut self) -> Result<(), StoreError> {
+        let (key, fingerprints) = (self.keys.secret_fingerprint(), self.fingerprints());
+        let value = fingerprints[0].as_bytes();
         let transaction = Transaction {
             compare: vec![Compare::Missing(key.clone())],
             success: vec![Operation::Put { key: key.clone(), value: value.to_vec(), lease: None }],
             failure: vec![Operation::get(&key)],
         };
         let response = task::on_disk(|| self.etcd.transaction(&transaction)).await?;
-        match response.entries.iter().all(|it| it.value == value) {
-            true => Ok(()),
-            false => Err(StoreError::OtherSecret { key }),
-        }
+        let stored = response.entries.first().map_or(value, |it| &it.value);
+        // A rotation may have ended while etcd was unavailable.
+        let known = fingerprints
+            .iter()
+            .chain([&self.stored_fingerprint])
+            .find(|it| it.as_bytes() == stored);
+        self.stored_fingerprint = known.ok_or(StoreError::OtherSecret { key })?.clone();
+        Ok(())
     }
 
     /// Runs `operations`, and returns the keys of all NameNodes after them. Also compares etcd's state with the file.

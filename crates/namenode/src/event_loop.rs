@@ -43,6 +43,8 @@ pub(crate) enum LoopInput {
     Event(Event),
     /// Remove a failed node permanently.
     Forget { id: NodeId, answer: oneshot::Sender<Result<usize, String>> },
+    /// Discard the stored users.
+    ResetUsers { answer: oneshot::Sender<Result<(), String>> },
     /// Drain a node.
     Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), String>> },
     /// Computes a new plan, or with `dry_run` only what it would move.
@@ -73,6 +75,7 @@ pub(crate) enum StateQuery {
 enum ReplySender {
     Drain(oneshot::Sender<Result<(), String>>),
     Forget(oneshot::Sender<Result<usize, String>>),
+    ResetUsers(oneshot::Sender<Result<(), String>>),
     Rebalance(oneshot::Sender<Result<RebalancePlan, String>>),
     Status(oneshot::Sender<Status>),
 }
@@ -168,7 +171,8 @@ impl EffectDispatcher {
     fn answer(&mut self, request: RequestId, answer: AdminReply) {
         // Sending fails only if the client has gone away.
         match (self.reply_senders.remove(&request), answer) {
-            (Some(ReplySender::Drain(reply_sender)), AdminReply::Drain(result)) => {
+            (Some(ReplySender::Drain(reply_sender)), AdminReply::Drain(result))
+            | (Some(ReplySender::ResetUsers(reply_sender)), AdminReply::ResetUsers(result)) => {
                 drop(reply_sender.send(result))
             }
             (Some(ReplySender::Forget(reply_sender)), AdminReply::Forget(result)) => {
@@ -268,6 +272,9 @@ impl EventLoop {
                 LoopInput::Forget { id, answer } => {
                     Event::Forget { request: self.dispatcher.ask(ReplySender::Forget(answer)), id }
                 }
+                LoopInput::ResetUsers { answer } => Event::ResetUsers {
+                    request: self.dispatcher.ask(ReplySender::ResetUsers(answer)),
+                },
                 LoopInput::Rebalance { weights, dry_run, answer } => {
                     let request = self.dispatcher.ask(ReplySender::Rebalance(answer));
                     Event::Rebalance { request, weights, dry_run }

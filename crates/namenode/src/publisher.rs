@@ -124,6 +124,11 @@ impl TopologyPublisher {
         (view.version(), json.clone())
     }
 
+    /// Returns the password hashes with which a user may watch the topology.
+    pub(crate) fn watcher_hashes(&self, user: &[u8]) -> Vec<String> {
+        self.state().view.settings().watcher_hashes(user).map(str::to_owned).collect()
+    }
+
     pub(crate) fn cluster_id(&self) -> ClusterId {
         self.state().cluster_id.clone()
     }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tokio::io::WriteHalf;
 use tokio::sync::oneshot;
 
-use crate::command::{CHANNEL, Command};
+use crate::command::{CHANNEL, Command, Credentials};
 use crate::event_loop::{LoopInput, StateQuery};
 use crate::info::MetricsSnapshot;
 use crate::publisher::{TopologyPublisher, WATCHER_CHANGES_MAX};
@@ -56,6 +56,8 @@ struct Session {
     shared: Arc<ServerState>,
     id: u64,
     handshake: ServerHandshake,
+    /// Set if the client has authenticated as a user who may only watch the topology.
+    read_only_user: Option<Vec<u8>>,
     admission: ConnectionPermit,
     /// Number of wrong secrets so far.
     wrong_tries: u32,
@@ -109,6 +111,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
         shared,
         id,
         handshake,
+        read_only_user: None,
         wrong_tries: 0,
         caller,
         version: Version::default(),
@@ -117,7 +120,8 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
     };
     let mut too_late = pin!(tokio::time::sleep(session.shared.auth_timeout));
     loop {
-        let was_open = session.handshake.is_authenticated();
+        let had_secret = session.handshake.is_authenticated();
+        let was_open = session.is_authenticated();
         let next = tokio::select! {
             () = &mut too_late, if !was_open => return session.log_auth_timeout(),
             frame = reader.next() => match frame {
@@ -136,7 +140,15 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
                 SessionAction::Continue
             }
         };
-        let is_open = session.handshake.is_authenticated();
+        // A change of users is a change of the topology, so a subscriber comes here when it loses its permission.
+        if session
+            .read_only_user
+            .as_ref()
+            .is_some_and(|user| session.watcher_hashes(user).is_empty())
+        {
+            return;
+        }
+        let is_open = session.is_authenticated();
         let flushed = tokio::select! {
             biased;
             flushed = session.writer.flush() => flushed.is_ok(),
@@ -146,7 +158,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
         if !flushed {
             return;
         }
-        if is_open && !was_open {
+        if session.handshake.is_authenticated() && !had_secret {
             reader.set_limits(LIMITS);
         }
         match next {
@@ -192,14 +204,13 @@ impl Session {
             None => {
                 let command = Command::parse(args);
                 let is_node = matches!(command, Ok(Command::Register(_)));
-                if self.handshake.is_authenticated() && !self.admission.promote(is_node) {
+                if self.is_authenticated() && !self.admission.promote(is_node) {
                     return self.reject();
                 }
                 self.answer(command).await
             }
         };
-        match self.handshake.is_authenticated() && !self.admission.promote(self.handshake.is_node())
-        {
+        match self.is_authenticated() && !self.admission.promote(self.handshake.is_node()) {
             true => self.reject(),
             false => next,
         }
@@ -243,10 +254,16 @@ impl Session {
                 self.reply().error(&error);
                 SessionAction::Continue
             }
-            Ok(command)
-                if !self.handshake.is_authenticated() && !command.is_allowed_before_auth() =>
-            {
+            Ok(command) if !self.is_authenticated() && !command.is_allowed_before_auth() => {
                 self.reply().error(&Error::NoAuth);
+                SessionAction::Continue
+            }
+            Ok(command) if self.read_only_user.is_some() && !command.is_allowed_for_watchers() => {
+                let text = format!(
+                    "NOPERM '{}' needs the cluster secret; a user may only watch the topology",
+                    command.name()
+                );
+                self.reply().error(&Error::Other(text));
                 SessionAction::Continue
             }
             Ok(command) if self.is_held_back(&command) => {
@@ -270,13 +287,13 @@ impl Session {
     async fn execute(&mut self, command: Command) -> SessionAction {
         match command {
             Command::Ping(message) => self.pong(message.as_deref()),
-            Command::Hello { version, password } => {
+            Command::Hello { version, credentials } => {
                 // A caller that has proved the secret may send any password: it is meant for DataNodes.
-                let logged_in = match password {
-                    Some(password) if !self.handshake.is_authenticated() => {
-                        self.authenticate(&password).await
+                let logged_in = match credentials {
+                    Some(credentials) if !self.handshake.is_authenticated() => {
+                        self.authenticate(credentials).await
                     }
-                    _ if self.handshake.is_authenticated() => Ok(()),
+                    _ if self.is_authenticated() => Ok(()),
                     _ => Err(Error::HelloWithoutAuth),
                 };
                 match logged_in {
@@ -287,7 +304,7 @@ impl Session {
             Command::Auth(_) if self.shared.secret.is_none() => {
                 self.reply().error(&Error::AuthWithoutPassword);
             }
-            Command::Auth(password) => match self.authenticate(&password).await {
+            Command::Auth(credentials) => match self.authenticate(credentials).await {
                 Ok(()) => self.reply().ok(),
                 Err(error) => return self.refuse(&error),
             },
@@ -329,6 +346,14 @@ impl Session {
                 let (answer, forgotten) = oneshot::channel();
                 match self.ask(LoopInput::Forget { id, answer }, forgotten).await {
                     Ok(Ok(lost_slots)) => self.reply().integer(lost_slots as i64),
+                    Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
+                    Err(error) => self.reply().error(&error),
+                }
+            }
+            Command::ResetUsers => {
+                let (answer, reset) = oneshot::channel();
+                match self.ask(LoopInput::ResetUsers { answer }, reset).await {
+                    Ok(Ok(())) => self.reply().ok(),
                     Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
                     Err(error) => self.reply().error(&error),
                 }
@@ -380,9 +405,31 @@ impl Session {
         }
     }
 
-    async fn authenticate(&mut self, password: &[u8]) -> Result<(), Error> {
-        let Err(reason) = self.handshake.try_password(password) else { return Ok(()) };
-        self.log_refusal(reason);
+    /// Returns whether the client has the cluster secret, needs none, or is a user who may watch.
+    fn is_authenticated(&self) -> bool {
+        self.handshake.is_authenticated() || self.read_only_user.is_some()
+    }
+
+    /// Returns the password hashes with which a user may watch. A stand-by knows none.
+    fn watcher_hashes(&self, user: &[u8]) -> Vec<String> {
+        self.shared.leader().map(|it| it.publisher.watcher_hashes(user)).unwrap_or_default()
+    }
+
+    async fn authenticate(
+        &mut self,
+        Credentials { user, password }: Credentials,
+    ) -> Result<(), Error> {
+        if user == b"default" && self.handshake.try_password(&password).is_ok() {
+            self.read_only_user = None;
+            return Ok(());
+        }
+        if self.watcher_hashes(&user).iter().any(|hash| secret::is_hash_of(hash, &password)) {
+            self.read_only_user = Some(user);
+            return Ok(());
+        }
+        self.log_refusal(
+            "cluster secret mismatch, and no user with this password may run CLUSTER SLOTS",
+        );
         self.wrong_tries += 1;
         if self.wrong_tries > QUICK_TRIES_MAX {
             tokio::time::sleep(WRONG_SECRET_DELAY).await;

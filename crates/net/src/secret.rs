@@ -18,7 +18,8 @@ use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use annulet_resp::{Args, write_request};
 use bytes::BytesMut;
@@ -32,6 +33,8 @@ use crate::random;
 pub const SECRET_BYTES_MIN: usize = 16;
 /// The largest size of a secret file.
 const SECRET_FILE_BYTES_MAX: u64 = 64 * 1024;
+/// How often a secret file is read.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest identity that is accepted.
 const IDENTITY_BYTES_MAX: usize = 1024;
 /// The identity of watchers and administrators.
@@ -43,8 +46,22 @@ const PASSWORD_ROUNDS: u32 = 100_000;
 const PASSWORD_SALT: &[u8] = b"annulet cluster secret from requirepass";
 
 /// The cluster secret, which all processes of a cluster share. Cheap to clone; never shown.
+///
+/// For a rotation it may have several lines. A process proves the first one, and accepts all.
+#[derive(Clone)]
+pub struct Secret(Arc<Mutex<Vec<SecretKey>>>);
+
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        self.keys() == other.keys()
+    }
+}
+
+impl Eq for Secret {}
+
+/// One line of a [`Secret`].
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret {
+struct SecretKey {
     /// The text that can be sent instead of a proof.
     text: Arc<[u8]>,
     /// The key of the proofs.
@@ -54,6 +71,12 @@ pub struct Secret {
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(...)")
+    }
+}
+
+impl fmt::Debug for SecretKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretKey(...)")
     }
 }
 
@@ -88,17 +111,18 @@ impl fmt::Display for SecretError {
 impl std::error::Error for SecretError {}
 
 impl Secret {
-    /// Creates a secret from its text; blanks and line ends around it are ignored.
+    /// Creates a secret from its text; blanks and empty lines around each line are ignored.
     ///
     /// # Errors
-    /// When it has less than [`SECRET_BYTES_MIN`] bytes.
+    /// When it is empty, or a line has less than [`SECRET_BYTES_MIN`] bytes.
     pub fn new(text: &str) -> Result<Self, SecretError> {
-        let text = text.trim();
-        if text.len() < SECRET_BYTES_MIN {
+        let lines = text.lines().map(|line| line.trim().as_bytes()).filter(|line| !line.is_empty());
+        let keys: Vec<_> =
+            lines.map(|line| SecretKey { text: line.into(), key: line.into() }).collect();
+        if keys.is_empty() || keys.iter().any(|it| it.text.len() < SECRET_BYTES_MIN) {
             return Err(SecretError::Short);
         }
-        let text: Arc<[u8]> = text.as_bytes().into();
-        Ok(Self { key: Arc::clone(&text), text })
+        Ok(Self(Arc::new(Mutex::new(keys))))
     }
 
     /// Derives a secret from a client password of any length, for clusters that have no secret. Takes some 10 ms.
@@ -117,16 +141,31 @@ impl Secret {
             last = next(&[&last]);
             key.iter_mut().zip(&last).for_each(|(key, last)| *key ^= last);
         }
-        Self { text: password.as_bytes().into(), key: key.as_slice().into() }
+        Self(Arc::new(Mutex::new(vec![SecretKey {
+            text: password.as_bytes().into(),
+            key: key.as_slice().into(),
+        }])))
     }
 
-    /// Reads a secret from a file.
+    /// Reads a secret from a file. A thread reads a regular file again every second, until the last clone is dropped.
     ///
     /// # Errors
     /// When the file cannot be read, or the secret is too short.
     pub fn from_file(path: &Path) -> Result<Self, SecretError> {
-        let unreadable = |reason: String| SecretError::Unreadable { path: path.to_owned(), reason };
         warn_if_others_can_read(path);
+        let secret = Self::read(path)?;
+        if path.is_file() {
+            let (keys, owned_path) = (Arc::downgrade(&secret.0), path.to_owned());
+            let thread = std::thread::Builder::new().name("annulet-secret".to_owned());
+            thread.spawn(move || reload_on_change(&keys, &owned_path)).map_err(|error| {
+                SecretError::Unreadable { path: path.to_owned(), reason: error.to_string() }
+            })?;
+        }
+        Ok(secret)
+    }
+
+    fn read(path: &Path) -> Result<Self, SecretError> {
+        let unreadable = |reason: String| SecretError::Unreadable { path: path.to_owned(), reason };
         // Not by the reported length: a device or a pipe has none.
         let mut text = String::new();
         File::open(path)
@@ -140,13 +179,44 @@ impl Secret {
         Self::new(&text)
     }
 
-    /// Compares a text with the secret, in constant time.
+    /// Compares a text with each line of the secret, in constant time.
     pub fn is(&self, text: &[u8]) -> bool {
-        constant_time_eq(&self.text, text)
+        self.keys().iter().any(|it| constant_time_eq(&it.text, text))
     }
 
-    /// Returns a value by which two processes can tell whether they have the same secret, without showing it.
-    pub fn fingerprint(&self, salt: &str) -> String {
+    /// Returns for each line a value by which two processes can tell whether they have the same secret, without showing it.
+    pub fn fingerprints(&self, salt: &str) -> Vec<String> {
+        self.keys().iter().map(|it| it.fingerprint(salt)).collect()
+    }
+
+    /// Returns the lines: at least one.
+    fn keys(&self) -> Vec<SecretKey> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+fn reload_on_change(keys: &Weak<Mutex<Vec<SecretKey>>>, path: &Path) {
+    let mut last_error = None;
+    loop {
+        std::thread::sleep(RELOAD_INTERVAL);
+        let Some(secret) = keys.upgrade().map(Secret) else { return };
+        let read = Secret::read(path);
+        match &read {
+            Ok(new) if *new != secret => {
+                *secret.0.lock().unwrap_or_else(PoisonError::into_inner) = new.keys();
+                tracing::info!(lines = new.keys().len(), "reloaded the cluster secret");
+            }
+            Err(error) if last_error.as_ref() != Some(error) => tracing::error!(
+                "cannot reload the cluster secret, so the previous one stays in use: {error}"
+            ),
+            Ok(_) | Err(_) => {}
+        }
+        last_error = read.err();
+    }
+}
+
+impl SecretKey {
+    fn fingerprint(&self, salt: &str) -> String {
         let mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("a key of any length is good");
         // No proof begins like this: it has a length there.
         let bytes = mac.chain_update("fingerprint ").chain_update(salt).finalize().into_bytes();
@@ -182,6 +252,13 @@ impl Secret {
 /// Compares two texts. The duration depends neither on the position of a difference nor on the lengths.
 pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     Sha256::digest(a).ct_eq(&Sha256::digest(b)).into()
+}
+
+/// Returns whether `hash` is the SHA-256 of `password` in hexadecimal, in constant time.
+pub fn is_hash_of(hash: &str, password: &[u8]) -> bool {
+    let actual: String =
+        Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect();
+    constant_time_eq(hash.as_bytes(), actual.as_bytes())
 }
 
 /// Warns of a file that every user of the machine can read.
@@ -243,7 +320,7 @@ fn is_nonce(word: &[u8]) -> bool {
 /// The connecting side of the handshake.
 #[derive(Debug)]
 pub struct ClientHandshake {
-    secret: Secret,
+    secret: SecretKey,
     identity: String,
     nonces: NoncePair,
 }
@@ -252,7 +329,7 @@ impl ClientHandshake {
     /// Creates a caller with this identity.
     pub fn new(secret: Secret, identity: impl Into<String>) -> Self {
         let nonces = NoncePair { caller: nonce(), callee: String::new() };
-        Self { secret, identity: identity.into(), nonces }
+        Self { secret: secret.keys().swap_remove(0), identity: identity.into(), nonces }
     }
 
     /// Returns the first frame to send.
@@ -417,10 +494,11 @@ impl ServerHandshake {
         let (Some(identity), Some(proof), 3) = (identity, args.get(2), args.len()) else {
             return Err("PROVE takes an identity and a proof".to_owned());
         };
-        if !secret.accepts(HandshakeRole::Caller, &nonces, identity, proof) {
-            return Err(WRONG_SECRET.to_owned());
-        }
-        let answer = secret.proof(HandshakeRole::Callee, &nonces, identity);
+        let key = secret
+            .keys()
+            .into_iter()
+            .find(|it| it.accepts(HandshakeRole::Caller, &nonces, identity, proof));
+        let answer = key.ok_or(WRONG_SECRET)?.proof(HandshakeRole::Callee, &nonces, identity);
         self.proven = Some(String::from_utf8_lossy(identity).into_owned());
         Ok(["PROVED".to_owned(), answer])
     }

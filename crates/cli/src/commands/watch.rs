@@ -6,8 +6,8 @@ mod json;
 use annulet_client::{Change, Client, Error, Options};
 use annulet_net::clock;
 
-use crate::admin_client::{AdminClient, DepartureReason, connect_to_leader};
-use crate::args::AdminArgs;
+use crate::admin_client::{AdminClient, DepartureReason};
+use crate::args::WatchArgs;
 use crate::error::{CliError, CliResult};
 use crate::output::{Colour, Style, print, time_of_day};
 use crate::secret;
@@ -15,8 +15,8 @@ use crate::secret;
 use diff::EventLine;
 
 /// Prints changes until the program is interrupted. Only the first connection must succeed; lost ones are replaced.
-pub(crate) async fn run(args: &AdminArgs) -> CliResult {
-    if args.json {
+pub(crate) async fn run(args: &WatchArgs) -> CliResult {
+    if args.admin.json {
         return json::run(args).await;
     }
     let client = connect(args).await?;
@@ -32,10 +32,10 @@ pub(crate) async fn run(args: &AdminArgs) -> CliResult {
 }
 
 /// Returns how each former member has left, from the NameNode: the topology does not contain that.
-async fn departures(args: &AdminArgs, change: &Change) -> Vec<DepartureReason> {
+async fn departures(args: &WatchArgs, change: &Change) -> Vec<DepartureReason> {
     let mut namenode = match change.left.is_empty() {
         true => None,
-        false => AdminClient::connect(args).await.ok(),
+        false => AdminClient::connect_watcher(args).await.ok(),
     };
     let mut departures = Vec::with_capacity(change.left.len());
     for member in &change.left {
@@ -48,14 +48,19 @@ async fn departures(args: &AdminArgs, change: &Change) -> Vec<DepartureReason> {
     departures
 }
 
-async fn connect(args: &AdminArgs) -> CliResult<Client> {
-    let mut options = Options::new().connect_on_demand().tls(args.tls.client_context()?);
-    if let Some(secret) = secret::for_admin_command(args.secret_file.as_deref())? {
+async fn connect(args: &WatchArgs) -> CliResult<Client> {
+    let mut options = Options::new().connect_on_demand().tls(args.admin.tls.client_context()?);
+    if let Some((user, password)) = args.credentials() {
+        options = options.credentials(user, password);
+    } else if let Some(secret) = secret::for_admin_command(args.admin.secret_file.as_deref())? {
         options = options.cluster_secret(secret);
     }
     // The library would give up before an election has ended.
-    connect_to_leader(args).await?;
-    options.connect([&args.namenode]).await.map_err(|error| connect_error(&args.namenode, &error))
+    AdminClient::connect_watcher(args).await?;
+    options
+        .connect([&args.admin.namenode])
+        .await
+        .map_err(|error| connect_error(&args.admin.namenode, &error))
 }
 
 /// Returns the error for a topology at `address` that cannot be watched, with what to do.

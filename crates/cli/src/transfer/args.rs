@@ -17,7 +17,10 @@ pub(crate) struct NodeArgs {
     /// The unsharded port of any DataNode [default: 400 above that of --node]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     pub(crate) unsharded_node: Option<String>,
-    /// annulet's password for clients
+    /// The user in annulet [default: default]
+    #[arg(long, value_name = "NAME", requires = "password")]
+    pub(crate) user: Option<String>,
+    /// The password of that user
     #[arg(long, env = "ANNULET_DATANODE__REQUIREPASS", hide_env_values = true)]
     pub(crate) password: Option<String>,
     #[command(flatten)]

@@ -206,6 +206,9 @@ pub(super) async fn open(address: &str, args: &NodeArgs) -> Result<(Connection, 
     let mut connection = Connection::connect_with(address, &tls, CONNECT_TIMEOUT)
         .await
         .map_err(|it| it.to_string())?;
+    if let Some((user, password)) = args.user.as_deref().zip(args.password.as_deref()) {
+        connection.call(&["AUTH", user, password]).await.map_err(|error| error.to_string())?;
+    }
     let mut info = connection.call(&["INFO"]).await;
     if matches!(&info, Err(CallError::Server(error)) if error.code == "NOAUTH") {
         let missing = "it needs a password; set ANNULET_DATANODE__REQUIREPASS";

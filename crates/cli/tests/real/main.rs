@@ -6,6 +6,7 @@
 mod support;
 
 mod accounting;
+mod acl;
 mod admin;
 mod announce;
 mod authentication;
@@ -55,6 +56,7 @@ mod replicas;
 mod request_parsing;
 mod ring_wraparound;
 mod scan;
+mod secret_rotation;
 mod settings;
 mod slow_readers;
 mod spill;

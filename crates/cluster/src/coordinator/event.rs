@@ -77,6 +77,11 @@ pub enum Event {
         /// The node.
         id: NodeId,
     },
+    /// An administrator discards the stored users.
+    ResetUsers {
+        /// Answered with [`AdminReply::ResetUsers`].
+        request: RequestId,
+    },
     /// An administrator asks for a new plan, perhaps with other weights.
     Rebalance {
         /// Answered with [`AdminReply::Rebalance`].
@@ -147,6 +152,8 @@ pub enum AdminReply {
     Drain(Result<(), String>),
     /// The number of slots that start empty, or the reason why the node stays a member.
     Forget(Result<usize, String>),
+    /// The reason why the users stay, if they do.
+    ResetUsers(Result<(), String>),
     /// What moves, or would move, or the reason why nothing does.
     Rebalance(Result<RebalancePlan, String>),
     /// Whether the cluster is settled.

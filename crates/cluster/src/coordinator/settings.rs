@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Coordinator, LinkId};
+use super::{AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
+use crate::settings::{ACL, ACL_CONFLICT, ACL_WATCHERS, DEFAULT, is_sensitive};
 
 /// The largest number of changes that may wait until decisions are allowed.
 const PENDING_SETTINGS_MAX: usize = 256;
@@ -14,6 +15,7 @@ pub(super) struct PendingSettingsChange {
     link: LinkId,
     number: u64,
     settings: BTreeMap<String, String>,
+    acl_version: u64,
 }
 
 impl Coordinator {
@@ -24,9 +26,15 @@ impl Coordinator {
         link: LinkId,
         number: u64,
         settings: BTreeMap<String, String>,
+        acl_version: u64,
     ) {
         if self.pending_settings.len() < PENDING_SETTINGS_MAX {
-            return self.pending_settings.push(PendingSettingsChange { link, number, settings });
+            return self.pending_settings.push(PendingSettingsChange {
+                link,
+                number,
+                settings,
+                acl_version,
+            });
         }
         let refused = Some("too many configuration changes are pending; try again".to_owned());
         self.send(link, ToNode::Changed { number, refused });
@@ -41,7 +49,7 @@ impl Coordinator {
         {
             return;
         }
-        for PendingSettingsChange { link, number, settings } in
+        for PendingSettingsChange { link, number, settings, acl_version } in
             std::mem::take(&mut self.pending_settings)
         {
             // A client whose node has lost its link has been told that the outcome is unknown.
@@ -50,15 +58,39 @@ impl Coordinator {
             }
             let refused = match &stale_store_reason {
                 Some(reason) => Some(reason.clone()),
+                None if settings.contains_key(ACL)
+                    && acl_version < self.settings.version_of(ACL) =>
+                {
+                    Some(ACL_CONFLICT.to_owned())
+                }
                 None => self.change(settings).err(),
             };
             self.send(link, ToNode::Changed { number, refused });
         }
     }
 
+    /// Makes every node return to the users of its own settings.
+    pub(super) fn reset_users_requested(&mut self, request: RequestId) {
+        let result = match self.stale_store_reason() {
+            Some(reason) => Err(reason),
+            None if self.are_decisions_paused() => {
+                Err("the NameNode has just started; try again in some seconds".to_owned())
+            }
+            None => self.change(
+                [ACL, ACL_WATCHERS].map(|name| (name.to_owned(), DEFAULT.to_owned())).into(),
+            ),
+        };
+        self.then(Effect::AdminReply { request, answer: AdminReply::ResetUsers(result) });
+    }
+
     fn change(&mut self, settings: BTreeMap<String, String>) -> Result<(), String> {
-        let text: Vec<_> =
-            settings.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
+        let text: Vec<_> = settings
+            .iter()
+            .map(|(name, value)| match is_sensitive(name) {
+                true => name.clone(),
+                false => format!("{name} = {value:?}"),
+            })
+            .collect();
         let before = self.replication();
         settings.iter().try_for_each(|(name, value)| before.with(name, value).map(drop))?;
         self.settings.set(settings, self.version_floor() + 1)?;

@@ -56,6 +56,7 @@ struct LeaveBody {
 struct ConfigChangeBody {
     number: u64,
     settings: BTreeMap<String, String>,
+    acl_version: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -147,8 +148,8 @@ impl ToNameNode {
                 ("REMOVE_REPLICA", json(&RemoveReplicaBody { replica, slots, reason }))
             }
             Self::Leave { stay } => ("LEAVE", json(&LeaveBody { stay })),
-            Self::Change { number, settings } => {
-                ("CHANGE", json(&ConfigChangeBody { number, settings }))
+            Self::Change { number, settings, acl_version } => {
+                ("CHANGE", json(&ConfigChangeBody { number, settings, acl_version }))
             }
             Self::RestoredCopies { slots } => ("RESTORED_COPIES", json(&SlotsBody { slots })),
         }
@@ -183,8 +184,8 @@ impl ToNameNode {
             }
             b"LEAVE" => Self::Leave { stay: parse::<LeaveBody>(verb, body)?.stay },
             b"CHANGE" => {
-                let ConfigChangeBody { number, settings } = parse(verb, body)?;
-                Self::Change { number, settings }
+                let ConfigChangeBody { number, settings, acl_version } = parse(verb, body)?;
+                Self::Change { number, settings, acl_version }
             }
             b"RESTORED_COPIES" => {
                 Self::RestoredCopies { slots: parse::<SlotsBody>(verb, body)?.slots }

@@ -18,6 +18,12 @@ pub trait Dispatcher {
     /// Returns the command with this name in any case: `get`, or `client|list` for a subcommand.
     fn find(&self, name: &[u8]) -> Option<&'static Spec>;
 
+    /// Returns the index of a command in [`specs`](Self::specs).
+    fn number(&self, spec: &Spec) -> usize;
+
+    /// Returns whether Redis has a command or subcommand with this lower-case name, and annulet does not.
+    fn is_unsupported(&self, name: &str) -> bool;
+
     /// Returns the command of a request, or the error for an unknown name or a wrong number of arguments.
     fn resolve(&self, args: Args<'_>) -> Result<&'static Spec, Error>;
 

@@ -1,6 +1,7 @@
 //! The interface through which commands without keys reach their node. The DataNode implements it.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 #[cfg(doc)]
 use annulet_resp::Error;
@@ -8,6 +9,7 @@ use annulet_resp::Version;
 use annulet_ring::{Slot, SlotSet};
 use annulet_store::Db;
 
+use crate::api::acl::{AclLog, User, Users};
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::Outcome;
 
@@ -48,8 +50,21 @@ pub trait Server {
         false
     }
 
-    /// Returns whether this is the password of the user `default`; `None` when it has none.
-    fn is_password(&self, password: &[u8]) -> Option<bool>;
+    /// Returns the users of the cluster.
+    fn users(&self) -> Arc<Users>;
+
+    /// Has the users of the cluster replaced before the command's reply is sent, which an error may replace. If another change
+    /// comes first, the command runs again.
+    fn set_users(&self, users: Users);
+
+    /// Has the ACL file read or written before the command's reply is sent, which an error may replace.
+    fn access_acl_file(&self, _action: AclFileAction) {}
+
+    /// Returns the ACL log of this node.
+    fn acl_log(&self) -> &AclLog;
+
+    /// Returns random bits that are fit for a password.
+    fn secure_random(&self) -> u128;
 
     /// Returns whether this node has a data directory.
     fn is_persistent(&self) -> bool {
@@ -89,6 +104,15 @@ pub trait Server {
 
     /// Returns the members and their slots, for cluster clients.
     fn topology(&self) -> ClusterTopology;
+}
+
+/// What a command does with the ACL file of its node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AclFileAction {
+    /// Replace the users of the cluster with those in the file.
+    Load,
+    /// Write the users to the file.
+    Save,
 }
 
 /// What a command asks of the snapshots of the nodes.
@@ -151,6 +175,8 @@ pub struct ClientSnapshot {
     pub local: String,
     /// The file descriptor of the socket.
     pub fd: i32,
+    /// The user of the connection.
+    pub user: Arc<User>,
     /// The name the client gave itself.
     pub name: Vec<u8>,
     /// Seconds since the connection was accepted.

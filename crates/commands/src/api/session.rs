@@ -1,8 +1,11 @@
 //! The state of one client connection, as far as commands read and change it.
 
+use std::sync::Arc;
+
 use annulet_resp::Version;
 use annulet_store::Db;
 
+use crate::api::acl::User;
 use crate::api::dispatcher::Dispatcher;
 use crate::api::server::{ClientSnapshot, Server};
 
@@ -27,9 +30,10 @@ pub struct Session {
     pub no_evict: bool,
     /// Whether keys that the connection reads are not marked as used, as set by `CLIENT NO-TOUCH`.
     pub no_touch: bool,
-    /// Whether the client may send any command: it is authenticated, or no password is configured. Initially set by the
-    /// DataNode.
+    /// Whether the client has authenticated, or did not have to. Initially set by the DataNode.
     pub authenticated: bool,
+    /// The user whose permissions apply. The DataNode keeps it up to date.
+    pub user: Arc<User>,
     /// Wrong passwords that the connection has sent before the right one.
     pub(crate) wrong_passwords: u32,
     /// Whether the next request is delayed. Set by a wrong password, and reset by the DataNode when the time is over.
@@ -67,6 +71,7 @@ impl Session {
             no_evict: false,
             no_touch: false,
             authenticated: true,
+            user: User::initial_default(),
             wrong_passwords: 0,
             slowed_down: false,
             subscriptions: [0; 3],
@@ -130,6 +135,7 @@ impl Session {
             remote: self.remote.to_string(),
             local: self.local.to_string(),
             fd: self.fd,
+            user: Arc::clone(&self.user),
             name: self.name.clone(),
             age_seconds: seconds_since(self.connected_at_micros),
             idle_seconds: seconds_since(self.active_at_micros),

@@ -174,8 +174,13 @@ impl Spec {
     /// Returns whether the command may change keys.
     #[inline]
     pub const fn is_write(&self) -> bool {
-        let is_script = matches!(self.group, Group::Scripting) && !matches!(self.keys, Keys::None);
-        self.flags.contains(Flags::WRITE) || is_script && !self.flags.contains(Flags::READ)
+        self.flags.contains(Flags::WRITE) || self.is_script() && !self.flags.contains(Flags::READ)
+    }
+
+    /// Returns whether the command runs a script.
+    #[inline]
+    pub const fn is_script(&self) -> bool {
+        matches!(self.group, Group::Scripting) && !matches!(self.keys, Keys::None)
     }
 
     /// Returns whether the command's time depends only on the length of its arguments: it is fast, or sets one key. RESTORE is

@@ -8,6 +8,7 @@ mod unsupported;
 use annulet_catalogue::{Flags, NameIndex, buckets};
 use annulet_resp::{Args, Error};
 
+pub(super) use self::unsupported::is_unsupported;
 pub use self::unsupported::unsupported_reason;
 use crate::api::spec::Spec;
 use crate::families::{
@@ -36,6 +37,7 @@ const FAMILIES: &[&[&Spec]] = &[
 ];
 
 const ROWS: [&Spec; const_sort::count(FAMILIES)] = const_sort::sorted(FAMILIES);
+const _: () = assert!(ROWS.len() <= crate::api::acl::COMMANDS_MAX);
 
 /// The rows side by side, so that the address of a row tells its number.
 static SPECS: [Spec; ROWS.len()] = const_sort::copied(&ROWS);

@@ -3,9 +3,9 @@
 pub(crate) mod words;
 
 use annulet_commands::{
-    ClientSnapshot, ClusterMember, ClusterTopology, CommandTable, Context, LatencyEvent,
+    AclLog, ClientSnapshot, ClusterMember, ClusterTopology, CommandTable, Context, LatencyEvent,
     LatencyHistogram, Mode, Outcome, PartialResult, Run, ScanArgs, ScanPage, ScriptCache, Server,
-    Session, SessionContext, SlotContext, SlowLogEntry, UnblockMode, resolve,
+    Session, SessionContext, SlotContext, SlowLogEntry, UnblockMode, Users, resolve,
 };
 use annulet_resp::metrics::InfoWriter;
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
@@ -13,6 +13,7 @@ use annulet_ring::{Slot, SlotSet};
 use annulet_store::{Db, Keyspace, UnixMillis};
 use bytes::BytesMut;
 use std::cell::RefCell;
+use std::sync::Arc;
 
 /// One client connected to one server that owns every slot.
 pub(crate) struct Harness {
@@ -45,7 +46,8 @@ impl Harness {
             session: Session::new(1, remote, local, now * 1000),
             node: Node {
                 mode,
-                password: None,
+                users: RefCell::new(Arc::new(Users::new(None))),
+                acl_log: AclLog::default(),
                 slow: &[],
                 asked: RefCell::default(),
                 scripts: ScriptCache::default(),
@@ -177,7 +179,8 @@ impl Harness {
 /// The server around the commands, with facts that never change.
 pub(crate) struct Node {
     pub(crate) mode: Mode,
-    pub(crate) password: Option<&'static str>,
+    pub(crate) users: RefCell<Arc<Users>>,
+    acl_log: AclLog,
     /// The numbers of commands in the slow log.
     pub(crate) slow: &'static [u64],
     /// The calls that the node received, in words.
@@ -213,8 +216,22 @@ impl Server for Node {
         [2, 1].map(|id| session(id).snapshot(9_000_000)).to_vec()
     }
 
-    fn is_password(&self, password: &[u8]) -> Option<bool> {
-        self.password.map(|right| right.as_bytes() == password)
+    fn users(&self) -> Arc<Users> {
+        Arc::clone(&self.users.borrow())
+    }
+
+    /// Takes the users through their stored text, as a cluster does.
+    fn set_users(&self, users: Users) {
+        let stored = self.users().decode(&CommandTable, &users.encode(), users.default_user());
+        self.users.replace(Arc::new(stored));
+    }
+
+    fn acl_log(&self) -> &AclLog {
+        &self.acl_log
+    }
+
+    fn secure_random(&self) -> u128 {
+        7
     }
 
     fn config(&self) -> Vec<(&'static str, String)> {

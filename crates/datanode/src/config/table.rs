@@ -73,6 +73,10 @@ annulet_net::settings! {
 
         /// Password of the user `default`; without one, clients need none.
         requirepass: Option<Password> = None, Password::parse;
+        /// File with users in Redis's format, for ACL LOAD and ACL SAVE. Its users count until the cluster stores its own.
+        aclfile: Option<PathBuf> = None, path;
+        /// The largest number of entries of the ACL log, which take up to 2 KiB each.
+        acllog_max_len: usize = 128, integer::<usize>(0..=100_000);
         /// Refuses clients of other machines while no password is set.
         protected_mode: bool = true, boolean;
         /// File with the cluster secret.

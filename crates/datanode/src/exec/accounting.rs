@@ -3,7 +3,7 @@
 //! The node to which the client is connected records each request once, when its reply is final. So a request counts as one
 //! call however often it was tried, and into however many parts it was split.
 
-use annulet_commands::{Spec, TABLE, number};
+use annulet_commands::{DenialContext, Spec, TABLE, number};
 use annulet_net::clock;
 use annulet_resp::{Args, Limits, Progress, RequestParser};
 
@@ -61,6 +61,11 @@ fn record_details(
             is_counted |= nested.error_code == call.error_code;
         }
         nested.slow.iter().cloned().for_each(log_slow);
+        for denial in &nested.denials {
+            if let Some(client) = node.clients.get(client_id) {
+                node.acl.log_denial(denial.clone(), DenialContext::Script, &client.session());
+            }
+        }
     }
     stats.calls.add(&call);
     stats.errors.add(&call.error_code, (!is_counted).into());

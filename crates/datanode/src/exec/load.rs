@@ -1,7 +1,9 @@
 //! Runs a command that needs spilled values. They are read on another thread while its slots serve other clients, and stay pinned
 //! until it has run.
 
-use annulet_commands::{EXEC_PARTS, Spec, load_limit_bytes, resolve, visit_requests};
+use annulet_commands::{
+    CommandTable, EXEC_PARTS, Spec, load_limit_bytes, resolve_checked, visit_requests,
+};
 use annulet_net::clock;
 use annulet_resp::{Args, Reply};
 use annulet_ring::Slot;
@@ -167,7 +169,7 @@ fn declared_values(node: &Node, call: &OwnedCall) -> Vec<SpilledValue> {
     };
     if spec.name == EXEC_PARTS.name {
         visit_requests(call.args.as_args(), |args| {
-            resolve(args).ok().is_none_or(|it| visit(it, args))
+            resolve_checked(&CommandTable, args).ok().is_none_or(|it| visit(it, args))
         });
     } else {
         visit(spec, call.args.as_args());

@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{
-    CommandTable, Context, LogLevel, NestedProgress, Outcome, PubSubMessage, ScriptCache, Spec,
-    Supervisor,
+    CommandTable, Context, Denial, LogLevel, NestedProgress, Outcome, PubSubMessage, ScriptCache,
+    Spec, Supervisor,
 };
 use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
@@ -190,6 +190,10 @@ impl Supervisor for NodeSupervisor<'_> {
 
     fn record_error(&self, line: &[u8]) {
         self.pending.borrow_mut().calls.add_error(line);
+    }
+
+    fn record_denial(&self, denial: Denial) {
+        self.pending.borrow_mut().calls.add_denial(denial);
     }
 
     fn cpu_micros(&self) -> u64 {

@@ -4,11 +4,13 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use annulet_cluster::message::Addresses;
+use annulet_cluster::settings::ACL;
 use annulet_commands::{
-    ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram, Mode, Outcome,
-    SaveAction, ScriptCache, Server, SlowLogEntry, UnblockMode,
+    AclFileAction, AclLog, ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent,
+    LatencyHistogram, Mode, Outcome, SaveAction, ScriptCache, Server, SlowLogEntry, UnblockMode,
+    Users,
 };
-use annulet_net::{clock, secret};
+use annulet_net::{clock, random};
 use annulet_ring::{NodeRef, Slot, SlotSet};
 use annulet_store::{DATABASES, Db, UnixMillis};
 
@@ -31,6 +33,8 @@ pub(crate) struct ServerView<'a> {
 pub(crate) enum DeferredAction {
     /// Change settings of the whole cluster.
     ChangeSettings(ConfigChange),
+    /// Read or write the ACL file.
+    AclFile(AclFileAction),
     /// Discard the reply, and run the command again when the slot is not busy any more.
     AwaitSlot(Slot),
     /// The reply shows keys of this slot, and waits for its replicas.
@@ -66,9 +70,25 @@ impl Server for ServerView<'_> {
         self.node.clients.snapshots(clock::unix_micros())
     }
 
-    fn is_password(&self, password: &[u8]) -> Option<bool> {
-        let right = self.node.config.requirepass.as_ref()?;
-        Some(secret::constant_time_eq(right.reveal().as_bytes(), password))
+    fn users(&self) -> Arc<Users> {
+        self.node.acl.users()
+    }
+
+    fn set_users(&self, users: Users) {
+        self.deferred_action
+            .set(Some(DeferredAction::ChangeSettings(ConfigChange::of_users(&users))));
+    }
+
+    fn access_acl_file(&self, action: AclFileAction) {
+        self.deferred_action.set(Some(DeferredAction::AclFile(action)));
+    }
+
+    fn acl_log(&self) -> &AclLog {
+        &self.node.acl.log
+    }
+
+    fn secure_random(&self) -> u128 {
+        random::u128()
     }
 
     fn config(&self) -> Vec<(&'static str, String)> {
@@ -117,10 +137,10 @@ impl Server for ServerView<'_> {
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
         let change = ConfigChange::check(self.node, self.mode, settings)?;
         match self.mode {
-            Mode::Standalone | Mode::Unsharded => {
+            Mode::Cluster if !change.sets(ACL) => change.apply(self.node),
+            Mode::Cluster | Mode::Standalone | Mode::Unsharded => {
                 self.deferred_action.set(Some(DeferredAction::ChangeSettings(change)))
             }
-            Mode::Cluster => change.apply(self.node),
         }
         Ok(())
     }

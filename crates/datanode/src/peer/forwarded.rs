@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
-use annulet_commands::{Group, Spec};
+use annulet_commands::{CommandTable, Group, Spec, resolve_checked};
 use annulet_net::clock;
 use annulet_resp::{Args, Batch, Progress, RequestParser, Version};
 use annulet_ring::Slot;
@@ -377,7 +377,9 @@ impl ParsedFrame {
 #[inline]
 fn resolve(args: Args<'_>, db: Db) -> Option<&'static Spec> {
     let internal = || {
-        annulet_commands::find_internal(args.name()).filter(|spec| spec.arity.accepts(args.len()))
+        annulet_commands::find_internal(args.name())
+            .filter(|spec| spec.arity.accepts(args.len()))
+            .or_else(|| resolve_checked(&CommandTable, args).ok())
     };
     let spec = annulet_commands::resolve(args).ok().or_else(internal)?;
     (spec.runs_on_locked_slots(db) && (db.is_unsharded() || spec.keys.first(args).is_some()))

@@ -238,6 +238,9 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
                 respond(id, &reply.map(DiskReply::encode).unwrap_or_default(), deferred);
             });
         }
+        b"VERSION" => {
+            respond(number(args.get(1)?)?, &node.applied_version().to_le_bytes(), deferred)
+        }
         b"MESSAGES" => messages(node, args, deferred)?,
         b"PROBE" => deferred.ready.borrow_mut().add(0, |out| answer_probe(node, out)),
         _ => return None,

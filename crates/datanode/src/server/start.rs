@@ -19,6 +19,7 @@ use crate::config::{Config, ConfigError};
 use crate::info::metrics;
 use crate::peer::scripts;
 use crate::session::ClientAcceptor;
+use crate::state::acl::Acl;
 use crate::state::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use crate::state::memory;
 use crate::state::memory::spill::{self, Spill};
@@ -121,6 +122,7 @@ impl DataNode {
             return Err(ConfigError::RemoteDrainPort { listen: drain.clone() }.into());
         }
         let tls = config.load_tls(&resolved.announce.peer).map_err(ConfigError::from)?;
+        let acl = Acl::load(&config)?;
         let BoundPorts { clients, peer, drain, metrics } = BoundPorts::bind(ports)?;
         let directory = config.data_dir.as_deref().map(DataDirectory::open).transpose();
         let directory = directory.map_err(|error| StartError::Disk(error.to_string()))?;
@@ -146,7 +148,7 @@ impl DataNode {
             .transpose();
         let spill = spill.map_err(|error| StartError::Disk(error.to_string()))?;
         let mut node = Node::new((config, secret), resolved, workers, control);
-        node.tls = tls;
+        (node.tls, node.acl) = (tls, acl);
         node.spill = spill.map(|store| Box::new(Spill::new(&node, store)));
         let node = Arc::new(match directory {
             Some(directory) => node.with_persistence(Persistence::new(directory)),

@@ -54,7 +54,9 @@ impl ClientAcceptor {
         session.fd = tcp::descriptor(&stream);
         stats::add(&node.stats.connections_received, 1);
         let caller = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |it| it.ip());
-        let needs_password = node.config.requirepass.is_some();
+        let acl_generation = node.acl.generation();
+        session.user = Arc::clone(node.acl.users().default_user());
+        let needs_password = !session.user.needs_no_password();
         if !caller.to_canonical().is_loopback()
             && node.is_protected.load(Ordering::Relaxed)
             && !needs_password
@@ -68,6 +70,7 @@ impl ClientAcceptor {
             self.refuse(stream, caller, &Error::TooManyClients).await;
             return None;
         };
+        record.acl_generation.store(acl_generation, Ordering::Relaxed);
         let closed = std::future::poll_fn(|cx| {
             // The waker is set before the flag is read, so a concurrent close is not missed.
             record.wake_with(cx.waker());

@@ -252,11 +252,12 @@ impl Connection {
             Some(spec) => {
                 let (db, version) = (self.session.db, self.session.version);
                 let is_remote = parsed.slot.is_some() && parsed.hash.is_none();
-                self.dispatch(
-                    node,
-                    &Request { spec, args, encoded, db, version, now_micros, is_remote },
-                    parsed.slot,
-                )
+                let request = &Request { spec, args, encoded, db, version, now_micros, is_remote };
+                if self.session.authenticated && !self.session.user.is_restricted() {
+                    self.dispatch(node, request, parsed.slot)
+                } else {
+                    self.dispatch_restricted(node, request, parsed.slot)
+                }
             }
             None => self.reject_invalid(args),
         };

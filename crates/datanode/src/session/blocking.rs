@@ -9,6 +9,7 @@ use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::acl::BlockedCall;
 use super::barrier::BarrierCommand;
 use super::connection_state::{ConnectionState, Request};
 use super::failover::InDoubtRequest;
@@ -48,12 +49,16 @@ pub(super) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error>
 pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
     shared.is_blocked.set(true);
+    let call = BlockedCall { spec: request.spec, args: request.args.to_owned(), denial: None };
+    let call_bytes = call.args.memory_bytes();
+    shared.blocked_call.replace(Some(Box::new(call)));
     barrier::spawn(shared, request, async move |shared, command, out| {
         let ended = run(shared, command, out).await;
         shared.is_blocked.set(false);
+        shared.blocked_call.take();
         ended
     });
-    shared.add_barrier_bytes(keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
+    shared.add_barrier_bytes(call_bytes + keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
 }
 
 /// Runs the command until it has a reply or is cancelled: at least once, however short its timeout is.
@@ -95,9 +100,11 @@ async fn run(
             retry.wait(slot, &WaitReason::Unreachable(reason)).await?;
             continue;
         }
+        let denial = shared.blocked_call.borrow().as_ref().and_then(|it| it.denial.clone());
         match blocking.unblocked() {
             // The attempt that was lost may have taken an element.
             _ if shared.local_retry(command.reply_index).is_some() => {}
+            _ if let Some(error) = denial => return Err(error),
             Some(UnblockMode::WithError) => return Err(Error::Unblocked),
             None if !is_timed_out => {}
             Some(UnblockMode::AsTimeout) | None => {

@@ -13,6 +13,7 @@ use annulet_store::Db;
 use bytes::BytesMut;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
+use super::acl::BlockedCall;
 use super::blocking::RemoteWait;
 use super::failover::InDoubtRequests;
 use super::forward::RouteCache;
@@ -104,6 +105,8 @@ pub(super) struct ConnectionState {
     pub(super) in_barrier: Cell<bool>,
     /// Whether the client waits in a blocking command. Messages for it do not wait for the reply.
     pub(super) is_blocked: Cell<bool>,
+    /// That command, for a change of the user's permissions.
+    pub(super) blocked_call: RefCell<Option<Box<BlockedCall>>>,
     /// The number of the last message of this client that may not have reached other nodes yet; 0 if none.
     pub(super) published: Cell<u64>,
     /// The blocking command that waits at another node.
@@ -166,6 +169,7 @@ impl ConnectionState {
             wake: Signal::default(),
             in_barrier: Cell::new(false),
             is_blocked: Cell::new(false),
+            blocked_call: RefCell::default(),
             published: Cell::new(0),
             remote_wait: Cell::new(None),
             order: RefCell::default(),

@@ -19,7 +19,7 @@ use crate::state::node::Node;
 use crate::state::stats::CallReport;
 
 impl Connection {
-    /// Runs or queues a request. `first_slot` is the slot of its first key.
+    /// Runs or queues a request that the client may send. `first_slot` is the slot of its first key.
     #[inline(always)]
     pub(super) fn dispatch(
         &mut self,
@@ -28,16 +28,9 @@ impl Connection {
         first_slot: Option<Slot>,
     ) -> BatchFlow {
         let spec = request.spec;
-        if !self.session.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
-            self.reject(Some(spec), &Error::NoAuth);
-            return BatchFlow::Continue;
-        }
         self.session.command = spec.name;
-        if node.is_loading() && !runs_while_loading(spec) {
-            self.reject(
-                Some(spec),
-                &Error::Other("LOADING Redis is loading the dataset in memory".to_owned()),
-            );
+        if node.is_loading() && !runs_while_loading(node, spec) {
+            self.reject(Some(spec), &loading_error());
             return BatchFlow::Continue;
         }
         if spec.is_write() {
@@ -266,12 +259,19 @@ impl Connection {
     }
 }
 
+/// Returns the reply of a node that is loading its data directory.
+pub(super) fn loading_error() -> Error {
+    Error::Other("LOADING Redis is loading the dataset in memory".to_owned())
+}
+
 /// Returns whether a command needs neither the node's data nor its cluster.
 #[cold]
-fn runs_while_loading(spec: &Spec) -> bool {
+fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     let needs_cluster = matches!(spec.run, Run::PubSub(_))
         || spec.group == Group::Cluster
-        || matches!(spec.name, "watch" | "lastsave");
+        || matches!(spec.name, "watch" | "lastsave")
+        // Only the cluster knows whether the client is an administrator.
+ || spec.flags.contains(Flags::ADMIN) && node.acl.is_provisional();
     spec.flags.contains(Flags::LOADING) && !needs_cluster
 }
 

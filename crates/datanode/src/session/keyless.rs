@@ -1,14 +1,14 @@
 //! Commands without keys, which run where the client is connected.
 
-use annulet_commands::{CommandTable, Group, Run, SessionContext, Spec};
+use annulet_commands::{CommandTable, Flags, Group, Run, SessionContext, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
 use super::connection_state::{ConnectionState, Request};
-use super::{Connection, barrier, persistence, scripts, transaction};
+use super::{Connection, acl, barrier, dispatch, persistence, scripts, settings, transaction};
 use crate::info::server_view::{DeferredAction, ServerView};
-use crate::state::settings::change_cluster;
+use crate::state::settings::ChangeOutcome;
 
 impl Connection {
     /// Runs a command without keys: at once, or as a barrier if it may have to wait.
@@ -22,6 +22,7 @@ impl Connection {
             && self.shared.node.clients.count_blocked() > 0;
         if !unblocks
             && spec.group != Group::Scripting
+            && !changes_users_or_file(spec)
             && !persistence::is_save_command(spec)
             && !matches!(
                 spec.name,
@@ -51,11 +52,22 @@ impl Connection {
         let Run::Session(run) = spec.run else { return Err(Error::Syntax) };
         let server = ServerView::new(&self.shared.node, self.shared.mode, &self.local);
         let session = &mut self.session;
-        run(
+        let outcome = run(
             &mut SessionContext { now_micros, session, server: &server, dispatcher: &CommandTable },
             args,
             reply,
-        )?;
+        );
+        match outcome {
+            // The password may be right for a user that this node does not know yet.
+            Err(Error::WrongPassword | Error::AuthWithoutPassword)
+                if server.node.acl.is_provisional() =>
+            {
+                return Err(dispatch::loading_error());
+            }
+            // The user may have changed, and denials in scripts are logged with that of the record.
+            Ok(()) if spec.flags.contains(Flags::NO_AUTH) => self.update_record(),
+            outcome => outcome?,
+        }
         Ok(server.deferred_action.take())
     }
 }
@@ -68,8 +80,16 @@ pub(super) async fn run(
 ) -> Result<BytesMut, Error> {
     match spec.group {
         Group::Scripting => scripts::run(shared, spec, args).await,
+        _ if changes_users_or_file(spec) => {
+            let _one_at_a_time = shared.node.acl.change_lock.lock().await;
+            run_on_connection(shared, spec, args).await
+        }
         _ => run_on_connection(shared, spec, args).await,
     }
+}
+
+fn changes_users_or_file(spec: &Spec) -> bool {
+    matches!(spec.name, "acl|setuser" | "acl|deluser" | "acl|load" | "acl|save")
 }
 
 /// Lets the connection's loop run a command without keys, from within a barrier. Returns its reply.
@@ -81,6 +101,8 @@ pub(super) async fn run_on_connection(
     loop {
         let args = args.to_owned();
         let ran = shared.on_connection(move |connection| {
+            // The permissions may have changed while the command has waited.
+            connection.authorize(spec, args.as_args())?;
             let mut out = BytesMut::new();
             let reply = &mut Reply::new(&mut out, connection.session.version);
             let deferred_action =
@@ -92,12 +114,17 @@ pub(super) async fn run_on_connection(
         match ran.await.unwrap_or_else(closed)? {
             (out, None) => return Ok(out),
             (out, Some(DeferredAction::ChangeSettings(change))) => {
-                let sets_fsync_policy = change.sets("fsync");
-                change_cluster(&shared.node, change).await?;
-                if sets_fsync_policy {
-                    persistence::await_fsync_policy(shared).await?;
+                if settings::change(shared, change).await? == ChangeOutcome::Applied {
+                    return Ok(out);
                 }
-                return Ok(out);
+            }
+            (out, Some(DeferredAction::AclFile(action))) => {
+                let Some(change) = acl::access_file(&shared.node, action).await? else {
+                    return Ok(out);
+                };
+                if settings::change(shared, change).await? == ChangeOutcome::Applied {
+                    return Ok(out);
+                }
             }
             (out, Some(DeferredAction::ConfirmRead(slot))) => {
                 let confirmed = shared.node.confirm_read(slot).await;

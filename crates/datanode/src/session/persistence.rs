@@ -1,4 +1,4 @@
-//! SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE: for all nodes, or on a cluster port for this one. Also the wait of `CONFIG SET appendfsync`.
+//! SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE: for all nodes, or on a cluster port for this one.
 
 use std::time::Duration;
 
@@ -12,10 +12,8 @@ use super::connection_state::ConnectionState;
 use crate::peer::{PeerLinks, PeerResponse, exchange};
 use crate::state::persistence::{DiskReply, DiskRequest};
 
-/// How often nodes are asked whether their snapshots have ended, or whether they have applied a setting.
+/// How often nodes are asked whether their snapshots have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a node has for one answer about its settings, in milliseconds.
-const ROUND_MS: u64 = 500;
 
 /// Returns whether a command may end in [`run`].
 pub(super) fn is_save_command(spec: &Spec) -> bool {
@@ -94,32 +92,6 @@ pub(super) async fn run(
         },
     }
     Ok(out)
-}
-
-/// Waits until every member with a data directory has applied the settings that this node has, so that the next write is as durable as
-/// a new fsync policy says, wherever it runs.
-pub(super) async fn await_fsync_policy(shared: &ConnectionState) -> Result<(), Error> {
-    let version = shared.node.view().version();
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    loop {
-        let view = shared.node.view();
-        let members: Vec<_> = view.members().iter().filter(|it| it.is_persistent).collect();
-        // A member that hangs may leave the view before the deadline.
-        let round_deadline = deadline.min(clock::boot_millis() + ROUND_MS);
-        let replies = ask(shared, &members, DiskRequest::Status, round_deadline).await;
-        let Some(late) = replies.iter().position(|it| it.is_none_or(|it| it.version < version))
-        else {
-            return Ok(());
-        };
-        if clock::boot_millis() + POLL_INTERVAL.as_millis() as u64 >= deadline {
-            let reason = format!(
-                "the setting is stored, but the node {} has not confirmed it; check it with \"annulet status\"",
-                members[late].node.id
-            );
-            return Err(Error::Indeterminate { reason });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Sends a request to the data directories of `members` at once, and returns their replies. `None` stands for a member without one,

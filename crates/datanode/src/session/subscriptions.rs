@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use annulet_commands::{
-    ChannelKind, Glob, Group, Mode, PubSub, PubSubMessage, Run, Spec, Transaction,
+    ChannelKind, Glob, Group, Mode, PubSub, PubSubMessage, Run, Spec, Transaction, User,
 };
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
@@ -291,6 +291,14 @@ impl Connection {
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
             spec.name
         )))
+    }
+
+    /// Returns whether `user` may have all subscriptions of this connection.
+    pub(super) fn may_keep_subscriptions(&self, user: &User) -> bool {
+        self.subscriptions
+            .iter()
+            .flat_map(|it| &it.channels)
+            .all(|(kind, channel)| user.allows_channel(*kind, channel))
     }
 
     /// Whether there are messages for this connection.

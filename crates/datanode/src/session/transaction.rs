@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use annulet_commands::{
-    CrossDbTransfer, EXEC_PARTS, Group, Mode, PubSub, Run, ScriptSource, Sha1, Spec, Transaction,
-    TransactionPart, check_in_transaction, check_nested_flushall, cross_database_error,
-    is_script_flush, no_script,
+    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, Group, Mode, PubSub, Run,
+    ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart, check_in_transaction,
+    check_nested_flushall, cross_database_error, exec_abort, is_script_flush, no_script, resolve,
+    with_permissions,
 };
-use annulet_resp::{Error, OwnedArgs, Reply, Version};
+use annulet_resp::{Error, OwnedArgs, Reply, Version, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
@@ -26,6 +27,7 @@ use super::watch::WatchRegistration;
 use super::{Connection, barrier, chunked, keyless, scripts, split, watch};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, slots_of};
+use crate::peer::wire::parse_request;
 use crate::state::node::Node;
 use crate::state::stats::CallReport;
 
@@ -34,6 +36,8 @@ use crate::state::stats::CallReport;
 const BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Memory that the replies to a transaction's commands without keys may take, in bytes.
 const KEYLESS_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Memory that the copies of a user's permissions in the scripts of a transaction may take, in bytes.
+const PERMISSIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Longest key that is repeated to route commands without keys, in bytes.
 const ROUTING_KEY_BYTES_MAX: usize = 256;
 
@@ -51,6 +55,10 @@ pub(super) struct TransactionQueue {
     new_scripts: BTreeMap<Sha1, Vec<u8>>,
     /// Whether SCRIPT FLUSH is among the commands.
     flushes_scripts: bool,
+    /// Whether a scripting command is among the commands.
+    has_scripts: bool,
+    /// Whether the user has changed since the commands were checked.
+    needs_recheck: bool,
 }
 
 enum QueuedCommand {
@@ -62,6 +70,8 @@ enum QueuedCommand {
     /// A command that this node answers: one on the connection or the server, UNWATCH, or an EVALSHA of a script that an earlier
     /// command of the transaction removes.
     Session(&'static Spec, OwnedArgs),
+    /// A command for which the user has lost the permission, with its reply.
+    Denied(Box<Error>),
 }
 
 impl QueuedCommand {
@@ -71,6 +81,7 @@ impl QueuedCommand {
             Self::Keys { key, request } => key.as_ref().map_or(0, Vec::len) + request.capacity(),
             Self::Split(split) => split.memory_bytes(),
             Self::Session(_, args) => args.memory_bytes(),
+            Self::Denied(_) => 0,
         };
         size_of::<Self>() + apart
     }
@@ -92,6 +103,7 @@ impl TransactionQueue {
         request: Request<'_>,
     ) -> Result<QueuedCommand, Error> {
         let (Request { spec, args, .. }, cache) = (request, &shared.node.scripts);
+        self.has_scripts = true;
         let loaded = (spec.name == "script|load").then(|| ScriptSource::Text(args.at(2)));
         match ScriptSource::of(spec, args).or(loaded) {
             Some(ScriptSource::Text(text)) => {
@@ -122,12 +134,59 @@ impl TransactionQueue {
         queued(request, shared.mode)
     }
 
+    /// Replaces the commands that the session's user may not run any more.
+    fn recheck(&mut self, node: &Node, session: &Session) {
+        let denial_of = |request: &[u8]| {
+            let args = parse_request(request)?;
+            session.user.check(&CommandTable, resolve(args.as_args()).ok()?, args.as_args()).err()
+        };
+        for queued in &mut self.commands {
+            let denial = match queued {
+                QueuedCommand::Keys { request, .. } => denial_of(request),
+                QueuedCommand::Split(split) => {
+                    split.requests.iter().find_map(|(_, it)| denial_of(it))
+                }
+                QueuedCommand::Session(spec, args) => {
+                    session.user.check(&CommandTable, spec, args.as_args()).err()
+                }
+                QueuedCommand::Denied(_) => None,
+            };
+            if let Some(denial) = denial {
+                *queued = QueuedCommand::Denied(Box::new(denial.exec_error()));
+                node.acl.log_denial(denial, DenialContext::Transaction, session);
+            }
+        }
+    }
+
+    /// Adds the permissions of the session's user to the queued scripts.
+    fn add_permissions(&mut self, session: &Session) -> Result<(), Error> {
+        let mut added_bytes = 0;
+        for queued in &mut self.commands {
+            let QueuedCommand::Keys { request, .. } = queued else { continue };
+            let is_script = |args: &OwnedArgs| resolve(args.as_args()).is_ok_and(Spec::is_script);
+            let Some(script) = parse_request(request).filter(is_script) else { continue };
+            let mut bytes = BytesMut::new();
+            write_request(
+                &mut bytes,
+                with_permissions(script.as_args(), &session.user).as_args().iter(),
+            );
+            added_bytes += bytes.len().saturating_sub(request.len());
+            *request = bytes.to_vec();
+            if added_bytes > PERMISSIONS_BYTES_MAX {
+                let text = "too many scripts, each of which carries the user's ACL rules; use smaller transactions";
+                return Err(exec_abort(&Error::Other(text.to_owned())));
+            }
+        }
+        self.bytes += added_bytes;
+        Ok(())
+    }
+
     /// Moves the watchers and the commands on keys into the request that their owners run.
     fn take_request(&mut self, node: &Node, watched: &[WatchRegistration]) -> OwnedArgs {
         let keys = self.commands.iter().filter_map(|queued| match queued {
             QueuedCommand::Keys { key, .. } => key.as_ref(),
             QueuedCommand::Split(split) => split.requests.first().map(|(key, _)| key),
-            QueuedCommand::Session(..) => None,
+            QueuedCommand::Session(..) | QueuedCommand::Denied(_) => None,
         });
         let first_key = keys.chain(watched.iter().map(|it| &it.key)).next();
         // Stands for the first key, which may be long and would be repeated.
@@ -160,7 +219,7 @@ impl TransactionQueue {
                         );
                     }
                 }
-                QueuedCommand::Session(..) => {}
+                QueuedCommand::Session(..) | QueuedCommand::Denied(_) => {}
             }
         }
         args
@@ -181,6 +240,7 @@ impl TransactionQueue {
             match queued {
                 QueuedCommand::Keys { .. } => reply.raw(&replies.next().unwrap_or_default()),
                 QueuedCommand::Split(split) => split.replies.merge(&mut replies, reply),
+                QueuedCommand::Denied(error) => reply.error(&error),
                 QueuedCommand::Session(spec, args) => {
                     let (args, calls) = (args.as_args(), &shared.node.stats.calls);
                     let began = calls.start_timer(spec, args);
@@ -229,6 +289,11 @@ impl Connection {
         request: Request<'_>,
     ) -> BatchFlow {
         let is_aborted = self.queue.as_ref().is_some_and(|queue| queue.is_aborted);
+        if let (Transaction::Exec, Some(queue)) = (step, &mut self.queue)
+            && std::mem::take(&mut queue.needs_recheck)
+        {
+            queue.recheck(node, &self.session);
+        }
         match (step, self.queue.is_some()) {
             (Transaction::Exec, true) if !self.shared.is_idle() && self.is_exec_exclusive() => {
                 return BatchFlow::Hold;
@@ -281,6 +346,13 @@ impl Connection {
         }
     }
 
+    /// Notes that the user's permissions have changed.
+    pub(super) fn recheck_queue_at_exec(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.needs_recheck = true;
+        }
+    }
+
     /// Queues a request.
     pub(super) fn enqueue(&mut self, request: Request<'_>) {
         let Some(queue) = &mut self.queue else { return };
@@ -313,6 +385,13 @@ impl Connection {
     fn exec(&mut self, node: &Node, request: Request<'_>) {
         let is_exclusive = self.is_exec_exclusive();
         let mut queue = self.queue.take().unwrap_or_default();
+        if queue.has_scripts
+            && self.session.user.is_restricted()
+            && let Err(error) = queue.add_permissions(&self.session)
+        {
+            self.discard_transaction();
+            return self.respond(request, |_, _| Err(error));
+        }
         let watched = watch::take(&self.shared);
         let args = queue.take_request(node, &watched);
         if !is_exclusive {

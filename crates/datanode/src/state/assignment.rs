@@ -14,7 +14,7 @@ use annulet_store::DetachedEntries;
 
 use super::node::{Node, SlotLock};
 use super::replication::{NO_SEQUENCE, TailRecipient};
-use super::{settings, stats};
+use super::{acl, settings, stats};
 
 impl Node {
     /// Applies one event of a migration to one slot and carries out its effects. False: the event does not fit the slot's state.
@@ -148,10 +148,18 @@ impl Node {
             }
         }
         settings::apply(self, &before.settings().clone().learn(view.settings()));
+        acl::apply(self, view.settings());
         self.view.store(Arc::new(view));
         self.changed();
         self.release_held_replies();
         Ok(dropped)
+    }
+
+    /// Returns the topology version whose settings hold for all connections; 0 while a blocking command may lack a change of users.
+    pub(crate) fn applied_version(&self) -> u64 {
+        // The view is stored after the users, so the generation is at least that of this version.
+        let version = self.view().version();
+        if self.clients.has_applied_acl(self.acl.generation()) { version } else { 0 }
     }
 
     /// Notes what follows if a decision says that a slot has lost its owner since the view `before`.

@@ -5,7 +5,7 @@ mod unblock;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 
 use annulet_commands::{ClientSnapshot, Session};
@@ -55,6 +55,8 @@ pub(crate) struct Client {
     waker: Mutex<Option<Waker>>,
     buffers: Mutex<ClientBuffers>,
     unblock: Mutex<BlockState>,
+    /// The [generation](super::acl::Acl::generation) of the users that the connection has adopted.
+    pub(crate) acl_generation: AtomicU32,
 }
 
 /// The memory of one connection's buffers.
@@ -433,6 +435,7 @@ impl Clients {
                 ..ClientBuffers::default()
             }),
             unblock: Mutex::default(),
+            acl_generation: AtomicU32::new(0),
         });
         open.clients.insert(session.id, Arc::clone(&client));
         Some(client)
@@ -473,9 +476,14 @@ impl Clients {
         self.open.lock().clients.values().for_each(|client| client.wake());
     }
 
+    /// Returns the connection with this id, if it is open.
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.open.lock().clients.get(&id).cloned()
+    }
+
     /// Returns the address and the name (CLIENT SETNAME) of a client.
     pub(crate) fn address_and_name(&self, id: u64) -> Option<(String, Vec<u8>)> {
-        let client = self.open.lock().clients.get(&id).cloned()?;
+        let client = self.get(id)?;
         let session = client.session();
         Some((session.remote.to_string(), session.name.clone()))
     }

@@ -20,6 +20,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::acl::Acl;
 use super::blocked_clients::BlockedClients;
 use super::busy_slots::{BusySlots, busy_error};
 use super::clients::Clients;
@@ -60,6 +61,7 @@ pub(crate) struct Node {
     /// The cluster secret, if there is one.
     pub(crate) secret: Option<Secret>,
     pub(crate) tls: TlsContext,
+    pub(crate) acl: Acl,
     pub(crate) workers: Arc<Workers>,
     pub(crate) clients: Clients,
     /// Clients that wait in blocking commands such as BLPOP.
@@ -183,6 +185,7 @@ impl Node {
             config,
             secret,
             tls: TlsContext::default(),
+            acl: Acl::new(annulet_commands::Users::new(None)),
             resolved,
             stats: Stats::new(workers.count()),
             busy: BusySlots::default(),

@@ -85,8 +85,6 @@ pub(crate) struct DiskReply {
     pub(crate) ended: u64,
     pub(crate) succeeded: u64,
     pub(crate) saved_at_s: u64,
-    /// The topology version whose settings the node has applied.
-    pub(crate) version: u64,
 }
 
 impl DiskRequest {
@@ -105,13 +103,13 @@ impl DiskRequest {
 
 impl DiskReply {
     pub(crate) fn encode(self) -> Vec<u8> {
-        let Self { requested, ended, succeeded, saved_at_s, version } = self;
-        [requested, ended, succeeded, saved_at_s, version].map(u64::to_le_bytes).concat()
+        let Self { requested, ended, succeeded, saved_at_s } = self;
+        [requested, ended, succeeded, saved_at_s].map(u64::to_le_bytes).concat()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let [requested, ended, succeeded, saved_at_s, version] = crate::util::parse::words(bytes)?;
-        Some(Self { requested, ended, succeeded, saved_at_s, version })
+        let [requested, ended, succeeded, saved_at_s] = crate::util::parse::words(bytes)?;
+        Some(Self { requested, ended, succeeded, saved_at_s })
     }
 }
 
@@ -177,7 +175,7 @@ impl Node {
         }
         let SnapshotStatus { requested, ended, succeeded, saved_at_s, .. } =
             *persistence.snapshots.lock();
-        Some(DiskReply { requested, ended, succeeded, saved_at_s, version: self.view().version() })
+        Some(DiskReply { requested, ended, succeeded, saved_at_s })
     }
 
     /// Returns the queue of the log, if the node has a data directory.

@@ -12,22 +12,26 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::replication::ReplicationPolicy;
-use annulet_cluster::settings::DEFAULT;
-use annulet_commands::{EventClass, EventClasses, Mode};
+use annulet_cluster::settings::{DEFAULT, is_sensitive};
+use annulet_commands::{EventClass, EventClasses, Mode, Users};
 use annulet_net::settings::{Setting, SettingsTable};
 use annulet_resp::Error;
 use annulet_store::DbKind;
 
-pub(crate) use self::pending_changes::{PendingConfigChanges, change_cluster};
+pub(crate) use self::pending_changes::{ChangeOutcome, PendingConfigChanges, change_cluster};
 use super::node::Node;
-use super::{clients, memory};
+use super::{acl, clients, memory};
 use crate::config::Config;
 use crate::config::fsync_policy::FsyncPolicy;
+
+/// What CONFIG GET shows for a password of which only the hash is known.
+const REDACTED: &str = "(redacted)";
 
 /// Returns the function that puts a setting into effect on a node that has joined a cluster; `None`: the setting cannot
 /// change at run time. These functions run while `Node::current_config` is locked, and wait for no slot.
 fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
     Some(match setting.name() {
+        "acllog-max-len" => |node, new| node.acl.log.set_len_max(new.acllog_max_len),
         "busy-reply-threshold" => {
             |node, new| node.busy_reply_threshold_ms.store(new.busy_reply_threshold, Relaxed)
         }
@@ -83,6 +87,7 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
 /// Whether CONFIG SET can change the setting with this name or alias.
 pub(crate) fn is_mutable(name: &str) -> bool {
     ReplicationPolicy::SETTINGS.contains(&name)
+        || name == "requirepass"
         || Config::setting(name).and_then(apply_hook).is_some()
 }
 
@@ -96,7 +101,12 @@ pub(crate) fn apply_initial(node: &Node) {
 
 /// Returns every name and alias with the value in effect, as CONFIG GET shows it on a port of this mode.
 pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, String)> {
+    let user = node.acl.users().default_user().clone();
+    let configured =
+        node.config.requirepass.clone().filter(|it| user.accepts(it.reveal().as_bytes()));
     let effective = Config {
+        requirepass: (!user.is_passwordless())
+            .then(|| configured.unwrap_or_else(|| REDACTED.to_owned().into())),
         threads: node.workers.count(),
         maxclients: node.clients.max(),
         maxmemory: node.memory.max().to_string(),
@@ -110,20 +120,52 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
     Config::settings().iter().flat_map(rows).chain(node.view().replication().values()).collect()
 }
 
-/// The checked values of one CONFIG SET, by the names of their settings.
-pub(crate) struct ConfigChange(BTreeMap<String, String>);
+/// The checked values of one CONFIG SET, or new users.
+#[derive(Default)]
+pub(crate) struct ConfigChange {
+    /// By the names of their settings.
+    values: BTreeMap<String, String>,
+    /// The version of the users from which new ones were derived.
+    acl_version: u64,
+}
 
 impl ConfigChange {
+    /// Returns the change that replaces the users of the cluster.
+    pub(crate) fn of_users(users: &Users) -> Self {
+        Self { values: acl::to_settings(users), acl_version: users.version }
+    }
+
     /// Checks all new values that a client on a port of this mode has sent; changes nothing.
     ///
     /// # Errors
     /// [`Error::ConfigSet`] for the first value that is not valid.
     pub(crate) fn check(node: &Node, mode: Mode, values: &[(&str, &[u8])]) -> Result<Self, Error> {
-        let checked = values.iter().map(|&(name, value)| {
-            // The value of every setting is text, so that a replaced character is refused like any invalid one.
-            let text = String::from_utf8_lossy(value).into_owned();
-            if ReplicationPolicy::SETTINGS.contains(&name) {
-                let checked = match mode {
+        let refused = |reason: &str| {
+            Err(Error::ConfigSet { name: "requirepass".into(), reason: reason.into() })
+        };
+        let mut change = match values.iter().find(|(name, _)| *name == "requirepass") {
+            None => Self::default(),
+            Some(_) if mode == Mode::Cluster && values.len() > 1 => {
+                return refused("it holds for the whole cluster; on a cluster port set it alone");
+            }
+            Some((_, password)) if *password == REDACTED.as_bytes() => {
+                return refused("that is the placeholder which CONFIG GET shows, and no password");
+            }
+            Some((_, password)) if password.eq_ignore_ascii_case(DEFAULT.as_bytes()) => {
+                return refused(
+                    "'default' cannot undo a password; set the previous one, or use \"annulet reset-users\"",
+                );
+            }
+            Some(&(_, password)) => Self::of_users(
+                &node.acl.users().with_default_password(Some(password).filter(|it| !it.is_empty())),
+            ),
+        };
+        let checked =
+            values.iter().filter(|(name, _)| *name != "requirepass").map(|&(name, value)| {
+                // The value of every setting is text, so that a replaced character is refused like any invalid one.
+                let text = String::from_utf8_lossy(value).into_owned();
+                if ReplicationPolicy::SETTINGS.contains(&name) {
+                    let checked = match mode {
                     Mode::Cluster => Err(
                         "it holds for the whole cluster; set it on the sharded or unsharded port"
                             .to_owned(),
@@ -132,28 +174,29 @@ impl ConfigChange {
                         ReplicationPolicy::default().with(name, &text)
                     }
                 };
-                checked.map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
-                return Ok((name.to_owned(), text));
-            }
-            let meant = match (mode, name) {
-                (Mode::Unsharded, "maxmemory-policy") => "unsharded-maxmemory-policy",
-                _ => name,
-            };
-            let setting = parse_into(&mut Config::default(), node, meant, &text)
-                .map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
-            Ok((setting.name().to_owned(), text))
-        });
-        checked.collect::<Result<_, _>>().map(Self)
+                    checked.map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
+                    return Ok((name.to_owned(), text));
+                }
+                let meant = match (mode, name) {
+                    (Mode::Unsharded, "maxmemory-policy") => "unsharded-maxmemory-policy",
+                    _ => name,
+                };
+                let setting = parse_into(&mut Config::default(), node, meant, &text)
+                    .map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
+                Ok((setting.name().to_owned(), text))
+            });
+        change.values.append(&mut checked.collect::<Result<_, Error>>()?);
+        Ok(change)
     }
 
     /// Returns whether the setting with this name is among the changes. An alias does not match.
     pub(crate) fn sets(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.values.contains_key(name)
     }
 
     /// Applies the changes to this node.
     pub(crate) fn apply(self, node: &Node) {
-        let values: Vec<_> = self.0.iter().map(|(name, text)| (&**name, &**text)).collect();
+        let values: Vec<_> = self.values.iter().map(|(name, text)| (&**name, &**text)).collect();
         apply(node, &values);
     }
 
@@ -161,11 +204,11 @@ impl ConfigChange {
     /// alias changes too: otherwise it would override the new one on nodes that start later.
     fn into_texts(mut self, node: &Node) -> BTreeMap<String, String> {
         for stored in node.view().settings().names() {
-            if let Some(text) = Config::setting(stored).and_then(|it| self.0.get(it.name())) {
-                self.0.insert(stored.to_owned(), text.clone());
+            if let Some(text) = Config::setting(stored).and_then(|it| self.values.get(it.name())) {
+                self.values.insert(stored.to_owned(), text.clone());
             }
         }
-        self.0
+        self.values
     }
 }
 
@@ -173,9 +216,10 @@ impl ConfigChange {
 pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
     // Locked throughout, so that of two concurrent changes the one that CONFIG GET shows is the one in effect.
     let mut current = node.current_config.lock();
-    // The NameNode applies the replication policy, and publishes it in each configuration.
-    for &(name, value) in
-        values.iter().filter(|(name, _)| !ReplicationPolicy::SETTINGS.contains(name))
+    // The NameNode applies the replication policy, and publishes it in each configuration. `acl::apply` applies the users.
+    for &(name, value) in values
+        .iter()
+        .filter(|(name, _)| !ReplicationPolicy::SETTINGS.contains(name) && !is_sensitive(name))
     {
         let mut new = current.clone();
         match parse_into(&mut new, node, name, value) {
@@ -201,9 +245,6 @@ fn parse_into(
 ) -> Result<&'static Setting<Config>, String> {
     let setting = Config::setting(name).filter(|setting| apply_hook(setting).is_some());
     let setting = setting.ok_or(match name {
-        "requirepass" => {
-            "the password cannot change while a node runs; set requirepass in the settings of each node and restart the nodes one at a time"
-        }
         "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
             "the path cannot change while a node runs; replace the file, which is reloaded within a second"
         }

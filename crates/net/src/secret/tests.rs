@@ -120,7 +120,7 @@ fn a_password_of_any_length_makes_a_secret_that_may_be_said_as_it_is() {
     let secret = Secret::from_password("open");
     assert!(secret.is(b"open") && !secret.is(b"opem"));
     // hashlib.pbkdf2_hmac("sha256", b"open", b"annulet cluster secret from requirepass", 100000)
-    let key: String = secret.key.iter().map(|byte| format!("{byte:02x}")).collect();
+    let key: String = secret.keys()[0].key.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(key, "9f623c045e690b87b9bd5f17b92f028cb1b740635f0dda349e9edbe176a483ee");
 }
 

@@ -2,10 +2,10 @@
 import random
 import time
 
-from . import dump, lua, memory, scripts, watch
+from . import acl, dump, lua, memory, scripts, watch
 from .comparison import Comparison
 
-ALL = {"scripts": scripts, "lua": lua, "watch": watch, "dump": dump, "memory": memory}
+ALL = {"scripts": scripts, "lua": lua, "watch": watch, "dump": dump, "memory": memory, "acl": acl}
 
 
 def run(servers, names, seed):

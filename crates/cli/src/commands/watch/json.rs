@@ -3,7 +3,7 @@
 use annulet_net::Backoff;
 
 use crate::admin_client::AdminClient;
-use crate::args::AdminArgs;
+use crate::args::WatchArgs;
 use crate::error::{CliError, CliResult};
 use crate::output::print;
 
@@ -16,8 +16,8 @@ const RECONNECT_FIRST_MS: u64 = 100;
 const RECONNECT_MS_MAX: u64 = 5_000;
 
 /// Prints changes until the program is interrupted. Only the first connection must succeed; lost ones are replaced.
-pub(super) async fn run(args: &AdminArgs) -> CliResult {
-    let mut namenode = AdminClient::connect(args).await?;
+pub(super) async fn run(args: &WatchArgs) -> CliResult {
+    let mut namenode = AdminClient::connect_watcher(args).await?;
     let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
     loop {
         let error = match follow(args, &mut namenode, &mut backoff).await {
@@ -27,7 +27,7 @@ pub(super) async fn run(args: &AdminArgs) -> CliResult {
         tracing::warn!("{error}; connecting again");
         namenode = loop {
             tokio::time::sleep(backoff.next_wait()).await;
-            match AdminClient::connect(args).await {
+            match AdminClient::connect_watcher(args).await {
                 Ok(namenode) => break namenode,
                 Err(error) => tracing::debug!("{error}"),
             }
@@ -36,8 +36,9 @@ pub(super) async fn run(args: &AdminArgs) -> CliResult {
 }
 
 /// Follows one connection until it ends, and returns the reason.
-async fn follow(args: &AdminArgs, namenode: &mut AdminClient, backoff: &mut Backoff) -> CliError {
-    let lost = |error| CliError::Failed(format!("lost the NameNode at {}: {error}", args.namenode));
+async fn follow(args: &WatchArgs, namenode: &mut AdminClient, backoff: &mut Backoff) -> CliError {
+    let lost =
+        |error| CliError::Failed(format!("lost the NameNode at {}: {error}", args.admin.namenode));
     if let Err(error) = namenode.connection().subscribe(CHANNEL).await {
         return lost(error);
     }

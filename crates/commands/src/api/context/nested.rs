@@ -5,6 +5,7 @@ use annulet_scripting::LogLevel;
 use annulet_store::Entries;
 
 use super::Context;
+use crate::api::acl::Denial;
 use crate::api::dispatcher::Dispatcher;
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::{ChannelKind, Outcome, Spec};
@@ -48,6 +49,9 @@ pub trait Supervisor {
 
     /// Takes an error for the statistics that a script itself has caused, and no command within it. The `-` is optional.
     fn record_error(&self, _line: &[u8]) {}
+
+    /// Takes a command of a script that its user may not run, for the ACL log.
+    fn record_denial(&self, _denial: Denial) {}
 
     /// Returns the CPU time since the start, in microseconds.
     fn cpu_micros(&self) -> u64 {

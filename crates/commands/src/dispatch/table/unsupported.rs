@@ -5,10 +5,33 @@ use annulet_resp::Error;
 /// Length in bytes above which a word is not the name of a command or subcommand.
 const NAME_BYTES_MAX: usize = 32;
 
-/// Returns why a command is left out, if it is. `name` is in lower case: `swapdb`, or `acl|load` for a subcommand.
+/// Commands of Redis 7.2 that are not built yet. ACL rules may name them.
+const PLANNED: [&str; 12] = [
+    "client|caching",
+    "client|pause",
+    "client|tracking",
+    "client|unpause",
+    "fcall",
+    "fcall_ro",
+    "function",
+    "latency|graph",
+    "memory|doctor",
+    "memory|malloc-stats",
+    "memory|purge",
+    "monitor",
+];
+
+/// Implements [`Dispatcher::is_unsupported`](crate::Dispatcher::is_unsupported).
+pub(crate) fn is_unsupported(name: &str) -> bool {
+    let container = name.split_once('|').map_or(name, |(container, _)| container);
+    [name, container]
+        .iter()
+        .any(|name| unsupported_reason(name).is_some() || PLANNED.contains(name))
+}
+
+/// Returns why a command is left out, if it is. `name` is in lower case: `swapdb`, or `module|load` for a subcommand.
 pub fn unsupported_reason(name: &str) -> Option<&'static str> {
     Some(match name {
-        "acl|load" | "acl|save" => "There is no file of users.",
         "arcount" | "ardel" | "ardelrange" | "arget" | "argetrange" | "argrep" | "arinfo"
         | "arinsert" | "arlastitems" | "arlen" | "armget" | "armset" | "arnext" | "arop"
         | "arring" | "arscan" | "arseek" | "arset" => {
@@ -79,7 +102,9 @@ mod tests {
     #[test]
     fn a_command_that_is_left_out_is_refused_with_the_reason() {
         assert!(error(&[b"SwapDB", b"0"]).starts_with("ERR SWAPDB is not supported. Databases"));
-        assert!(error(&[b"acl", b"save"]).starts_with("ERR ACL SAVE is not supported. There"));
+        assert!(
+            error(&[b"script", b"debug"]).starts_with("ERR SCRIPT DEBUG is not supported. There")
+        );
         assert!(error(&[b"synchronize"]).starts_with("ERR unknown command"));
     }
 }

@@ -1,6 +1,6 @@
 //! AUTH [username] password
 //!
-//! Authenticates the connection. There is one user, `default`; if no password is configured, any is accepted.
+//! Authenticates the connection as a user, by default as `default`. A user with `nopass` accepts any password.
 //!
 //! > AUTH default anything
 //! OK
@@ -9,6 +9,7 @@
 //! > AUTH default too many
 //! (error) ERR syntax error
 
+use crate::api::acl::{DEFAULT_USER, Denial, DenialContext, DenialReason};
 use crate::api::prelude::*;
 
 /// Number of wrong passwords after which each next request is delayed.
@@ -35,26 +36,42 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    match (args.get(1), args.get(2), args.len()) {
-        (Some(password), None, 2) if cx.server.is_password(password).is_some() => {
-            log_in(cx, b"default", password)?;
+    match args.len() {
+        2 if cx.server.users().default_user().is_passwordless() => {
+            return Err(Error::AuthWithoutPassword);
         }
-        (Some(_), None, 2) => return Err(Error::AuthWithoutPassword),
-        (Some(user), Some(password), 3) => log_in(cx, user, password)?,
+        2 => log_in(cx, args.name(), DEFAULT_USER.as_bytes(), args.at(1))?,
+        3 => log_in(cx, args.name(), args.at(1), args.at(2))?,
         _ => return Err(Error::Syntax),
     }
     reply.ok();
     Ok(())
 }
 
-/// Authenticates the connection as `user`. If no password is configured, any is accepted.
-pub(crate) fn log_in(cx: &mut SessionContext<'_>, user: &[u8], password: &[u8]) -> Outcome {
-    if user != b"default" || cx.server.is_password(password) == Some(false) {
+/// Authenticates the connection as the user `name`. `command` is for the ACL log.
+pub(crate) fn log_in(
+    cx: &mut SessionContext<'_>,
+    command: &[u8],
+    name: &[u8],
+    password: &[u8],
+) -> Outcome {
+    let Some(user) = cx.server.users().get(name).filter(|user| user.accepts(password)).cloned()
+    else {
+        let (denial, client) =
+            (Denial::new(DenialReason::Auth, command), cx.session.snapshot(cx.now_micros));
+        cx.server.acl_log().add(
+            denial,
+            DenialContext::TopLevel,
+            name,
+            client,
+            cx.now_micros / 1000,
+        );
         if !cx.session.authenticated {
             count_wrong_password(cx);
         }
         return Err(Error::WrongPassword);
-    }
+    };
+    cx.session.user = user;
     cx.session.authenticated = true;
     cx.session.wrong_passwords = 0;
     Ok(())

@@ -33,7 +33,7 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let HelloOptions { version, credentials, name } = HelloOptions::parse(args)?;
     if let Some((user, password)) = credentials {
-        log_in(cx, user, password)?;
+        log_in(cx, args.name(), user, password)?;
     }
     if !cx.session.authenticated {
         return Err(Error::HelloWithoutAuth);

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use annulet_scripting::{Engine, EngineOptions, Host, LogLevel, Script, Sha1};
 
+use crate::api::acl::{DenialContext, User, script_user};
 use crate::api::context::Supervisor;
 use crate::api::prelude::*;
 use crate::api::script_cache::ScriptCache;
@@ -211,12 +212,14 @@ fn run(
     if script.may_take_long() {
         cx.budget(Cost::Unknown)?;
     }
+    let user = script_user::user_of(table, args)?;
     let (before_micros, start) = (supervisor.cpu_micros(), reply.position());
     cx.nested()?.progress.is_in_script = true;
     let is_read_only = is_read_only || flags.no_writes;
     let mut host = ScriptHost {
         cx,
         table,
+        user: user.as_deref(),
         supervisor,
         is_read_only,
         allows_oom: flags.allow_oom,
@@ -249,6 +252,8 @@ pub(crate) fn needs_memory(script: &Script) -> bool {
 struct ScriptHost<'c, 'a> {
     cx: &'c mut Context<'a>,
     table: &'a dyn Dispatcher,
+    /// `None` if the user is unrestricted.
+    user: Option<&'c User>,
     is_read_only: bool,
     /// Whether the script has the flag `allow-oom`.
     allows_oom: bool,
@@ -269,6 +274,14 @@ impl Host for ScriptHost<'_, '_> {
             }
         }
         let outcome = spec.and_then(|spec| {
+            if let Some(user) = self.user
+                && let Err(denial) = user.check(self.table, spec, args)
+            {
+                let error = denial.error(user, DenialContext::Script);
+                self.supervisor.record(spec, args, None, b"-ERR");
+                self.supervisor.record_denial(denial);
+                return Err(error);
+            }
             let grows = spec.flags.contains(Flags::DENY_OOM) && !self.allows_oom;
             if grows && self.cx.nested()?.is_out_of_memory() {
                 self.supervisor.record(spec, args, None, b"-OOM command not allowed");
@@ -302,7 +315,10 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
-        self.table.find(args.name()).map(|_| true)
+        match (self.user, self.table.resolve(args)) {
+            (Some(user), Ok(spec)) => Some(user.check(self.table, spec, args).is_ok()),
+            (user, _) => self.table.find(args.name()).map(|_| user.is_none()),
+        }
     }
 
     fn must_stop(&mut self) -> Option<&'static str> {

@@ -1,12 +1,21 @@
 //! ACL subcommand [argument ...]
 //!
-//! The users of the server. There is one, `default`, who may do everything; its password is `requirepass`.
+//! The users of the cluster and their permissions.
 //!
 //! > ACL nosuch
 //! (error) ERR unknown subcommand 'nosuch'. Try ACL HELP.
 
 pub(crate) mod cat;
+pub(crate) mod deluser;
+pub(crate) mod dryrun;
+pub(crate) mod genpass;
+pub(crate) mod getuser;
 pub(crate) mod help;
+pub(crate) mod list;
+pub(crate) mod load;
+pub(crate) mod log;
+pub(crate) mod save;
+pub(crate) mod setuser;
 pub(crate) mod users;
 pub(crate) mod whoami;
 
@@ -24,7 +33,5 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(container::run),
 };
 
-/// The only user.
-const USER: &[u8] = b"default";
 /// The flags that subcommands share which do not ask for other users.
 const ACL_FLAGS: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);

@@ -7,6 +7,7 @@ use annulet_resp::{Limits, OwnedArgs, Progress, RequestParser};
 use annulet_scripting::{Script, Sha1};
 use annulet_store::WatchToken;
 
+use crate::api::acl::script_user::{command_name, resolve_checked};
 use crate::api::prelude::*;
 use crate::families::scripting::{ScriptSource, eval};
 
@@ -105,7 +106,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         };
         let Ok(Progress::Request { .. }) = parser.parse(request) else { return Err(malformed()) };
         let args = parser.args(request);
-        table.call(cx, table.resolve(args)?, args, is_recorded, reply)?;
+        table.call(cx, resolve_checked(table, args)?, args, is_recorded, reply)?;
     }
     Ok(())
 }
@@ -119,7 +120,9 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
         return Ok(None);
     }
     let args = parse(request);
-    let Ok(spec) = cx.nested()?.dispatcher.resolve(args.as_args()) else { return Ok(None) };
+    let Ok(spec) = resolve_checked(cx.nested()?.dispatcher, args.as_args()) else {
+        return Ok(None);
+    };
     let source = ScriptSource::of(spec, args.as_args());
     let script = match source {
         Some(ScriptSource::Sha1(sha1)) => {
@@ -146,7 +149,7 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
 pub fn scripts_named_by(args: Args<'_>) -> Vec<Sha1> {
     let sha1 = |args: Args<'_>| {
         let sha1 = Sha1::from_hex(args.get(1)?)?;
-        let is_called = |spec: &Spec| args.name().eq_ignore_ascii_case(spec.name.as_bytes());
+        let is_called = |spec: &Spec| command_name(args).eq_ignore_ascii_case(spec.name.as_bytes());
         (is_called(&eval::EVALSHA) || is_called(&eval::EVALSHA_RO)).then_some(sha1)
     };
     if args.name() != EXEC_PARTS.name.as_bytes() {

@@ -1,5 +1,7 @@
 //! Rows about connections, commands and keys.
 
+use annulet_commands::DenialReason;
+
 use annulet_commands::ChannelKind;
 
 use super::MetricRow;
@@ -76,8 +78,16 @@ pub(super) const STATS: &[MetricRow] = &[
     MetricRow::fixed("dump_payload_sanitizations", "0"),
     MetricRow::counter("total_reads_processed", |it| it.tally.reads),
     MetricRow::counter("total_writes_processed", |it| it.tally.writes),
-    MetricRow::fixed("acl_access_denied_auth", "0"),
-    MetricRow::fixed("acl_access_denied_cmd", "0"),
-    MetricRow::fixed("acl_access_denied_key", "0"),
-    MetricRow::fixed("acl_access_denied_channel", "0"),
+    MetricRow::counter("acl_access_denied_auth", |it| it.node.acl.log.total(DenialReason::Auth))
+        .exported("redis_acl_access_denied_auth_total", "Failed authentications"),
+    MetricRow::counter("acl_access_denied_cmd", |it| it.node.acl.log.total(DenialReason::Command))
+        .exported("redis_acl_access_denied_cmd_total", "Requests denied for their command"),
+    MetricRow::counter("acl_access_denied_key", |it| {
+        it.node.acl.log.total(DenialReason::Key) + it.node.acl.log.total(DenialReason::SortOption)
+    })
+    .exported("redis_acl_access_denied_key_total", "Requests denied for a key"),
+    MetricRow::counter("acl_access_denied_channel", |it| {
+        it.node.acl.log.total(DenialReason::Channel)
+    })
+    .exported("redis_acl_access_denied_channel_total", "Requests denied for a channel"),
 ];

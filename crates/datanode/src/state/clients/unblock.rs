@@ -81,6 +81,20 @@ impl Clients {
         client.is_some_and(|client| client.unblock(Some(by)))
     }
 
+    /// Returns whether no blocking command can take an element with the permissions from before `generation`. Other connections
+    /// adopt it before their next request.
+    pub(crate) fn has_applied_acl(&self, generation: u32) -> bool {
+        let clients: Vec<_> = self.open.lock().clients.values().cloned().collect();
+        clients.iter().all(|client| {
+            let is_current = client.acl_generation.load(Ordering::Acquire) >= generation;
+            match *client.unblock.lock() {
+                BlockState::Idle => true,
+                BlockState::Waiting { .. } => is_current,
+                BlockState::Cancelled(_) => false,
+            }
+        })
+    }
+
     /// Waits until no blocking command that is cancelled by now can take an element any more, on any node.
     pub(crate) async fn cancellations_confirmed(&self) {
         let clients: Vec<_> = self.open.lock().clients.values().cloned().collect();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::ToNameNode;
-use annulet_cluster::settings::Settings;
+use annulet_cluster::settings::{ACL_CONFLICT, Settings};
 use annulet_resp::Error;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -93,17 +93,28 @@ impl Drop for PendingGuard<'_> {
     }
 }
 
+/// What has become of a change that was valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ChangeOutcome {
+    Applied,
+    /// Nothing was changed, because another change of users came first. This node has that one by now.
+    Conflict,
+}
+
 /// Changes settings of the whole cluster through the NameNode. They hold on this node when this returns.
 ///
 /// # Errors
 /// When the NameNode is down or refuses, and nothing was changed; or when the outcome is unknown.
-pub(crate) async fn change_cluster(node: &Node, change: ConfigChange) -> Result<(), Error> {
+pub(crate) async fn change_cluster(
+    node: &Node,
+    change: ConfigChange,
+) -> Result<ChangeOutcome, Error> {
     let refused = |reason| Error::Other(format!("ERR nothing was changed: {reason}"));
-    let settings = change.into_texts(node);
+    let (acl_version, settings) = (change.acl_version, change.into_texts(node));
     // Limits are checked here first: larger values might exceed those of the link.
     Settings::default().set(settings.clone(), 0).map_err(refused)?;
     let (guard, mut answered) = node.config_changes.begin();
-    let message = ToNameNode::Change { number: guard.number, settings };
+    let message = ToNameNode::Change { number: guard.number, settings, acl_version };
     let exchange = async {
         // Fails only when the node stops.
         let _ = node.control.send(message).await;
@@ -113,7 +124,7 @@ pub(crate) async fn change_cluster(node: &Node, change: ConfigChange) -> Result<
         Ok(answer) => answer,
         Err(_) if guard.withdraw() => {
             let reason = format!(
-                "the NameNode at {} is unreachable, and it stores the cluster settings; nothing was changed (a cluster port changes them for one node)",
+                "the NameNode at {} is unreachable, and it stores the cluster settings and users; nothing was changed (a cluster port changes settings for one node)",
                 node.config.namenode
             );
             return Err(Error::TryAgain { reason });
@@ -121,10 +132,11 @@ pub(crate) async fn change_cluster(node: &Node, change: ConfigChange) -> Result<
         Err(_) => timeout(ANSWER_TIMEOUT, answered).await.ok().and_then(Result::ok),
     };
     match answer {
-        Some(None) => Ok(()),
+        Some(None) => Ok(ChangeOutcome::Applied),
+        Some(Some(reason)) if reason == ACL_CONFLICT => Ok(ChangeOutcome::Conflict),
         Some(Some(reason)) => Err(refused(reason)),
         None => {
-            let reason = "the NameNode did not answer; CONFIG GET shows the current value, and the same change may be sent again";
+            let reason = "the NameNode did not answer; CONFIG GET or ACL LIST shows the current value, and the same change may be sent again";
             Err(Error::Indeterminate { reason: reason.to_owned() })
         }
     }
@@ -135,7 +147,7 @@ mod tests {
     use super::*;
 
     fn message(number: u64) -> ToNameNode {
-        ToNameNode::Change { number, settings: BTreeMap::new() }
+        ToNameNode::Change { number, settings: BTreeMap::new(), acl_version: 0 }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_commands::{Spec, TABLE, number};
+use annulet_commands::{Denial, DenialReason, Spec, TABLE, number};
 use annulet_resp::{Args, Error, Reply, Version};
 use annulet_store::ColdBox;
 use bytes::{Buf, BufMut, BytesMut};
@@ -15,6 +15,8 @@ use crate::state::replication::ReplyBarrier;
 const CODE_BYTES_MAX: usize = 32;
 /// Most entries for the slow log that one script or transaction reports.
 const SLOW_CALLS_MAX: usize = 1024;
+/// Most entries for the ACL log that one script or transaction reports.
+const DENIALS_MAX: usize = 128;
 /// Number of distinct commands and error codes in a report above which new codes count as `ERR`.
 const COUNTS_MAX: usize = 1024;
 
@@ -54,6 +56,8 @@ pub(crate) struct NestedCalls {
     pub(crate) counts: Vec<CallCount>,
     /// The latest entries for the slow log, oldest first.
     pub(crate) slow: VecDeque<SlowCall>,
+    /// The first entries for the ACL log.
+    pub(crate) denials: Vec<Denial>,
 }
 
 /// Calls of one command with one outcome.
@@ -151,6 +155,13 @@ impl NestedCalls {
         });
     }
 
+    /// Adds a command of a script that its user may not run.
+    pub(crate) fn add_denial(&mut self, denial: Denial) {
+        if self.denials.len() < DENIALS_MAX {
+            self.denials.push(denial);
+        }
+    }
+
     fn count(&mut self, mut call: CallCount) {
         if self.counts.len() >= COUNTS_MAX && !call.error_code.is_empty() {
             call.error_code = "ERR".to_owned();
@@ -192,6 +203,7 @@ impl CallReport {
             let nested = self.nested.get_or_insert_default();
             nested.counts.extend(part.counts);
             nested.slow.extend(part.slow);
+            nested.denials.extend(part.denials);
         }
     }
 
@@ -215,6 +227,11 @@ impl CallReport {
             put_word(out, b"");
             put_numbers(out, &[it.micros, it.args.len() as u64]);
             it.args.iter().for_each(|arg| put_word(out, arg));
+        }
+        for it in self.nested.iter().flat_map(|nested| &nested.denials) {
+            put_word(out, b"!");
+            out.put_u8(it.reason as u8);
+            put_word(out, &it.object);
         }
         out.put_u32_le((out.len() - start) as u32);
     }
@@ -246,6 +263,11 @@ impl CallReport {
                 nested.slow.push_back(SlowCall { micros, args: args.collect::<Option<_>>()? });
                 continue;
             }
+            if name == b"!" {
+                let reason = *DenialReason::ALL.get(usize::from(bytes.try_get_u8().ok()?))?;
+                nested.denials.push(Denial { reason, object: word(bytes)?.to_vec() });
+                continue;
+            }
             nested.counts.push(CallCount {
                 number: annulet_commands::find(name).map(number),
                 error_code: String::from_utf8_lossy(word(bytes)?).into_owned(),
@@ -272,6 +294,7 @@ mod tests {
         for (timing, reply) in [(Some(timing), "+OK"), (Some(timing), "+OK"), (None, "-OOM full")] {
             calls.add(&SlowLog::default(), spec, args.as_args(), timing, reply.as_bytes());
         }
+        calls.add_denial(Denial { reason: DenialReason::Key, object: b"k".to_vec() });
         assert_eq!((calls.counts.len(), calls.slow.len()), (2, 2));
         let report =
             CallReport { timing, nested: Some(Box::new(calls)).into(), ..CallReport::default() };

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use annulet_commands::{Flags, SlowLogEntry, Spec};
+use annulet_commands::{Flags, SlowLogEntry, Spec, command_name};
 use annulet_resp::Args;
 use parking_lot::Mutex;
 
@@ -99,11 +99,26 @@ fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
             [&word[..WORD_BYTES_MAX], more.as_bytes()].concat()
         }
     };
-    let mut words: Vec<Vec<u8>> = args.iter().take(kept).map(word).collect();
+    let shown = |index| match index {
+        0 => word(command_name(args)),
+        _ if may_be_password(args, index) => b"(redacted)".to_vec(),
+        _ => word(args.at(index)),
+    };
+    let mut words: Vec<Vec<u8>> = (0..kept).map(shown).collect();
     if kept < args.len() {
         words.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }
     words
+}
+
+/// Returns whether the argument at `index`, which is not 0, may be a password.
+fn may_be_password(args: Args<'_>, index: usize) -> bool {
+    let is = |index, word: &[u8]| args.at(index).eq_ignore_ascii_case(word);
+    let takes_passwords =
+        is(0, b"hello") || is(0, b"acl") && (is(1, b"setuser") || is(1, b"dryrun"));
+    is(0, b"auth")
+        || takes_passwords && index > 1
+        || is(0, b"config") && is(index - 1, b"requirepass")
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@
 //! (error) ERR syntax error
 
 use super::{ClientType, OWN_FLAGS, connections};
+use crate::api::acl::Users;
 use crate::api::prelude::*;
 use crate::api::server::ClientSnapshot;
 
@@ -44,7 +45,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
             }
         };
     }
-    let filter = ClientFilter::parse(args)?;
+    let filter = ClientFilter::parse(args, &cx.server.users())?;
     reply.integer(kill(cx, &filter) as i64);
     Ok(())
 }
@@ -71,11 +72,12 @@ struct ClientFilter<'a> {
     local_address: Option<&'a [u8]>,
     age_seconds_min: Option<u64>,
     client_type: Option<ClientType>,
+    user: Option<&'a [u8]>,
     spare_own: bool,
 }
 
 impl<'a> ClientFilter<'a> {
-    fn parse(args: Args<'a>) -> Result<Self, Error> {
+    fn parse(args: Args<'a>, users: &Users) -> Result<Self, Error> {
         let mut filter = Self { spare_own: true, ..Self::default() };
         let mut words = args.iter().skip(2);
         while let Some(option) = words.next() {
@@ -86,7 +88,7 @@ impl<'a> ClientFilter<'a> {
                 b"laddr" => filter.local_address = Some(value),
                 b"maxage" => filter.age_seconds_min = Some(age(value)?),
                 b"type" => filter.client_type = Some(ClientType::parse(value)?),
-                b"user" if value == b"default" => {}
+                b"user" if users.get(value).is_some() => filter.user = Some(value),
                 b"user" => return Err(Error::NoSuchUser { name: typed(value) }),
                 b"skipme" => filter.spare_own = yes_or_no(value)?,
                 _ => return Err(Error::Syntax),
@@ -97,6 +99,7 @@ impl<'a> ClientFilter<'a> {
 
     fn accepts(&self, client: &ClientSnapshot) -> bool {
         self.client_type.is_none_or(|wanted| wanted == ClientType::of(client))
+            && self.user.is_none_or(|name| name == client.user.name().as_bytes())
             && self.id.is_none_or(|id| id == client.id)
             && self.address.is_none_or(|address| address == client.remote.as_bytes())
             && self.local_address.is_none_or(|address| address == client.local.as_bytes())

@@ -68,7 +68,7 @@ impl ClientFilter {
 }
 
 /// Writes the line of one connection. Fields of features that annulet lacks are zero, since tools read fields by name.
-pub(super) fn write_line(text: &mut String, client: &ClientSnapshot) {
+pub(crate) fn write_line(text: &mut String, client: &ClientSnapshot) {
     let ascii = |bytes| String::from_utf8_lossy(up_to_nul(bytes));
     let [channels, patterns, sharded] = client.subscriptions;
     // Writing to memory does not fail.
@@ -76,7 +76,7 @@ pub(super) fn write_line(text: &mut String, client: &ClientSnapshot) {
         text,
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={channels} psub={patterns} ssub={sharded} multi=-1 \
          qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r \
-         cmd={} user=default redir=-1 resp={} lib-name={} lib-ver={}",
+         cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
         client.id,
         client.remote,
         client.local,
@@ -87,6 +87,7 @@ pub(super) fn write_line(text: &mut String, client: &ClientSnapshot) {
         flags(client),
         client.db.number(),
         client.command,
+        client.user.name(),
         client.version.number(),
         ascii(&client.lib_name),
         ascii(&client.lib_version),

@@ -5,7 +5,7 @@
 //! > ACL USERS
 //! 1) "default"
 
-use super::{ACL_FLAGS, USER};
+use super::ACL_FLAGS;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -19,8 +19,9 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.array(1);
-    reply.bulk(USER);
+fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let users = cx.server.users();
+    reply.array(users.iter().len());
+    users.iter().for_each(|user| reply.bulk(user.name().as_bytes()));
     Ok(())
 }

@@ -5,7 +5,7 @@
 //! > ACL WHOAMI
 //! "default"
 
-use super::{ACL_FLAGS, USER};
+use super::ACL_FLAGS;
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -19,7 +19,7 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.bulk(USER);
+fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.bulk(cx.session.user.name().as_bytes());
     Ok(())
 }

@@ -86,9 +86,4 @@ impl InspectedCommand {
         let args = self.args.as_args();
         self.spec.keys.positions(args).map(move |position| args.at(position))
     }
-
-    /// Returns whether one of the command's words from a position on is this one, in any case.
-    pub(super) fn has_option(&self, at: usize, wanted: &[u8]) -> bool {
-        self.args.as_args().iter().skip(at).any(|word| word.eq_ignore_ascii_case(wanted))
-    }
 }

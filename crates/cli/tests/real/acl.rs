@@ -1,0 +1,272 @@
+//! Users in a cluster: on every node, after restarts, on open connections. `scripts/differential` compares the rules with Redis.
+
+mod every_command;
+
+use std::time::Duration;
+
+use crate::support::cluster::{
+    CLUSTER, DATA_DIRS, address, info, key_of_each, text, texts, wait_for_port,
+};
+use crate::support::process::{Process, annulet};
+use crate::support::resp::request;
+use crate::support::{Client, Cluster, Value, wait};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[track_caller]
+fn call(client: &mut Client, line: &str) -> Value {
+    client.call(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[track_caller]
+fn assert_error(client: &mut Client, line: &str, part: &str) {
+    let reply = call(client, line);
+    assert!(matches!(&reply, Value::Error(text) if text.contains(part)), "{line}: {reply:?}");
+}
+
+/// Connects as a user whose password is `pw`.
+#[track_caller]
+fn log_in(port: u16, user: &str) -> Client {
+    let mut client = Client::connect(port);
+    assert_eq!(client.call(&["AUTH", user, "pw"]), Value::ok());
+    client
+}
+
+#[test]
+fn users_hold_on_all_nodes_at_once_on_later_ones_and_after_a_restart_of_everything() {
+    let mut cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let mut admin = Client::connect(ports[0] + CLUSTER);
+    for line in ["ACL SETUSER alice on >pw ~a* +get", "ACL SETUSER gone on >pw"] {
+        assert_eq!(call(&mut admin, line), Value::ok());
+    }
+    let check = |port| {
+        let mut alice = log_in(port, "alice");
+        assert_eq!(call(&mut alice, "GET a"), Value::Null);
+        assert_error(&mut alice, "GET b", "NOPERM");
+        assert_error(&mut alice, "AUTH gone pw", "WRONGPASS");
+    };
+    assert_eq!(call(&mut admin, "ACL DELUSER gone").integer(), 1);
+    check(ports[1]);
+    check(cluster.add_node());
+    cluster.settle();
+    cluster.namenode().kill();
+    check(ports[0]);
+    wait::until("the node misses its NameNode", TIMEOUT, || {
+        cluster.node(ports[0]).log().contains("no link to the NameNode")
+    });
+    assert_error(&mut admin, "ACL DELUSER alice", "nothing was changed");
+    cluster.restart_namenode();
+    cluster.restart_all();
+    cluster.ports().into_iter().for_each(check);
+}
+
+#[test]
+fn concurrent_changes_of_one_user_through_different_nodes_are_all_kept() {
+    let cluster = Cluster::start(3);
+    std::thread::scope(|scope| {
+        for port in cluster.ports().into_iter().flat_map(|port| [port, port + 400]) {
+            scope.spawn(move || {
+                let mut client = Client::connect(port);
+                for number in 0..15 {
+                    assert_eq!(
+                        call(&mut client, &format!("ACL SETUSER u (~{port}:{number})")),
+                        Value::ok()
+                    );
+                }
+            });
+        }
+    });
+    let user = call(&mut Client::connect(cluster.ports()[0]), "ACL GETUSER u");
+    assert_eq!(user.items().pop().unwrap().items().len(), 90);
+}
+
+#[test]
+fn a_change_reaches_subscribers_blocked_clients_and_idle_connections_of_another_node() {
+    let cluster = Cluster::start(2);
+    let (mut admin, port) = (Client::connect(cluster.ports()[0]), cluster.ports()[1]);
+    assert_eq!(call(&mut admin, "ACL SETUSER u on >pw ~* &* +@all"), Value::ok());
+    let [mut kept, mut dropped, mut waiting, mut idle] = [(); 4].map(|()| log_in(port, "u"));
+    call(&mut kept, "SUBSCRIBE kept");
+    call(&mut dropped, "SUBSCRIBE dropped");
+    waiting.send(&request(&["BLPOP", "kept", "0"])).unwrap();
+    let block = |key: String| {
+        let mut client = log_in(port, "u");
+        client.send(&request(&["BLPOP", &key, "0"])).unwrap();
+        (key, client)
+    };
+    let blocked: Vec<_> = key_of_each(&cluster).into_values().map(block).collect();
+    wait::until("the clients block", TIMEOUT, || info(port, "blocked_clients") == 3);
+
+    assert_eq!(call(&mut admin, "ACL SETUSER u reset off ~kept &kept +@all"), Value::ok());
+    for (key, mut client) in blocked {
+        admin.call(&["RPUSH", &key, "job"]);
+        assert_eq!(client.read().unwrap(), Value::error("NOPERM No permissions to access a key"));
+        assert_eq!(admin.call(&["LLEN", &key]).integer(), 1);
+    }
+    for line in ["PUBLISH dropped x", "PUBLISH kept x", "RPUSH kept job"] {
+        call(&mut admin, line);
+    }
+    assert!(dropped.read().is_err());
+    assert_eq!(texts(kept.read().unwrap()), ["message", "kept", "x"]);
+    assert_eq!(texts(waiting.read().unwrap()), ["kept", "job"]);
+    assert!(call(&mut idle, "CLIENT INFO").text().contains(" user=u "));
+    assert_eq!(call(&mut idle, "ACL DELUSER u").integer(), 1);
+    assert!([kept, waiting, idle].iter_mut().all(|it| it.try_call(&["PING"]).is_err()));
+}
+
+#[test]
+fn commands_that_read_unnamed_keys_and_slow_scripts_keep_to_the_permissions() {
+    let cluster = Cluster::start(2);
+    let mut admin = Client::connect(cluster.ports()[0] + 400);
+    for line in ["ACL SETUSER u on >pw ~mine +@all", "SET secret1 x", "RPUSH mine 1"] {
+        assert!(!call(&mut admin, line).is_error());
+    }
+    for port in cluster.ports() {
+        let mut client = log_in(port + 400, "u");
+        assert_error(&mut client, "SORT mine LIMIT 0 1 GET secret*", "GET option of SORT denied");
+        assert_error(&mut client, "SORT_RO mine BY secret*", "BY option of SORT denied");
+        assert_eq!(texts(call(&mut client, "SORT mine BY get")), ["1"]);
+        assert_error(&mut client, "DUMPSLOT mine 0", "NOPERM");
+        assert_error(&mut client, "EVAL\tu\tallkeys\t+@all return 0", "unknown command");
+        // The loop makes the script start again on another thread.
+        let sha1 = client
+            .call(&["SCRIPT", "LOAD", "for i = 1, 3e6 do end return redis.call(unpack(ARGV))"])
+            .text();
+        assert_eq!(call(&mut client, &format!("EVALSHA {sha1} 0 LLEN mine")).integer(), 1);
+        assert_error(
+            &mut client,
+            &format!("EVALSHA {sha1} 0 SORT mine GET secret*"),
+            "SORT denied",
+        );
+        assert_error(
+            &mut client,
+            &format!("EVALSHA {sha1} 0 GET secret1"),
+            "ACL failure in script",
+        );
+        let entry = call(&mut client, "ACL LOG 1").items().remove(0).items();
+        assert_eq!([3, 5, 7, 9].map(|at| entry[at].text()), ["key", "lua", "secret1", "u"]);
+    }
+}
+
+#[test]
+fn the_password_rotates_while_running_and_appears_in_no_log_and_no_file() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ("RUST_LOG", "debug")]);
+    let (mut admin, port) = (Client::connect(cluster.ports()[0]), cluster.ports()[1]);
+    let accepts = |password| Client::connect(port).call(&["AUTH", password]) == Value::ok();
+    assert_eq!(
+        call(&mut admin, "CONFIG SET slowlog-log-slower-than 0 requirepass sesame1"),
+        Value::ok()
+    );
+    assert_error(&mut Client::connect(port), "GET k", "NOAUTH");
+    assert_eq!(call(&mut admin, "ACL SETUSER default >sesame2"), Value::ok());
+    assert!(accepts("sesame1") && accepts("sesame2"));
+    assert_eq!(call(&mut admin, "CONFIG SET requirepass sesame2"), Value::ok());
+    assert!(!accepts("sesame1") && accepts("sesame2"));
+    call(&mut admin, "AUTH sesame3");
+    call(&mut admin, "HELLO 2 AUTH default sesame2");
+    let entries = call(&mut admin, "SLOWLOG GET 100").items().into_iter();
+    let slow_log: String = entries.flat_map(|it| texts(it.items().remove(3))).collect();
+    assert!(slow_log.contains("SETUSER(redacted)") && !slow_log.contains("sesame"), "{slow_log}");
+    assert_eq!(texts(call(&mut admin, "CONFIG GET requirepass"))[1], "(redacted)");
+    let hash = texts(call(&mut admin, "ACL GETUSER default").items().remove(3)).remove(0);
+    let shown = text(&cluster.annulet(&["status", "--json"]))
+        + &cluster.namenode().log()
+        + &cluster.node(port).log();
+    assert!(!shown.contains(&hash));
+    let is_in_a_file = |word: &str| {
+        std::process::Command::new("grep")
+            .args(["-rq", word])
+            .arg(cluster.directory.path())
+            .status()
+            .unwrap()
+            .success()
+    };
+    assert!(is_in_a_file(&hash) && !is_in_a_file("sesame"));
+
+    assert!(cluster.annulet(&["reset-users"]).status.success());
+    wait::until("no password is needed", TIMEOUT, || {
+        Client::connect(port).call(&["GET", "k"]) == Value::Null
+    });
+}
+
+#[test]
+fn a_client_of_a_loading_node_does_not_get_around_the_stored_password() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
+    let port = cluster.ports()[0];
+    assert_eq!(call(&mut Client::connect(port), "CONFIG SET requirepass pw"), Value::ok());
+    cluster.kill_all();
+    cluster.start_node(port);
+    let mut early = Client::connect(port);
+    for line in ["GET k", "SHUTDOWN", "ACL SETUSER intruder on nopass", "CONFIG GET *", "AUTH pw"] {
+        assert_error(&mut early, line, "LOADING");
+    }
+    cluster.restart_namenode();
+    cluster.settle();
+    assert!(early.try_call(&["GET", "k"]).is_err());
+    assert_eq!(call(&mut log_in(port, "default"), "GET k"), Value::Null);
+}
+
+#[test]
+fn an_acl_file_is_loaded_into_the_cluster_completely_or_not_at_all() {
+    let mut cluster = Cluster::start(1);
+    let (other, port, path) =
+        (cluster.ports()[0], cluster.next_port(), cluster.directory.path().join("users.acl"));
+    std::fs::write(
+        &path,
+        "# Staff\nuser default off\n\nuser admin on >pw ~* +@all -debug (+get ~x)\n",
+    )
+    .unwrap();
+    let _node = cluster.start_process(port, &["--aclfile", "users.acl"]);
+    wait_for_port(port);
+    assert_error(&mut Client::connect(port), "PING", "NOAUTH");
+    let mut admin = log_in(port, "admin");
+    for line in ["ACL SETUSER saved on >pw", "ACL SAVE", "ACL SETUSER unsaved", "ACL LOAD"] {
+        assert_eq!(call(&mut admin, line), Value::ok(), "{line}");
+    }
+    let listed = texts(call(&mut log_in(other, "admin"), "ACL LIST"));
+    assert_eq!(std::fs::read_to_string(&path).unwrap().lines().collect::<Vec<_>>(), listed);
+    std::fs::write(&path, "user new on\nuser admin on sesame\n").unwrap();
+    assert_eq!(
+        call(&mut admin, "ACL LOAD"),
+        Value::error("ERR users.acl:2: Syntax error; no user was changed")
+    );
+    assert_eq!(texts(call(&mut admin, "ACL USERS")), ["admin", "default", "saved"]);
+    assert_error(&mut Client::connect(other), "PING", "NOAUTH");
+    let backup =
+        ["backup", "dump.rdb", "--node", &address(other), "--user", "admin", "--password", "pw"];
+    cluster.settle();
+    let output = annulet().args(backup).current_dir(cluster.directory.path()).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+#[test]
+fn a_user_may_watch_the_topology_without_the_secret_and_do_nothing_else() {
+    let cluster = Cluster::start_with_secret(2, "the secret of this cluster");
+    let (port, namenode) = (cluster.ports()[0], cluster.namenode_port());
+    let mut admin = Client::connect(port);
+    for line in ["ACL SETUSER watcher on >pw +cluster|slots", "ACL SETUSER other on >pw +get"] {
+        assert_eq!(call(&mut admin, line), Value::ok());
+    }
+    for line in ["AUTH other pw", "AUTH watcher wrong", "AUTH default pw"] {
+        assert_error(&mut Client::connect(namenode), line, "WRONGPASS");
+    }
+    let mut watcher = log_in(namenode, "watcher");
+    for line in
+        [&format!("DRAIN {}", address(port)), "FORGET x", "REBALANCE", "RESETUSERS", "STATUS"]
+    {
+        assert_error(&mut watcher, line, "NOPERM");
+    }
+    let arguments = ["watch", "--namenode", &address(namenode), "--user", "watcher"];
+    let watch = Process::start(
+        cluster.directory.path(),
+        "watch",
+        &arguments,
+        &[("ANNULET_PASSWORD", "pw")],
+    );
+    wait::until("watch shows the members", TIMEOUT, || watch.output().contains(&address(port)));
+    call(&mut watcher, "SUBSCRIBE topology");
+    assert!(texts(watcher.read().unwrap())[2].contains(&address(port)));
+    assert_eq!(call(&mut admin, "ACL SETUSER watcher off"), Value::ok());
+    assert!(watcher.try_call(&["PING"]).is_err());
+}

@@ -1,0 +1,179 @@
+//! All users, as an ACL file and as the text that the NameNode stores.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{User, is_separator};
+use crate::api::prelude::*;
+
+/// The user of new connections, and of AUTH with one argument. It always exists.
+pub const DEFAULT_USER: &str = "default";
+/// The longest description of a user in bytes. Each script of the user takes it along.
+const USER_BYTES_MAX: usize = 32 * 1024;
+
+/// The users at one moment.
+#[derive(Clone, Debug)]
+pub struct Users {
+    by_name: BTreeMap<String, Arc<User>>,
+    /// Whether `default` is part of the stored text. Otherwise it follows the settings of each node.
+    is_default_stored: bool,
+    /// The version of the stored text from which these users stem; 0 if the cluster has none.
+    pub version: u64,
+}
+
+impl Users {
+    /// Creates only the user `default`, with the password of the setting `requirepass`.
+    pub fn new(password: Option<&[u8]>) -> Self {
+        let by_name = BTreeMap::from([(DEFAULT_USER.to_owned(), User::initial_default())]);
+        let users = Self { by_name, is_default_stored: false, version: 0 };
+        Self { is_default_stored: false, ..users.with_default_password(password) }
+    }
+
+    /// Returns the user with this name.
+    pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
+        self.by_name.get(std::str::from_utf8(name).ok()?)
+    }
+
+    /// Returns the user `default`.
+    pub fn default_user(&self) -> &Arc<User> {
+        &self.by_name[DEFAULT_USER]
+    }
+
+    /// Returns the present state of a user from an earlier snapshot; `None` if it was deleted, even if its name is in use again.
+    pub fn current(&self, user: &User) -> Option<&Arc<User>> {
+        self.by_name.get(user.name()).filter(|it| it.incarnation == user.incarnation)
+    }
+
+    /// Returns all users, sorted by name.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
+        self.by_name.values()
+    }
+
+    /// Returns the users that the cluster stores: all but a `default` that was never changed.
+    pub fn stored(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.iter().filter(|user| self.is_default_stored || user.name() != DEFAULT_USER)
+    }
+
+    /// Returns the users after `CONFIG SET requirepass`; `None` removes the password.
+    #[must_use]
+    pub fn with_default_password(&self, password: Option<&[u8]>) -> Self {
+        let (mut users, mut user) = (self.clone(), User::clone(self.default_user()));
+        user.set_password(password);
+        users.insert(user.into());
+        users
+    }
+
+    /// Creates or changes a user. After an error nothing has changed.
+    pub(crate) fn set_user(
+        &mut self,
+        table: &dyn Dispatcher,
+        name: &[u8],
+        rules: &[&[u8]],
+    ) -> Outcome {
+        let refused = |reason: String| Error::Other(format!("ERR {reason}"));
+        // Checked first, too, because the time for the rules grows with the square of their number.
+        check_size(rules.iter().map(|rule| rule.len() + 1).sum()).map_err(refused)?;
+        let user = match self.get(name) {
+            Some(user) => User::clone(user),
+            None => self.blank_user(name).map_err(refused)?,
+        };
+        let user = user.with_rules(table, rules.iter().copied())?;
+        check_size(user.describe().len()).map_err(refused)?;
+        self.insert(user.into());
+        Ok(())
+    }
+
+    /// Deletes a user other than `default`. Returns whether it existed.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        std::str::from_utf8(name)
+            .is_ok_and(|name| name != DEFAULT_USER && self.by_name.remove(name).is_some())
+    }
+
+    /// Returns the users of an ACL file, which replace these. If it has no line for `default`, that user stays as it is.
+    ///
+    /// # Errors
+    /// `LINE: REASON` for the first wrong line. It quotes no rule, which could be a password.
+    pub fn replaced_by_file(&self, table: &dyn Dispatcher, text: &[u8]) -> Result<Self, String> {
+        let mut users = Self { by_name: BTreeMap::new(), ..*self };
+        for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
+            if matches!(line.trim_ascii(), [] | [b'#', ..]) {
+                continue;
+            }
+            let user =
+                self.parse_line(table, line).map_err(|reason| format!("{number}: {reason}"))?;
+            if users.by_name.contains_key(user.name()) {
+                return Err(format!("{number}: Duplicate user '{}' found", user.name()));
+            }
+            users.insert(user.into());
+        }
+        users
+            .by_name
+            .entry(DEFAULT_USER.to_owned())
+            .or_insert_with(|| Arc::clone(self.default_user()));
+        Ok(users)
+    }
+
+    /// Returns the text that the NameNode stores: for each user its incarnation and its line of an ACL file.
+    pub fn encode(&self) -> String {
+        self.stored().map(|user| format!("{} {}\n", user.incarnation, user.describe())).collect()
+    }
+
+    /// Decodes the stored text, and shares the unchanged users with `self`. `default` counts if the text lacks that user. A user
+    /// whose rules this release does not know is disabled and has no permissions.
+    #[must_use]
+    pub fn decode(&self, table: &dyn Dispatcher, text: &str, default: &Arc<User>) -> Self {
+        let by_name = BTreeMap::from([(DEFAULT_USER.to_owned(), Arc::clone(default))]);
+        let mut users = Self { by_name, is_default_stored: false, version: self.version };
+        for (incarnation, line) in text.lines().filter_map(|line| line.split_once(' ')) {
+            let (incarnation, name) =
+                (incarnation.parse().unwrap_or(0), line.split(' ').nth(1).unwrap_or_default());
+            let unchanged = self
+                .by_name
+                .get(name)
+                .filter(|it| it.incarnation == incarnation && it.describe() == line);
+            users.insert(unchanged.cloned().unwrap_or_else(|| {
+                let mut user =
+                    self.parse_line(table, line.as_bytes()).unwrap_or_else(|_| User::new(name));
+                user.incarnation = incarnation;
+                user.into()
+            }));
+        }
+        users
+    }
+
+    fn parse_line(&self, table: &dyn Dispatcher, line: &[u8]) -> Result<User, String> {
+        check_size(line.len())?;
+        let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        let (Some(b"user"), Some(name)) = (words.next(), words.next()) else {
+            return Err("A line must begin with 'user' and a name".to_owned());
+        };
+        let user = self.blank_user(name)?.with_rules(table, words).map_err(|error| error.reason)?;
+        check_size(user.describe().len()).map(|()| user)
+    }
+
+    /// Returns a user without permissions. It continues the one that has this name, if there is one.
+    fn blank_user(&self, name: &[u8]) -> Result<User, String> {
+        if name.iter().copied().any(is_separator) {
+            return Err("Usernames can't contain spaces or null characters".to_owned());
+        }
+        let text = std::str::from_utf8(name).ok().filter(|it| !it.is_empty());
+        let mut user = User::new(text.ok_or("Usernames must be UTF-8 and not empty")?);
+        // A deletion raises the version, so no earlier user of this name had it.
+        user.incarnation = self.get(name).map_or(self.version, |it| it.incarnation);
+        Ok(user)
+    }
+
+    fn insert(&mut self, user: Arc<User>) {
+        self.is_default_stored |= user.name() == DEFAULT_USER;
+        self.by_name.insert(user.name().to_owned(), user);
+    }
+}
+
+fn check_size(bytes: usize) -> Result<(), String> {
+    match bytes {
+        ..=USER_BYTES_MAX => Ok(()),
+        _ => Err(format!(
+            "The rules of a user may take at most {USER_BYTES_MAX} bytes; use broader patterns"
+        )),
+    }
+}

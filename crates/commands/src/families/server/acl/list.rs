@@ -1,0 +1,27 @@
+//! ACL LIST
+//!
+//! All users, as the lines of an ACL file.
+//!
+//! > ACL LIST
+//! 1) "user default on nopass sanitize-payload ~* &* +@all"
+
+use super::ACL_FLAGS;
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "acl|list",
+    summary: "All users with their rules.",
+    since: "6.0.0",
+    group: Group::Server,
+    arity: Arity::Exactly(2),
+    keys: Keys::None,
+    flags: ACL_FLAGS.and(Flags::ADMIN),
+    run: Run::Session(run),
+};
+
+fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let users = cx.server.users();
+    reply.array(users.iter().len());
+    users.iter().for_each(|user| reply.bulk(user.describe().as_bytes()));
+    Ok(())
+}

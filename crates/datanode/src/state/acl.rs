@@ -1,0 +1,146 @@
+//! The users as this node knows them: those that the cluster stores, or else those of its own settings.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use annulet_cluster::settings::{ACL, ACL_WATCHERS, DEFAULT, Settings, watcher_line};
+use annulet_commands::{AclLog, CommandTable, Denial, DenialContext, Session, Users};
+use annulet_net::{clock, fs};
+use annulet_resp::OwnedArgs;
+use arc_swap::ArcSwap;
+
+use super::node::Node;
+use crate::config::{Config, ConfigError};
+
+/// The users and the ACL log of a node.
+pub(crate) struct Acl {
+    /// The users of `requirepass` and `aclfile`.
+    configured: Users,
+    users: ArcSwap<Users>,
+    /// Rises after each change of `users`. It is 0 until the NameNode has told the cluster's users.
+    generation: AtomicU32,
+    pub(crate) log: AclLog,
+    /// Held by a client that changes users, so that the clients of one node do not conflict with each other.
+    pub(crate) change_lock: tokio::sync::Mutex<()>,
+}
+
+impl Acl {
+    pub(crate) fn new(configured: Users) -> Self {
+        let users = ArcSwap::from_pointee(configured.clone());
+        Self {
+            configured,
+            users,
+            generation: 0.into(),
+            log: AclLog::default(),
+            change_lock: Default::default(),
+        }
+    }
+
+    /// Creates the users of `requirepass` and `aclfile`.
+    pub(crate) fn load(config: &Config) -> Result<Self, ConfigError> {
+        let users = Users::new(config.requirepass.as_ref().map(|it| it.reveal().as_bytes()));
+        match &config.aclfile {
+            Some(path) => read_file(&users, path).map(Self::new).map_err(ConfigError::AclFile),
+            None => Ok(Self::new(users)),
+        }
+    }
+
+    pub(crate) fn users(&self) -> Arc<Users> {
+        self.users.load_full()
+    }
+
+    /// Returns the number of changes. [`Self::users`] is at least as new afterwards.
+    #[inline]
+    pub(crate) fn generation(&self) -> u32 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the cluster may have other users than this node knows: it is loading its data directory, and has not registered.
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.generation() == 0
+    }
+
+    /// Adds a refused request of a client to the ACL log.
+    pub(crate) fn log_denial(&self, denial: Denial, context: DenialContext, session: &Session) {
+        let now_micros = clock::unix_micros();
+        self.log.add(
+            denial,
+            context,
+            session.user.name().as_bytes(),
+            session.snapshot(now_micros),
+            now_micros / 1000,
+        );
+    }
+}
+
+/// Adopts the users in the cluster's settings, and wakes the connections so that they do too. One call runs at a time.
+pub(super) fn apply(node: &Node, settings: &Settings) {
+    let (acl, version) = (&node.acl, settings.version_of(ACL));
+    if version == acl.users().version && !acl.is_provisional() {
+        return;
+    }
+    let mut users = match settings.get(ACL).filter(|text| *text != DEFAULT) {
+        Some(text) => acl.users().decode(&CommandTable, text, acl.configured.default_user()),
+        None => acl.configured.clone(),
+    };
+    users.version = version;
+    if acl.is_provisional() {
+        let lines = |users: &Users| users.iter().map(|it| it.describe()).collect::<Vec<_>>();
+        if node.config.aclfile.is_some() && lines(&users) != lines(&acl.configured) {
+            tracing::warn!(
+                "the cluster has other users than aclfile, and they count; ACL LOAD replaces them"
+            );
+        } else if node.config.requirepass.is_some()
+            && users.default_user().password_hashes()
+                != acl.configured.default_user().password_hashes()
+        {
+            tracing::warn!(
+                "the cluster has another password than requirepass, and it counts; CONFIG SET requirepass replaces it"
+            );
+        }
+    }
+    acl.users.store(Arc::new(users));
+    acl.generation.fetch_add(1, Ordering::Release);
+    node.clients.wake_all();
+}
+
+/// Returns the cluster settings that store `users`.
+pub(super) fn to_settings(users: &Users) -> BTreeMap<String, String> {
+    let request = OwnedArgs::from_iter(["CLUSTER", "SLOTS"]);
+    let spec = annulet_commands::resolve(request.as_args()).expect("the table has this command");
+    let watchers = users
+        .stored()
+        .filter(|it| it.is_enabled() && it.check(&CommandTable, spec, request.as_args()).is_ok());
+    let lines = watchers
+        .flat_map(|it| it.password_hashes().iter().map(|hash| watcher_line(it.name(), hash)));
+    BTreeMap::from([(ACL.to_owned(), users.encode()), (ACL_WATCHERS.to_owned(), lines.collect())])
+}
+
+/// Returns the users of an ACL file, which replace `users`. Blocks.
+pub(crate) fn read_file(users: &Users, path: &Path) -> Result<Users, String> {
+    let text = std::fs::read(path)
+        .map_err(|error| format!("cannot read the ACL file {path:?}: {error}"))?;
+    users
+        .replaced_by_file(&CommandTable, &text)
+        .map_err(|error| format!("{}:{error}", path.display()))
+}
+
+/// Replaces an ACL file atomically, with one that only its owner can read. Blocks.
+pub(crate) fn write_file(users: &Users, path: &Path) -> Result<(), String> {
+    let text: String = users.iter().map(|user| user.describe() + "\n").collect();
+    // Several nodes may share the file.
+    let temporary = path.with_added_extension(format!("{:x}.tmp", annulet_net::random::u64()));
+    let write = || {
+        let file = fs::File::create(&temporary)?;
+        file.write_at(text.as_bytes(), 0)?;
+        file.sync()?;
+        fs::rename(&temporary, path)?;
+        fs::sync_directory(&path.with_file_name("."))
+    };
+    write().map_err(|error| {
+        let _ = fs::remove(&temporary);
+        format!("cannot write the ACL file {path:?}: {error}")
+    })
+}
