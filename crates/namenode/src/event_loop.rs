@@ -16,7 +16,7 @@ use annulet_cluster::coordinator::{
 use annulet_cluster::message::{Registration, ToNode};
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_net::tls::TlsContext;
-use annulet_net::{Backoff, FrameReader, FrameWriter, Stream, clock, task};
+use annulet_net::{Backoff, FrameReader, FrameWriter, LogRateLimiter, Stream, clock, task};
 use annulet_resp::{Limits, write_request};
 use annulet_ring::{NodeId, NodeRef};
 use bytes::{Bytes, BytesMut};
@@ -200,7 +200,12 @@ impl EffectDispatcher {
                     Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                         ProbeOutcome::Refused
                     }
-                    Ok(_) | Err(_) => ProbeOutcome::Silent,
+                    Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    static LOG: LogRateLimiter = LogRateLimiter::new();
+                    LOG.log(|suppressed| tracing::warn!(%address, suppressed, "cannot probe a node: {error}"));
+                    ProbeOutcome::Silent
+                }
+                Ok(_) | Err(_) => ProbeOutcome::Silent,
                 };
             tracing::debug!(%expected, %address, ?outcome, "probed");
             // Fails only when the event loop has stopped.

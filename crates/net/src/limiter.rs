@@ -108,7 +108,7 @@ impl Drop for Permit {
 }
 
 /// Returns the network that counts as one address: for IPv6 the /64 prefix, all of which may belong to one machine.
-fn network(address: IpAddr) -> IpAddr {
+pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address @ IpAddr::V4(_) => address,

@@ -21,8 +21,7 @@ use std::{fmt, io};
 use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 
-pub(crate) use self::acceptor::RESP_REFUSAL;
-pub use self::acceptor::TlsAcceptor;
+pub use self::acceptor::{RESP_REFUSAL, TlsAcceptor};
 pub use self::certificates::crypto_provider;
 use self::certificates::{PemFiles, RustlsConfigs};
 pub use self::error::TlsConfigError;
@@ -150,7 +149,7 @@ impl TlsContext {
 
     fn load(options: TlsOptions, server: Option<TlsServerOptions>) -> Result<Self, String> {
         let files = PemFiles::read(&options)?;
-        let configs = Mutex::new(Arc::new(files.configure(&options, server.as_ref())?));
+        let configs = Mutex::new(Arc::new(files.verify_and_configure(&options, server.as_ref())?));
         let state =
             Arc::new(TlsState { options, server, configs, has_reload_failed: false.into() });
         let weak = Arc::downgrade(&state);
@@ -168,7 +167,7 @@ impl TlsContext {
         self.0.is_some()
     }
 
-    /// Returns when the certificate in use expires, in Unix seconds; `None` except for a server with TLS.
+    /// Returns when the certificate in use or an intermediate one expires, in Unix seconds; `None` except for a server with TLS.
     pub fn expires_at_s(&self) -> Option<u64> {
         Some(self.configs()?.server.as_ref()?.not_after_s)
     }
@@ -247,7 +246,7 @@ fn reload_on_change(state: &Weak<TlsState>, mut in_use: PemFiles) {
         let Some(state) = state.upgrade() else { return };
         let reloaded = PemFiles::read(&state.options).and_then(|files| {
             if files != in_use {
-                let configs = files.configure(&state.options, state.server.as_ref())?;
+                let configs = files.verify_and_configure(&state.options, state.server.as_ref())?;
                 *state.configs.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
                 in_use = files;
                 tracing::info!("reloaded the TLS certificates");
@@ -266,7 +265,9 @@ fn reload_on_change(state: &Weak<TlsState>, mut in_use: PemFiles) {
         let expires_at_s = TlsContext(Some(state)).expires_at_s();
         let is_expired = expires_at_s.is_some_and(|it| it < clock::unix_millis() / 1000);
         if is_expired && !was_expired {
-            tracing::error!("the TLS certificate has expired, so new connections fail; renew it");
+            tracing::error!(
+                "the TLS certificate has expired, so new connections and drains fail; replace its files, and do not restart the process before"
+            );
         }
         was_expired = is_expired;
     }

@@ -92,11 +92,7 @@ impl Source {
         let own_host = self.address.rsplit_once(':').unwrap_or_default().0;
         let mut primaries = Vec::new();
         for (address, _, slots) in cluster_nodes(&nodes).filter(|node| !node.2.is_empty()) {
-            let address = match address.rsplit_once(':').unwrap_or_default() {
-                ("", port) => format!("{own_host}:{port}"),
-                (host, port) if host.contains(':') => format!("[{host}]:{port}"),
-                _ => address.to_owned(),
-            };
+            let address = node_address(address, own_host, self.tls.is_enabled());
             primaries.push(Self { address, slots: Some(slots), ..self.clone() });
         }
         if primaries.is_empty() {
@@ -174,13 +170,33 @@ impl SourceState {
 fn cluster_nodes(reply: &Value) -> impl Iterator<Item = (&str, &str, String)> {
     reply.as_str().unwrap_or_default().lines().filter_map(|line| {
         let words: Vec<&str> = line.split(' ').collect();
-        Some((words.get(1)?.split('@').next()?, *words.get(2)?, words.get(8..)?.join(" ")))
+        Some((*words.get(1)?, *words.get(2)?, words.get(8..)?.join(" ")))
     })
+}
+
+/// Returns `host:port` for an address of CLUSTER NODES, `IP:PORT@BUS[,HOSTNAME]`. Certificates are usually for the host name.
+fn node_address(listed: &str, own_host: &str, has_tls: bool) -> String {
+    let hostname = listed.split(',').nth(1).filter(|name| has_tls && !name.is_empty());
+    let (ip, port) =
+        listed.split('@').next().and_then(|it| it.rsplit_once(':')).unwrap_or_default();
+    match hostname.unwrap_or(ip) {
+        "" => format!("{own_host}:{port}"),
+        host if host.contains(':') => format!("[{host}]:{port}"),
+        host => format!("{host}:{port}"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn with_tls_the_nodes_of_a_cluster_are_reached_by_their_host_names() {
+        assert_eq!(node_address("10.0.0.1:1@2,name", "own", true), "name:1");
+        assert_eq!(node_address("10.0.0.1:1@2,name", "own", false), "10.0.0.1:1");
+        assert_eq!(node_address("::1:1@2,,shard-id=a", "own", true), "[::1]:1");
+        assert_eq!(node_address(":1@2", "own", true), "own:1");
+    }
 
     #[test]
     fn urls_have_optional_users_passwords_and_ports() {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
 use annulet_commands::{CommandArgs, printable};
+use annulet_net::tls::RESP_REFUSAL;
 use annulet_store::DATABASES;
 
 use super::args::{KeyspaceName, NodeArgs};
@@ -51,8 +52,10 @@ impl Target {
         // A bad file is a usage error, and no fault of the port.
         args.tls.client_context()?;
         let opened = open(&address, args).await;
-        let (connection, info) =
-            opened.map_err(|reason| failed(&format!("{reason}; the port is set by {flag}")))?;
+        let (connection, info) = opened.map_err(|reason| match RESP_REFUSAL.contains(&reason) {
+            true => failed("it requires TLS; add --tls-ca-cert-file"),
+            false => failed(&format!("{reason}; the port is set by {flag}")),
+        })?;
         if info_field(&info, "annulet_keyspace") != Some(&keyspace.to_string())
             || info_field(&info, "redis_mode") != Some("standalone")
         {

@@ -488,6 +488,11 @@ pub(crate) async fn open(
 pub(super) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, String> {
     let mut parser = RequestParser::new(LIMITS);
     loop {
+        if socket.input.starts_with(annulet_net::tls::RESP_REFUSAL.as_bytes()) {
+            return Err(
+                "it requires TLS, which this node lacks; see tls-allow-plaintext".to_owned()
+            );
+        }
         if let Progress::Request { length, .. } =
             parser.parse(&socket.input).map_err(|error| error.to_string())?
         {

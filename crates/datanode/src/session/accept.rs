@@ -26,7 +26,7 @@ pub(crate) struct ClientAcceptor {
     pub(super) node: Arc<Node>,
     pub(super) mode: Mode,
     tls: TlsAcceptor,
-    refused: ConnectionLimiter,
+    refusal_limiter: ConnectionLimiter,
 }
 
 /// A connection that is in the registry of clients.
@@ -38,8 +38,8 @@ pub(super) struct AcceptedClient {
 
 impl ClientAcceptor {
     pub(crate) fn new(node: &Arc<Node>, mode: Mode) -> Self {
-        let refused = ConnectionLimiter::new(REFUSED_HANDSHAKES_MAX);
-        Self { node: Arc::clone(node), mode, tls: TlsAcceptor::new(&node.tls), refused }
+        let refusal_limiter = ConnectionLimiter::new(REFUSED_HANDSHAKES_MAX);
+        Self { node: Arc::clone(node), mode, tls: TlsAcceptor::new(&node.tls), refusal_limiter }
     }
 
     /// Registers a connection and performs its handshake. Returns `None` if it was refused or has ended.
@@ -81,6 +81,7 @@ impl ClientAcceptor {
             return None;
         };
         session.authenticated = !needs_password;
+        // Tells the registry whether the connection is authenticated now.
         node.clients.measured(&record, BufferUsage::default(), needs_password);
         Some(AcceptedClient { session, record, stream })
     }
@@ -88,7 +89,7 @@ impl ClientAcceptor {
     /// Replies with an error and closes the connection.
     async fn refuse(&self, stream: TcpStream, caller: IpAddr, reason: &Error) {
         stats::add(&self.node.stats.rejected_connections, 1);
-        let permit = self.refused.acquire(caller);
+        let permit = self.refusal_limiter.acquire(caller);
         if let Some(stream) = self.handshake(stream, permit.revoked()).await {
             let mut socket = Socket::new(stream);
             Reply::new(&mut socket.output, Version::Resp2).error(reason);

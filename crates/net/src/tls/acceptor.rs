@@ -1,17 +1,19 @@
 //! The server's side of the handshake.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustls::{ServerConfig, ServerConnection};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::connection_error;
 use super::{ClientAuth, TlsContext, TlsSession};
 use crate::tcp::TcpStream;
-use crate::{LogRateLimiter, Stream};
+use crate::{LogRateLimiter, Stream, limiter};
 
 /// The first byte that a TLS client sends. No request of RESP or HTTP begins with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -23,7 +25,7 @@ const HANDSHAKE_THREADS_MAX: usize = 2;
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reply to a RESP client without TLS.
-pub(crate) const RESP_REFUSAL: &str = "-ERR this port requires TLS\r\n";
+pub const RESP_REFUSAL: &str = "-ERR this port requires TLS\r\n";
 const HTTP_REFUSAL: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 25\r\n\r\nthis port requires HTTPS\n";
 
 static REFUSED: LogRateLimiter = LogRateLimiter::new();
@@ -34,14 +36,40 @@ static PLAINTEXT: LogRateLimiter = LogRateLimiter::new();
 pub struct TlsAcceptor {
     context: TlsContext,
     is_http: bool,
-    threads: Arc<Semaphore>,
+    queue: Arc<HandshakeQueue>,
+}
+
+/// Gives the handshake threads to the addresses in turn, so that a flood from one address delays another by one signature.
+#[derive(Debug)]
+pub(super) struct HandshakeQueue {
+    thread_permits: Arc<Semaphore>,
+    /// For each address, the lock that its one handshake holds which waits for a thread.
+    address_locks: Mutex<BTreeMap<IpAddr, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl HandshakeQueue {
+    pub(super) fn new(threads: usize) -> Self {
+        Self { thread_permits: Arc::new(Semaphore::new(threads)), address_locks: Mutex::default() }
+    }
+
+    /// Waits for a thread. Cancel safe.
+    pub(super) async fn acquire(&self, address: IpAddr) -> Option<OwnedSemaphorePermit> {
+        let lock = {
+            let mut locks = self.address_locks.lock().unwrap_or_else(PoisonError::into_inner);
+            // A lock is cloned only here, so one that only the map holds has no waiter.
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry(limiter::network(address)).or_default())
+        };
+        let _first_of_address = lock.lock().await;
+        Arc::clone(&self.thread_permits).acquire_owned().await.ok()
+    }
 }
 
 impl TlsAcceptor {
     /// Creates an acceptor for a port that speaks RESP.
     pub fn new(context: &TlsContext) -> Self {
-        let threads = Arc::new(Semaphore::new(HANDSHAKE_THREADS_MAX));
-        Self { context: context.clone(), is_http: false, threads }
+        let queue = Arc::new(HandshakeQueue::new(HANDSHAKE_THREADS_MAX));
+        Self { context: context.clone(), is_http: false, queue }
     }
 
     /// Creates an acceptor for HTTP, which lets in clients without a certificate; see [`Self::lacks_certificate`].
@@ -103,7 +131,7 @@ impl TlsAcceptor {
     ) -> io::Result<Box<TlsSession>> {
         let mut session =
             TlsSession::new(ServerConnection::new(config).map_err(connection_error)?.into());
-        let mut received_bytes = 0;
+        let (caller, mut received_bytes) = (tcp.peer_addr()?.ip(), 0);
         while session.connection.is_handshaking() {
             if received_bytes > HANDSHAKE_BYTES_MAX {
                 return Err(io::Error::other(format!(
@@ -113,7 +141,13 @@ impl TlsAcceptor {
             received_bytes += session.receive(tcp).await?;
             // A signature takes up to milliseconds, and any host can request one, so it must not delay the heartbeats or
             // requests of this thread. The permit moves along, because the work goes on when this future is dropped.
-            let permit = Arc::clone(&self.threads).acquire_owned().await;
+            let (is_hello, mut next) = (session.connection.protocol_version().is_none(), [0]);
+            let permit = tokio::select! {
+                biased;
+                // Nothing is signed for a client that has gone. After its hello, its last requests may be in the session already.
+                Ok(0) | Err(_) = tcp.peek(&mut next), if is_hello => return Err(io::ErrorKind::UnexpectedEof.into()),
+                permit = self.queue.acquire(caller) => permit,
+            };
             let processed;
             (processed, session) = tokio::task::spawn_blocking(move || {
                 let _permit = permit;

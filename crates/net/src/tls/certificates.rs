@@ -16,6 +16,9 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig}
 use super::error::certificate_fault;
 use super::{ClientAuth, TlsOptions, TlsServerOptions};
 
+/// The latest time that X.509 can express, in Unix seconds.
+const NOT_AFTER_S_MAX: u64 = 253_402_300_799;
+
 /// Returns the cryptographic algorithms for all uses of rustls.
 #[allow(deprecated, reason = "the other provider takes minutes to compile (docs/decisions/0061)")]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
@@ -46,7 +49,7 @@ pub(super) struct ServerConfigs {
     pub(super) resp: Arc<ServerConfig>,
     /// Never requires a client certificate, because health probes have none.
     pub(super) http: Arc<ServerConfig>,
-    /// When the certificate expires, in Unix seconds.
+    /// When the first certificate of the chain expires, in Unix seconds.
     pub(super) not_after_s: u64,
 }
 
@@ -68,7 +71,7 @@ impl PemFiles {
 
     /// Builds the configurations. A server's certificate must pass the checks that other nodes will make: a node that
     /// can connect to others but cannot be reached would get slots and not serve them.
-    pub(super) fn configure(
+    pub(super) fn verify_and_configure(
         &self,
         options: &TlsOptions,
         server: Option<&TlsServerOptions>,
@@ -107,21 +110,25 @@ impl PemFiles {
         let (leaf, intermediates) = (&key.cert[0], &key.cert[1..]);
         let is_name_known = server.address.is_some() || options.server_name.is_some();
         let name = options.name_of(server.address.as_deref().unwrap_or("localhost"))?;
-        let verify_at = |time| verifier.verify_server_cert(leaf, intermediates, &name, &[], time);
-        match verify_at(UnixTime::now()) {
-            Ok(_) => {}
-            // The name is checked last.
-            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }))
-                if !is_name_known => {}
-            Err(error) => return Err(rejected(error)),
-        }
-        // rustls shows the expiry only in this error, which saves a second X.509 parser.
-        let not_after_s = match verify_at(UnixTime::since_unix_epoch(Duration::MAX)) {
-            Err(Error::InvalidCertificate(CertificateError::ExpiredContext {
-                not_after, ..
-            })) => not_after.as_secs(),
-            _ => return Err(format!("the certificate in {path:?} has no expiry date")),
+        let verify_at = |seconds| {
+            let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+            match verifier.verify_server_cert(leaf, intermediates, &name, &[], time) {
+                // The name is checked last.
+                Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+                    ..
+                })) if !is_name_known => Ok(()),
+                result => result.map(drop),
+            }
         };
+        let (mut not_after_s, mut expired_s) = (UnixTime::now().as_secs(), NOT_AFTER_S_MAX + 1);
+        verify_at(not_after_s).map_err(rejected)?;
+        // A binary search covers the intermediate certificates too, and saves a second X.509 parser.
+        while not_after_s + 1 < expired_s {
+            match not_after_s.midpoint(expired_s) {
+                middle if verify_at(middle).is_ok() => not_after_s = middle,
+                middle => expired_s = middle,
+            }
+        }
         let server_config = |auth: ClientAuth| {
             let builder =
                 WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider());

@@ -51,15 +51,18 @@ pub(super) fn certificate_fault(error: &Error) -> String {
             "is not valid yet; check the clocks".to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not issued by a trusted CA; check the CA file".to_owned()
+            "is not issued by a trusted CA; check the CA file, and that the certificate file has the intermediate ones".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, .. } => format!(
             "is not valid for the name {}; add that to its subjectAltName, or set the TLS server name to one that is there",
             expected.to_str()
         ),
-        CertificateError::Other(_) => format!(
+        CertificateError::Other(fault) => format!(
             "is invalid ({fault}); it must be X.509 version 3, with basicConstraints=CA:FALSE"
         ),
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. } | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "has an unsupported signature; its CA must use RSA, P-256, P-384 or Ed25519, and not SHA-1".to_owned()
+        }
         _ => format!("is invalid: {fault}"),
     }
 }

@@ -67,3 +67,52 @@ async fn an_untrusted_certificate_does_not_lead_to_the_plaintext_fallback() {
     let error = connect(&context(true), &context(true)).await.unwrap_err();
     assert!(error.to_string().contains("not issued by a trusted CA"), "{error}");
 }
+
+#[tokio::test]
+async fn a_flood_of_handshakes_delays_another_address_by_one() {
+    let (queue, order) =
+        (Arc::new(acceptor::HandshakeQueue::new(1)), Arc::new(Mutex::new(Vec::new())));
+    let busy = queue.acquire([10, 0, 0, 1].into()).await;
+    let mut handshakes = tokio::task::JoinSet::new();
+    for host in [1, 1, 1, 1, 2] {
+        let (queue, order) = (Arc::clone(&queue), Arc::clone(&order));
+        handshakes.spawn(async move {
+            let _permit = queue.acquire([10, 0, 0, host].into()).await;
+            order.lock().unwrap().push(host);
+        });
+        tokio::task::yield_now().await;
+    }
+    drop(busy);
+    handshakes.join_all().await;
+    assert_eq!(*order.lock().unwrap(), [1, 2, 1, 1, 1]);
+}
+
+#[test]
+fn the_expiry_is_that_of_an_intermediate_certificate_if_it_comes_first() {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+    let params = |name: &str, year| {
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params.is_ca =
+            if name == "leaf" { IsCa::NoCa } else { IsCa::Ca(BasicConstraints::Unconstrained) };
+        params
+    };
+    let key = || KeyPair::generate().unwrap();
+    let root = CertifiedIssuer::self_signed(params("root", 2200), key()).unwrap();
+    let intermediate =
+        CertifiedIssuer::signed_by(params("intermediate", 2100), key(), &root).unwrap();
+    let leaf = CertifiedIssuer::signed_by(params("leaf", 2150), key(), &intermediate).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name, pem: String| {
+        Some(directory.path().join(name)).inspect(|path| std::fs::write(path, pem).unwrap())
+    };
+    let options = TlsOptions {
+        ca_cert_file: write("ca", root.pem()),
+        cert_file: write("cert", leaf.pem() + &intermediate.pem()),
+        key_file: write("key", leaf.key().serialize_pem()),
+        server_name: None,
+    };
+    let context = TlsContext::server(options, TlsServerOptions::default()).unwrap();
+    assert_eq!(context.expires_at_s(), Some(4_102_444_800));
+}
