@@ -413,3 +413,14 @@ fn latencies_are_shown_as_redis_shows_them() {
     assert_eq!(resp2.text("LATENCY RESET fork command"), ":1\r\n");
     assert!(resp2.text("LATENCY DOCTOR").contains("command: 2 spikes, the longest took 50 ms"));
 }
+
+#[test]
+fn a_restricted_user_cannot_guess_passwords_without_limit() {
+    let mut server = Harness::new();
+    server.text("ACL SETUSER guest on nopass");
+    for _ in 0..8 {
+        server.text("AUTH guest any");
+        server.text("AUTH admin guess");
+    }
+    assert!(server.session.closing);
+}

@@ -34,6 +34,8 @@ const QUICK_TRIES_MAX: u32 = 3;
 const WRONG_SECRET_DELAY: Duration = Duration::from_secs(1);
 /// Number of wrong secrets after which a connection is closed.
 const TRIES_MAX: u32 = 5;
+/// How often the permission of a user who watches is checked while the connection is idle.
+const REVOCATION_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits before authentication: enough for a password, or a part of the handshake.
 const UNAUTHENTICATED_LIMITS: Limits =
     Limits { request_bytes_max: 32 << 10, ..Limits::unauthenticated() };
@@ -57,7 +59,7 @@ struct Session {
     id: u64,
     handshake: ServerHandshake,
     /// Set if the client has authenticated as a user who may only watch the topology.
-    read_only_user: Option<Vec<u8>>,
+    watching_user: Option<Vec<u8>>,
     admission: ConnectionPermit,
     /// Number of wrong secrets so far.
     wrong_tries: u32,
@@ -111,7 +113,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
         shared,
         id,
         handshake,
-        read_only_user: None,
+        watching_user: None,
         wrong_tries: 0,
         caller,
         version: Version::default(),
@@ -135,14 +137,14 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
                     SessionAction::Close
                 }
             },
+            () = tokio::time::sleep(REVOCATION_INTERVAL), if session.watching_user.is_some() => SessionAction::Continue,
             Some(news) = next_topology_message(&mut session.watcher) => {
                 session.send_pending_changes(&news);
                 SessionAction::Continue
             }
         };
-        // A change of users is a change of the topology, so a subscriber comes here when it loses its permission.
         if session
-            .read_only_user
+            .watching_user
             .as_ref()
             .is_some_and(|user| session.watcher_hashes(user).is_empty())
         {
@@ -258,7 +260,7 @@ impl Session {
                 self.reply().error(&Error::NoAuth);
                 SessionAction::Continue
             }
-            Ok(command) if self.read_only_user.is_some() && !command.is_allowed_for_watchers() => {
+            Ok(command) if self.watching_user.is_some() && !command.is_allowed_for_watchers() => {
                 let text = format!(
                     "NOPERM '{}' needs the cluster secret; a user may only watch the topology",
                     command.name()
@@ -407,7 +409,7 @@ impl Session {
 
     /// Returns whether the client has the cluster secret, needs none, or is a user who may watch.
     fn is_authenticated(&self) -> bool {
-        self.handshake.is_authenticated() || self.read_only_user.is_some()
+        self.handshake.is_authenticated() || self.watching_user.is_some()
     }
 
     /// Returns the password hashes with which a user may watch. A stand-by knows none.
@@ -420,12 +422,19 @@ impl Session {
         Credentials { user, password }: Credentials,
     ) -> Result<(), Error> {
         if user == b"default" && self.handshake.try_password(&password).is_ok() {
-            self.read_only_user = None;
+            self.watching_user = None;
             return Ok(());
         }
         if self.watcher_hashes(&user).iter().any(|hash| secret::is_hash_of(hash, &password)) {
-            self.read_only_user = Some(user);
+            // The last tenth of `maxclients` is for administrators.
+            if self.shared.authenticated.load(Relaxed) >= self.shared.authenticated_max * 9 / 10 {
+                return Err(Error::TooManyClients);
+            }
+            self.watching_user = Some(user);
             return Ok(());
+        }
+        if user != b"default" && self.shared.leader().is_none() {
+            return Err(self.shared.not_leader_error());
         }
         self.log_refusal(
             "cluster secret mismatch, and no user with this password may run CLUSTER SLOTS",

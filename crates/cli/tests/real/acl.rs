@@ -233,8 +233,9 @@ fn an_acl_file_is_loaded_into_the_cluster_completely_or_not_at_all() {
     );
     assert_eq!(texts(call(&mut admin, "ACL USERS")), ["admin", "default", "saved"]);
     assert_error(&mut Client::connect(other), "PING", "NOAUTH");
+    call(&mut admin, "ACL SETUSER backup on >pw %R~* +@read +info +select");
     let backup =
-        ["backup", "dump.rdb", "--node", &address(other), "--user", "admin", "--password", "pw"];
+        ["backup", "dump.rdb", "--node", &address(other), "--user", "backup", "--password", "pw"];
     cluster.settle();
     let output = annulet().args(backup).current_dir(cluster.directory.path()).output().unwrap();
     assert!(output.status.success(), "{}", text(&output));
@@ -265,8 +266,10 @@ fn a_user_may_watch_the_topology_without_the_secret_and_do_nothing_else() {
         &[("ANNULET_PASSWORD", "pw")],
     );
     wait::until("watch shows the members", TIMEOUT, || watch.output().contains(&address(port)));
+    let mut idle = log_in(namenode, "watcher");
     call(&mut watcher, "SUBSCRIBE topology");
     assert!(texts(watcher.read().unwrap())[2].contains(&address(port)));
     assert_eq!(call(&mut admin, "ACL SETUSER watcher off"), Value::ok());
     assert!(watcher.try_call(&["PING"]).is_err());
+    assert_eq!(idle.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
 }

@@ -99,3 +99,22 @@ fn a_namenode_on_a_backup_does_not_wait_for_ever_for_a_node_that_died_since() {
     story.cluster.assert_fair();
     story.cluster.assert_keys(left as usize);
 }
+
+#[test]
+fn a_client_that_came_in_with_the_users_of_a_backup_is_closed_at_the_recovery() {
+    let mut cluster = Cluster::start(1);
+    let (data, backup) =
+        (cluster.directory.path().join("data"), cluster.directory.path().join("copy"));
+    let (old, mut admin) = (cluster.ports()[0], Client::connect(cluster.ports()[0]));
+    copy(&data, &backup);
+    admin.call(&["CONFIG", "SET", "requirepass", "sesame"]);
+    cluster.namenode().kill();
+    copy(&backup, &data);
+    // The new node gets the backup's users before the NameNode hears of later ones.
+    cluster.node(old).pause();
+    cluster.restart_namenode();
+    let mut anonymous = Client::connect(cluster.add_node());
+    assert!(!anonymous.call(&["PING"]).is_error());
+    cluster.node(old).signal(rustix::process::Signal::CONT);
+    assert_eq!(anonymous.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+}

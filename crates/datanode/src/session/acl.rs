@@ -75,10 +75,15 @@ impl Connection {
         // In this order, a concurrent change is seen now or leads to another call.
         let (generation, users) = (self.shared.node.acl.generation(), self.shared.node.acl.users());
         let old = Arc::clone(&self.session.user);
-        let was_provisional =
-            self.session.authenticated && self.record.acl_generation.load(Ordering::Relaxed) == 0;
-        let user =
-            users.current(&old).filter(|user| !was_provisional || user.accepts_passwords_of(&old));
+        let was_outdated = self.session.authenticated
+            && self
+                .shared
+                .node
+                .acl
+                .was_outdated(self.record.acl_generation.load(Ordering::Relaxed));
+        let user = users
+            .current(&old)
+            .filter(|user| !was_outdated || **user == old || user.accepts_passwords_of(&old));
         match user {
             Some(user) if *user == old => {}
             Some(user) if self.may_keep_subscriptions(user) => {

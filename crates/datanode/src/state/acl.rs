@@ -5,7 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use annulet_cluster::settings::{ACL, ACL_WATCHERS, DEFAULT, Settings, watcher_line};
+use annulet_cluster::settings::{
+    ACL, ACL_RECOVERED, ACL_WATCHERS, DEFAULT, Settings, watcher_line,
+};
 use annulet_commands::{AclLog, CommandTable, Denial, DenialContext, Session, Users};
 use annulet_net::{clock, fs};
 use annulet_resp::OwnedArgs;
@@ -21,6 +23,8 @@ pub(crate) struct Acl {
     users: ArcSwap<Users>,
     /// Rises after each change of `users`. It is 0 until the NameNode has told the cluster's users.
     generation: AtomicU32,
+    /// The users of earlier generations may have been outdated: those of the settings, or of a stale store. `generation` publishes it.
+    first_trusted_generation: AtomicU32,
     pub(crate) log: AclLog,
     /// Held by a client that changes users, so that the clients of one node do not conflict with each other.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
@@ -33,6 +37,7 @@ impl Acl {
             configured,
             users,
             generation: 0.into(),
+            first_trusted_generation: 1.into(),
             log: AclLog::default(),
             change_lock: Default::default(),
         }
@@ -60,6 +65,11 @@ impl Acl {
     /// Returns whether the cluster may have other users than this node knows: it is loading its data directory, and has not registered.
     pub(crate) fn is_provisional(&self) -> bool {
         self.generation() == 0
+    }
+
+    /// Returns whether a client that has authenticated in this generation may have done so against outdated users.
+    pub(crate) fn was_outdated(&self, generation: u32) -> bool {
+        generation < self.first_trusted_generation.load(Ordering::Relaxed)
     }
 
     /// Adds a refused request of a client to the ACL log.
@@ -100,6 +110,20 @@ pub(super) fn apply(node: &Node, settings: &Settings) {
                 "the cluster has another password than requirepass, and it counts; CONFIG SET requirepass replaces it"
             );
         }
+    }
+    let is_rotated =
+        users.default_user().password_hashes() != acl.users().default_user().password_hashes();
+    if is_rotated
+        && node.config.requirepass.is_some()
+        && node.config.secret.is_none()
+        && node.config.secret_file.is_none()
+    {
+        tracing::warn!(
+            "the cluster secret is derived from requirepass, so that password still gives full control on this machine; set secret_file"
+        );
+    }
+    if settings.version_of(ACL_RECOVERED) > acl.users().version {
+        acl.first_trusted_generation.store(acl.generation() + 1, Ordering::Relaxed);
     }
     acl.users.store(Arc::new(users));
     acl.generation.fetch_add(1, Ordering::Release);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
+use annulet_cluster::settings::ACL_RECOVERED;
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
 };
@@ -147,7 +148,9 @@ impl Node {
                 }
             }
         }
-        settings::apply(self, &before.settings().clone().learn(view.settings()));
+        let mut changed = before.settings().clone().learn(view.settings());
+        changed.retain(|(name, _)| *name != ACL_RECOVERED);
+        settings::apply(self, &changed);
         acl::apply(self, view.settings());
         self.view.store(Arc::new(view));
         self.changed();

@@ -66,14 +66,17 @@ pub(crate) fn log_in(
             client,
             cx.now_micros / 1000,
         );
-        if !cx.session.authenticated {
+        if !cx.session.authenticated || cx.session.user.is_restricted() {
             count_wrong_password(cx);
         }
         return Err(Error::WrongPassword);
     };
     cx.session.user = user;
     cx.session.authenticated = true;
-    cx.session.wrong_passwords = 0;
+    // A restricted user could otherwise guess the passwords of others, and log in as itself in between.
+    if !cx.session.user.is_restricted() {
+        cx.session.wrong_passwords = 0;
+    }
     Ok(())
 }
 
