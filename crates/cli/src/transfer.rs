@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 pub(crate) mod deadlines;
+pub(crate) mod functions;
 pub(crate) mod load;
 pub(crate) mod loss;
 pub(crate) mod replica;

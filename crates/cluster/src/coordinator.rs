@@ -326,8 +326,8 @@ impl Coordinator {
                 self.replica_removal_requested(now_ms, &node, &replica, &slots, &reason)
             }
             ToNameNode::Leave { stay } => self.leave(link, &node.id, stay),
-            ToNameNode::Change { number, settings, acl_version } => {
-                self.change_requested(link, number, settings, acl_version)
+            ToNameNode::Change { number, settings, base_version } => {
+                self.change_requested(link, number, settings, base_version)
             }
             ToNameNode::RestoredCopies { slots } => self.restored_copies_reported(&node.id, &slots),
         }

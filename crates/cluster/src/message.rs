@@ -455,8 +455,8 @@ pub enum ToNameNode {
         number: u64,
         /// Names and values.
         settings: BTreeMap<String, String>,
-        /// The version of the setting `acl` from which a new value of it was derived.
-        acl_version: u64,
+        /// The version of the setting `acl` or `functions` from which a new value of it was derived.
+        base_version: u64,
     },
     /// `RESTORED_COPIES`: the answer to `LIST_RESTORED`.
     RestoredCopies {

@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 
 /// The largest number of settings.
 pub const SETTINGS_MAX: usize = 256;
-/// The largest total length of names and values in bytes: they are sent to every node that registers.
+/// The largest total length of names and values in bytes of JSON, without [`FUNCTIONS`]: they are sent to every node that registers.
 pub const SETTINGS_BYTES_MAX: usize = 512 * 1024;
+/// The largest length of [`FUNCTIONS`] in bytes. It has a limit of its own, so that it leaves room for users.
+pub const FUNCTIONS_BYTES_MAX: usize = 1024 * 1024;
 
 /// The value that undoes a setting: each node returns to its own. It is stored like any value, so that it also
 /// overrides the older one on nodes that hear of it late.
@@ -20,12 +22,14 @@ pub const DEFAULT: &str = "default";
 pub const ACL: &str = "acl";
 /// The setting with a [line](watcher_line) for each password of the users who may watch the topology. It changes with [`ACL`].
 pub const ACL_WATCHERS: &str = "acl-watchers";
-/// The reason for refusing a change of [`ACL`] that does not start from its latest version.
-pub const ACL_CONFLICT: &str = "the users have changed meanwhile";
+/// The setting with all function libraries, which only DataNodes can read. JSON escapes only the ends of its lines.
+pub const FUNCTIONS: &str = "functions";
+/// The reason for refusing a change of [`ACL`] or [`FUNCTIONS`] that does not start from its latest version.
+pub const VERSION_CONFLICT: &str = "the setting has changed meanwhile";
 
-/// Returns whether a setting has password hashes, so that no log and no status may show it.
+/// Returns whether a setting has password hashes or code, so that no log and no status may show it.
 pub fn is_sensitive(name: &str) -> bool {
-    matches!(name, ACL | ACL_WATCHERS)
+    matches!(name, ACL | ACL_WATCHERS | FUNCTIONS)
 }
 
 /// Returns a line of [`ACL_WATCHERS`]. `hash` is the SHA-256 of a password, in hexadecimal.
@@ -36,6 +40,16 @@ pub fn watcher_line(user: &str, hash: &str) -> String {
 /// A setting whose version is that at which the users were last recovered from the nodes, because the store was stale. Its value is
 /// always [`DEFAULT`].
 pub const ACL_RECOVERED: &str = "acl-recovered";
+
+/// Returns the length of a text with the escapes of JSON, in bytes.
+fn json_bytes(text: &str) -> usize {
+    let escaped = |byte| match byte {
+        b'"' | b'\\' | b'\n' | b'\t' => 2,
+        ..b' ' => 6,
+        _ => 1,
+    };
+    text.bytes().map(escaped).sum()
+}
 
 /// The value of one setting.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -99,8 +113,13 @@ impl Settings {
     pub fn set(&mut self, values: BTreeMap<String, String>, version: u64) -> Result<(), String> {
         let mut next = self.clone();
         next.0.extend(values.into_iter().map(|(name, value)| (name, Setting { value, version })));
-        let bytes: usize =
-            next.0.iter().map(|(name, setting)| name.len() + setting.value.len()).sum();
+        if next.get(FUNCTIONS).is_some_and(|text| text.len() > FUNCTIONS_BYTES_MAX) {
+            return Err(format!(
+                "the functions of a cluster take at most {FUNCTIONS_BYTES_MAX} bytes"
+            ));
+        }
+        let others = next.0.iter().filter(|(name, _)| *name != FUNCTIONS);
+        let bytes: usize = others.map(|(name, it)| json_bytes(name) + json_bytes(&it.value)).sum();
         if next.0.len() > SETTINGS_MAX || bytes > SETTINGS_BYTES_MAX {
             return Err(format!(
                 "a cluster has at most {SETTINGS_MAX} settings of {SETTINGS_BYTES_MAX} bytes together, its users included"
@@ -176,6 +195,15 @@ mod tests {
         );
         assert_eq!(ours.learn(&theirs), [], "nothing is later any more");
         assert_eq!(ours.since(6), settings(&[("b", "1", 9)]));
+    }
+
+    #[test]
+    fn functions_leave_room_for_users_and_escapes_count() {
+        let mut ours = settings(&[(FUNCTIONS, &"x".repeat(FUNCTIONS_BYTES_MAX), 1)]);
+        let mut fits = |name: &str, value| ours.set([(name.to_owned(), value)].into(), 2).is_ok();
+        assert!(fits(ACL, "x".repeat(SETTINGS_BYTES_MAX - ACL.len())));
+        assert!(!fits(ACL, "\x01".repeat(SETTINGS_BYTES_MAX / 5)));
+        assert!(!fits(FUNCTIONS, "x".repeat(FUNCTIONS_BYTES_MAX + 1)));
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod families;
 mod util;
 
 pub use annulet_catalogue::{Flags, KeyPositions, Keys, MergePolicy};
+pub use annulet_resp::OwnedArgs;
 pub use annulet_scripting::{LogLevel, Sha1};
 pub use api::acl::script_user::{command_name, resolve_checked, with_permissions};
 pub use api::acl::{AclLog, DEFAULT_USER, Denial, DenialContext, DenialReason, User, Users};
@@ -30,6 +31,7 @@ pub use api::database::{check_nested_flushall, cross_database_error};
 pub use api::dispatcher::Dispatcher;
 pub use api::events::{EventClass, EventClasses, EventCollector, KeyEvent};
 pub use api::expiry::Expiry;
+pub use api::functions::{FunctionLibraries, ReplacePolicy};
 pub use api::group::Group;
 pub use api::partial_result::{PartialResult, ResultCheckpoint};
 pub use api::script_cache::{CachedScript, ScriptCache};
@@ -47,6 +49,9 @@ pub use dispatch::call::{check_in_transaction, run};
 pub use dispatch::table::{TABLE, find, number, resolve, unsupported_reason};
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
+pub use families::scripting::fcall::is_fcall;
+pub use families::scripting::function::change::{FunctionChange, load_libraries, load_library};
+pub use families::scripting::function::{RunningFunction, write_function_stats};
 pub use families::scripting::{
     KillOutcome, ScriptSource, compile_script, is_kill_forced, is_script_flush, lua_bytes,
     no_script,
@@ -59,5 +64,5 @@ pub use families::transactions::{
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{
     CommandArgs, RdbDialect, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord, RestorePlan,
-    SUSPENDED_DEADLINES, has_idempotent_ids, printable,
+    SUSPENDED_DEADLINES, has_idempotent_ids, printable, read_libraries,
 };

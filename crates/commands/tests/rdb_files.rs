@@ -33,6 +33,7 @@ fn restored(file: &[u8]) -> (Harness, Vec<String>) {
                 }
             }
             RdbRecord::Unsupported { description, .. } => unsupported.push(description),
+            RdbRecord::Library(code) => drop(server.run_words([&b"FUNCTION"[..], b"LOAD", &code])),
             RdbRecord::Auxiliary { .. } => {}
         }
     }
@@ -44,7 +45,8 @@ fn the_files_of_all_servers_give_the_same_values() {
     let [(mut first, _), others @ ..] = FILES.map(restored);
     assert_eq!(first.text("PEXPIRETIME list:long"), ":4102444800000\r\n");
     for (mut server, unsupported) in others {
-        assert_eq!(unsupported, ["the library of functions '#!lua name=library'"]);
+        assert_eq!(unsupported, [""; 0]);
+        assert_eq!(server.text("FCALL f 0"), "$-1\r\n");
         for shape in ["small", "int16", "int32", "int64", "long", "large"] {
             for command in [
                 "LRANGE list:? 0 -1",

@@ -29,6 +29,7 @@ mod dispatch;
 mod failover;
 mod forward;
 mod frame;
+mod functions;
 mod held_replies;
 mod info;
 mod keyless;

@@ -1,11 +1,13 @@
 //! A Lua state of one thread, the scripts it has compiled, and what runs them.
 
+mod load;
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
-use mlua::{Function, IntoLua, Lua, LuaOptions, StdLib, Table, Value};
+use mlua::{Function, IntoLua, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value};
 
 use crate::arguments::until_nul;
 use crate::cache::CompiledScriptCache;
@@ -15,7 +17,7 @@ use crate::library::JsonSettings;
 use crate::memory::MemoryBudget;
 use crate::random::Rand48;
 use crate::to_reply::{ReplyFieldNames, ReplyWriter};
-use crate::{Script, Sha1, compiler, interrupt, memory, raise, sandbox, script};
+use crate::{Script, compiler, interrupt, memory, raise, sandbox, script};
 
 /// Limits and settings of an engine.
 #[derive(Clone, Copy, Debug)]
@@ -142,7 +144,7 @@ impl Engine {
 
     /// Runs a script to its end and writes one reply, which is an error if the script failed.
     ///
-    /// `args` are those of `EVAL` or `EVALSHA`. `keys_len` of them, from the fourth on, are `KEYS`; the others behind
+    /// `args` are those of `EVAL`, `EVALSHA` or `FCALL`. `keys_len` of them, from the fourth on, are `KEYS`; the others behind
     /// are `ARGV`.
     pub fn run(
         &mut self,
@@ -155,7 +157,7 @@ impl Engine {
         let start = reply.position();
         let outcome = HOST.set(&mut *host, || {
             let index = self.prepare(script)?;
-            let value = self.call(index, args, keys_len)?;
+            let value = self.call(script, index, args, keys_len)?;
             // Only limits and stops make it fail.
             self.write(&value, reply).inspect_err(|_| interrupt::note_limit())
         });
@@ -170,7 +172,7 @@ impl Engine {
                 }
             }
             host.error_returned(&error.line);
-            write_failure(error, script.sha1(), reply);
+            write_failure(error, script, reply);
         }
         self.clean_up();
     }
@@ -188,11 +190,14 @@ impl Engine {
         if let Some(index) = self.cache.get(script.sha1()) {
             return Ok(index);
         }
-        let name = sandbox::CHUNK_NAME.as_bytes();
+        let (name, kind) = match script.function() {
+            Some(_) => (sandbox::LIBRARY_CHUNK_NAME, "function"),
+            None => (sandbox::CHUNK_NAME, "script (new function)"),
+        };
         // While the collector is stopped, the heap grows by at least the size of the compiled script.
         self.lua.gc_stop();
         let before = self.lua.used_memory();
-        let function = compiler::compile(&self.lua, script.body(), name);
+        let function = compiler::compile(&self.lua, script.body(), name.as_bytes());
         // The pieces of the text are garbage. Constants that Lua holds already add nothing to the heap; the text is as long as they are.
         let bytes = self
             .lua
@@ -202,7 +207,7 @@ impl Engine {
         self.lua.gc_restart();
         let function = function?.map_err(|message| {
             let message = message.to_string_lossy();
-            mlua::Error::runtime(format!("Error compiling script (new function): {message}"))
+            mlua::Error::runtime(format!("Error compiling {kind}: {message}"))
         })?;
         let index = self.cache.insert(script.sha1(), bytes);
         self.scripts.raw_set(index, function).inspect_err(|_| self.forget_scripts())?;
@@ -210,12 +215,23 @@ impl Engine {
     }
 
     /// Runs a compiled script, and returns its value.
-    fn call(&self, index: usize, args: Args<'_>, keys_len: usize) -> mlua::Result<Value> {
+    fn call(
+        &self,
+        script: &Script,
+        index: usize,
+        args: Args<'_>,
+        keys_len: usize,
+    ) -> mlua::Result<Value> {
         let lua = &self.lua;
         let strings = |skipped, len| args.iter().skip(skipped).take(len).map(ScriptArgument);
         let keys = lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
         let rest = lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
-        let run = || self.run.call((index, keys, rest));
+        self.run_limited((index, keys, rest, script.function()))
+    }
+
+    /// Calls `run` of the sandbox within the memory limit, and returns the script's value.
+    fn run_limited(&self, arguments: impl IntoLuaMulti) -> mlua::Result<Value> {
+        let (lua, run) = (&self.lua, || self.run.call(arguments));
         match self.state.memory.limited(lua, self.options.memory_bytes_max, run)? {
             (true, value) => interrupt::fail_if_stopped().map(|()| value),
             // Lua calls no error handler when it has no memory left.
@@ -278,11 +294,12 @@ impl Engine {
     }
 }
 
-fn write_failure(error: ScriptError, sha1: Sha1, reply: &mut Reply<'_>) {
+fn write_failure(error: ScriptError, script: &Script, reply: &mut Reply<'_>) {
     let mut line = error.line;
     line.truncate(until_nul(&line).len());
     if let Some(location) = error.location {
-        line.extend_from_slice(format!(" script: {sha1}, on {location}.").as_bytes());
+        let name = script.function().map_or_else(|| script.sha1().to_string(), str::to_owned);
+        line.extend_from_slice(format!(" script: {name}, on {location}.").as_bytes());
     }
     write_error(reply, &line);
 }

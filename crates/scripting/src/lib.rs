@@ -14,6 +14,7 @@ mod cache;
 mod compiler;
 mod engine;
 mod error_reply;
+mod function_library;
 mod host;
 mod interrupt;
 mod library;
@@ -29,5 +30,6 @@ mod to_lua;
 mod to_reply;
 
 pub use engine::{Engine, EngineOptions};
+pub use function_library::{FunctionLibrary, LibraryFunction};
 pub use host::{Host, LogLevel};
 pub use script::{Script, ScriptFlags, Sha1};

@@ -308,18 +308,128 @@ end
 globals.server = globals.redis
 globals._G = readonly(globals)
 
-setmetatable(globals, {
+local strict = {
     __index = function(_, name)
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
-})
+}
+setmetatable(globals, strict)
 
 -- Stays empty, so that each assignment to a global is refused.
 local environment = setmetatable({}, { __index = globals, __newindex = refuse_write, __metatable = false })
 
 local scripts = {}
 
-local function run(index, keys, args)
+-- The code of a library runs before each call of a function. It sees only `loading_globals`, so it always registers the same.
+local next, setfenv = next, setfenv
+local library_metatable = { __newindex = refuse_write, __metatable = false }
+local library_environment = setmetatable({}, library_metatable)
+-- While that code runs: the callbacks by name, and during FUNCTION LOAD the list that `add_functions` in Rust reads.
+local callbacks, registered
+
+local function require_that(condition, problem)
+    if not condition then
+        error(problem, 0)
+    end
+end
+
+local function is_text(value)
+    return type(value) == "string" or type(value) == "number"
+end
+
+local function read_named_arguments(named)
+    require_that(type(named) == "table", "calling redis.register_function with a single argument is only applicable to Lua table (representing named arguments).")
+    local name, callback, description, flags
+    for key, value in next, named do
+        require_that(is_text(key), "named argument key given to redis.register_function is not a string")
+        key = tostring(key):lower()
+        if key == "function_name" then
+            require_that(is_text(value), "function_name argument given to redis.register_function must be a string")
+            name = value
+        elseif key == "callback" then
+            require_that(type(value) == "function", "callback argument given to redis.register_function must be a function")
+            callback = value
+        elseif key == "description" then
+            require_that(is_text(value), "description argument given to redis.register_function must be a string")
+            description = value
+        else
+            require_that(key == "flags", "unknown argument given to redis.register_function")
+            require_that(type(value) == "table", "flags argument to redis.register_function must be a table representing function flags")
+            flags = value
+        end
+    end
+    require_that(name, "redis.register_function must get a function name argument")
+    require_that(callback, "redis.register_function must get a callback argument")
+    return name, callback, description, flags
+end
+
+local function join_flags(flags)
+    local count = 0
+    while flags[count + 1] ~= nil do
+        count = count + 1
+        require_that(type(flags[count]) == "string" and flags[count]:find("^[%a-]+$"), "unknown flag given")
+    end
+    return concat(flags, ",", 1, count):lower()
+end
+
+local loading_api = {}
+for _, name in ipairs({ "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING", "REDIS_VERSION", "REDIS_VERSION_NUM" }) do
+    loading_api[name] = globals.redis[name]
+end
+
+function loading_api.log(...)
+    -- The code of a library would log before each call.
+    if not callbacks then
+        globals.redis.log(...)
+    end
+end
+
+function loading_api.register_function(...)
+    require_that(callbacks, "redis.register_function can only be called on FUNCTION LOAD command")
+    local count, name, callback = select("#", ...), ...
+    local description, flags
+    if count == 1 then
+        local named = name
+        -- FUNCTION LOAD has checked the arguments, so a call searches them only if their names are not in lower case.
+        if registered or not (named.function_name and named.callback) then
+            name, callback, description, flags = read_named_arguments(named)
+        end
+        name, callback = named.function_name or name, named.callback or callback
+    end
+    if registered then
+        require_that(count == 1 or count == 2, "wrong number of arguments to redis.register_function")
+        require_that(is_text(name), "first argument to redis.register_function must be a string")
+        require_that(type(callback) == "function", "second argument to redis.register_function must be a function")
+        require_that(not callbacks[name .. ""], "Function already exists in the library")
+        registered[#registered + 1] = { name = name, description = description, flags = join_flags(flags or {}) }
+    end
+    callbacks[name .. ""] = callback
+end
+
+local loading_view = readonly(setmetatable(loading_api, strict))
+local loading_globals = setmetatable({ redis = loading_view, server = loading_view }, strict)
+
+-- Runs the code of a library, and then its function `name`. For an empty name it returns the list of its functions.
+local function run_library(library, keys, args, name)
+    local by_name, list = {}, name == "" and {}
+    globals.KEYS, globals.ARGV = nil, nil
+    callbacks, registered, library_metatable.__index = by_name, list, loading_globals
+    local ok, problem = raw_xpcall(setfenv(library, library_environment), record_error)
+    callbacks, registered, library_metatable.__index = nil, nil, globals
+    if not ok or list then
+        return ok, ok and list or problem
+    end
+    return raw_xpcall(function()
+        return by_name[name](keys, args)
+    end, record_error)
+end
+
+local function run(index, keys, args, function_name)
+    if function_name then
+        return run_library(scripts[index], keys, args, function_name)
+    end
+    -- A library that was stopped may have left them.
+    callbacks, registered = nil, nil
     globals.KEYS, globals.ARGV = keys, args
     local ok, value = raw_xpcall(scripts[index], record_error)
     globals.KEYS, globals.ARGV = false, false

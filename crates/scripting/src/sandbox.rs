@@ -10,12 +10,14 @@ use crate::{compiler, interrupt, library, memory, raise, readonly, redis};
 
 /// The name under which errors mention a script.
 pub(crate) const CHUNK_NAME: &str = "@user_script";
+/// The name under which errors mention a library of functions.
+pub(crate) const LIBRARY_CHUNK_NAME: &str = "@user_function";
 /// The name of the Lua that is part of the sandbox.
 pub(crate) const SOURCE_NAME: &str = "=sandbox";
 
 /// Builds the globals that scripts see and makes them those of the state.
 ///
-/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args)`, with the results of `xpcall`.
+/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args, function_name)`, with the results of `xpcall`.
 pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, Function)> {
     lua.set_named_registry_value(compiler::LOAD, lua.globals().get::<Function>("load")?)?;
     library::variadic::install(lua, state)?;

@@ -1,6 +1,7 @@
 //! The text of a script, its SHA1, and the flags in its first line.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use annulet_resp::Error;
@@ -55,6 +56,32 @@ pub struct ScriptFlags {
     pub allow_cross_slot_keys: bool,
 }
 
+impl ScriptFlags {
+    /// Returns the declared flags with these names, of which empty ones are skipped; `None` if one is unknown.
+    pub fn of_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<Self> {
+        let mut flags = Self { are_declared: true, ..Self::default() };
+        for name in names.filter(|name| !name.is_empty()) {
+            *flag_of(&mut flags, name).ok()? = true;
+        }
+        Some(flags)
+    }
+
+    /// Returns the names of the flags that are set.
+    pub fn names(mut self) -> Vec<&'static str> {
+        self.by_name().into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
+    }
+
+    fn by_name(&mut self) -> [(&'static str, &mut bool); 5] {
+        [
+            ("no-writes", &mut self.no_writes),
+            ("allow-oom", &mut self.allow_oom),
+            ("allow-stale", &mut self.allow_stale),
+            ("no-cluster", &mut self.no_cluster),
+            ("allow-cross-slot-keys", &mut self.allow_cross_slot_keys),
+        ]
+    }
+}
+
 /// A run that computes for longer is a long one, in microseconds.
 const SHORT_MICROS_MAX: u64 = 4_000;
 /// Number of runs after a long one that are expected to be long, too.
@@ -63,7 +90,9 @@ const EXPECTED_AFTER_LONG: u32 = 16;
 /// A script whose first line is valid; its Lua is not checked. Threads share it, and each compiles it.
 #[derive(Debug)]
 pub struct Script {
-    text: Box<[u8]>,
+    text: Arc<[u8]>,
+    /// If the text is that of a library, the function to call; empty while the library is loaded.
+    function: Option<Box<str>>,
     /// Where the Lua begins: at the end of the line with the flags, so that lines are counted from 1.
     body_start: usize,
     sha1: Sha1,
@@ -87,11 +116,40 @@ impl Script {
         };
         Ok(Self {
             text: text.into(),
+            function: None,
             body_start,
             sha1: Sha1::of(text),
             flags,
             on_trial: AtomicU32::new(0),
         })
+    }
+
+    /// Returns the script that loads a library, whose Lua begins at `body_start`.
+    pub(crate) fn of_library(code: &[u8], body_start: usize) -> Self {
+        Self {
+            text: code.into(),
+            function: Some("".into()),
+            body_start,
+            sha1: Sha1::of(code),
+            flags: ScriptFlags::default(),
+            on_trial: AtomicU32::new(0),
+        }
+    }
+
+    /// Returns the script that calls a function of this library. Both share the text and its compiled form.
+    pub(crate) fn for_function(&self, name: &str, flags: ScriptFlags) -> Self {
+        Self {
+            text: Arc::clone(&self.text),
+            function: Some(name.into()),
+            flags,
+            on_trial: AtomicU32::new(0),
+            ..*self
+        }
+    }
+
+    /// Returns the name of the function to call, if the text is that of a library.
+    pub(crate) fn function(&self) -> Option<&str> {
+        self.function.as_deref()
     }
 
     /// Returns the whole text of the script.
@@ -154,14 +212,9 @@ fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), Error> {
 }
 
 fn flag_of<'f>(flags: &'f mut ScriptFlags, name: &str) -> Result<&'f mut bool, Error> {
-    match name {
-        "no-writes" => Ok(&mut flags.no_writes),
-        "allow-oom" => Ok(&mut flags.allow_oom),
-        "allow-stale" => Ok(&mut flags.allow_stale),
-        "no-cluster" => Ok(&mut flags.no_cluster),
-        "allow-cross-slot-keys" => Ok(&mut flags.allow_cross_slot_keys),
-        _ => Err(error(format!("Unexpected flag in script shebang: {name}"))),
-    }
+    let flag =
+        flags.by_name().into_iter().find_map(|(known, flag)| (known == name).then_some(flag));
+    flag.ok_or_else(|| error(format!("Unexpected flag in script shebang: {name}")))
 }
 
 /// Returns an error reply with the code `ERR`.

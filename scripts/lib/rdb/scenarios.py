@@ -166,16 +166,48 @@ def cluster_import(setup):
         process = setup.follow(nodes[1].url.replace("//", "//copy:pass@"))
         goal = sum(sent) + setup.scale * 2
         process.wait_for("keep up", lambda: sum(sent) > goal, PATIENCE_S)
+    for result in (1, 2):
+        for node in nodes:
+            node.query("FUNCTION", "LOAD", "REPLACE", library("f", result))
     finish(process)
     keys = data.assert_equal(ports, setup.ports["sharded"], is_exact=False)
     for node in nodes:
         node.query("SAVE")
     setup.run("restore", *(node.rdb for node in nodes), "--keyspace", "unsharded")
     data.assert_equal(ports, setup.ports["unsharded"])
+    expect(setup.connect().query("FCALL", "f", 0), 2)
     process = setup.follow(nodes[0].url, "--flush")
     nodes[0].query("CLUSTER", "SETSLOT", 1, "MIGRATING", nodes[1].query("CLUSTER", "MYID"))
     finish(process, "must not reshard")
     return f"{keys} keys"
+
+
+def library(name, result):
+    return f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
+
+
+def functions(setup):
+    """Libraries are imported, followed, backed up and restored. Those that only annulet has are kept."""
+    def results(server):
+        return {it[1].decode(): server.query("FCALL", it[1], 0) for it in server.query("FUNCTION", "LIST")}
+
+    source, target = setup.redis(), setup.connect()
+    source.pipeline([["SET", "k", 1], *(["FUNCTION", "LOAD", library(name, 1)] for name in "abc")])
+    target.pipeline([["FUNCTION", "LOAD", library(name, 0)] for name in ("a", "own")])
+    setup.run("import", source.url, fails_with=["'a' already exists", "--flush"])
+    expect((results(target), target.query("DBSIZE")), ({"a": 0, "own": 0}, 0))
+    process, payload = setup.follow(source.url, "--flush"), source.query("FUNCTION", "DUMP")
+    expect(results(target), {"a": 1, "b": 1, "c": 1, "own": 0})
+    source.query("FUNCTION", "FLUSH")
+    until("the libraries are deleted", lambda: len(target.query("FUNCTION", "LIST")) == 1)
+    source.pipeline([["FUNCTION", "RESTORE", payload], ["FUNCTION", "DELETE", "c"], ["FUNCTION", "LOAD", "REPLACE", library("b", 2)]])
+    finish(process)
+    setup.run("backup", "dump.rdb")
+    target.query("FUNCTION", "FLUSH")
+    setup.clear()
+    setup.run("restore", "dump.rdb")
+    for server in (target, setup.redis("--dir", setup.folder)):
+        expect(results(server), {"a": 1, "b": 2, "own": 0})
 
 
 def refusals(setup):
@@ -197,7 +229,7 @@ def refusals(setup):
     setup.run("import", source.url, "--flush", fails_with=["is a replica"])
     source.query("REPLICAOF", "NO", "ONE")
     named = ["name=library", "'high' of database 17", "'ambiguous'"]
-    source.pipeline([["FUNCTION", "LOAD", "#!lua name=library\nredis.register_function('f', function() end)"],
+    source.pipeline([["FUNCTION", "LOAD", "#!lua name=library\nredis.register_function('f', function() end)" + " " * MIB],
                      ["SET", "ambiguous", 1, "PXAT", 65 * 10**12], ["SELECT", 17], ["SET", "high", 1], ["SELECT", 0]])
     if setup.server == "redis":
         named += ["'vectors' of database 0: its type 'vectorset'", "'released'", "XADD IDMP"]
@@ -229,11 +261,12 @@ def failed_imports(setup):
     source, target = setup.redis("--repl-backlog-size", "16kb"), setup.connect()
     source.pipeline([["SET", "a", 1, "PXAT", data.FAR_MS], ["SET", "b", 1]])
     for command, errors in [(["COPY", "b", "c"], ["`COPY b ...`", "--keyspace unsharded"]), (["SWAPDB", 1, 2], ["`SWAPDB 1 ...`"]),
-                            (["FUNCTION", "FLUSH"], ["no functions"])]:
+                            (["FUNCTION", "LOAD", library("long", " " * MIB)], ["768 KiB"])]:
         process = setup.follow(source.url, "--flush")
         source.query(*command)
         ended(process, *errors, "incomplete copy")
         expect(target.query("PEXPIRETIME", "a"), data.FAR_MS)
+    source.query("FUNCTION", "FLUSH")
     process = setup.follow(source.url, "--flush")
     target.query("DEL", "b")
     finish(process, "should have 3 keys and has 2")
@@ -486,5 +519,5 @@ def large_data(setup):
     return "peak memory with 300 MiB of keys: " + ", ".join(figures)
 
 
-SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, refusals, consistent_backup]
+SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import, failover_during_backup, large_data]

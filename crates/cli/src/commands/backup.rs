@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use annulet_client::Value;
-use annulet_commands::{RdbDialect, RdbEncoder, printable};
+use annulet_commands::{RdbDialect, RdbEncoder, printable, read_libraries};
 use annulet_net::{clock, random};
 use annulet_ring::{SLOT_COUNT, Slot};
 use annulet_store::{DATABASES, DumpDecoder};
@@ -17,7 +17,9 @@ use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::args::{BackupArgs, KeyspaceName, ServerKind};
 use crate::transfer::loss::ResetEpochSum;
 use crate::transfer::target::Target;
-use crate::transfer::{BACKUP_ID_AUX_FIELD, KEYSPACE_AUX_FIELD, StopRequest, unsharded_file};
+use crate::transfer::{
+    BACKUP_ID_AUX_FIELD, KEYSPACE_AUX_FIELD, StopRequest, functions, unsharded_file,
+};
 
 /// The number of slots whose first chunks are requested together.
 const PIPELINE_SLOTS: usize = 32;
@@ -45,7 +47,7 @@ pub(crate) async fn run(args: &BackupArgs) -> CliResult {
         stop.remove_on_exit(file.output.get_ref().path());
         files.push(file);
     }
-    let mut first_resets = None;
+    let (mut first_resets, mut first_libraries) = (None, None);
     for file in &mut files {
         let written = async {
             let mut target = Target::connect(&args.node, file.keyspace).await?;
@@ -53,6 +55,12 @@ pub(crate) async fn run(args: &BackupArgs) -> CliResult {
                 Some(resets) => resets,
                 None => first_resets.insert(ResetEpochSum::read(&mut target).await?),
             };
+            // Both files get the same libraries, so that each can be loaded alone.
+            let libraries = match &first_libraries {
+                Some(libraries) => libraries,
+                None => first_libraries.insert(functions::dump(&mut target).await?),
+            };
+            file.write_libraries(libraries)?;
             file.write_keyspace(&mut target, &stop).await?;
             resets.check(&mut target).await?;
             file.finish().map_err(|error| cannot_write(&file.path, &error))
@@ -163,6 +171,16 @@ impl BackupFile {
     fn append(&mut self, bytes: &[u8]) -> CliResult {
         self.written.bytes += bytes.len() as u64;
         self.output.write_all(bytes).map_err(|error| cannot_write(&self.path, &error))
+    }
+
+    /// Writes the libraries in a payload of FUNCTION DUMP.
+    fn write_libraries(&mut self, payload: &[u8]) -> CliResult {
+        let failed = |error| CliError::Failed(format!("cannot read the functions: {error}"));
+        for code in read_libraries(payload).map_err(failed)? {
+            let record = self.written.encoder.library(&code);
+            self.append(&record)?;
+        }
+        Ok(())
     }
 
     async fn write_keyspace(&mut self, target: &mut Target, stop: &StopRequest) -> CliResult {

@@ -82,7 +82,7 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
         upstreams.push(Upstream::start(source).await?);
     }
     let snapshots = download(&mut upstreams, stop).await?;
-    let report = load::check_all(&snapshots, args.load.skip_unsupported, stop)?;
+    let mut report = load::check_all(&snapshots, args.load.skip_unsupported, stop)?;
     if !report.skipped_keys.is_complete() {
         let text = "too many keys are skipped to recognize later writes to them, so nothing was changed; delete them at the source";
         return Err(CliError::Failed(text.to_owned()));
@@ -90,6 +90,7 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     // A new connection, since the download may take longer than the node's `timeout`.
     let (mut target, progress) = (Target::connect(node, keyspace).await?, ProgressReporter::new());
     report.check_capacity(LossCounters::read(node, &mut target).await?.capacity_bytes)?;
+    report.libraries.write(&mut target, args.load.flush).await?;
     let mut import = Import {
         args,
         stop,
@@ -215,6 +216,9 @@ impl Import<'_> {
             last_rounds += u32::from(is_last);
             match self.round().await? {
                 Ok(counts) => {
+                    if is_last || self.report.libraries.is_ready() {
+                        self.report.libraries.write(&mut self.target, self.args.load.flush).await?;
+                    }
                     self.copied_at = began;
                     self.show_lag("");
                     if is_last || began >= checked_at + CHECK_INTERVAL_MS {
@@ -353,7 +357,11 @@ impl Import<'_> {
                 return Err(refused("the cluster must not reshard during an import"));
             }
             b"FLUSHALL" => Ok(0),
-            b"FUNCTION" => Err("annulet has no functions"),
+            b"FUNCTION" => {
+                self.report.libraries.replay(address, &words).map_err(|reason| refused(&reason))?;
+                self.client_writes += 1;
+                return Ok(true);
+            }
             _ if name.contains(&b'.') || VECTOR_SET_WRITES.contains(&&*name) => {
                 self.report.has_skipped_keys = true;
                 Err("it belongs to a module")

@@ -24,13 +24,18 @@ pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
         }
         jobs.push((keyspace, files));
     }
-    let (node, mut unsupported) = (&args.load.node, 0);
+    let (node, mut unsupported, mut libraries) = (&args.load.node, 0, Vec::new());
     for (keyspace, files) in &jobs {
         let report = load::check_all(files, args.load.skip_unsupported, &stop)?;
         // A new connection, since the check may take longer than the node's `timeout`.
         let mut target = Target::connect(node, *keyspace).await?;
         report.check_capacity(LossCounters::read(node, &mut target).await?.capacity_bytes)?;
+        report.libraries.check(&mut target, args.load.flush).await?;
+        libraries.push((*keyspace, report.libraries));
         unsupported += report.unsupported;
+    }
+    for (keyspace, mut libraries) in libraries {
+        libraries.write(&mut Target::connect(node, keyspace).await?, args.load.flush).await?;
     }
     let (mut lines, mut earlier) = (Vec::<String>::new(), None::<(LossCounters, KeyspaceName)>);
     for (keyspace, files) in jobs {

@@ -44,10 +44,10 @@ pub(crate) struct BackupArgs {
 /// Options of the commands that fill a keyspace.
 #[derive(Debug, Args)]
 pub(crate) struct LoadArgs {
-    /// Delete all keys of the keyspace first; without this it must be empty
+    /// Delete all keys of the keyspace first, and replace function libraries of the same name; without this the keyspace must be empty
     #[arg(long)]
     pub(crate) flush: bool,
-    /// List what annulet cannot hold, such as functions and keys of modules, and go on without it
+    /// List what annulet cannot hold, such as keys of modules, and go on without it
     #[arg(long)]
     pub(crate) skip_unsupported: bool,
     #[command(flatten)]

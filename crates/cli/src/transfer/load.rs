@@ -9,6 +9,7 @@ use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent
 use annulet_net::clock;
 use annulet_store::DATABASES;
 
+use super::functions::SourceLibraries;
 use super::skipped_keys::SkippedKeys;
 use super::target::{KeyCounts, Target};
 use super::{StopRequest, deadlines};
@@ -41,6 +42,7 @@ pub(crate) struct CheckReport {
     pub(crate) has_skipped_keys: bool,
     /// The skipped keys that do not belong to modules.
     pub(crate) skipped_keys: SkippedKeys,
+    pub(crate) libraries: SourceLibraries,
     /// A lower bound of the memory that the other keys take, in bytes.
     memory_bytes_min: u64,
 }
@@ -122,6 +124,10 @@ impl RdbFile {
         while let Some(record) = pass.next(stop)? {
             let description = match record {
                 RdbRecord::Auxiliary { .. } => continue,
+                RdbRecord::Library(code) => match report.libraries.add(&self.name, &code) {
+                    Ok(()) => continue,
+                    Err(description) => description,
+                },
                 RdbRecord::Unsupported { description, is_key } => {
                     report.has_skipped_keys |= is_key;
                     description

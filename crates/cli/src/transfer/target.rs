@@ -141,7 +141,12 @@ impl Target {
     /// Runs a command without arguments after the queued ones, and returns its reply.
     pub(crate) async fn call(&mut self, db: u8, name: &str) -> CliResult<Value> {
         self.select(db);
-        self.queue.push(vec![name.into()]);
+        self.call_words(&[name.as_bytes()]).await
+    }
+
+    /// Runs a command after the queued ones, and returns its reply.
+    pub(crate) async fn call_words(&mut self, words: &[&[u8]]) -> CliResult<Value> {
+        self.queue.push(words.iter().map(|word| word.to_vec()).collect());
         Ok(self.send_queue().await?.pop().unwrap_or(Value::Null))
     }
 

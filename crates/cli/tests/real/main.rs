@@ -32,6 +32,7 @@ mod error_replies;
 mod etcd;
 mod failover;
 mod forwarding;
+mod functions;
 mod half_open_connections;
 mod hash_migration;
 mod join;

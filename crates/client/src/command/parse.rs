@@ -76,6 +76,10 @@ impl Command {
         let is_pubsub =
             || matches!(known.name.split('|').next(), Some("publish" | "spublish" | "pubsub"));
         let target = match (known.route, slot) {
+            // A cluster port takes a repeated change of functions for a success, and shows only its own running function.
+            (Route::Anywhere, _) if known.name.starts_with("function") && has_sharded_port() => {
+                Target::Any(Port::Sharded)
+            }
             (Route::Anywhere, _) if !is_pubsub() => Target::Any(Port::Cluster),
             // FLUSHALL may have run in part when it gets TRYAGAIN, after which requests on a slot are retried.
             (Route::Whole, Some(_)) if known.name == "flushall" => Target::Any(Port::Cluster),

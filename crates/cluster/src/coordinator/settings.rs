@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
-use crate::settings::{ACL, ACL_CONFLICT, ACL_WATCHERS, DEFAULT, is_sensitive};
+use crate::settings::{ACL, ACL_WATCHERS, DEFAULT, FUNCTIONS, VERSION_CONFLICT, is_sensitive};
 
 /// The largest number of changes that may wait until decisions are allowed.
 const PENDING_SETTINGS_MAX: usize = 256;
@@ -15,7 +15,7 @@ pub(super) struct PendingSettingsChange {
     link: LinkId,
     number: u64,
     settings: BTreeMap<String, String>,
-    acl_version: u64,
+    base_version: u64,
 }
 
 impl Coordinator {
@@ -26,14 +26,14 @@ impl Coordinator {
         link: LinkId,
         number: u64,
         settings: BTreeMap<String, String>,
-        acl_version: u64,
+        base_version: u64,
     ) {
         if self.pending_settings.len() < PENDING_SETTINGS_MAX {
             return self.pending_settings.push(PendingSettingsChange {
                 link,
                 number,
                 settings,
-                acl_version,
+                base_version,
             });
         }
         let refused = Some("too many configuration changes are pending; try again".to_owned());
@@ -49,19 +49,25 @@ impl Coordinator {
         {
             return;
         }
-        for PendingSettingsChange { link, number, settings, acl_version } in
+        for PendingSettingsChange { link, number, settings, base_version } in
             std::mem::take(&mut self.pending_settings)
         {
             // A client whose node has lost its link has been told that the outcome is unknown.
             if !self.links.contains_key(&link) {
                 continue;
             }
+            let is_outdated =
+                |name| settings.contains_key(name) && base_version < self.settings.version_of(name);
             let refused = match &stale_store_reason {
                 Some(reason) => Some(reason.clone()),
-                None if settings.contains_key(ACL)
-                    && acl_version < self.settings.version_of(ACL) =>
+                None if [ACL, FUNCTIONS].into_iter().any(is_outdated) => {
+                    Some(VERSION_CONFLICT.to_owned())
+                }
+                // Cluster clients repeat a change of functions on every node.
+                None if settings.keys().eq([FUNCTIONS])
+                    && self.settings.get(FUNCTIONS) == Some(&settings[FUNCTIONS]) =>
                 {
-                    Some(ACL_CONFLICT.to_owned())
+                    None
                 }
                 None => self.change(settings).err(),
             };

@@ -56,7 +56,7 @@ struct LeaveBody {
 struct ConfigChangeBody {
     number: u64,
     settings: BTreeMap<String, String>,
-    acl_version: u64,
+    base_version: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -148,8 +148,8 @@ impl ToNameNode {
                 ("REMOVE_REPLICA", json(&RemoveReplicaBody { replica, slots, reason }))
             }
             Self::Leave { stay } => ("LEAVE", json(&LeaveBody { stay })),
-            Self::Change { number, settings, acl_version } => {
-                ("CHANGE", json(&ConfigChangeBody { number, settings, acl_version }))
+            Self::Change { number, settings, base_version } => {
+                ("CHANGE", json(&ConfigChangeBody { number, settings, base_version }))
             }
             Self::RestoredCopies { slots } => ("RESTORED_COPIES", json(&SlotsBody { slots })),
         }
@@ -184,8 +184,8 @@ impl ToNameNode {
             }
             b"LEAVE" => Self::Leave { stay: parse::<LeaveBody>(verb, body)?.stay },
             b"CHANGE" => {
-                let ConfigChangeBody { number, settings, acl_version } = parse(verb, body)?;
-                Self::Change { number, settings, acl_version }
+                let ConfigChangeBody { number, settings, base_version } = parse(verb, body)?;
+                Self::Change { number, settings, base_version }
             }
             b"RESTORED_COPIES" => {
                 Self::RestoredCopies { slots: parse::<SlotsBody>(verb, body)?.slots }

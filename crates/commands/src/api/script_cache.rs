@@ -10,6 +10,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use annulet_resp::Error;
 use annulet_scripting::{Script, Sha1};
 
+use crate::api::functions::FunctionLibraries;
+
 /// Most memory of loaded scripts, in bytes; above it SCRIPT LOAD is refused.
 const LOADED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Most memory of evictable scripts, in bytes.
@@ -19,10 +21,11 @@ const EVICTABLE_MAX: usize = 500;
 /// Memory of a cached script besides its text, in bytes.
 const OVERHEAD_BYTES: usize = 200;
 
-/// The scripts that a node knows, by their SHA1.
+/// The scripts that a node knows, by their SHA1, and its copy of the function libraries.
 #[derive(Debug, Default)]
 pub struct ScriptCache {
     state: RwLock<CacheState>,
+    functions: RwLock<Arc<FunctionLibraries>>,
 }
 
 /// A script in a [`ScriptCache`]. It is not evicted while a clone of `script` exists.
@@ -128,6 +131,16 @@ impl ScriptCache {
     pub fn flush(&self) {
         let mut state = self.write();
         *state = CacheState { sequence: state.sequence, ..CacheState::default() };
+    }
+
+    /// Returns the function libraries, which are neither evicted nor flushed with the scripts.
+    pub fn functions(&self) -> Arc<FunctionLibraries> {
+        Arc::clone(&self.functions.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Replaces the function libraries. Running functions keep their code.
+    pub fn set_functions(&self, libraries: FunctionLibraries) {
+        *self.functions.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(libraries);
     }
 
     fn read(&self) -> RwLockReadGuard<'_, CacheState> {

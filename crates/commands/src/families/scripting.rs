@@ -1,6 +1,8 @@
-//! Commands on Lua scripts.
+//! Commands on Lua scripts and functions.
 
 pub(crate) mod eval;
+pub(crate) mod fcall;
+pub(crate) mod function;
 pub(crate) mod script;
 
 use crate::api::spec::Spec;
@@ -15,6 +17,18 @@ pub(crate) const ROWS: &[&Spec] = &[
     &eval::EVALSHA,
     &eval::EVALSHA_RO,
     &eval::EVAL_RO,
+    &fcall::FCALL,
+    &fcall::FCALL_RO,
+    &function::FUNCTION,
+    &function::DELETE,
+    &function::DUMP,
+    &function::FLUSH,
+    &function::HELP,
+    &function::KILL,
+    &function::LIST,
+    &function::LOAD,
+    &function::RESTORE,
+    &function::STATS,
     &script::SCRIPT,
     &script::EXISTS,
     &script::FLUSH,

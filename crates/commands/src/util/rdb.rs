@@ -11,6 +11,7 @@
 mod compact_encodings;
 mod file_read;
 mod file_write;
+mod libraries;
 mod read;
 mod reader;
 mod restore_plan;
@@ -25,6 +26,8 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use file_read::{RdbError, RdbKey, RdbReader, RdbRecord, has_idempotent_ids, printable};
 pub use file_write::{RdbDialect, RdbEncoder};
+pub use libraries::read_libraries;
+pub(crate) use libraries::write_libraries;
 pub(crate) use read::{DecodedValue, read};
 pub use restore_plan::{CommandArgs, RestorePlan};
 pub(crate) use write::write;

@@ -1,11 +1,12 @@
 //! Watches over a script or a transaction: decides when it is rolled back, and keeps its messages and statistics until it commits.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{
-    CommandTable, Context, Denial, LogLevel, NestedProgress, Outcome, PubSubMessage, ScriptCache,
-    Spec, Supervisor,
+    CommandTable, Context, Denial, FunctionLibraries, LogLevel, NestedProgress, Outcome,
+    PubSubMessage, ScriptCache, Spec, Supervisor,
 };
 use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
@@ -43,6 +44,8 @@ struct NodeSupervisor<'a> {
     began_cpu_micros: u64,
     began_unix_micros: u64,
     pending: RefCell<PendingEffects>,
+    /// The libraries at the first FCALL.
+    functions: OnceCell<Arc<FunctionLibraries>>,
 }
 
 /// What is kept until the script or the transaction ends.
@@ -73,6 +76,7 @@ pub(super) fn run(
         began_cpu_micros: recent_cpu_micros(),
         began_unix_micros: clock::unix_micros(),
         pending: RefCell::default(),
+        functions: OnceCell::new(),
     };
     let outcome = context.atomically(&CommandTable, &supervisor, |context| {
         annulet_commands::run(context, call.spec, call.args, reply)?;
@@ -131,6 +135,14 @@ impl Drop for NodeSupervisor<'_> {
 impl Supervisor for NodeSupervisor<'_> {
     fn scripts(&self) -> &ScriptCache {
         &self.node.scripts
+    }
+
+    fn functions(&self) -> Arc<FunctionLibraries> {
+        Arc::clone(self.functions.get_or_init(|| self.node.scripts.functions()))
+    }
+
+    fn note_fcall(&self, request: Option<Args<'_>>) {
+        self.offloaded.inspect(|it| it.note_fcall(request));
     }
 
     fn is_out_of_memory(&self) -> bool {

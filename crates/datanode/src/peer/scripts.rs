@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use super::{PeerLinks, PeerResponse, PendingResponse, exchange};
 use crate::exec::call::{NotRun, OwnedCall, Slots};
 use crate::exec::offload;
+use crate::state::busy_slots::KillScope;
 use crate::state::node::Node;
 use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
@@ -53,7 +54,17 @@ pub(crate) fn answer(node: &Node, frame: Args<'_>) -> Option<PartialResult> {
     match frame.get(2)? {
         b"STORE" => drop(store(node, frame.get(3)?)),
         b"FLUSH" => node.scripts.flush(),
-        b"KILL" => answer.count = kill(node, frame.get(3)? == b"1", number(frame.get(4)?)?) as i64,
+        b"KILL" => {
+            answer.count =
+                kill(node, KillScope::of_number(number(frame.get(3)?)?)?, number(frame.get(4)?)?)
+                    as i64
+        }
+        b"RUNNING" => {
+            if let Some(running) = node.busy.running_function() {
+                running.request.as_args().iter().for_each(|word| answer.push(word));
+                answer.count = running.duration_ms;
+            }
+        }
         b"GET" => {
             let find = |word| node.scripts.find(Sha1::from_hex(word)?);
             frame.iter().skip(3).filter_map(find).for_each(|cached| answer.push(&encode(&cached)));
@@ -87,9 +98,9 @@ pub(crate) async fn broadcast(
     answers
 }
 
-/// Runs SCRIPT KILL on this node, which the client has sent `waited_ms` ago.
-pub(crate) fn kill(node: &Node, is_forced: bool, waited_ms: u64) -> KillOutcome {
-    node.busy.kill_scripts(is_forced, waited_ms, node.busy_reply_threshold_ms.load(Relaxed))
+/// Runs SCRIPT KILL or FUNCTION KILL on this node, which the client has sent `waited_ms` ago.
+pub(crate) fn kill(node: &Node, scope: KillScope, waited_ms: u64) -> KillOutcome {
+    node.busy.kill_scripts(scope, waited_ms, node.busy_reply_threshold_ms.load(Relaxed))
 }
 
 /// Fetches the scripts that a command names and this node lacks, then [offloads](offload::run) the command.

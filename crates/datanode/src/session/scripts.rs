@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_commands::{KillOutcome, ScriptSource, Sha1, Spec, compile_script};
+use annulet_commands::{FunctionChange, KillOutcome, ScriptSource, Sha1, Spec, compile_script};
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
 use super::connection_state::{ConnectionState, Request};
-use super::keyless;
+use super::{functions, keyless};
 use crate::peer::scripts;
+use crate::state::busy_slots::KillScope;
 use crate::state::node::Node;
 use crate::util::notify::Cancellation;
 
@@ -29,7 +30,7 @@ pub(super) fn cache(node: &Node, request: Request<'_>) {
     }
 }
 
-/// Runs a subcommand of SCRIPT on the whole cluster, as part of the barrier command. Returns its reply.
+/// Runs a subcommand of SCRIPT or FUNCTION on the whole cluster, as part of the barrier command. Returns its reply.
 pub(super) async fn run(
     shared: &ConnectionState,
     spec: &'static Spec,
@@ -37,15 +38,20 @@ pub(super) async fn run(
 ) -> Result<BytesMut, Error> {
     let (node, worker) = (&shared.node, &shared.worker);
     match spec.name {
-        "script|kill" => {
-            let (is_forced, sent_ms) =
-                (annulet_commands::is_kill_forced(args)?, clock::boot_millis());
+        _ if FunctionChange::is_made_by(spec) => functions::change(shared, spec, args).await,
+        "function|stats" => Ok(functions::stats(shared).await),
+        "script|kill" | "function|kill" => {
+            let scope = match spec.name {
+                "function|kill" => KillScope::Functions,
+                _ if annulet_commands::is_kill_forced(args)? => KillScope::Forced,
+                _ => KillScope::Scripts,
+            };
+            let sent_ms = clock::boot_millis();
             loop {
                 // The clocks count whole milliseconds, and may differ by some.
                 let waited_ms = (clock::boot_millis() - sent_ms).saturating_sub(KILL_POLL_MS);
-                let words =
-                    ["KILL".to_owned(), u8::from(is_forced).to_string(), waited_ms.to_string()];
-                let local = scripts::kill(node, is_forced, waited_ms);
+                let words = ["KILL".to_owned(), (scope as u8).to_string(), waited_ms.to_string()];
+                let local = scripts::kill(node, scope, waited_ms);
                 let others =
                     scripts::broadcast(node, worker, &words.each_ref().map(String::as_bytes)).await;
                 match others

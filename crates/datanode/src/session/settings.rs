@@ -1,9 +1,9 @@
-//! Changes settings or users of the whole cluster for a client.
+//! Changes settings, users or functions of the whole cluster for a client.
 
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_cluster::settings::ACL;
+use annulet_cluster::settings::{ACL, FUNCTIONS};
 use annulet_net::clock;
 use annulet_resp::{Error, write_request};
 
@@ -18,13 +18,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a node has for one answer, in milliseconds.
 const ROUND_MS: u64 = 500;
 
-/// Has the NameNode store a change. Users and the fsync policy then hold on every member, because the client's next step may rely
+/// Has the NameNode store a change. Users, functions and the fsync policy then hold on every member, because the client's next step may rely
 /// on them anywhere.
 pub(super) async fn change(
     shared: &ConnectionState,
     change: ConfigChange,
 ) -> Result<ChangeOutcome, Error> {
-    let needs_confirmation = change.sets("fsync") || change.sets(ACL);
+    let needs_confirmation = change.sets("fsync") || change.sets(ACL) || change.sets(FUNCTIONS);
     let outcome = change_cluster(&shared.node, change).await?;
     if needs_confirmation && outcome == ChangeOutcome::Applied {
         await_members(shared).await?;

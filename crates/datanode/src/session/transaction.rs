@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use annulet_commands::{
-    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, Group, Mode, PubSub, Run,
-    ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart, check_in_transaction,
-    check_nested_flushall, cross_database_error, exec_abort, is_script_flush, no_script, resolve,
-    with_permissions,
+    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, FunctionChange, Group, Mode, PubSub,
+    Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart, check_in_transaction,
+    check_nested_flushall, cross_database_error, exec_abort, is_fcall, is_script_flush, no_script,
+    resolve, with_permissions,
 };
 use annulet_resp::{Error, OwnedArgs, Reply, Version, write_request};
 use annulet_ring::Slot;
@@ -55,6 +55,8 @@ pub(super) struct TransactionQueue {
     new_scripts: BTreeMap<Sha1, Vec<u8>>,
     /// Whether SCRIPT FLUSH is among the commands.
     flushes_scripts: bool,
+    /// Whether a command changes function libraries, which happens after all commands on keys.
+    changes_functions: bool,
     /// Whether a scripting command is among the commands.
     has_scripts: bool,
     /// Whether the user has changed since the commands were checked.
@@ -104,6 +106,11 @@ impl TransactionQueue {
     ) -> Result<QueuedCommand, Error> {
         let (Request { spec, args, .. }, cache) = (request, &shared.node.scripts);
         self.has_scripts = true;
+        self.changes_functions |= FunctionChange::is_made_by(spec);
+        if self.changes_functions && is_fcall(spec) {
+            let text = "ERR FCALL cannot follow a change of functions in a transaction; send FUNCTION before MULTI";
+            return Err(Error::Other(text.to_owned()));
+        }
         let loaded = (spec.name == "script|load").then(|| ScriptSource::Text(args.at(2)));
         match ScriptSource::of(spec, args).or(loaded) {
             Some(ScriptSource::Text(text)) => {

@@ -126,6 +126,8 @@ impl Node {
         stats::add(&self.stats.departed_members, departed as u64);
         self.replication.grants.lock().fence_departed(former, &members);
         self.replication.set_policy(view.replication());
+        // Before any slot opens, because forwarded calls do not wait for the view.
+        settings::apply_functions(self, view.settings());
         let mut effects = Vec::new();
         let mut dropped = Vec::new();
         for change in &topology.slots {

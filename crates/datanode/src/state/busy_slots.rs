@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use annulet_commands::{KillOutcome, NestedProgress};
+use annulet_commands::{KillOutcome, NestedProgress, RunningFunction, command_name};
 use annulet_net::clock;
-use annulet_resp::Error;
+use annulet_resp::{Args, Error, OwnedArgs};
 use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db, OwnedEntries};
 use parking_lot::Mutex;
@@ -32,6 +32,9 @@ const MIGRATION_PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::fro
 const SHUTDOWN_GRACE_MS: u64 = 5_000;
 /// Time in which the temporary memory of a script is freed, in milliseconds.
 const FREEING_MS: u64 = 5_000;
+/// FUNCTION STATS shows this many words of a request, and this many bytes of each.
+const SHOWN_WORDS_MAX: usize = 128;
+const SHOWN_WORD_BYTES_MAX: usize = 1024;
 
 /// Orders the slow commands of one slot. Holds the monotonic time in nanoseconds before which the next one does not begin.
 type OffloadQueue = Arc<tokio::sync::Mutex<u64>>;
@@ -75,6 +78,26 @@ pub(crate) struct OffloadedCall {
     is_awaited: AtomicBool,
     delays_migration: AtomicBool,
     stop: OnceLock<StopReason>,
+    /// The shortened request of the function that runs now.
+    fcall: Mutex<Option<OwnedArgs>>,
+}
+
+/// Which busy commands are killed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KillScope {
+    /// SCRIPT KILL: scripts and functions that have not written.
+    Scripts,
+    /// SCRIPT KILL FORCE: all scripts, functions and transactions.
+    Forced,
+    /// FUNCTION KILL: functions that have not written.
+    Functions,
+}
+
+impl KillScope {
+    /// Returns the scope with this number, which is what `as` makes of it.
+    pub(crate) fn of_number(number: u64) -> Option<Self> {
+        [Self::Scripts, Self::Forced, Self::Functions].into_iter().find(|it| *it as u64 == number)
+    }
 }
 
 /// Why a script or a transaction has to be rolled back.
@@ -104,6 +127,17 @@ impl OffloadedCall {
 
     pub(crate) fn stop_reason(&self) -> Option<StopReason> {
         self.stop.get().copied()
+    }
+
+    /// Notes the request of a function that begins, or with `None` that it has ended.
+    pub(crate) fn note_fcall(&self, request: Option<Args<'_>>) {
+        *self.fcall.lock() = request.map(|args| {
+            let words = [command_name(args)].into_iter().chain(args.iter().skip(1));
+            words
+                .take(SHOWN_WORDS_MAX)
+                .map(|it| &it[..it.len().min(SHOWN_WORD_BYTES_MAX)])
+                .collect()
+        });
     }
 
     /// After SCRIPT KILL, commands wait for the rollback instead of failing.
@@ -252,21 +286,36 @@ impl BusySlots {
         self.find(slot, is_irrelevant) == Some(true)
     }
 
+    /// Returns the offloaded function that has been running longest.
+    pub(crate) fn running_function(&self) -> Option<RunningFunction> {
+        let running = |Checkout { call, .. }: &Checkout| {
+            Some(RunningFunction {
+                request: call.fcall.lock().clone()?,
+                duration_ms: call.elapsed_ms().cast_signed(),
+            })
+        };
+        self.checkouts.lock().iter().filter_map(running).max_by_key(|it| it.duration_ms)
+    }
+
     /// Runs SCRIPT KILL, which was sent `waited_ms` ago, for the scripts that ran by then and have exceeded `threshold_ms`. One that
     /// writes just after this check is rolled back all the same. FORCE ends transactions, too.
     pub(crate) fn kill_scripts(
         &self,
-        is_forced: bool,
+        scope: KillScope,
         waited_ms: u64,
         threshold_ms: u64,
     ) -> KillOutcome {
         let kill = |Checkout { call, .. }: &Checkout| {
-            let is_meant = if is_forced { &call.can_roll_back } else { &call.is_in_script };
-            if !is_meant.load(Relaxed) || call.elapsed_ms() < waited_ms {
+            let is_meant = match scope {
+                KillScope::Scripts => call.is_in_script.load(Relaxed),
+                KillScope::Forced => call.can_roll_back.load(Relaxed),
+                KillScope::Functions => call.fcall.lock().is_some(),
+            };
+            if !is_meant || call.elapsed_ms() < waited_ms {
                 KillOutcome::NotBusy
             } else if call.elapsed_ms() < threshold_ms {
                 KillOutcome::BelowThreshold
-            } else if call.has_written.load(Relaxed) && !is_forced {
+            } else if call.has_written.load(Relaxed) && scope != KillScope::Forced {
                 KillOutcome::Unkillable
             } else {
                 call.stop.get_or_init(|| StopReason::Killed);

@@ -72,6 +72,8 @@ pub(crate) struct Node {
     pub(crate) is_protected: AtomicBool,
     /// The scripts that this node knows.
     pub(crate) scripts: ScriptCache,
+    /// Held by a client that changes function libraries, so that the code of one library is checked at a time.
+    pub(crate) function_change_lock: Arc<tokio::sync::Mutex<()>>,
     /// The setting `timeout`: seconds after which an idle client is closed; 0: never.
     pub(crate) idle_timeout_s: AtomicU32,
     /// The setting `busy-reply-threshold`: milliseconds after which commands on the slots of a script get `-BUSY`; 0: never.
@@ -181,6 +183,7 @@ impl Node {
             key_events: KeyEvents::default(),
             config_changes: PendingConfigChanges::default(),
             scripts: ScriptCache::default(),
+            function_change_lock: Arc::default(),
             current_config: Mutex::new(config.clone()),
             config,
             secret,

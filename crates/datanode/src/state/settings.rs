@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::replication::ReplicationPolicy;
-use annulet_cluster::settings::{DEFAULT, is_sensitive};
-use annulet_commands::{EventClass, EventClasses, Mode, Users};
+use annulet_cluster::settings::{DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, Settings, is_sensitive};
+use annulet_commands::{EventClass, EventClasses, FunctionLibraries, Mode, Users};
 use annulet_net::settings::{Setting, SettingsTable};
 use annulet_resp::Error;
 use annulet_store::DbKind;
@@ -120,19 +120,28 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
     Config::settings().iter().flat_map(rows).chain(node.view().replication().values()).collect()
 }
 
-/// The checked values of one CONFIG SET, or new users.
+/// The checked values of one CONFIG SET, or new users or functions.
 #[derive(Default)]
 pub(crate) struct ConfigChange {
     /// By the names of their settings.
     values: BTreeMap<String, String>,
-    /// The version of the users from which new ones were derived.
-    acl_version: u64,
+    /// The version of the users or functions from which new ones were derived.
+    base_version: u64,
 }
 
 impl ConfigChange {
     /// Returns the change that replaces the users of the cluster.
     pub(crate) fn of_users(users: &Users) -> Self {
-        Self { values: acl::to_settings(users), acl_version: users.version }
+        Self { values: acl::to_settings(users), base_version: users.version }
+    }
+
+    /// Returns the change that replaces the function libraries of the cluster.
+    pub(crate) fn of_functions(libraries: &FunctionLibraries) -> Self {
+        const { assert!(FunctionLibraries::BYTES_MAX <= FUNCTIONS_BYTES_MAX) };
+        Self {
+            values: [(FUNCTIONS.to_owned(), libraries.encode())].into(),
+            base_version: libraries.version,
+        }
     }
 
     /// Checks all new values that a client on a port of this mode has sent; changes nothing.
@@ -233,6 +242,21 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
             }
         }
     }
+}
+
+/// Adopts the function libraries in the cluster's settings. One call runs at a time.
+pub(super) fn apply_functions(node: &Node, settings: &Settings) {
+    let version = settings.version_of(FUNCTIONS);
+    if version == node.scripts.functions().version {
+        return;
+    }
+    let mut libraries = FunctionLibraries::decode(settings.get(FUNCTIONS).unwrap_or_default())
+        .unwrap_or_else(|| {
+            tracing::error!("cannot read the functions of the cluster; load them again");
+            FunctionLibraries::default()
+        });
+    libraries.version = version;
+    node.scripts.set_functions(libraries);
 }
 
 /// Parses a new value of a mutable setting into `config`, and returns the setting. [`DEFAULT`] is the value with which

@@ -2,10 +2,10 @@
 import random
 import time
 
-from . import acl, dump, lua, memory, scripts, watch
+from . import acl, dump, functions, lua, memory, scripts, watch
 from .comparison import Comparison
 
-ALL = {"scripts": scripts, "lua": lua, "watch": watch, "dump": dump, "memory": memory, "acl": acl}
+ALL = {"scripts": scripts, "lua": lua, "watch": watch, "dump": dump, "memory": memory, "acl": acl, "functions": functions}
 
 
 def run(servers, names, seed):

@@ -33,7 +33,7 @@ fn request(spec: &Spec, [first, second]: [&str; 2]) -> Vec<String> {
     words.into_iter().map(str::to_owned).collect()
 }
 
-/// Sends a request directly, in a transaction, in a script, and in a script in a transaction.
+/// Sends a request directly, in a transaction, and in a script and a function, both also in a transaction.
 fn assert_refused(client: &mut Client, spec: &Spec, request: &[String], reason: &str) {
     let assert_reason = |reply: Value, way: &str| {
         assert!(
@@ -51,12 +51,16 @@ fn assert_refused(client: &mut Client, spec: &Spec, request: &[String], reason: 
     if spec.flags.contains(Flags::NO_SCRIPT) {
         return;
     }
-    let script =
-        [&["EVAL", "return redis.call(unpack(ARGV))", "1", "{a}mine"].map(str::to_owned), request]
-            .concat();
-    assert_reason(client.call(&script), "in a script");
-    let mut replies = client.pipeline(&[vec!["MULTI".to_owned()], script, vec!["EXEC".to_owned()]]);
-    assert_reason(replies.remove(2).items().remove(0), "in a script in a transaction");
+    for [command, script] in [["EVAL", "return redis.call(unpack(ARGV))"], ["FCALL", "call"]] {
+        let script = [&[command, script, "1", "{a}mine"].map(str::to_owned), request].concat();
+        assert_reason(client.call(&script), &format!("in {command}"));
+        let mut replies =
+            client.pipeline(&[vec!["MULTI".to_owned()], script, vec!["EXEC".to_owned()]]);
+        assert_reason(
+            replies.remove(2).items().remove(0),
+            &format!("in {command} in a transaction"),
+        );
+    }
 }
 
 #[test]
@@ -69,6 +73,8 @@ fn every_command_is_refused_without_its_permission_and_nothing_changes() {
         assert_eq!(call(admin, "MSET {a}mine 5 {a}secret 5 {b}secret 5"), Value::ok());
     }
     let admin = &mut admins[0];
+    let code = "#!lua name=l\nredis.register_function('call', function(_, args) return redis.call(unpack(args)) end)";
+    assert_eq!(admin.call(&["FUNCTION", "LOAD", code]).text(), "l");
     assert_eq!(call(admin, "ACL SETUSER u on >pw"), Value::ok());
     // In each keyspace one node runs the command itself, and the other one would forward it.
     let mut clients =

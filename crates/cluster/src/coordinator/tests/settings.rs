@@ -10,7 +10,7 @@ pub(super) fn change(
 ) -> Option<Option<String>> {
     let text = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
     let settings = values.iter().map(text).collect();
-    world.send(name, ToNameNode::Change { number: 7, settings, acl_version: 0 });
+    world.send(name, ToNameNode::Change { number: 7, settings, base_version: 0 });
     answer(world, name)
 }
 

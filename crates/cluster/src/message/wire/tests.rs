@@ -120,7 +120,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
         ToNameNode::Leave { stay: true },
         ToNameNode::RestoredCopies { slots: SlotSet::from_iter(Slot::all().take(3)) },
         ToNameNode::Change {
-            acl_version: 3,
+            base_version: 3,
             number: u64::MAX,
             settings: BTreeMap::from([("maxclients".into(), "100".into())]),
         },

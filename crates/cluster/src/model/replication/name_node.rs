@@ -177,7 +177,7 @@ impl ModelNameNode {
             }
             Input::SetReplicas(count) => {
                 let settings = BTreeMap::from([("replicas".to_owned(), count.to_string())]);
-                self.receive(0, ToNameNode::Change { number: 1, settings, acl_version: 0 });
+                self.receive(0, ToNameNode::Change { number: 1, settings, base_version: 0 });
             }
         }
         self.step(Event::Tick);

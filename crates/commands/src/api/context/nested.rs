@@ -1,5 +1,7 @@
 //! Scripts and transactions: commands that run other commands, and commit or are rolled back as a whole.
 
+use std::sync::Arc;
+
 use annulet_resp::{Args, Error};
 use annulet_scripting::LogLevel;
 use annulet_store::Entries;
@@ -7,6 +9,7 @@ use annulet_store::Entries;
 use super::Context;
 use crate::api::acl::Denial;
 use crate::api::dispatcher::Dispatcher;
+use crate::api::functions::FunctionLibraries;
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::{ChannelKind, Outcome, Spec};
 
@@ -17,6 +20,14 @@ const RECORD_BYTES: usize = 64;
 pub trait Supervisor {
     /// Returns the script cache of the node.
     fn scripts(&self) -> &ScriptCache;
+
+    /// Returns the function libraries, which must stay the same throughout a transaction.
+    fn functions(&self) -> Arc<FunctionLibraries> {
+        self.scripts().functions()
+    }
+
+    /// Notes the request of a function that begins, or with `None` that it has ended.
+    fn note_fcall(&self, _request: Option<Args<'_>>) {}
 
     /// Returns whether the node was above its memory limit at the start, and could evict nothing.
     fn is_out_of_memory(&self) -> bool {

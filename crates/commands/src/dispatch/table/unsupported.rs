@@ -6,14 +6,11 @@ use annulet_resp::Error;
 const NAME_BYTES_MAX: usize = 32;
 
 /// Commands of Redis 7.2 that are not built yet. ACL rules may name them.
-const PLANNED: [&str; 12] = [
+const PLANNED: [&str; 9] = [
     "client|caching",
     "client|pause",
     "client|tracking",
     "client|unpause",
-    "fcall",
-    "fcall_ro",
-    "function",
     "latency|graph",
     "memory|doctor",
     "memory|malloc-stats",

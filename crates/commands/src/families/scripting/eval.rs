@@ -142,19 +142,27 @@ pub fn no_script() -> Error {
 /// # Errors
 /// When it is not Lua, or the compiler was cancelled.
 pub fn compile_script(text: &[u8], is_cancelled: impl Fn() -> bool) -> Outcome {
-    struct CompilerHost<F>(F);
-    impl<F: Fn() -> bool> Host for CompilerHost<F> {
-        fn call(&mut self, _: Args<'_>, _: &mut Reply<'_>) {}
-
-        fn must_stop(&mut self) -> Option<&'static str> {
-            self.0().then_some("cancelled")
-        }
-    }
     let script = Script::new(text)?;
-    with_engine(|engine| engine.compile(&script, &mut CompilerHost(is_cancelled)))
+    with_engine(|engine| {
+        engine.compile(&script, &mut CompilerHost(|| is_cancelled().then_some("cancelled")))
+    })
 }
 
-fn with_engine(act: impl FnOnce(&mut Engine) -> Outcome) -> Outcome {
+/// The host of Lua that runs no commands. Its function returns the reason to stop, if there is one.
+pub(super) struct CompilerHost<F>(pub(super) F);
+
+impl<F: Fn() -> Option<&'static str>> Host for CompilerHost<F> {
+    fn call(&mut self, _: Args<'_>, _: &mut Reply<'_>) {}
+
+    fn must_stop(&mut self) -> Option<&'static str> {
+        self.0()
+    }
+}
+
+/// Calls `act` with the engine of this thread.
+pub(super) fn with_engine<T>(
+    act: impl FnOnce(&mut Engine) -> Result<T, Error>,
+) -> Result<T, Error> {
     ENGINE.with_borrow_mut(|engine| {
         let engine = match engine {
             Some(engine) => engine,
@@ -190,20 +198,38 @@ fn run(
     reply: &mut Reply<'_>,
     (find, is_read_only): (Find, bool),
 ) -> Outcome {
+    let (keys, supervisor) = (key_count(args)?, cx.nested()?.supervisor);
+    let Some(script) = find(supervisor.scripts(), args.at(1))? else {
+        // Before a command is offloaded, its node fetches missing scripts from the other nodes.
+        cx.budget(Cost::Unknown)?;
+        return Err(no_script());
+    };
+    run_script(cx, (args, keys), reply, &script, is_read_only)
+}
+
+/// Returns the argument `numkeys` of a request.
+pub(super) fn key_count(args: Args<'_>) -> Result<usize, Error> {
     let other = |text: &str| Error::Other(text.to_owned());
     let keys = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
     let keys = usize::try_from(keys).map_err(|_| other("ERR Number of keys can't be negative"))?;
     if keys > args.len() - 3 {
         return Err(other("ERR Number of keys can't be greater than number of args"));
     }
+    Ok(keys)
+}
+
+/// Runs the script or the function of a request that has `keys` keys.
+pub(super) fn run_script(
+    cx: &mut Context<'_>,
+    (args, keys): (Args<'_>, usize),
+    reply: &mut Reply<'_>,
+    script: &Script,
+    is_read_only: bool,
+) -> Outcome {
+    let other = |text: &str| Error::Other(text.to_owned());
     let (table, supervisor) = (cx.nested()?.dispatcher, cx.nested()?.supervisor);
-    let Some(script) = find(supervisor.scripts(), args.at(1))? else {
-        // Before a command is offloaded, its node fetches missing scripts from the other nodes.
-        cx.budget(Cost::Unknown)?;
-        return Err(no_script());
-    };
     let flags = script.flags();
-    if needs_memory(&script) && cx.nested()?.is_out_of_memory() {
+    if needs_memory(script) && cx.nested()?.is_out_of_memory() {
         return Err(Error::OutOfMemory);
     }
     if is_read_only && flags.are_declared && !flags.no_writes {
@@ -227,7 +253,7 @@ fn run(
         command_errors: BTreeSet::new(),
     };
     with_engine(|engine| {
-        engine.run(&script, args, keys, &mut host, reply);
+        engine.run(script, args, keys, &mut host, reply);
         Ok(())
     })?;
     script.note_run(supervisor.cpu_micros().saturating_sub(before_micros));

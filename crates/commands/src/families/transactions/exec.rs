@@ -9,7 +9,7 @@ use annulet_store::WatchToken;
 
 use crate::api::acl::script_user::{command_name, resolve_checked};
 use crate::api::prelude::*;
-use crate::families::scripting::{ScriptSource, eval};
+use crate::families::scripting::{ScriptSource, eval, fcall};
 
 /// Runs all parts and returns a reply for each. Runs none and returns null if a watched key has changed, or `-EXECABORT` if the
 /// node is full and a part needs memory.
@@ -132,6 +132,9 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
             Some(cached) => Some(cached.script),
             None => Script::new(text).ok().map(Arc::new),
         },
+        None if fcall::is_fcall(spec) => {
+            cx.nested()?.supervisor.functions().find(args.as_args().at(1))
+        }
         None => None,
     };
     let grows =
@@ -139,7 +142,7 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
     if grows && cx.nested()?.is_out_of_memory() {
         return Err(exec_abort(&Error::OutOfMemory));
     }
-    if source.is_some() && script.as_deref().is_none_or(Script::may_take_long) {
+    if script.as_deref().map_or(source.is_some(), Script::may_take_long) {
         cx.budget(Cost::Unknown)?;
     }
     Ok(script.filter(|_| matches!(source, Some(ScriptSource::Sha1(_)))))
@@ -175,7 +178,10 @@ pub fn visit_requests(args: Args<'_>, mut visit: impl FnMut(Args<'_>) -> bool) {
 /// Returns whether the name of a request's command may be that of a command that runs a script.
 fn names_script(request: &[u8]) -> bool {
     let mut lines = request.split(|&byte| byte == b'\n');
-    lines.nth(2).and_then(|name| name.get(..4)).is_some_and(|it| it.eq_ignore_ascii_case(b"eval"))
+    lines
+        .nth(2)
+        .and_then(|name| name.get(..4))
+        .is_some_and(|it| it.eq_ignore_ascii_case(b"eval") || it.eq_ignore_ascii_case(b"fcal"))
 }
 
 fn parse(request: &[u8]) -> OwnedArgs {

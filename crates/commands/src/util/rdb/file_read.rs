@@ -41,7 +41,9 @@ pub enum RdbRecord {
         /// Its value as text.
         value: Vec<u8>,
     },
-    /// A library of functions, or data of a module.
+    /// The code of a library of functions.
+    Library(Vec<u8>),
+    /// Data of a module.
     Unsupported {
         /// What it is, for people.
         description: String,
@@ -177,14 +179,7 @@ impl<R: BufRead> RdbReader<R> {
                     let (name, value) = (self.text()?, self.text()?);
                     return Ok(Some(RdbRecord::Auxiliary { name, value }));
                 }
-                opcodes::FUNCTION2 => {
-                    let code = self.text()?;
-                    let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                    return unsupported(format!(
-                        "the library of functions '{}'",
-                        printable(header)
-                    ));
-                }
+                opcodes::FUNCTION2 => return Ok(Some(RdbRecord::Library(self.text()?))),
                 opcodes::MODULE_AUX => {
                     return unsupported(format!("data of the module '{}'", self.module_value()?));
                 }

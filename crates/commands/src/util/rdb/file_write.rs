@@ -6,7 +6,7 @@ use annulet_store::value::{Hash, Stream};
 use annulet_store::{UnixMillis, Value};
 
 use super::write::{PayloadWriter, write_number, write_string, write_value};
-use super::{CHECKSUM, SUSPENDED_DEADLINES, opcodes, types};
+use super::{CHECKSUM, SUSPENDED_DEADLINES, libraries, opcodes, types};
 
 /// The server that has to load a file. annulet loads the files of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,6 +77,12 @@ impl RdbEncoder {
         write_string(&mut out, name.as_bytes());
         write_string(&mut out, value.as_bytes());
         out.bytes
+    }
+
+    /// Returns the record of a library of functions.
+    pub fn library(&mut self, code: &[u8]) -> Vec<u8> {
+        self.version = self.version.max(libraries::VERSION);
+        libraries::record(code)
     }
 
     /// Returns the records of a key.

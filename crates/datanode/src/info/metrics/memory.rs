@@ -43,12 +43,16 @@ pub(super) const MEMORY: &[MetricRow] = &[
     MetricRow::text("used_memory_lua_human", |_| human(lua_bytes())),
     MetricRow::gauge("used_memory_scripts_eval", script_bytes),
     MetricRow::gauge("number_of_cached_scripts", |it| it.node.scripts.count() as u64),
-    MetricRow::fixed("number_of_functions", "0"),
-    MetricRow::fixed("number_of_libraries", "0"),
+    MetricRow::gauge("number_of_functions", |it| {
+        it.node.scripts.functions().function_count() as u64
+    }),
+    MetricRow::gauge("number_of_libraries", |it| it.node.scripts.functions().iter().len() as u64),
     MetricRow::fixed("used_memory_vm_functions", "0"),
     MetricRow::gauge("used_memory_vm_total", |_| lua_bytes()),
     MetricRow::text("used_memory_vm_total_human", |_| human(lua_bytes())),
-    MetricRow::fixed("used_memory_functions", "0"),
+    MetricRow::gauge("used_memory_functions", |it| {
+        it.node.scripts.functions().encoded_bytes() as u64
+    }),
     MetricRow::gauge("used_memory_scripts", script_bytes),
     MetricRow::text("used_memory_scripts_human", |it| human(script_bytes(it))),
     MetricRow::gauge("maxmemory", |it| it.node.memory.max())

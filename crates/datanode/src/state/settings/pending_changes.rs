@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::ToNameNode;
-use annulet_cluster::settings::{ACL_CONFLICT, Settings};
+use annulet_cluster::settings::{Settings, VERSION_CONFLICT};
 use annulet_resp::Error;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -97,7 +97,7 @@ impl Drop for PendingGuard<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChangeOutcome {
     Applied,
-    /// Nothing was changed, because another change of users came first. This node has that one by now.
+    /// Nothing was changed, because another change of users or functions came first. This node has that one by now.
     Conflict,
 }
 
@@ -110,11 +110,11 @@ pub(crate) async fn change_cluster(
     change: ConfigChange,
 ) -> Result<ChangeOutcome, Error> {
     let refused = |reason| Error::Other(format!("ERR nothing was changed: {reason}"));
-    let (acl_version, settings) = (change.acl_version, change.into_texts(node));
+    let (base_version, settings) = (change.base_version, change.into_texts(node));
     // Limits are checked here first: larger values might exceed those of the link.
     Settings::default().set(settings.clone(), 0).map_err(refused)?;
     let (guard, mut answered) = node.config_changes.begin();
-    let message = ToNameNode::Change { number: guard.number, settings, acl_version };
+    let message = ToNameNode::Change { number: guard.number, settings, base_version };
     let exchange = async {
         // Fails only when the node stops.
         let _ = node.control.send(message).await;
@@ -133,7 +133,7 @@ pub(crate) async fn change_cluster(
     };
     match answer {
         Some(None) => Ok(ChangeOutcome::Applied),
-        Some(Some(reason)) if reason == ACL_CONFLICT => Ok(ChangeOutcome::Conflict),
+        Some(Some(reason)) if reason == VERSION_CONFLICT => Ok(ChangeOutcome::Conflict),
         Some(Some(reason)) => Err(refused(reason)),
         None => {
             let reason = "the NameNode did not answer; CONFIG GET or ACL LIST shows the current value, and the same change may be sent again";
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     fn message(number: u64) -> ToNameNode {
-        ToNameNode::Change { number, settings: BTreeMap::new(), acl_version: 0 }
+        ToNameNode::Change { number, settings: BTreeMap::new(), base_version: 0 }
     }
 
     #[test]

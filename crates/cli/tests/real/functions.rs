@@ -1,0 +1,170 @@
+//! Functions in a cluster. `scripts/differential` compares their replies with Redis, and `scripts/rdb` checks backups and imports.
+
+use std::time::Duration;
+
+use annulet_client::Options;
+
+use crate::support::cluster::{CLUSTER, DATA_DIRS, ONE_REPLICA, info, key_of_each, text, texts};
+use crate::support::{Client, Cluster, Value, resp, wait};
+use crate::unsharded::UNSHARDED;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns a library with one function of the same name.
+fn library(name: &str, body: &str) -> String {
+    format!(
+        "#!lua name={name}\nlocal calls = 0 redis.register_function('{name}', function(keys, args) {body} end)"
+    )
+}
+
+#[track_caller]
+fn load(client: &mut Client, name: &str, body: &str) {
+    assert_eq!(client.call(&["FUNCTION", "LOAD", &library(name, body)]).text(), name);
+}
+
+#[track_caller]
+fn assert_error(reply: &Value, part: &str) {
+    assert!(matches!(reply, Value::Error(text) if text.contains(part)), "{reply:?}");
+}
+
+#[test]
+fn functions_hold_on_all_nodes_at_once_on_later_ones_and_after_a_restart_of_everything() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
+    let mut client = Client::connect(cluster.ports()[0]);
+    for (number, key) in (0..20).zip(key_of_each(&cluster).values().cycle()) {
+        let code = library("f", &format!("return {number}"));
+        let fcall = vec!["FCALL", "f", "1", key];
+        let replies =
+            client.pipeline(&[fcall.clone(), vec!["FUNCTION", "LOAD", "REPLACE", &code], fcall]);
+        assert!(number == 0 || replies[0].integer() == number - 1);
+        assert_eq!(replies[2].integer(), number);
+    }
+    let large = format!("return #'{}'", "\x01".repeat(780_000));
+    load(&mut client, "large", &large);
+    assert_error(&client.call(&["FUNCTION", "LOAD", &library("more", &large)]), "at most 768 KiB");
+    assert_eq!(
+        client.call(&["ACL", "SETUSER", "u", &format!("~{}", "k".repeat(10_000))]),
+        Value::ok()
+    );
+    let check = |port| {
+        let mut client = Client::connect(port);
+        assert_eq!(
+            ["f", "large"].map(|name| client.call(&["FCALL", name, "0"]).integer()),
+            [19, 780_000]
+        );
+    };
+    check(cluster.add_node());
+    cluster.settle();
+    assert!(!text(&cluster.annulet(&["status"])).contains("functions"));
+    assert!(cluster.namenode().log().len() < large.len());
+    cluster.namenode().kill();
+    let port = cluster.ports()[0];
+    wait::until("the node misses its NameNode", TIMEOUT, || {
+        cluster.node(port).log().contains("no link to the NameNode")
+    });
+    assert_error(&client.call(&["FUNCTION", "FLUSH"]), "nothing was changed");
+    check(port);
+    cluster.restart_namenode();
+    cluster.restart_all();
+    cluster.ports().into_iter().for_each(check);
+}
+
+#[test]
+fn concurrent_loads_are_all_kept_and_cluster_clients_may_repeat_a_change_on_every_node() {
+    let cluster = Cluster::start(3);
+    std::thread::scope(|scope| {
+        for port in cluster.ports() {
+            scope.spawn(move || {
+                let mut client = Client::connect(port + CLUSTER);
+                for number in 0..10 {
+                    load(&mut client, &format!("own_{port}_{number}"), "");
+                    load(&mut client, &format!("common_{number}"), "");
+                }
+            });
+        }
+    });
+    for port in cluster.ports() {
+        let mut client = Client::connect(port + CLUSTER);
+        assert_error(
+            &client.call(&["FUNCTION", "LOAD", &library("common_1", "return 1")]),
+            "already exists",
+        );
+        assert_eq!(client.call(&["FUNCTION", "DELETE", "common_0"]), Value::ok());
+        assert_eq!(info(port, "number_of_libraries"), 39);
+    }
+}
+
+#[test]
+fn each_call_begins_with_a_fresh_library_and_what_cannot_work_is_refused() {
+    let cluster = Cluster::start(1);
+    let mut client = Client::connect(cluster.ports()[0]);
+    // A long loop makes the function start again on another thread.
+    load(
+        &mut client,
+        "f",
+        "calls = calls + 1 redis.call('INCR', keys[1]) for i = 1, args[1] do end return calls",
+    );
+    for rounds in ["1", "1", "3e6", "1"] {
+        assert_eq!(client.call(&["FCALL", "f", "1", "k", rounds]).integer(), 1);
+    }
+    for (code, reason) in [
+        ("while true do end", "FUNCTION LOAD timeout"),
+        ("local s = 'x' while true do s = s .. s end", "Error registering"),
+        ("redis.register_function(('f'):rep(2e6), function() end)", "too long"),
+    ] {
+        assert_error(
+            &client.call(&["FUNCTION", "LOAD", "REPLACE", &format!("#!lua name=f\n{code}")]),
+            reason,
+        );
+    }
+    let fcall = vec!["FCALL", "f", "1", "k", "1"];
+    let replies = client.pipeline(&[
+        vec!["MULTI"],
+        vec!["FUNCTION", "FLUSH"],
+        fcall.clone(),
+        vec!["EXEC"],
+        fcall,
+        vec!["GET", "k"],
+    ]);
+    assert_error(&replies[2], "before MULTI");
+    assert_error(&replies[3], "EXECABORT");
+    assert_eq!(replies[5].text(), "5");
+}
+
+#[test]
+fn a_busy_function_is_shown_and_killed_through_any_node_and_a_script_is_spared() {
+    let cluster = Cluster::start(2);
+    for port in cluster.ports() {
+        let [mut caller, mut admin] = [port + UNSHARDED; 2].map(Client::connect);
+        assert_eq!(admin.call(&["CONFIG", "SET", "busy-reply-threshold", "50"]), Value::ok());
+        load(&mut admin, "f", "while true do end");
+        caller.send(&resp::request(&["FCALL", "f", "1", "k"])).unwrap();
+        wait::until("the function is busy", TIMEOUT, || admin.call(&["GET", "k"]).is_error());
+        assert_eq!(admin.call(&["FUNCTION", "FLUSH"]), Value::ok());
+        let running = admin.call(&["FUNCTION", "STATS"]).items().remove(1);
+        assert_eq!(texts(running.items().remove(3)), ["FCALL", "f", "1", "k"]);
+        assert_eq!(admin.call(&["FUNCTION", "KILL"]), Value::ok());
+        assert_error(&caller.read().unwrap(), "killed");
+
+        caller.send(&resp::request(&["EVAL", "while true do end", "1", "k"])).unwrap();
+        wait::until("the script is busy", TIMEOUT, || admin.call(&["GET", "k"]).is_error());
+        assert_error(&admin.call(&["FUNCTION", "KILL"]), "NOTBUSY");
+        assert_eq!(admin.call(&["SCRIPT", "KILL"]), Value::ok());
+        assert_error(&caller.read().unwrap(), "killed");
+    }
+}
+
+#[tokio::test]
+async fn the_rust_client_loads_and_calls_functions() {
+    let cluster = Cluster::start(2);
+    let code = library("f", "return redis.call('INCR', keys[1])");
+    for options in [Options::new(), Options::new().unsharded(5)] {
+        let client = options.timeout(TIMEOUT).connect([&cluster.namenode_address()]).await.unwrap();
+        client.cmd(["FUNCTION", "LOAD", &code]).await.unwrap();
+        for key in key_of_each(&cluster).values() {
+            assert_eq!(client.cmd(["FCALL", "f", "1", key]).await.unwrap().as_integer(), Some(1));
+        }
+        client.cmd(["FUNCTION", "DELETE", "f"]).await.unwrap();
+        assert!(client.cmd(["FUNCTION", "DELETE", "f"]).await.is_err());
+    }
+}

@@ -1,0 +1,209 @@
+//! FUNCTION LOAD \[REPLACE] code, FUNCTION DELETE library, FUNCTION FLUSH [ASYNC|SYNC], FUNCTION LIST [LIBRARYNAME pattern] \[WITHCODE],
+//! FUNCTION DUMP, FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE], FUNCTION STATS, FUNCTION KILL
+//!
+//! Manages the libraries of the whole cluster, whose functions FCALL runs.
+//!
+//! > FUNCTION LOAD "#!lua name=numbers\nredis.register_function('seven', function() return 7 end)"
+//! "numbers"
+//! > FUNCTION DELETE numbers
+//! OK
+//! > FUNCTION DELETE numbers
+//! (error) ERR Library not found
+
+pub(crate) mod change;
+
+use annulet_resp::OwnedArgs;
+use annulet_scripting::LibraryFunction;
+
+use self::change::FunctionChange;
+use super::script::KillOutcome;
+use crate::api::container;
+use crate::api::functions::FunctionLibraries;
+use crate::api::prelude::*;
+use crate::util::glob::Glob;
+use crate::util::rdb::printable;
+
+const ENGINE: &[u8] = b"LUA";
+
+pub(crate) const FUNCTION: Spec = Spec {
+    name: "function",
+    summary: "A container for commands on function libraries.",
+    since: "7.0.0",
+    group: Group::Scripting,
+    arity: Arity::AtLeast(2),
+    keys: Keys::None,
+    flags: Flags::CONTAINER,
+    run: Run::Session(container::run),
+};
+
+pub(crate) const FLUSH: Spec = Spec {
+    name: "function|flush",
+    summary: "Removes all libraries.",
+    flags: Flags::NO_SCRIPT.and(Flags::WRITE),
+    run: Run::Session(change_locally),
+    ..FUNCTION
+};
+
+pub(crate) const DELETE: Spec = Spec {
+    name: "function|delete",
+    summary: "Removes a library.",
+    arity: Arity::Exactly(3),
+    ..FLUSH
+};
+
+pub(crate) const LOAD: Spec = Spec {
+    name: "function|load",
+    summary: "Stores a library in the whole cluster and returns its name.",
+    arity: Arity::AtLeast(3),
+    flags: FLUSH.flags.and(Flags::DENY_OOM),
+    ..FLUSH
+};
+
+pub(crate) const RESTORE: Spec =
+    Spec { name: "function|restore", summary: "Stores the libraries of a FUNCTION DUMP.", ..LOAD };
+
+/// Changes the libraries of a server without cluster and clock. The DataNode has the NameNode store the change instead.
+fn change_locally(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let change = FunctionChange::parse(cx.dispatcher.resolve(args)?, args, || 0)?;
+    let scripts = cx.server.scripts();
+    scripts.set_functions(change.apply(&scripts.functions(), false)?);
+    change.reply(reply);
+    Ok(())
+}
+
+pub(crate) const DUMP: Spec = Spec {
+    name: "function|dump",
+    summary: "All libraries, as a payload for FUNCTION RESTORE.",
+    arity: Arity::Exactly(2),
+    run: Run::Session(|cx, _, reply| {
+        reply.bulk(&cx.server.scripts().functions().dump());
+        Ok(())
+    }),
+    ..LIST
+};
+
+pub(crate) const LIST: Spec = Spec {
+    name: "function|list",
+    summary: "The libraries and their functions.",
+    flags: Flags::NO_SCRIPT,
+    run: Run::Session(list),
+    ..FUNCTION
+};
+
+fn list(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (mut words, mut pattern, mut has_code) = (args.iter().skip(2), None, false);
+    while let Some(word) = words.next() {
+        if !has_code && word.eq_ignore_ascii_case(b"withcode") {
+            has_code = true;
+        } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
+            let missing = || Error::Other("ERR library name argument was not given".to_owned());
+            pattern = Some(Glob::ignoring_case(words.next().ok_or_else(missing)?)?);
+        } else {
+            return Err(Error::Other(format!("ERR Unknown argument {}", printable(word))));
+        }
+    }
+    let libraries = cx.server.scripts().functions();
+    let is_listed = |name: &str| pattern.as_ref().is_none_or(|it| it.matches(name.as_bytes()));
+    let listed: Vec<_> = libraries.iter().filter(|it| is_listed(it.name())).collect();
+    reply.array(listed.len());
+    for library in listed {
+        reply.map(3 + usize::from(has_code));
+        reply.bulk(b"library_name");
+        reply.bulk(library.name().as_bytes());
+        reply.bulk(b"engine");
+        reply.bulk(ENGINE);
+        reply.bulk(b"functions");
+        reply.array(library.functions().len());
+        library.functions().iter().for_each(|it| write_function(it, reply));
+        if has_code {
+            reply.bulk(b"library_code");
+            reply.bulk(library.code());
+        }
+    }
+    Ok(())
+}
+
+fn write_function(function: &LibraryFunction, reply: &mut Reply<'_>) {
+    reply.map(3);
+    reply.bulk(b"name");
+    reply.bulk(function.name.as_bytes());
+    reply.bulk(b"description");
+    match &function.description {
+        Some(description) => reply.bulk(description),
+        None => reply.null(),
+    }
+    reply.bulk(b"flags");
+    let flags = function.script.flags().names();
+    reply.set(flags.len());
+    flags.iter().for_each(|flag| reply.simple(flag));
+}
+
+pub(crate) const KILL: Spec = Spec {
+    name: "function|kill",
+    summary: "Ends the busy functions that have written nothing.",
+    arity: Arity::Exactly(2),
+    flags: Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
+    // The DataNode, which knows the running functions, asks all nodes instead.
+    run: Run::Session(|_, _, _| KillOutcome::NotBusy.check()),
+    ..FUNCTION
+};
+
+pub(crate) const STATS: Spec = Spec {
+    name: "function|stats",
+    summary: "The function that has been running longest, and the numbers of libraries and functions.",
+    // The DataNode adds the running function.
+    run: Run::Session(|cx, _, reply| {
+        write_function_stats(&cx.server.scripts().functions(), None, reply);
+        Ok(())
+    }),
+    ..KILL
+};
+
+/// A slow function that has not ended.
+#[derive(Debug)]
+pub struct RunningFunction {
+    /// Its FCALL or FCALL_RO, which may be shortened.
+    pub request: OwnedArgs,
+    /// For how long it has run, in milliseconds.
+    pub duration_ms: i64,
+}
+
+/// Writes the reply to FUNCTION STATS.
+pub fn write_function_stats(
+    libraries: &FunctionLibraries,
+    running: Option<RunningFunction>,
+    reply: &mut Reply<'_>,
+) {
+    reply.map(2);
+    reply.bulk(b"running_script");
+    match running {
+        Some(RunningFunction { request, duration_ms }) => {
+            let request = request.as_args();
+            reply.map(3);
+            reply.bulk(b"name");
+            reply.bulk(request.get(1).unwrap_or_default());
+            reply.bulk(b"command");
+            reply.array(request.len());
+            request.iter().for_each(|word| reply.bulk(word));
+            reply.bulk(b"duration_ms");
+            reply.integer(duration_ms);
+        }
+        None => reply.null(),
+    }
+    reply.bulk(b"engines");
+    reply.map(1);
+    reply.bulk(ENGINE);
+    reply.map(2);
+    reply.bulk(b"libraries_count");
+    reply.integer(libraries.iter().len() as i64);
+    reply.bulk(b"functions_count");
+    reply.integer(libraries.function_count() as i64);
+}
+
+pub(crate) const HELP: Spec = Spec {
+    name: "function|help",
+    summary: "Lists the subcommands of FUNCTION.",
+    since: FUNCTION.since,
+    group: FUNCTION.group,
+    ..container::HELP
+};
