@@ -18,6 +18,7 @@ mod function_library;
 mod host;
 mod interrupt;
 mod library;
+mod library_state;
 mod memory;
 mod raise;
 mod random;

@@ -102,12 +102,16 @@ fn each_call_begins_with_a_fresh_library_and_what_cannot_work_is_refused() {
     load(
         &mut client,
         "f",
-        "calls = calls + 1 redis.call('INCR', keys[1]) for i = 1, args[1] do end return calls",
+        "-- annulet: stateless\ncalls = calls + 1 redis.call('INCR', keys[1]) for i = 1, args[1] do end return calls",
     );
     for rounds in ["1", "1", "3e6", "1"] {
         assert_eq!(client.call(&["FCALL", "f", "1", "k", rounds]).integer(), 1);
     }
     for (code, reason) in [
+        (
+            "local n = 0 redis.register_function('f', function() n = n + 1 end)",
+            "line 2 changes a top-level variable",
+        ),
         ("while true do end", "FUNCTION LOAD timeout"),
         ("local s = 'x' while true do s = s .. s end", "Error registering"),
         ("redis.register_function(('f'):rep(2e6), function() end)", "too long"),

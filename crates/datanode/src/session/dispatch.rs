@@ -269,10 +269,10 @@ pub(super) fn loading_error() -> Error {
 fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     let needs_cluster = matches!(spec.run, Run::PubSub(_))
         || spec.group == Group::Cluster
-        || matches!(spec.name, "watch" | "lastsave")
-        // Only the cluster knows whether the client is an administrator.
- || spec.flags.contains(Flags::ADMIN) && node.acl.is_provisional();
-    spec.flags.contains(Flags::LOADING) && !needs_cluster
+        || matches!(spec.name, "watch" | "lastsave");
+    // Only the cluster knows whether the client is an administrator.
+    let needs_users = spec.flags.contains(Flags::ADMIN) && node.acl.is_provisional();
+    spec.flags.contains(Flags::LOADING) && !needs_cluster && !needs_users
 }
 
 /// Returns whether a request moves or copies a key to another unsharded database.

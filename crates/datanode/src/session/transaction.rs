@@ -165,7 +165,8 @@ impl TransactionQueue {
         }
     }
 
-    /// Adds the permissions of the session's user to the queued scripts.
+    /// Adds the permissions of the session's user to the queued scripts. Here and in [`Self::recheck`], a request that does not parse
+    /// needs no care: the limits of the node that would run it are lower.
     fn add_permissions(&mut self, session: &Session) -> Result<(), Error> {
         let mut added_bytes = 0;
         for queued in &mut self.commands {
