@@ -85,6 +85,7 @@ pub(crate) const COMMANDS: &[CommandRoute] = &[
     writes("cluster|setslot", Keys::None, Route::Anywhere, &[]),
     reads("cluster|shards", Keys::None, Route::Anywhere, &["nondeterministic_output"]),
     writes("cluster|slaves", Keys::None, Route::Anywhere, &["nondeterministic_output"]),
+    reads("cluster|slot-stats", Keys::None, Route::Anywhere, &[]),
     reads("cluster|slots", Keys::None, Route::Anywhere, &["nondeterministic_output"]),
     reads("command", Keys::None, Route::Anywhere, &["nondeterministic_output_order"]),
     reads("command|count", Keys::None, Route::Anywhere, &[]),

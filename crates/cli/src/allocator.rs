@@ -31,6 +31,9 @@ const FREE_PAGES_KEPT_MS: &[u8] = b"arena.0.dirty_decay_ms\0";
 
 /// Returns all free pages to the system now.
 pub(crate) fn release() {
+    // A concurrent call would read the 0 below, and restore it for good.
+    static RELEASING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _one_at_a_time = RELEASING.lock();
     let setting = FREE_PAGES_KEPT_MS.name();
     // Setting the time to 0 returns the pages. An allocator without the setting keeps them a little longer.
     let kept_ms: Result<isize, Error> = setting.update(0);

@@ -18,6 +18,9 @@ pub const FUNCTIONS_BYTES_MAX: usize = 1024 * 1024;
 /// overrides the older one on nodes that hear of it late.
 pub const DEFAULT: &str = "default";
 
+/// The setting with the state of CLIENT PAUSE, which overrides none of the nodes.
+pub const CLIENT_PAUSE: &str = "client-pause";
+
 /// The setting with all users, which only DataNodes can read.
 pub const ACL: &str = "acl";
 /// The setting with a [line](watcher_line) for each password of the users who may watch the topology. It changes with [`ACL`].
@@ -99,10 +102,10 @@ impl Settings {
     /// Returns the names and values of the settings that override those of the nodes: all that are neither [`DEFAULT`] nor
     /// [sensitive](is_sensitive).
     pub fn overrides(&self) -> BTreeMap<String, String> {
-        let set = self
-            .0
-            .iter()
-            .filter(|(name, it)| !is_sensitive(name) && !it.value.eq_ignore_ascii_case(DEFAULT));
+        let set =
+            self.0.iter().filter(|(name, _)| *name != CLIENT_PAUSE).filter(|(name, it)| {
+                !is_sensitive(name) && !it.value.eq_ignore_ascii_case(DEFAULT)
+            });
         set.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
     }
 

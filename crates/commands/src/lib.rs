@@ -23,10 +23,10 @@ pub use annulet_scripting::{LogLevel, Sha1};
 pub use api::acl::script_user::{command_name, resolve_checked, with_permissions};
 pub use api::acl::{AclLog, DEFAULT_USER, Denial, DenialContext, DenialReason, User, Users};
 pub use api::blocking::WakeCondition;
+pub use api::context::{CommandLimits, PromotionBudget, load_limit_bytes, load_too_large};
 pub use api::context::{
     Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor,
 };
-pub use api::context::{PromotionBudget, load_limit_bytes, load_too_large};
 pub use api::database::{check_nested_flushall, cross_database_error};
 pub use api::dispatcher::Dispatcher;
 pub use api::events::{EventClass, EventClasses, EventCollector, KeyEvent};
@@ -36,8 +36,8 @@ pub use api::group::Group;
 pub use api::partial_result::{PartialResult, ResultCheckpoint};
 pub use api::script_cache::{CachedScript, ScriptCache};
 pub use api::server::{
-    AclFileAction, ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent, LatencyHistogram,
-    Mode, REDIS_VERSION, SaveAction, Server, SlowLogEntry, UnblockMode,
+    AclFileAction, ClientPause, ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent,
+    LatencyHistogram, Mode, REDIS_VERSION, SaveAction, Server, SlowLogEntry, UnblockMode,
 };
 pub use api::session::{Session, SessionContext};
 pub use api::spec::{

@@ -221,7 +221,7 @@ fn help_names_every_subcommand() {
     {
         assert!(help.contains(&format!("\r\n+{name}\r\n+    ")), "{name}");
     }
-    assert!(help.starts_with("*29\r\n+CLIENT <subcommand>"));
+    assert!(help.starts_with("*33\r\n+CLIENT <subcommand>"));
 }
 
 #[test]

@@ -23,6 +23,7 @@ mod barrier;
 mod batch;
 mod blocking;
 mod chunked;
+mod client_pause;
 mod connection_state;
 mod cross_db_move;
 mod dispatch;
@@ -34,6 +35,7 @@ mod held_replies;
 mod info;
 mod keyless;
 mod merge;
+mod monitor;
 mod offload;
 pub(crate) mod order;
 mod owners;
@@ -134,6 +136,8 @@ pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream:
         usage: BufferUsage::default(),
         has_written: false,
         is_reset: false,
+        is_unrestricted: false,
+        has_fed_monitors: false,
         auth_deadline_ms: None,
         idle_timeout_s: 0,
     };
@@ -178,6 +182,10 @@ struct Connection {
     has_written: bool,
     /// The client has reset the connection, so no reply reaches it.
     is_reset: bool,
+    /// The requests of this batch skip the checks of [`Self::dispatch_restricted`].
+    is_unrestricted: bool,
+    /// The request that is being dispatched or held has passed [`Self::feed_monitors`].
+    has_fed_monitors: bool,
     /// When the connection is closed unless it has authenticated, in boot milliseconds.
     auth_deadline_ms: Option<u64>,
     /// The setting `timeout` as the connection last read it, in seconds.
@@ -193,6 +201,7 @@ impl Connection {
             Poll::Ready(())
         })
         .await;
+        self.record.confirm_pause(0);
         loop {
             // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.
             let mut buffers = self.buffers.take();
@@ -304,7 +313,7 @@ impl Connection {
     /// Returns how long the connection may wait without traffic. As in Redis there is no limit for subscribers and for
     /// clients that wait for a command, such as BLPOP.
     fn idle_timeout(&self) -> Option<Duration> {
-        (self.idle_timeout_s > 0 && self.shared.is_idle() && self.session.subscriptions == [0; 3])
+        (self.idle_timeout_s > 0 && self.shared.is_idle() && self.subscriptions.is_none())
             .then(|| Duration::from_secs(self.idle_timeout_s.into()))
     }
 
@@ -321,6 +330,7 @@ impl Connection {
     }
 
     fn poll_wait(&mut self, cx: &mut Context<'_>, read: bool) -> Poll<io::Result<IoOutcome>> {
+        self.confirm_pause();
         if self.record.is_closing() && !self.session.closing {
             // Requests under way are answered; no further one is accepted.
             self.session.closing = true;
@@ -501,6 +511,7 @@ impl Connection {
             (session.command, session.db, session.version);
         (record.no_evict, record.no_touch) = (session.no_evict, session.no_touch);
         record.subscriptions = session.subscriptions;
+        record.is_monitor = session.is_monitor;
         if !Arc::ptr_eq(&record.user, &session.user) {
             record.user = Arc::clone(&session.user);
         }

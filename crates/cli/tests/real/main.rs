@@ -58,6 +58,7 @@ mod request_parsing;
 mod ring_wraparound;
 mod scan;
 mod secret_rotation;
+mod server_commands;
 mod settings;
 mod slow_readers;
 mod spill;

@@ -2,12 +2,14 @@
 
 mod cost;
 mod events;
+mod limits;
 mod nested;
 mod slot;
 mod spill;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_resp::{Args, Attachments, Error, Reply};
 use annulet_store::value::{AnyCollection, Collection};
@@ -21,6 +23,8 @@ use crate::api::expiry::Expiry;
 use crate::util::random::Random;
 
 pub(crate) use cost::Cost;
+pub use limits::CommandLimits;
+use limits::DEFAULT_LIMITS;
 use nested::NestedState;
 use spill::LoadState;
 pub(crate) use spill::unreadable;
@@ -41,8 +45,7 @@ pub struct Context<'a> {
     misses: u32,
     /// Whether a high [`Cost`] fails.
     is_cost_limited: bool,
-    /// The node's memory limit in bytes; 0: none.
-    maxmemory: u64,
+    limits: &'a CommandLimits,
     /// State that only scripts and transactions need.
     nested: ColdBox<NestedState<'a>>,
     /// Collects events, while keyspace notifications are on.
@@ -74,7 +77,7 @@ impl<'a> Context<'a> {
             hits: 0,
             misses: 0,
             is_cost_limited: false,
-            maxmemory: 0,
+            limits: &DEFAULT_LIMITS,
             nested: ColdBox::default(),
             events: ColdBox::default(),
             load_state: ColdBox::default(),
@@ -91,7 +94,7 @@ impl<'a> Context<'a> {
             hits: 0,
             misses: 0,
             is_cost_limited: false,
-            maxmemory: 0,
+            limits: &DEFAULT_LIMITS,
             nested: ColdBox::default(),
             events: ColdBox::default(),
             load_state: ColdBox::default(),
@@ -108,15 +111,20 @@ impl<'a> Context<'a> {
         self.db
     }
 
-    /// Sets the node's memory limit in bytes, 0 for none. RESTORE and SORT build no larger value.
+    /// Replaces the default limits with those of the node.
     #[inline]
-    pub fn set_maxmemory(&mut self, bytes: u64) {
-        self.maxmemory = bytes;
+    pub fn set_limits(&mut self, limits: &'a CommandLimits) {
+        self.limits = limits;
+    }
+
+    /// Returns the setting `stream-node-max-entries`.
+    pub(crate) fn stream_node_max_entries(&self) -> u64 {
+        self.limits.stream_node_max_entries.load(Relaxed)
     }
 
     /// Returns the node's memory limit in bytes; 0: none.
     pub(crate) fn maxmemory(&self) -> u64 {
-        self.maxmemory
+        self.limits.maxmemory.load(Relaxed)
     }
 
     /// Returns the memory of the entries of all locked slots, in bytes.

@@ -45,6 +45,11 @@ impl FunctionLibraries {
         self.functions.get(&name.to_ascii_lowercase()).cloned()
     }
 
+    /// Returns whether the function with this name has the flag `no-writes`.
+    pub fn declares_no_writes(&self, name: &[u8]) -> bool {
+        self.find(name).is_some_and(|it| it.flags().no_writes)
+    }
+
     /// Returns the libraries in the order of their names.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<FunctionLibrary>> {
         self.libraries.values()

@@ -37,6 +37,9 @@ pub trait Server {
     /// Ends the blocking command of a connection. Returns false if there is no such connection or it does not wait.
     fn unblock(&self, id: u64, by: UnblockMode) -> bool;
 
+    /// Has a pause begun, or with `None` ended, before the command's reply is sent, which an error may replace.
+    fn pause_clients(&self, _pause: Option<ClientPause>) {}
+
     /// Returns names and values for `CONFIG GET`, in the order of its reply.
     fn config(&self) -> Vec<(&'static str, String)>;
 
@@ -99,6 +102,14 @@ pub trait Server {
     /// Returns how many keys of a database this node has in a slot that it serves.
     fn slot_len(&self, db: Db, slot: Slot) -> usize;
 
+    /// Returns the number of keys of all sharded databases in a slot; `None` if this node does not serve it.
+    fn served_keys(&self, _slot: Slot) -> Option<u64> {
+        None
+    }
+
+    /// Returns the free pages of the allocator to the system.
+    fn release_free_memory(&self) {}
+
     /// Returns up to `keys_max` keys of a database that this node has in a slot, in no particular order.
     fn slot_keys(&self, db: Db, slot: Slot, keys_max: usize) -> Vec<Vec<u8>>;
 
@@ -155,6 +166,15 @@ impl Mode {
     }
 }
 
+/// What `CLIENT PAUSE` asks for. The default is a pause that has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ClientPause {
+    /// The end, in milliseconds since the epoch.
+    pub until_ms: u64,
+    /// Whether all requests wait, and not only those that may write.
+    pub includes_reads: bool,
+}
+
 /// How `CLIENT UNBLOCK` ends a blocking command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UnblockMode {
@@ -195,6 +215,8 @@ pub struct ClientSnapshot {
     pub no_touch: bool,
     /// Whether the connection waits in a blocking command.
     pub is_blocked: bool,
+    /// Whether the connection has sent `MONITOR`.
+    pub is_monitor: bool,
     /// The name of the last command.
     pub command: &'static str,
     /// The client library.

@@ -41,6 +41,8 @@ pub struct Session {
     /// The numbers of channels, patterns and sharded channels to which the connection has subscribed, 65535 at most. The
     /// DataNode keeps them up to date.
     pub subscriptions: [u16; 3],
+    /// Whether the connection has sent `MONITOR`. The DataNode keeps it up to date.
+    pub is_monitor: bool,
     /// Whether the connection is to be closed after the replies so far.
     pub closing: bool,
     /// The client's address, `host:port`.
@@ -75,6 +77,7 @@ impl Session {
             wrong_passwords: 0,
             slowed_down: false,
             subscriptions: [0; 3],
+            is_monitor: false,
             closing: false,
             remote: remote.into(),
             local: local.into(),
@@ -144,6 +147,7 @@ impl Session {
             no_evict: self.no_evict,
             no_touch: self.no_touch,
             is_blocked: false,
+            is_monitor: self.is_monitor,
             subscriptions: self.subscriptions,
             command: self.command,
             lib_name: self.lib_name.clone(),

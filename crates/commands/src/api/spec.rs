@@ -123,6 +123,8 @@ pub enum ChannelKind {
     Pattern,
     /// A sharded channel by its name. Sharded channels are separate from the others.
     Sharded,
+    /// The lines of MONITOR. No command of pub/sub has this kind, so none can read or publish them.
+    Monitor,
 }
 
 /// The commands that control a transaction.

@@ -25,6 +25,7 @@ pub(super) fn call(
 ) -> Outcome {
     cx.nested()?.check()?;
     let (supervisor, start) = (cx.nested()?.supervisor, reply.position());
+    supervisor.monitor(spec, args, cx.nested()?.progress.is_in_script);
     let began = supervisor.start_timer(spec, args);
     let mut outcome = if spec.keys.positions(args).any(|position| !cx.holds(args.at(position))) {
         Err(Error::CrossSlot)
@@ -98,6 +99,9 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
             reply.integer(receivers.map_err(|error| nested.abort(error))? as i64);
             Ok(())
         }
+        Run::PubSub(command @ (PubSub::Channels(_) | PubSub::Count(_) | PubSub::Patterns)) => {
+            cx.nested()?.supervisor.inspect_channels(command, args, reply)
+        }
         Run::Session(_) => without_session(cx, spec, args, reply),
         Run::Transaction(_) | Run::PubSub(_) => Err(needs_connection(spec)),
     }
@@ -113,6 +117,7 @@ fn without_session(
     match spec.name {
         "ping" => ping::write(args, reply)?,
         "lolwut" => lolwut::write(args, reply)?,
+        "info" => reply.verbatim("txt", &cx.info(args)?),
         "echo" => reply.bulk(args.at(1)),
         "time" => time::write(cx.nested()?.supervisor.unix_micros().max(cx.now().0 * 1000), reply),
         _ => return Err(needs_connection(spec)),

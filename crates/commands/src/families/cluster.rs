@@ -22,6 +22,7 @@ pub(crate) mod readwrite;
 pub(crate) mod replicas;
 pub(crate) mod shards;
 pub(crate) mod slaves;
+pub(crate) mod slot_stats;
 pub(crate) mod slots;
 pub(crate) mod unsupported;
 
@@ -60,6 +61,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &unsupported::SETSLOT,
     &shards::SPEC,
     &slaves::SPEC,
+    &slot_stats::SPEC,
     &slots::SPEC,
     &readonly::SPEC,
     &readwrite::SPEC,

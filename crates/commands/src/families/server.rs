@@ -13,6 +13,7 @@ pub(crate) mod lastsave;
 pub(crate) mod latency;
 pub(crate) mod lolwut;
 pub(crate) mod module;
+pub(crate) mod monitor;
 pub(crate) mod role;
 pub(crate) mod save;
 pub(crate) mod shutdown;
@@ -60,6 +61,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &lastsave::SPEC,
     &latency::SPEC,
     &latency::doctor::SPEC,
+    &latency::graph::SPEC,
     &latency::help::SPEC,
     &latency::histogram::SPEC,
     &latency::history::SPEC,
@@ -69,6 +71,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &module::SPEC,
     &module::help::SPEC,
     &module::list::SPEC,
+    &monitor::SPEC,
     &role::SPEC,
     &save::SPEC,
     &shutdown::SPEC,

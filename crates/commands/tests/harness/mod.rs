@@ -111,8 +111,9 @@ impl Harness {
                 let mut guards: Vec<_> =
                     slots.iter().map(|slot| self.keyspace.lock(*slot)).collect();
                 let entries = guards.iter_mut().map(|guard| guard.entries());
+                let limits = annulet_commands::CommandLimits::new(self.maxmemory);
                 let mut cx = Context::new(now, db, entries);
-                cx.set_maxmemory(self.maxmemory);
+                cx.set_limits(&limits);
                 if self.limits_cost {
                     cx.limit_cost();
                 }

@@ -12,7 +12,7 @@ const UNITS: [(&str, u64); 8] = [
     ("gb", 1 << 30),
 ];
 
-/// The lowest limit other than 0. With less, the empty tables would fill `maxmemory`, `maxmemory-clients` would refuse the
+/// The lowest limit other than 0. With less, `maxmemory-clients` would refuse the
 /// client that wants to raise it, and rate-limited migrations would time out.
 const LIMIT_BYTES_MIN: u64 = 1024 * 1024;
 
@@ -39,15 +39,24 @@ pub(super) fn memory_or_percent(text: &str, whole: u64) -> Option<u64> {
     Some((u128::from(whole) * u128::from(percent) / 100) as u64)
 }
 
+/// Parses any size. The error is worded as in Redis.
+pub(super) fn bytes(text: &str) -> Result<u64, String> {
+    Ok(memory(text).ok_or("argument must be a memory value")?)
+}
+
+/// Parses any size, or a percentage of `whole`. The error is worded as in Redis.
+pub(super) fn bytes_or_percent(text: &str, whole: u64) -> Result<u64, String> {
+    Ok(memory_or_percent(text, whole).ok_or("argument must be a memory or percent value")?)
+}
+
 /// Parses a size of at least 1 MiB, or 0. The error is worded as in Redis.
 pub(super) fn limit(text: &str) -> Result<u64, String> {
-    check_minimum(memory(text).ok_or("argument must be a memory value")?)
+    check_minimum(bytes(text)?)
 }
 
 /// Parses a size of at least 1 MiB, or a percentage of `whole`, or 0. The error is worded as in Redis.
 pub(super) fn limit_or_percent(text: &str, whole: u64) -> Result<u64, String> {
-    let size = memory_or_percent(text, whole);
-    check_minimum(size.ok_or("argument must be a memory or percent value")?)
+    check_minimum(bytes_or_percent(text, whole)?)
 }
 
 fn check_minimum(size: u64) -> Result<u64, String> {

@@ -141,6 +141,27 @@ annulet_net::settings! {
         slowlog_max_len: usize = 128, integer::<usize>(0..=100_000);
         /// Milliseconds from which LATENCY records an event; 0 = never.
         latency_monitor_threshold: u64 = 0, integer::<u64>(0..=i64::MAX);
+
+        /// XADD and XTRIM with `~` remove entries in multiples of this number; 0 and more than 100 act as 100.
+        stream_node_max_entries: u64 = 100, integer::<u64>(0..=i64::MAX);
+        /// An encoding threshold of Redis; has no effect.
+        hash_max_listpack_entries | hash_max_ziplist_entries: i64 = 512, integer::<i64>(0..=i64::MAX);
+        /// An encoding threshold of Redis; has no effect.
+        hash_max_listpack_value | hash_max_ziplist_value: u64 = 64, size::bytes;
+        /// An encoding threshold of Redis; has no effect.
+        list_max_listpack_size | list_max_ziplist_size: i64 = -2, integer::<i64>(i32::MIN.into()..=i32::MAX.into());
+        /// An encoding threshold of Redis; has no effect.
+        list_compress_depth: i64 = 0, integer::<i64>(0..=i32::MAX.into());
+        /// An encoding threshold of Redis; has no effect.
+        set_max_intset_entries: i64 = 512, integer::<i64>(0..=i64::MAX);
+        /// An encoding threshold of Redis; has no effect.
+        set_max_listpack_entries: i64 = 128, integer::<i64>(0..=i64::MAX);
+        /// An encoding threshold of Redis; has no effect.
+        set_max_listpack_value: i64 = 64, integer::<i64>(0..=i64::MAX);
+        /// An encoding threshold of Redis; has no effect.
+        zset_max_listpack_entries | zset_max_ziplist_entries: i64 = 128, integer::<i64>(0..=i64::MAX);
+        /// An encoding threshold of Redis; has no effect.
+        zset_max_listpack_value | zset_max_ziplist_value: u64 = 64, size::bytes;
     }
     internal {
         /// The cluster secret itself, instead of `secret_file`.
@@ -178,7 +199,7 @@ impl Config {
 
 fn maxmemory(text: &str) -> Result<&str, String> {
     if !text.eq_ignore_ascii_case(AUTO) {
-        size::limit_or_percent(text, process::memory_limit_bytes())?;
+        size::bytes_or_percent(text, process::memory_limit_bytes())?;
     }
     Ok(text)
 }

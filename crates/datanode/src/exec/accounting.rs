@@ -7,6 +7,7 @@ use annulet_commands::{DenialContext, Spec, TABLE, number};
 use annulet_net::clock;
 use annulet_resp::{Args, Limits, Progress, RequestParser};
 
+use crate::state::monitor;
 use crate::state::node::Node;
 use crate::state::stats::{CallCount, CallReport, SlowCall};
 
@@ -61,6 +62,9 @@ fn record_details(
             is_counted |= nested.error_code == call.error_code;
         }
         nested.slow.iter().cloned().for_each(log_slow);
+        if !nested.monitored.is_empty() {
+            monitor::publish_all(node, client_id, &nested.monitored);
+        }
         for denial in &nested.denials {
             if let Some(client) = node.clients.get(client_id) {
                 node.acl.log_denial(denial.clone(), DenialContext::Script, &client.session());

@@ -207,7 +207,7 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
         // Loaded first: an offload would pause the slot for the time of the read.
         let mut context = locked.context(&call_of(&request));
         context.limit_cost();
-        context.set_maxmemory(node.memory.max());
+        context.set_limits(&node.memory.commands);
         if !request.has_waited && spill::is_overdrawn(node) {
             context.refuse_loads();
         }

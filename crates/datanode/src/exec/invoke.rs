@@ -121,17 +121,20 @@ impl<'n> Invocation<'n> {
 
     /// Runs a command, writes its reply, and collects its messages and keyspace events.
     #[inline(always)]
-    pub(super) fn invoke(
+    pub(super) fn invoke<'c>(
         &mut self,
         call: &Call<'_>,
-        context: &mut Context<'_>,
+        context: &mut Context<'c>,
         reply: &mut Reply<'_>,
-    ) -> Result<(), NotRun> {
+    ) -> Result<(), NotRun>
+    where
+        'n: 'c,
+    {
         let (node, spec) = (self.node, call.spec);
         if node.key_events.is_on() {
             context.collect_events(node.key_events.collect());
         }
-        context.set_maxmemory(node.memory.max());
+        context.set_limits(&node.memory.commands);
         if self.offloaded.is_none() {
             context.limit_cost();
         }

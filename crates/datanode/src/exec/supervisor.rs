@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{
-    CommandTable, Context, Denial, FunctionLibraries, LogLevel, NestedProgress, Outcome,
-    PubSubMessage, ScriptCache, Spec, Supervisor,
+    CommandTable, Context, Denial, FunctionLibraries, LogLevel, Mode, NestedProgress, Outcome,
+    PubSub, PubSubMessage, ScriptCache, Spec, Supervisor,
 };
 use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
+use annulet_store::{Db, Entries};
 
 use super::admission::disk_error;
 use super::call::Call;
 use super::invoke::Invocation;
 use crate::state::busy_slots::{OffloadedCall, StopReason};
 use crate::state::lock_time::recent_cpu_micros;
+use crate::state::monitor::MonitoredCalls;
 use crate::state::node::Node;
 use crate::state::persistence::LogQueue;
 use crate::state::stats;
@@ -56,6 +58,8 @@ struct PendingEffects {
     messages_bytes: usize,
     /// Counted also after a rollback, unless it runs again.
     calls: NestedCalls,
+    /// Shown only if it commits.
+    monitored: MonitoredCalls,
 }
 
 /// Runs a script or a transaction. After an error it has had no effect.
@@ -86,7 +90,7 @@ pub(super) fn run(
         }
         if reply.is_too_long() { Err(annulet_resp::reply_too_large()) } else { Ok(()) }
     });
-    let PendingEffects { messages, mut calls, .. } = supervisor.pending.take();
+    let PendingEffects { messages, mut calls, monitored, .. } = supervisor.pending.take();
     let is_slot_lost = offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost);
     match &outcome {
         // It runs again, and its commands count then.
@@ -98,6 +102,9 @@ pub(super) fn run(
             deferred.messages.extend(messages.into_iter().map(Into::into));
             deferred.has_published = true;
         }
+    }
+    if outcome.is_ok() {
+        calls.monitored = monitored.calls;
     }
     *invocation.report.nested = Some(Box::new(calls));
     outcome
@@ -188,6 +195,23 @@ impl Supervisor for NodeSupervisor<'_> {
         let receivers = self.node.channels.receivers(&message);
         pending.messages.push(message);
         Ok(receivers)
+    }
+
+    fn inspect_channels(&self, command: PubSub, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+        self.node.channels.inspect(command, args, Mode::Standalone, reply)
+    }
+
+    fn info(&self, args: Args<'_>, db: Db, slots: &[Entries<'_>]) -> Result<String, Error> {
+        // INFO locks every slot in turn. Only an offloaded script holds no lock.
+        self.offloaded.ok_or(Error::NeedsOffload)?;
+        let text = self.node.script_info.get().and_then(|info| info(args, db, slots));
+        text.ok_or_else(|| Error::Other("ERR the node is not running".to_owned()))
+    }
+
+    fn monitor(&self, spec: &Spec, args: Args<'_>, is_in_script: bool) {
+        if self.node.channels.has_monitors() {
+            self.pending.borrow_mut().monitored.add(spec, args, is_in_script);
+        }
     }
 
     fn start_timer(&self, spec: &Spec, args: Args<'_>) -> u64 {

@@ -16,11 +16,17 @@ mod snapshot;
 mod spill;
 mod stats;
 
+use std::sync::Arc;
+
+use annulet_commands::{Mode, is_info_section_wanted};
 use annulet_resp::metrics::{Exposition, InfoWriter, Metric};
 
 pub(crate) use self::commands::latency_histograms;
 pub(crate) use self::endpoints::pages;
 pub(crate) use self::snapshot::MetricsSnapshot;
+use super::server_view::host_and_port;
+use crate::state::node::{Node, ScriptInfo};
+use crate::state::slot_stats::SlotStats;
 
 /// The heading of the section of INFO that lists the databases.
 pub(crate) const KEYSPACE: &str = "Keyspace";
@@ -94,6 +100,22 @@ pub(crate) fn info(snapshot: &MetricsSnapshot, is_wanted: &dyn Fn(&str, bool) ->
         (section.write_more)(snapshot, &mut lines);
     }
     lines.as_str().to_owned()
+}
+
+/// Returns the function that answers INFO in scripts, as the sharded or the unsharded port of this node does.
+pub(crate) fn script_info(node: &Arc<Node>) -> ScriptInfo {
+    let node = Arc::downgrade(node);
+    Box::new(move |args, db, slots| {
+        let node = node.upgrade()?;
+        let (mode, address) = match db.is_unsharded() {
+            true => (Mode::Unsharded, &node.resolved.announce.unsharded),
+            false => (Mode::Standalone, &node.resolved.announce.client),
+        };
+        let mut snapshot = MetricsSnapshot::new(&node, mode, host_and_port(address).1);
+        snapshot.script_slots =
+            slots.iter().map(|it| (it.slot(), SlotStats::of_entries(it, true))).collect();
+        Some(info(&snapshot, &|name, usual| is_info_section_wanted(name, usual, args)))
+    })
 }
 
 /// Returns the text of `GET /metrics`.

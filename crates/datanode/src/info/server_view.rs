@@ -6,11 +6,11 @@ use std::sync::Arc;
 use annulet_cluster::message::Addresses;
 use annulet_cluster::settings::ACL;
 use annulet_commands::{
-    AclFileAction, AclLog, ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent,
-    LatencyHistogram, Mode, Outcome, SaveAction, ScriptCache, Server, SlowLogEntry, UnblockMode,
-    Users,
+    AclFileAction, AclLog, ClientPause, ClientSnapshot, ClusterMember, ClusterTopology,
+    LatencyEvent, LatencyHistogram, Mode, Outcome, SaveAction, ScriptCache, Server, SlowLogEntry,
+    UnblockMode, Users,
 };
-use annulet_net::{clock, random};
+use annulet_net::{clock, process, random};
 use annulet_ring::{NodeRef, Slot, SlotSet};
 use annulet_store::{DATABASES, Db, UnixMillis};
 
@@ -41,6 +41,8 @@ pub(crate) enum DeferredAction {
     ConfirmRead(Slot),
     /// Ask the data directories of the nodes.
     Save(SaveAction),
+    /// Begin a pause of the clients, or with `None` end it.
+    Pause(Option<ClientPause>),
 }
 
 impl<'a> ServerView<'a> {
@@ -134,6 +136,10 @@ impl Server for ServerView<'_> {
         self.node.clients.unblock(id, by)
     }
 
+    fn pause_clients(&self, pause: Option<ClientPause>) {
+        self.deferred_action.set(Some(DeferredAction::Pause(pause)));
+    }
+
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
         let change = ConfigChange::check(self.node, self.mode, settings)?;
         match self.mode {
@@ -189,6 +195,15 @@ impl Server for ServerView<'_> {
         self.deferred_action.set(Some(DeferredAction::ConfirmRead(slot)));
         let snapshot = self.node.slot_stats(slot);
         if snapshot.serves { snapshot.database(db).keys as usize } else { 0 }
+    }
+
+    fn served_keys(&self, slot: Slot) -> Option<u64> {
+        let stats = self.node.slot_stats(slot);
+        stats.serves.then(|| Db::default().siblings().map(|db| stats.database(db).keys).sum())
+    }
+
+    fn release_free_memory(&self) {
+        process::release_free_memory();
     }
 
     fn slot_keys(&self, db: Db, slot: Slot, keys_max: usize) -> Vec<Vec<u8>> {

@@ -158,6 +158,7 @@ impl DataNode {
             node.is_loading.store(true, Ordering::Relaxed);
             node.join(cluster.id, cluster.hash_seed);
         }
+        node.script_info.get_or_init(|| metrics::script_info(&node));
         handshake::listen(&node, peer);
         let control_link = node.control_link.subscribe();
         let (opened, opened_seen) = watch::channel(None);

@@ -25,7 +25,8 @@ pub(super) struct BlockedCall {
 }
 
 impl Connection {
-    /// Dispatches the request of a client that has not authenticated, or whose user is restricted.
+    /// Dispatches the request of a client that has not authenticated, or whose user is restricted, and every request
+    /// during a pause or while there is a monitor.
     #[inline(never)]
     pub(super) fn dispatch_restricted(
         &mut self,
@@ -35,17 +36,26 @@ impl Connection {
     ) -> BatchFlow {
         let Request { spec, args, .. } = *request;
         if let Err(error) = self.authorize(spec, args) {
+            self.has_fed_monitors = false;
             self.reject(Some(spec), &error);
             return BatchFlow::Continue;
         }
+        if self.waits_for_unpause(node, request)
+            || self.feed_monitors(node, request) == BatchFlow::Hold
+        {
+            return BatchFlow::Hold;
+        }
         // A queued script gets the permissions at EXEC.
-        let script = (spec.is_script() && self.queue.is_none())
-            .then(|| with_permissions(args, &self.session.user));
+        let script =
+            (spec.is_script() && self.queue.is_none() && self.session.user.is_restricted())
+                .then(|| with_permissions(args, &self.session.user));
         let request = match &script {
             Some(script) => Request { args: script.as_args(), encoded: None, ..*request },
             None => *request,
         };
-        self.dispatch(node, &request, first_slot)
+        let flow = self.dispatch(node, &request, first_slot);
+        self.has_fed_monitors &= flow == BatchFlow::Hold;
+        flow
     }
 
     /// Checks that the client may run a request now, and logs a denial.

@@ -39,6 +39,7 @@ where
         report: RefCell::default(),
     };
     shared.in_barrier.set(true);
+    shared.is_barrier_writing.set(head.spec.is_write());
     shared.set_barrier_bytes(command.args.memory_bytes());
     shared.count();
     let shared = Rc::clone(shared);
@@ -82,6 +83,7 @@ where
         }
         shared.replies.borrow_mut().fill(reply_index, &out);
         shared.in_barrier.set(false);
+        shared.is_barrier_writing.set(false);
         shared.set_barrier_bytes(0);
         shared.count();
         shared.wake.raise();

@@ -115,8 +115,13 @@ impl Connection {
         run::prefetch(&node, buffers.requests.iter().filter_map(|it| it.slot.zip(it.hash)));
         let (mut used_bytes, mut ran, mut is_over) = (0, 0, false);
         let unsent_bytes = self.socket.unsent_bytes();
-        // The batch ends when a request changes it.
+        // The batch ends when a request changes it, or the user.
         let authenticated = self.session.authenticated;
+        self.is_unrestricted = authenticated
+            && !self.session.user.is_restricted()
+            && !self.has_fed_monitors
+            && !node.channels.has_monitors()
+            && !node.client_pause.is_on(now_micros / 1000);
         let first_pop = if self.is_reset { skip_reads(&mut buffers.requests) } else { None };
         let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
         for (index, request) in runnable.iter().enumerate() {
@@ -253,7 +258,7 @@ impl Connection {
                 let (db, version) = (self.session.db, self.session.version);
                 let is_remote = parsed.slot.is_some() && parsed.hash.is_none();
                 let request = &Request { spec, args, encoded, db, version, now_micros, is_remote };
-                if self.session.authenticated && !self.session.user.is_restricted() {
+                if self.is_unrestricted {
                     self.dispatch(node, request, parsed.slot)
                 } else {
                     self.dispatch_restricted(node, request, parsed.slot)

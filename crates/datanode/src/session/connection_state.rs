@@ -103,6 +103,8 @@ pub(super) struct ConnectionState {
     pub(super) wake: Signal,
     /// Whether a barrier command runs: see [`super::barrier`].
     pub(super) in_barrier: Cell<bool>,
+    /// Whether the barrier command may still change keys.
+    pub(super) is_barrier_writing: Cell<bool>,
     /// Whether the client waits in a blocking command. Messages for it do not wait for the reply.
     pub(super) is_blocked: Cell<bool>,
     /// That command, for a change of the user's permissions.
@@ -167,6 +169,7 @@ impl ConnectionState {
             unconfirmed: Cell::default(),
             unsynced: Cell::default(),
             wake: Signal::default(),
+            is_barrier_writing: Cell::new(false),
             in_barrier: Cell::new(false),
             is_blocked: Cell::new(false),
             blocked_call: RefCell::default(),

@@ -76,6 +76,12 @@ impl Connection {
                 true => wait::spawn_waitaof(&self.shared, request),
                 false => return BatchFlow::Hold,
             },
+            Run::Session(_) if spec.name == "monitor" => match is_idle {
+                true => self.start_monitor(node, request),
+                false => return BatchFlow::Hold,
+            },
+            // The requests before it are not paused.
+            Run::Session(_) if !is_idle && spec.name == "client|pause" => return BatchFlow::Hold,
             // The writes before it are answered, and are part of the snapshot.
             Run::Session(_)
                 if !is_idle && (persistence::is_save_command(spec) || spec.name == "shutdown") =>
@@ -84,7 +90,7 @@ impl Connection {
             }
             // SCRIPT FLUSH must not overtake the requests before it, which may need the scripts.
             Run::Session(_)
-                if !info::needs_other_nodes(&request)
+                if !info::needs_other_nodes(self.shared.mode, spec, args)
                     && (is_idle || spec.group != Group::Scripting) =>
             {
                 self.session_command(request);
@@ -113,7 +119,7 @@ impl Connection {
             Run::Keys(_) => cross_db_move::spawn(&self.shared, request),
             Run::Slots { .. } => scatter_gather::spawn(&self.shared, request),
             Run::Scan => scan::spawn(&self.shared, request),
-            Run::Session(_) => info::spawn(&self.shared, request, &self.local),
+            Run::Session(_) => info::spawn(&self.shared, request),
         }
         BatchFlow::Continue
     }
@@ -269,7 +275,10 @@ pub(super) fn loading_error() -> Error {
 fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     let needs_cluster = matches!(spec.run, Run::PubSub(_))
         || spec.group == Group::Cluster
-        || matches!(spec.name, "watch" | "lastsave");
+        || matches!(
+            spec.name,
+            "watch" | "lastsave" | "monitor" | "client|pause" | "client|unpause"
+        );
     // Only the cluster knows whether the client is an administrator.
     let needs_users = spec.flags.contains(Flags::ADMIN) && node.acl.is_provisional();
     spec.flags.contains(Flags::LOADING) && !needs_cluster && !needs_users

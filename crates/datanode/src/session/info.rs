@@ -3,10 +3,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulet_commands::{Mode, is_info_section_wanted};
+use annulet_commands::{Mode, Spec, is_info_section_wanted};
 use annulet_net::clock;
-use annulet_resp::Reply;
+use annulet_resp::{Args, Reply, Version};
 use annulet_ring::{Slot, SlotSet};
+use bytes::BytesMut;
 
 use super::barrier;
 use super::connection_state::{ConnectionState, Request};
@@ -27,25 +28,28 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const REQUEST: &[u8] = b"*1\r\n$4\r\nINFO\r\n";
 
 /// Returns whether a request is an INFO that lists the unsharded databases.
-pub(super) fn needs_other_nodes(request: &Request<'_>) -> bool {
-    request.db.is_unsharded()
-        && request.spec.name == "info"
-        && is_info_section_wanted(KEYSPACE, true, request.args)
+pub(super) fn needs_other_nodes(mode: Mode, spec: &Spec, args: Args<'_>) -> bool {
+    mode == Mode::Unsharded && spec.name == "info" && is_info_section_wanted(KEYSPACE, true, args)
 }
 
-/// Runs INFO on an idle connection. `local` is the address that the client connected to.
-pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>, local: &str) {
-    let (_, port) = host_and_port(local);
+/// Runs INFO on an idle connection.
+pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async move |shared, command, out| {
-        let counts = count(shared).await;
-        let mut figures = MetricsSnapshot::new(&shared.node, Mode::Unsharded, port);
-        figures.cluster_counts = Some(counts);
-        let args = command.args.as_args();
-        let text =
-            metrics::info(&figures, &|name, usual| is_info_section_wanted(name, usual, args));
-        Reply::new(out, command.head.version).verbatim("txt", &text);
+        *out = run(shared, command.args.as_args(), command.head.version).await;
         Ok(())
     });
+}
+
+/// Runs INFO within a barrier. Returns its reply.
+pub(super) async fn run(shared: &ConnectionState, args: Args<'_>, version: Version) -> BytesMut {
+    let counts = count(shared).await;
+    let port = host_and_port(&shared.client.session().local).1;
+    let mut figures = MetricsSnapshot::new(&shared.node, Mode::Unsharded, port);
+    figures.cluster_counts = Some(counts);
+    let text = metrics::info(&figures, &|name, usual| is_info_section_wanted(name, usual, args));
+    let mut out = BytesMut::new();
+    Reply::new(&mut out, version).verbatim("txt", &text);
+    out
 }
 
 /// Counts the keys of all unsharded databases whose owners answer within [`TIMEOUT_MS`].

@@ -6,7 +6,9 @@ use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
 use super::connection_state::{ConnectionState, Request};
-use super::{Connection, acl, barrier, dispatch, persistence, scripts, settings, transaction};
+use super::{
+    Connection, acl, barrier, client_pause, dispatch, persistence, scripts, settings, transaction,
+};
 use crate::info::server_view::{DeferredAction, ServerView};
 use crate::state::settings::ChangeOutcome;
 
@@ -23,6 +25,7 @@ impl Connection {
         if !unblocks
             && spec.group != Group::Scripting
             && !changes_users_or_file(spec)
+            && !matches!(spec.name, "client|pause" | "client|unpause")
             && !persistence::is_save_command(spec)
             && !matches!(
                 spec.name,
@@ -49,6 +52,14 @@ impl Connection {
         now_micros: u64,
         reply: &mut Reply<'_>,
     ) -> Result<Option<DeferredAction>, Error> {
+        if let Run::PubSub(command) = spec.run {
+            return self
+                .shared
+                .node
+                .channels
+                .inspect(command, args, self.shared.mode, reply)
+                .map(|()| None);
+        }
         let Run::Session(run) = spec.run else { return Err(Error::Syntax) };
         let server = ServerView::new(&self.shared.node, self.shared.mode, &self.local);
         let session = &mut self.session;
@@ -129,6 +140,9 @@ pub(super) async fn run_on_connection(
             (out, Some(DeferredAction::ConfirmRead(slot))) => {
                 let confirmed = shared.node.confirm_read(slot).await;
                 return confirmed.map(|()| out).map_err(|failure| failure.error(false));
+            }
+            (out, Some(DeferredAction::Pause(pause))) => {
+                return client_pause::change(shared, pause).await.map(|()| out);
             }
             (out, Some(DeferredAction::Save(action))) => {
                 return persistence::run(shared, action, out).await;

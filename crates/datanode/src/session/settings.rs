@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_cluster::settings::{ACL, FUNCTIONS};
+use annulet_cluster::settings::{ACL, CLIENT_PAUSE, FUNCTIONS};
 use annulet_net::clock;
 use annulet_resp::{Error, write_request};
 
@@ -18,13 +18,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a node has for one answer, in milliseconds.
 const ROUND_MS: u64 = 500;
 
-/// Has the NameNode store a change. Users, functions and the fsync policy then hold on every member, because the client's next step may rely
+/// Has the NameNode store a change. Users, functions, a pause and the fsync policy then hold on every member, because the client's next step may rely
 /// on them anywhere.
 pub(super) async fn change(
     shared: &ConnectionState,
     change: ConfigChange,
 ) -> Result<ChangeOutcome, Error> {
-    let needs_confirmation = change.sets("fsync") || change.sets(ACL) || change.sets(FUNCTIONS);
+    let needs_confirmation =
+        ["fsync", ACL, FUNCTIONS, CLIENT_PAUSE].iter().any(|name| change.sets(name));
     let outcome = change_cluster(&shared.node, change).await?;
     if needs_confirmation && outcome == ChangeOutcome::Applied {
         await_members(shared).await?;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use annulet_commands::{
-    ChannelKind, Glob, Group, Mode, PubSub, PubSubMessage, Run, Spec, Transaction, User,
+    ChannelKind, Flags, Group, Mode, PubSub, PubSubMessage, Run, Spec, Transaction, User,
 };
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
@@ -15,6 +15,7 @@ use super::connection_state::{ConnectionState, Request};
 use super::{Connection, barrier};
 use crate::exec::call::slots_of;
 use crate::state::clients::Client;
+use crate::state::monitor;
 use crate::state::node::Node;
 use crate::state::pubsub::{Mailbox, PubSubBroker};
 use crate::util::time_slice::TimeSlice;
@@ -51,6 +52,7 @@ impl Subscriptions {
         let [channels, patterns, sharded] = self.counts;
         let count = match kind {
             ChannelKind::Sharded => sharded,
+            ChannelKind::Monitor => 0,
             ChannelKind::Named | ChannelKind::Pattern => channels + patterns,
         };
         count as usize
@@ -117,6 +119,26 @@ impl Connection {
                 return BatchFlow::Continue;
             }
         };
+        self.confirm(node, request, confirmation);
+        BatchFlow::Continue
+    }
+
+    /// Runs MONITOR. No other request of the connection is under way.
+    pub(super) fn start_monitor(&mut self, node: &Node, request: Request<'_>) {
+        // As in Redis, a second MONITOR has no reply.
+        if std::mem::replace(&mut self.session.is_monitor, true) {
+            return;
+        }
+        let (mode, channel) = (self.shared.mode, monitor::channel(request.db));
+        let subscriptions =
+            self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.record, mode));
+        subscriptions.channels.insert((ChannelKind::Monitor, channel.to_vec()));
+        node.channels.subscribe(ChannelKind::Monitor, channel, &subscriptions.mailbox);
+        self.confirm(node, request, BytesMut::from("+OK\r\n"));
+    }
+
+    /// Replies to a change of subscriptions when the other nodes know of it.
+    fn confirm(&mut self, node: &Node, request: Request<'_>, confirmation: BytesMut) {
         if node.channels.has_peers() {
             // Messages that arrive meanwhile are queued behind the confirmation.
             barrier::spawn(&self.shared, request, async move |shared, _, out| {
@@ -130,7 +152,6 @@ impl Connection {
                 Ok(())
             });
         }
-        BatchFlow::Continue
     }
 
     /// Returns whether a command on channels has to wait, and pauses the connection for that time.
@@ -186,27 +207,7 @@ impl Connection {
                 let is_local = mode == Mode::Cluster && kind == ChannelKind::Named;
                 reply.integer((receipt.local + if is_local { 0 } else { receipt.remote }) as i64);
             }
-            PubSub::Channels(_) if args.len() > 3 => {
-                let subcommand = annulet_resp::typed(args.at(1));
-                return Err(Error::SubcommandArguments { command: "pubsub", subcommand });
-            }
-            PubSub::Channels(kind) => {
-                let names =
-                    channels.names(kind, args.get(2).map(Glob::new).transpose()?.as_ref(), mode);
-                reply.array(names.len());
-                names.iter().for_each(|name| reply.bulk(name));
-            }
-            PubSub::Count(kind) => {
-                reply.array(2 * (args.len() - 2));
-                for channel in args.iter().skip(2) {
-                    reply.bulk(channel);
-                    reply.integer(channels.subscribers(kind, channel, mode) as i64);
-                }
-            }
-            PubSub::Patterns => {
-                reply.integer(channels.names(ChannelKind::Pattern, None, mode).len() as i64)
-            }
-            PubSub::Subscribe(_) | PubSub::Unsubscribe(_) => return Err(Error::Syntax),
+            _ => channels.inspect(command, args, mode, reply)?,
         }
         Ok(())
     }
@@ -216,11 +217,7 @@ impl Connection {
         let mode = self.shared.mode;
         let subscriptions =
             self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.record, mode));
-        let word: &[u8] = match kind {
-            ChannelKind::Named => b"subscribe",
-            ChannelKind::Pattern => b"psubscribe",
-            ChannelKind::Sharded => b"ssubscribe",
-        };
+        let word = request.spec.name.as_bytes();
         let mut out = BytesMut::new();
         for channel in request.args.iter().skip(1) {
             subscriptions.add(node, kind, channel);
@@ -233,11 +230,7 @@ impl Connection {
 
     /// Ends subscriptions, and returns their confirmations.
     fn unsubscribe(&mut self, node: &Node, kind: ChannelKind, request: Request<'_>) -> BytesMut {
-        let word: &[u8] = match kind {
-            ChannelKind::Named => b"unsubscribe",
-            ChannelKind::Pattern => b"punsubscribe",
-            ChannelKind::Sharded => b"sunsubscribe",
-        };
+        let word = request.spec.name.as_bytes();
         let named = request.args.iter().skip(1).map(<[u8]>::to_vec);
         let channels: Vec<_> = match (request.args.len(), &self.subscriptions) {
             (1, Some(subscriptions)) => {
@@ -284,7 +277,15 @@ impl Connection {
             "quit",
             "reset",
         ];
-        if self.session.version == Version::Resp3 || ALLOWED.contains(&spec.name) {
+        if self.session.is_monitor
+            && (spec.flags.contains(Flags::READ) || super::client_pause::has_effects(spec))
+        {
+            return Err(Error::Other("ERR Replica can't interact with the keyspace".to_owned()));
+        }
+        if self.session.version == Version::Resp3
+            || !self.session.is_subscribed()
+            || ALLOWED.contains(&spec.name)
+        {
             return Ok(());
         }
         Err(Error::Other(format!(
@@ -295,10 +296,9 @@ impl Connection {
 
     /// Returns whether `user` may have all subscriptions of this connection.
     pub(super) fn may_keep_subscriptions(&self, user: &User) -> bool {
-        self.subscriptions
-            .iter()
-            .flat_map(|it| &it.channels)
-            .all(|(kind, channel)| user.allows_channel(*kind, channel))
+        self.subscriptions.iter().flat_map(|it| &it.channels).all(|(kind, channel)| {
+            *kind == ChannelKind::Monitor || user.allows_channel(*kind, channel)
+        })
     }
 
     /// Whether there are messages for this connection.
@@ -332,6 +332,7 @@ impl Connection {
     pub(super) fn end_subscriptions(&mut self) {
         let Some(mut subscriptions) = self.subscriptions.take() else { return };
         self.session.subscriptions = [0; 3];
+        self.session.is_monitor = false;
         subscriptions.mailbox.close();
         let node = Arc::clone(&self.shared.node);
         if subscriptions.end_some(&node) {
@@ -362,7 +363,7 @@ fn write_change(
 }
 
 /// Runs no further request of the connection until `wait` has ended.
-fn pause(shared: &Rc<ConnectionState>, wait: impl AsyncFnOnce(&PubSubBroker) + 'static) {
+pub(super) fn pause(shared: &Rc<ConnectionState>, wait: impl AsyncFnOnce(&PubSubBroker) + 'static) {
     let shared = Rc::clone(shared);
     shared.in_barrier.set(true);
     shared.count();

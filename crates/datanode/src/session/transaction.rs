@@ -13,7 +13,7 @@ use annulet_commands::{
     check_nested_flushall, cross_database_error, exec_abort, is_fcall, is_script_flush, no_script,
     resolve, with_permissions,
 };
-use annulet_resp::{Error, OwnedArgs, Reply, Version, write_request};
+use annulet_resp::{Args, Error, OwnedArgs, Reply, Version, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
@@ -24,10 +24,11 @@ use super::merge::MergedReply;
 use super::split::SplitRequest;
 use super::transaction_split::SplitCommand;
 use super::watch::WatchRegistration;
-use super::{Connection, barrier, chunked, keyless, scripts, split, watch};
+use super::{Connection, barrier, chunked, info, keyless, scripts, split, watch};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::wire::parse_request;
+use crate::state::monitor::{self, MonitoredCall};
 use crate::state::node::Node;
 use crate::state::stats::CallReport;
 
@@ -50,7 +51,7 @@ pub(super) struct TransactionQueue {
     /// Memory of the commands, in bytes.
     bytes: usize,
     /// Whether a command was refused, so that EXEC fails.
-    is_aborted: bool,
+    pub(super) is_aborted: bool,
     /// The texts of the scripts that the queued commands add to the cache.
     new_scripts: BTreeMap<Sha1, Vec<u8>>,
     /// Whether SCRIPT FLUSH is among the commands.
@@ -95,6 +96,16 @@ impl TransactionQueue {
         !self.commands.is_empty()
             && self.new_scripts.is_empty()
             && self.commands.iter().all(|queued| matches!(queued, QueuedCommand::Keys { .. }))
+    }
+
+    /// Returns whether `holds` is true for one of the commands that run on slots.
+    pub(super) fn has_command(&self, holds: impl Fn(&Spec, Args<'_>) -> bool) -> bool {
+        let mut requests = self.commands.iter().filter_map(|queued| match queued {
+            QueuedCommand::Keys { request, .. } => parse_request(request),
+            QueuedCommand::Split(split) => parse_request(&split.requests.first()?.1),
+            QueuedCommand::Session(..) | QueuedCommand::Denied(_) => None,
+        });
+        requests.any(|args| resolve(args.as_args()).is_ok_and(|spec| holds(spec, args.as_args())))
     }
 
     /// Converts a scripting command to its queued form. No script cache changes before the transaction runs, so an EVALSHA
@@ -251,6 +262,7 @@ impl TransactionQueue {
                 QueuedCommand::Denied(error) => reply.error(&error),
                 QueuedCommand::Session(spec, args) => {
                     let (args, calls) = (args.as_args(), &shared.node.stats.calls);
+                    show_to_monitors(shared, spec, args);
                     let began = calls.start_timer(spec, args);
                     let outcome = match spec.run {
                         // UNWATCH has no effect inside a transaction.
@@ -260,6 +272,9 @@ impl TransactionQueue {
                             let text =
                                 "ERR not run: the replies of the transaction take too much memory";
                             Err(Error::Other(text.to_owned()))
+                        }
+                        _ if info::needs_other_nodes(shared.mode, spec, args) => {
+                            Ok(info::run(shared, args, version).await)
                         }
                         _ => keyless::run(shared, spec, args).await,
                     };
@@ -386,7 +401,9 @@ impl Connection {
 
     /// Returns whether EXEC has to run while no other request of the connection is under way.
     fn is_exec_exclusive(&self) -> bool {
-        self.shared.watched.borrow().is_some()
+        // For the monitors, EXEC itself has to be shown after its commands.
+        self.has_fed_monitors
+            || self.shared.watched.borrow().is_some()
             || self.queue.as_ref().is_some_and(|queue| !queue.is_keys_only())
     }
 
@@ -410,7 +427,18 @@ impl Connection {
         barrier::spawn(&self.shared, request, async move |shared, command, out| {
             shared.add_barrier_bytes(queue.bytes);
             let head = RequestHead { spec: &PARTS, ..command.head };
-            match run_at_owners(shared, head, args, &watched, command).await {
+            let outcome = run_at_owners(shared, head, args, &watched, command).await;
+            shared.is_barrier_writing.set(false);
+            if let Some(nested) =
+                command.report.borrow_mut().nested.as_mut().filter(|it| !it.monitored.is_empty())
+            {
+                monitor::publish_all(
+                    &shared.node,
+                    shared.client_id,
+                    &std::mem::take(&mut nested.monitored),
+                );
+            }
+            match outcome {
                 Ok(MergedReply::Aborted) => Reply::new(out, head.version).null_array(),
                 Ok(merged) => {
                     let replies = merged.into_values().into_iter().skip(watched.len());
@@ -422,8 +450,21 @@ impl Connection {
                     return Err(error);
                 }
             }
+            show_to_monitors(shared, command.head.spec, command.args.as_args());
             Ok(())
         });
+        self.shared.is_barrier_writing.set(true);
+    }
+}
+
+/// Shows EXEC, or a command of its transaction that runs on this node, to the monitors.
+fn show_to_monitors(shared: &ConnectionState, spec: &Spec, args: Args<'_>) {
+    if shared.node.channels.has_monitors() {
+        monitor::publish_all(
+            &shared.node,
+            shared.client_id,
+            &MonitoredCall::new(spec, args, false),
+        );
     }
 }
 
@@ -485,6 +526,9 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     match spec.run {
         Run::PubSub(PubSub::Publish(_)) => {
             return Ok(QueuedCommand::Keys { key: None, request: bytes.to_vec() });
+        }
+        Run::PubSub(PubSub::Channels(_) | PubSub::Count(_) | PubSub::Patterns) => {
+            return Ok(QueuedCommand::Session(spec, args.to_owned()));
         }
         Run::PubSub(_) => {
             return Err(Error::Other("ERR Command not allowed inside a transaction".to_owned()));

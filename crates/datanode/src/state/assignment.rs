@@ -160,11 +160,14 @@ impl Node {
         Ok(dropped)
     }
 
-    /// Returns the topology version whose settings hold for all connections; 0 while a blocking command may lack a change of users.
+    /// Returns the topology version whose settings hold for all connections; 0 while a blocking command may lack a change of users,
+    /// or a write from before a pause is in progress.
     pub(crate) fn applied_version(&self) -> u64 {
         // The view is stored after the users, so the generation is at least that of this version.
         let version = self.view().version();
-        if self.clients.has_applied_acl(self.acl.generation()) { version } else { 0 }
+        let is_applied = self.clients.has_applied_acl(self.acl.generation())
+            && self.client_pause.is_confirmed(&self.clients);
+        if is_applied { version } else { 0 }
     }
 
     /// Notes what follows if a decision says that a slot has lost its owner since the view `before`.

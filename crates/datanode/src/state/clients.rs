@@ -57,6 +57,8 @@ pub(crate) struct Client {
     unblock: Mutex<BlockState>,
     /// The [generation](super::acl::Acl::generation) of the users that the connection has adopted.
     pub(crate) acl_generation: AtomicU32,
+    /// The generation of the pause that the connection has confirmed; the maximum until it begins to read requests.
+    pause_generation: AtomicU32,
 }
 
 /// The memory of one connection's buffers.
@@ -88,6 +90,17 @@ impl Client {
     /// The session as it was after the last batch.
     pub(crate) fn session(&self) -> MutexGuard<'_, Session> {
         self.session.lock()
+    }
+
+    /// Notes that no write from before this generation of the pause is in progress.
+    pub(crate) fn confirm_pause(&self, generation: u32) {
+        self.pause_generation.store(generation, Ordering::SeqCst);
+    }
+
+    /// Returns whether no write from before this generation of the pause is in progress.
+    #[inline]
+    pub(crate) fn has_confirmed_pause(&self, generation: u32) -> bool {
+        self.pause_generation.load(Ordering::SeqCst) >= generation
     }
 
     /// Sets the waker of the connection's task.
@@ -436,6 +449,7 @@ impl Clients {
             }),
             unblock: Mutex::default(),
             acl_generation: AtomicU32::new(0),
+            pause_generation: AtomicU32::new(u32::MAX),
         });
         open.clients.insert(session.id, Arc::clone(&client));
         Some(client)
@@ -474,6 +488,11 @@ impl Clients {
     /// Wakes the tasks of all connections, so that they see a changed setting.
     pub(crate) fn wake_all(&self) {
         self.open.lock().clients.values().for_each(|client| client.wake());
+    }
+
+    /// Returns whether all connections [have confirmed](Client::has_confirmed_pause) a pause.
+    pub(crate) fn have_confirmed_pause(&self, generation: u32) -> bool {
+        self.open.lock().clients.values().all(|client| client.has_confirmed_pause(generation))
     }
 
     /// Returns the connection with this id, if it is open.

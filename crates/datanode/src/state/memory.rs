@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::time::Duration;
 
-use annulet_commands::Mode;
+use annulet_commands::{CommandLimits, Mode};
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
 use annulet_ring::Slot;
@@ -61,12 +61,18 @@ const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
 const ROUND_BYTES_MAX: u64 = 1024 * 1024;
 /// Entries are not defragmented if that can free less than 1/50 of the limit.
 const DEFRAG_GAIN_SHARE: u64 = 50;
+/// Under a lower limit even an empty node is full, as a Redis is. Tools set such a limit to provoke `-OOM`.
+const USABLE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// The memory limit of a node and its counters.
 #[derive(Debug)]
 pub(crate) struct MemoryLimit {
     /// The limit in bytes; 0: none.
     max: AtomicU64,
+    /// The bytes in use below which every write fits.
+    ample_below: AtomicU64,
+    /// The limits that commands read.
+    pub(crate) commands: CommandLimits,
     /// The eviction of each keyspace, by its [`DbKind`].
     evictions: [KeyspaceEviction; 2],
     samples: AtomicU32,
@@ -105,8 +111,11 @@ impl KeyspaceEviction {
 impl MemoryLimit {
     /// Creates the limit that the settings name. "auto" means none until [`set_limit`] has worked it out.
     pub(crate) fn of(config: &Config) -> Self {
+        let max = config.maxmemory_bytes().unwrap_or(0);
         Self {
-            max: AtomicU64::new(config.maxmemory_bytes().unwrap_or(0)),
+            max: AtomicU64::new(max),
+            ample_below: AtomicU64::new(ample_below(max)),
+            commands: CommandLimits::new(usable(max)),
             evictions: [
                 KeyspaceEviction::new(DbKind::Sharded, &config.maxmemory_policy),
                 KeyspaceEviction::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
@@ -140,7 +149,9 @@ impl MemoryLimit {
     /// Sets the limit, and from it the limit for the buffers of `clients`.
     pub(crate) fn set_max(&self, bytes: u64, clients: &Clients) {
         self.max.store(bytes, Relaxed);
-        clients.follow_memory_limit(bytes);
+        self.ample_below.store(ample_below(bytes), Relaxed);
+        self.commands.maxmemory.store(usable(bytes), Relaxed);
+        clients.follow_memory_limit(usable(bytes));
     }
 
     /// Returns the eviction policy of a keyspace.
@@ -161,6 +172,21 @@ impl MemoryLimit {
     pub(crate) fn set_samples(&self, samples: u32) {
         self.samples.store(samples, Relaxed);
     }
+}
+
+/// Returns whether no write fits under the limit `max`.
+fn is_always_full(max: u64) -> bool {
+    (1..USABLE_BYTES_MIN).contains(&max)
+}
+
+/// Returns the limit from which those of buffers and values follow, so that a client can still read, and raise `max`.
+fn usable(max: u64) -> u64 {
+    if is_always_full(max) { USABLE_BYTES_MIN } else { max }
+}
+
+/// Returns the bytes in use below which every write fits under the limit `max`.
+fn ample_below(max: u64) -> u64 {
+    if is_always_full(max) { 0 } else { max - max / RESERVE_SHARE - max / REQUEST_SHARE }
 }
 
 /// Sets the eviction policy of one keyspace. The node must have joined a cluster.
@@ -245,13 +271,14 @@ fn request_bytes(request: Args<'_>) -> usize {
 pub(crate) fn is_below_limit(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
     let max = node.memory.max();
     max == 0
-        || counted_bytes(node) <= max - max / RESERVE_SHARE - max / REQUEST_SHARE
+        || counted_bytes(node) < node.memory.ample_below.load(Relaxed)
         || fits_near_limit(node, db, request, max)
 }
 
 #[inline(never)]
 fn fits_near_limit(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> bool {
-    MemoryUsage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
+    !is_always_full(max)
+        && MemoryUsage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
 }
 
 /// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
@@ -264,6 +291,9 @@ pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bo
         return true;
     }
     node.memory.note_shortage();
+    if is_always_full(node.memory.max()) {
+        return false;
+    }
     let mut has_retried = false;
     let started_ms = clock::boot_millis();
     while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
@@ -386,6 +416,9 @@ pub(crate) async fn run_background_eviction(node: Arc<Node>) {
             () = node.clients.large_requests() => {}
         }
         woken_at = clock::boot_millis();
+        if node.client_pause.is_on(clock::unix_millis()) {
+            continue;
+        }
         if shared_eviction.run(&node) {
             active_at = woken_at;
         }

@@ -13,9 +13,9 @@ use annulet_commands::ScriptCache;
 use annulet_net::secret::{self, Secret};
 use annulet_net::tls::TlsContext;
 use annulet_net::{clock, process, random};
-use annulet_resp::Error;
+use annulet_resp::{Args, Error};
 use annulet_ring::{FailureDomain, Incarnation, NodeRef, SLOT_COUNT, Slot};
-use annulet_store::{Keyspace, SlotGuard};
+use annulet_store::{Db, Entries, Keyspace, SlotGuard};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
@@ -23,6 +23,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::acl::Acl;
 use super::blocked_clients::BlockedClients;
 use super::busy_slots::{BusySlots, busy_error};
+use super::client_pause::PauseState;
 use super::clients::Clients;
 use super::key_events::KeyEvents;
 use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
@@ -51,6 +52,10 @@ pub(crate) const WAITING_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// The lock guard of a slot, with the slot's ownership state.
 pub(crate) type SlotLock<'n> = SlotGuard<'n, SlotRole>;
 
+/// A function that returns the text of INFO for a script, given its database and its checked-out slots.
+pub(crate) type ScriptInfo =
+    Box<dyn Fn(Args<'_>, Db, &[Entries<'_>]) -> Option<String> + Send + Sync>;
+
 /// One DataNode.
 pub(crate) struct Node {
     /// The settings with which the node was started.
@@ -64,6 +69,7 @@ pub(crate) struct Node {
     pub(crate) acl: Acl,
     pub(crate) workers: Arc<Workers>,
     pub(crate) clients: Clients,
+    pub(crate) client_pause: PauseState,
     /// Clients that wait in blocking commands such as BLPOP.
     pub(crate) blocked: Arc<BlockedClients>,
     /// Subscribers of channels, and the messages for them.
@@ -78,6 +84,8 @@ pub(crate) struct Node {
     pub(crate) idle_timeout_s: AtomicU32,
     /// The setting `busy-reply-threshold`: milliseconds after which commands on the slots of a script get `-BUSY`; 0: never.
     pub(crate) busy_reply_threshold_ms: AtomicU64,
+    /// INFO for scripts, which run in a layer below the metrics. Set at the start.
+    pub(crate) script_info: OnceLock<ScriptInfo>,
     /// Keyspace notifications.
     pub(crate) key_events: KeyEvents,
     /// Changes of the cluster's settings that clients of this node have asked for.
@@ -166,6 +174,7 @@ impl Node {
                 clients::buffers_max(config.maxmemory_clients),
             ),
             memory: MemoryLimit::of(&config),
+            client_pause: PauseState::default(),
             spill: None,
             channels: Arc::default(),
             blocked: Arc::default(),
@@ -180,6 +189,7 @@ impl Node {
             idle_timeout_s: AtomicU32::new(config.timeout),
             busy_reply_threshold_ms: AtomicU64::new(config.busy_reply_threshold),
             is_protected: AtomicBool::new(config.protected_mode),
+            script_info: OnceLock::new(),
             key_events: KeyEvents::default(),
             config_changes: PendingConfigChanges::default(),
             scripts: ScriptCache::default(),

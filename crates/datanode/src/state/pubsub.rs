@@ -8,6 +8,7 @@
 //! slots are locked, never the other way round.
 
 pub(crate) mod batch;
+mod inspect;
 mod mailbox;
 pub(crate) mod peer;
 mod table;
@@ -45,6 +46,8 @@ pub(crate) struct PubSubBroker {
     pub(crate) state: Mutex<PubSubState>,
     /// Whether the queue for some node is full. Written while `state` is locked.
     is_full: AtomicBool,
+    /// Whether some node is known to have a monitor. Written while `state` is locked.
+    has_monitors: AtomicBool,
     /// See [`Self::has_backpressure`]. In boot milliseconds.
     backpressure_until_ms: AtomicU64,
     /// Changes when a batch has arrived, was acknowledged or is overdue, and when the members change.
@@ -127,6 +130,19 @@ impl PubSubBroker {
             state.subscribers.insert(kind, Arc::clone(&name), mailboxes);
         }
         state.replicate(&SubscriptionDelta::Set { kind, name, count });
+        self.update_monitors(&state);
+    }
+
+    /// Returns whether some node is known to have a monitor.
+    #[inline]
+    pub(crate) fn has_monitors(&self) -> bool {
+        self.has_monitors.load(Relaxed)
+    }
+
+    fn update_monitors(&self, state: &PubSubState) {
+        let has_any = !state.subscribers.of(ChannelKind::Monitor).is_empty()
+            || state.peers.values().any(|peer| !peer.counts.of(ChannelKind::Monitor).is_empty());
+        self.has_monitors.store(has_any, Relaxed);
     }
 
     /// Returns the number of channels or patterns of one kind that have subscribers on this node.
@@ -269,6 +285,7 @@ impl PubSubBroker {
         if has_missed {
             self.close_subscribers(state);
         }
+        self.update_monitors(state);
         self.update_backpressure(state);
     }
 
@@ -297,6 +314,9 @@ impl PubSubBroker {
             for envelope in batch.messages.iter().filter(|envelope| peer.is_needed(envelope)) {
                 state.subscribers.deliver(&envelope.message, MessageOrigin::Remote);
             }
+        }
+        if !batch.changes.is_empty() {
+            self.update_monitors(state);
         }
         self.progress.send_replace(());
         Some(acknowledgement)

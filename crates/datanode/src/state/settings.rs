@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::replication::ReplicationPolicy;
-use annulet_cluster::settings::{DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, Settings, is_sensitive};
+use annulet_cluster::settings::{
+    CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, Settings, is_sensitive,
+};
 use annulet_commands::{EventClass, EventClasses, FunctionLibraries, Mode, Users};
 use annulet_net::settings::{Setting, SettingsTable};
 use annulet_resp::Error;
@@ -73,6 +75,9 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         "slowlog-max-len" => {
             |node, new| node.stats.slow_log.len_max.store(new.slowlog_max_len, Relaxed)
         }
+        "stream-node-max-entries" => |node, new| {
+            node.memory.commands.stream_node_max_entries.store(new.stream_node_max_entries, Relaxed)
+        },
         "timeout" => |node, new| {
             node.idle_timeout_s.store(new.timeout, Relaxed);
             node.clients.wake_all();
@@ -80,6 +85,16 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         "unsharded-maxmemory-policy" => {
             |node, new| memory::set_policy(node, DbKind::Unsharded, &new.unsharded_maxmemory_policy)
         }
+        // Only CONFIG GET reads the encoding thresholds.
+        "hash-max-listpack-entries"
+        | "hash-max-listpack-value"
+        | "list-max-listpack-size"
+        | "list-compress-depth"
+        | "set-max-intset-entries"
+        | "set-max-listpack-entries"
+        | "set-max-listpack-value"
+        | "zset-max-listpack-entries"
+        | "zset-max-listpack-value" => |_, _| {},
         _ => return None,
     })
 }
@@ -142,6 +157,11 @@ impl ConfigChange {
             values: [(FUNCTIONS.to_owned(), libraries.encode())].into(),
             base_version: libraries.version,
         }
+    }
+
+    /// Returns the change that stores the state of CLIENT PAUSE.
+    pub(crate) fn of_pause(text: String) -> Self {
+        Self { values: [(CLIENT_PAUSE.to_owned(), text)].into(), ..Self::default() }
     }
 
     /// Checks all new values that a client on a port of this mode has sent; changes nothing.
@@ -230,6 +250,10 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
         .iter()
         .filter(|(name, _)| !ReplicationPolicy::SETTINGS.contains(name) && !is_sensitive(name))
     {
+        if name == CLIENT_PAUSE {
+            node.client_pause.apply_stored(value, &node.clients);
+            continue;
+        }
         let mut new = current.clone();
         match parse_into(&mut new, node, name, value) {
             Ok(setting) => {

@@ -2,7 +2,7 @@
 
 use annulet_cluster::slot::Slot as SlotRole;
 use annulet_ring::Slot;
-use annulet_store::{DATABASES, Db, SlotGuard};
+use annulet_store::{DATABASES, Db, Entries, SlotGuard};
 
 use super::node::Node;
 
@@ -34,7 +34,11 @@ impl SlotStats {
     /// Reads the counts of a locked slot.
     pub(crate) fn of(guard: &mut SlotGuard<'_, SlotRole>) -> Self {
         let serves = guard.companion().serves();
-        let entries = guard.entries();
+        Self::of_entries(&guard.entries(), serves)
+    }
+
+    /// Reads the counts of a locked or checked-out slot.
+    pub(crate) fn of_entries(entries: &Entries<'_>, serves: bool) -> Self {
         let mut databases = [KeyCounts::default(); 2 * DATABASES as usize];
         let mut left = entries.total_len() as u64;
         for (db, database) in (0..).map_while(Db::of_code).zip(&mut databases) {

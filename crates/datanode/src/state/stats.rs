@@ -20,7 +20,7 @@ pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::errors::ErrorCounts;
 pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, Timing};
-pub(crate) use self::slow_log::{SlowCall, SlowLog};
+pub(crate) use self::slow_log::{SlowCall, SlowLog, may_be_password};
 use crate::util::histogram::Histogram;
 
 /// A command that is always short exceeds this only when its thread had to wait for a processor.

@@ -7,7 +7,7 @@ use annulet_store::{DATABASES, Db};
 
 use super::memory::spill;
 use super::node::Node;
-use super::slot_stats::KeyCounts;
+use super::slot_stats::{KeyCounts, SlotStats};
 use super::stats;
 use crate::config::eviction_policy::EvictionPolicy;
 
@@ -21,8 +21,13 @@ pub(crate) struct UnshardedDbSizes(pub(crate) [Option<KeyCounts>; DATABASES as u
 impl UnshardedDbSizes {
     /// Counts the databases that this node serves. Does not wait for slow commands.
     pub(crate) fn count_local(&mut self, node: &Node) {
+        self.count_with(|slot| node.slot_stats(slot));
+    }
+
+    /// Counts the databases whose slots are served according to `stats_of`.
+    pub(crate) fn count_with(&mut self, stats_of: impl Fn(Slot) -> SlotStats) {
         for (db, counts) in databases().zip(&mut self.0) {
-            let figures = db.slot().map(|slot| node.slot_stats(slot)).filter(|it| it.serves);
+            let figures = db.slot().map(&stats_of).filter(|it| it.serves);
             *counts = figures.map(|figures| figures.database(db)).or(*counts);
         }
     }

@@ -59,7 +59,10 @@ pub(crate) async fn run(node: Arc<Node>) {
             _ = ticks.tick() => {}
             _ = stop.wait_for(|stop| *stop) => return,
         }
-        if node.keyspace().due(UnixMillis(clock::unix_millis()), Slot::FIRST).is_some() {
+        let now_ms = clock::unix_millis();
+        if !node.client_pause.is_on(now_ms)
+            && node.keyspace().due(UnixMillis(now_ms), Slot::FIRST).is_some()
+        {
             expire_next = expire(&node, expire_next).await;
             last_activity = None;
         }

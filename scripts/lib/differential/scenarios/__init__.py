@@ -2,10 +2,11 @@
 import random
 import time
 
-from . import acl, dump, functions, lua, memory, scripts, watch
+from . import acl, dump, functions, lua, memory, scripts, server, watch
 from .comparison import Comparison
 
-ALL = {"scripts": scripts, "lua": lua, "watch": watch, "dump": dump, "memory": memory, "acl": acl, "functions": functions}
+ALL = {"scripts": scripts, "lua": lua, "watch": watch, "dump": dump, "memory": memory, "acl": acl, "functions": functions,
+       "server": server}
 
 
 def run(servers, names, seed):

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use annulet_resp::{Args, Error};
+use annulet_resp::{Args, Error, Reply};
 use annulet_scripting::LogLevel;
-use annulet_store::Entries;
+use annulet_store::{Db, Entries};
 
 use super::Context;
 use crate::api::acl::Denial;
 use crate::api::dispatcher::Dispatcher;
 use crate::api::functions::FunctionLibraries;
 use crate::api::script_cache::ScriptCache;
-use crate::api::spec::{ChannelKind, Outcome, Spec};
+use crate::api::spec::{ChannelKind, Outcome, PubSub, Spec};
 
 /// Memory of a change or an event besides its key, in bytes.
 const RECORD_BYTES: usize = 64;
@@ -49,6 +49,27 @@ pub trait Supervisor {
     fn publish(&self, _message: PubSubMessage) -> Result<u64, Error> {
         Ok(0)
     }
+
+    /// Answers a subcommand of PUBSUB.
+    fn inspect_channels(
+        &self,
+        _command: PubSub,
+        _args: Args<'_>,
+        _reply: &mut Reply<'_>,
+    ) -> Outcome {
+        Err(Error::Other("ERR there are no channels here".to_owned()))
+    }
+
+    /// Returns the text of INFO for a script that runs in `db` and holds `slots`.
+    ///
+    /// # Errors
+    /// [`Error::NeedsOffload`] while the slots are locked.
+    fn info(&self, _args: Args<'_>, _db: Db, _slots: &[Entries<'_>]) -> Result<String, Error> {
+        Ok(String::new())
+    }
+
+    /// Takes a command that is about to run, for MONITOR.
+    fn monitor(&self, _spec: &Spec, _args: Args<'_>, _is_in_script: bool) {}
 
     /// Called before a command runs. Returns a value for [`record`](Self::record).
     fn start_timer(&self, _spec: &Spec, _args: Args<'_>) -> u64 {
@@ -191,6 +212,12 @@ impl<'a> Context<'a> {
         self.nested
             .as_deref_mut()
             .ok_or_else(|| Error::Other("ERR scripts and transactions cannot run here".to_owned()))
+    }
+
+    /// Returns the text of INFO for the running script.
+    pub(crate) fn info(&mut self, args: Args<'_>) -> Result<String, Error> {
+        let supervisor = self.nested()?.supervisor;
+        supervisor.info(args, self.db, &self.locked)
     }
 
     /// Runs a write command of a script or a transaction, whose `keys` are in one slot, and notes its growth.

@@ -201,8 +201,8 @@ impl Context<'_> {
     }
 
     fn count_loaded(&mut self, bytes: u64) -> Outcome {
-        let (state, bytes_max) =
-            (self.load_state.get_or_insert_default(), load_limit_bytes(self.maxmemory));
+        let (bytes_max, state) =
+            (load_limit_bytes(self.maxmemory()), self.load_state.get_or_insert_default());
         state.loaded_bytes += bytes;
         if state.is_refused && bytes > 0 {
             return Err(Error::OutOfMemory);

@@ -6,17 +6,7 @@ use annulet_resp::Error;
 const NAME_BYTES_MAX: usize = 32;
 
 /// Commands of Redis 7.2 that are not built yet. ACL rules may name them.
-const PLANNED: [&str; 9] = [
-    "client|caching",
-    "client|pause",
-    "client|tracking",
-    "client|unpause",
-    "latency|graph",
-    "memory|doctor",
-    "memory|malloc-stats",
-    "memory|purge",
-    "monitor",
-];
+const PLANNED: [&str; 2] = ["client|caching", "client|tracking"];
 
 /// Implements [`Dispatcher::is_unsupported`](crate::Dispatcher::is_unsupported).
 pub(crate) fn is_unsupported(name: &str) -> bool {
@@ -37,9 +27,6 @@ pub fn unsupported_reason(name: &str) -> Option<&'static str> {
         "client|capa" => "Replicas serve no clients, so there is no redirect to enable.",
         "client|import-source" => "Use 'annulet import' to copy the keys of another server.",
         "cluster|flushslot" => "Use CLUSTER GETKEYSINSLOT and UNLINK to empty one slot.",
-        "cluster|slot-stats" => {
-            "Requests are not counted by slot. CLUSTER COUNTKEYSINSLOT counts keys."
-        }
         "clusterscan" => "SCAN on the sharded port covers the whole cluster.",
         "commandlog" => "Only slow commands are logged. Use SLOWLOG.",
         "debug" => "It exposes the internals of Redis, which annulet does not share.",

@@ -14,11 +14,13 @@ pub(crate) mod kill;
 pub(crate) mod list;
 pub(crate) mod no_evict;
 pub(crate) mod no_touch;
+pub(crate) mod pause;
 pub(crate) mod reply;
 pub(crate) mod setinfo;
 pub(crate) mod setname;
 pub(crate) mod trackinginfo;
 pub(crate) mod unblock;
+pub(crate) mod unpause;
 
 use crate::api::container;
 use crate::api::prelude::*;

@@ -5,7 +5,10 @@
 //! > MEMORY nosuch key
 //! (error) ERR unknown subcommand 'nosuch'. Try MEMORY HELP.
 
+pub(crate) mod doctor;
 pub(crate) mod help;
+pub(crate) mod malloc_stats;
+pub(crate) mod purge;
 pub(crate) mod stats;
 pub(crate) mod usage;
 
@@ -22,3 +25,9 @@ pub(crate) const SPEC: Spec = Spec {
     flags: Flags::CONTAINER,
     run: Run::Session(container::run),
 };
+
+/// Returns the number in a field of INFO; 0 if there is none.
+fn info_number(info: &str, name: &str) -> i64 {
+    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.and_then(|value| value.trim().parse().ok()).unwrap_or(0)
+}

@@ -111,6 +111,14 @@ pub enum ScriptSource<'a> {
 }
 
 impl<'a> ScriptSource<'a> {
+    /// Returns whether the script is known to have the flag `no-writes`.
+    pub fn declares_no_writes(self, scripts: &ScriptCache) -> bool {
+        match self {
+            Self::Text(text) => Script::new(text).is_ok_and(|it| it.flags().no_writes),
+            Self::Sha1(sha1) => scripts.find(sha1).is_some_and(|it| it.script.flags().no_writes),
+        }
+    }
+
     /// Returns the script of a request; `None` if its command runs none, or the SHA1 is malformed.
     pub fn of(spec: &Spec, args: Args<'a>) -> Option<Self> {
         match spec.name {

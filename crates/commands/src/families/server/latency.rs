@@ -7,6 +7,7 @@
 //! (error) ERR unknown subcommand 'nosuch'. Try LATENCY HELP.
 
 pub(crate) mod doctor;
+pub(crate) mod graph;
 pub(crate) mod help;
 pub(crate) mod histogram;
 pub(crate) mod history;

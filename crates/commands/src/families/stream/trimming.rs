@@ -6,7 +6,11 @@ use super::ids;
 use crate::api::prelude::*;
 
 /// Most entries that an approximate trim without LIMIT removes.
-const LIMIT: u64 = 10_000;
+const LIMIT: u64 = STEPS_MAX * PAGE_ENTRIES;
+/// Most multiples of `stream-node-max-entries` that an approximate trim without LIMIT removes.
+const STEPS_MAX: u64 = 100;
+/// Entries of a full page. From this `stream-node-max-entries` on, an approximate trim removes whole pages.
+const PAGE_ENTRIES: u64 = 100;
 
 /// The trimming options of a request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,9 +81,15 @@ impl TrimOptions {
         })
     }
 
-    /// Returns the last entry to be removed, `None` if there is none.
-    pub(super) fn last_to_trim(&self, stream: StreamView<'_>) -> Option<StreamId> {
-        if self.is_approximate {
+    /// Returns the last entry to be removed, `None` if there is none. `step` is `stream-node-max-entries`.
+    pub(super) fn last_to_trim(&self, stream: StreamView<'_>, step: u64) -> Option<StreamId> {
+        if self.is_approximate && (1..PAGE_ENTRIES).contains(&step) {
+            stream.last_to_trim_by_steps(
+                self.remains?,
+                self.limit.unwrap_or(STEPS_MAX * step),
+                step,
+            )
+        } else if self.is_approximate {
             stream.last_to_trim_by_pages(self.remains?, self.limit.unwrap_or(LIMIT))
         } else {
             stream.last_to_trim(self.remains?)

@@ -4,6 +4,7 @@
 //!
 //! - `MAXLEN`: the number of entries that remain; `MINID`: the lowest id that remains.
 //! - `~`: faster, but more entries may remain: only whole pages of up to 100 entries are removed, and `LIMIT` entries at most.
+//!   With a `stream-node-max-entries` below 100, multiples of that number are removed.
 //!
 //! > XADD orders 1 item tea
 //! "1-0"
@@ -37,7 +38,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     }
     trimming.check(true)?;
     trimming.budget(cx, args.at(1))?;
-    let last = cx.view::<Stream>(args.at(1))?.and_then(|stream| trimming.last_to_trim(stream));
+    let step = cx.stream_node_max_entries();
+    let last =
+        cx.view::<Stream>(args.at(1))?.and_then(|stream| trimming.last_to_trim(stream, step));
     let removed = match last {
         Some(last) => {
             let mut stream = cx.edit::<Stream>(args.at(1))?;

@@ -1,6 +1,7 @@
 //! The data that the rows of the table read: a node, and sums that are computed once for all rows.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use annulet_commands::Mode;
@@ -11,7 +12,7 @@ use annulet_store::{DATABASES, Db};
 
 use crate::state::memory;
 use crate::state::node::Node;
-use crate::state::slot_stats::KeyCounts;
+use crate::state::slot_stats::{KeyCounts, SlotStats};
 use crate::state::stats::ConnectionCounters;
 use crate::state::unsharded_db_sizes::UnshardedDbSizes;
 
@@ -28,6 +29,8 @@ pub(crate) struct MetricsSnapshot {
     allocator: OnceCell<AllocatorStats>,
     resident_bytes: OnceCell<u64>,
     slots: OnceCell<SlotTotals>,
+    /// The slots of the script that asks, with its uncommitted writes.
+    pub(super) script_slots: BTreeMap<Slot, SlotStats>,
     /// The unsharded databases of the whole cluster, if their owners were asked.
     pub(crate) cluster_counts: Option<UnshardedDbSizes>,
 }
@@ -55,6 +58,7 @@ impl MetricsSnapshot {
             allocator: OnceCell::new(),
             resident_bytes: OnceCell::new(),
             slots: OnceCell::new(),
+            script_slots: BTreeMap::new(),
             cluster_counts: None,
         }
     }
@@ -103,18 +107,20 @@ impl MetricsSnapshot {
     /// Returns the sums over all slots. Locks each slot, one after another.
     pub(super) fn slots(&self) -> &SlotTotals {
         self.slots.get_or_init(|| match self.has_joined() {
-            true => SlotTotals::of(&self.node),
+            true => SlotTotals::of(&self.node, &self.script_slots),
             false => SlotTotals::default(),
         })
     }
 }
 
 impl SlotTotals {
-    fn of(node: &Node) -> Self {
+    fn of(node: &Node, script_slots: &BTreeMap<Slot, SlotStats>) -> Self {
         let mut sums = Self::default();
-        sums.unsharded.count_local(node);
+        let stats_of =
+            |slot| script_slots.get(&slot).copied().unwrap_or_else(|| node.slot_stats(slot));
+        sums.unsharded.count_with(stats_of);
         for slot in Slot::all() {
-            let snapshot = node.slot_stats(slot);
+            let snapshot = stats_of(slot);
             sums.expired += snapshot.expired;
             if !snapshot.serves || snapshot.keys == 0 {
                 continue;

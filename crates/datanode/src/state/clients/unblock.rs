@@ -13,8 +13,8 @@ pub(super) enum BlockState {
     /// No blocking command is in progress.
     #[default]
     Idle,
-    /// The command waits until the guard is dropped.
-    Waiting { _guard: CancelGuard },
+    /// The command waits until the guard is dropped. CLIENT UNBLOCK does not end the wait for a pause.
+    Waiting { _guard: CancelGuard, is_paused: bool },
     /// The command was cancelled, and the owner of its slot has not confirmed that yet. `None`: the connection closes.
     Cancelled(Option<UnblockMode>),
 }
@@ -36,7 +36,8 @@ impl Client {
     /// wait.
     pub(crate) fn unblock(&self, by: Option<UnblockMode>) -> bool {
         let mut state = self.unblock.lock();
-        let is_waiting = matches!(*state, BlockState::Waiting { .. });
+        let is_waiting =
+            matches!(*state, BlockState::Waiting { is_paused, .. } if !is_paused || by.is_none());
         if is_waiting {
             *state = BlockState::Cancelled(by);
         }
@@ -64,8 +65,17 @@ impl Drop for BlockingCommand<'_> {
 impl Clients {
     /// Registers the blocking command of a client.
     pub(crate) fn begin_blocking<'a>(&'a self, client: &'a Client) -> BlockingCommand<'a> {
+        self.begin_wait(client, false)
+    }
+
+    /// Registers a client that waits for the end of a pause. As in Redis, it counts as blocked.
+    pub(crate) fn begin_paused<'a>(&'a self, client: &'a Client) -> BlockingCommand<'a> {
+        self.begin_wait(client, true)
+    }
+
+    fn begin_wait<'a>(&'a self, client: &'a Client, is_paused: bool) -> BlockingCommand<'a> {
         let (_guard, cancellation) = Cancellation::new();
-        *client.unblock.lock() = BlockState::Waiting { _guard };
+        *client.unblock.lock() = BlockState::Waiting { _guard, is_paused };
         self.blocked.fetch_add(1, Ordering::Relaxed);
         BlockingCommand { clients: self, client, cancellation }
     }

@@ -379,6 +379,9 @@ pub(crate) fn promotion_budget(node: &Node, spec: &Spec) -> PromotionBudget {
 /// Returns whether spilling has made room for a write that is above its [limit](admission_limit). The caller must have subscribed to the
 /// node's changes.
 pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
+    if super::is_always_full(node.memory.max()) {
+        return SpillRoom::Exhausted;
+    }
     // A large request counts against its own limit, and must still be admitted when the spiller has reached its target.
     room(node, high_watermark)
 }

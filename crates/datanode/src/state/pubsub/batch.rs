@@ -12,14 +12,15 @@ use crate::util::parse::number;
 /// Approximate memory of a queued message or change without its names and text, in bytes.
 pub(crate) const RECORD_BYTES: usize = 128;
 /// The kinds of subscriptions, in the order of their codes.
-pub(crate) const KINDS: [ChannelKind; 3] =
-    [ChannelKind::Named, ChannelKind::Pattern, ChannelKind::Sharded];
+pub(crate) const KINDS: [ChannelKind; 4] =
+    [ChannelKind::Named, ChannelKind::Pattern, ChannelKind::Sharded, ChannelKind::Monitor];
 /// The audiences, in the order of their codes.
-const AUDIENCES: [DeliveryScope; 4] = [
+const AUDIENCES: [DeliveryScope; 5] = [
     DeliveryScope::Channel,
     DeliveryScope::ShardChannel,
     DeliveryScope::ShardedEvent,
     DeliveryScope::UnshardedEvent,
+    DeliveryScope::Monitor,
 ];
 /// Arguments of a frame before its records, and of each record.
 const HEADER_ARGS: usize = 9;
@@ -36,11 +37,17 @@ pub(crate) enum DeliveryScope {
     ShardedEvent,
     /// A keyspace event: subscribers on the unsharded port.
     UnshardedEvent,
+    /// A line of MONITOR: monitors of its keyspace, and on the cluster port only those of the client's node.
+    Monitor,
 }
 
 impl DeliveryScope {
     pub(crate) fn kind(self) -> ChannelKind {
-        if self == Self::ShardChannel { ChannelKind::Sharded } else { ChannelKind::Named }
+        match self {
+            Self::ShardChannel => ChannelKind::Sharded,
+            Self::Monitor => ChannelKind::Monitor,
+            Self::Channel | Self::ShardedEvent | Self::UnshardedEvent => ChannelKind::Named,
+        }
     }
 }
 
@@ -137,12 +144,12 @@ impl MessageBatch {
                 SubscriptionDelta::Reset => record(b"R", None, b"", b""),
                 SubscriptionDelta::Barrier => record(b"B", None, b"", b""),
                 SubscriptionDelta::Set { kind, name, count } => {
-                    record([b"S0", b"S1", b"S2"][*kind as usize], Some(*count), name, b"");
+                    record([b"S0", b"S1", b"S2", b"S3"][*kind as usize], Some(*count), name, b"");
                 }
             }
         }
         for OutboundPublication { message, unwanted_at } in &self.messages {
-            let tag = [b"M0", b"M1", b"M2", b"M3"][message.audience as usize];
+            let tag = [b"M0", b"M1", b"M2", b"M3", b"M4"][message.audience as usize];
             record(tag, *unwanted_at, &message.channel, &message.text);
         }
         write_request(out, words.iter().map(|word| &**word));

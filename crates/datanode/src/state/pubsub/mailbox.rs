@@ -18,11 +18,16 @@ const BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Messages that a connection takes at a time, in bytes: the next ones follow when the client has read these.
 const TAKEN_BYTES: usize = 256 * 1024;
 
-/// A message as it is sent in RESP3, where its first byte is `>`. All subscribers share it.
+/// A message as it is sent in RESP3, where its first byte is `>`, or `+` for a line of MONITOR. All subscribers share it.
 #[derive(Clone, Debug)]
 pub(super) struct PushMessage(Arc<Vec<u8>>);
 
 impl PushMessage {
+    /// Encodes a text without line breaks as a simple string.
+    pub(super) fn line(text: &[u8]) -> Self {
+        Self(Arc::new([b"+", text, b"\r\n"].concat()))
+    }
+
     pub(super) fn new(words: &[&[u8]]) -> Self {
         let mut encoded = BytesMut::new();
         let mut reply = Reply::new(&mut encoded, Version::Resp3);
@@ -103,7 +108,8 @@ impl Mailbox {
             && let Some(push) = messages.pop_front()
         {
             taken += memory_bytes(&push);
-            reply.raw(if reply.version() == Version::Resp2 { b"*" } else { b">" });
+            let is_array = reply.version() == Version::Resp2 && push.0[0] == b'>';
+            reply.raw(if is_array { b"*" } else { &push.0[..1] });
             reply.shared_raw(&push.0, 1..push.0.len());
         }
         self.bytes.fetch_sub(taken, Relaxed);

@@ -11,7 +11,7 @@ use super::mailbox::{Mailbox, PushMessage};
 /// A value for each channel and pattern that has subscribers.
 #[derive(Debug, Default)]
 pub(crate) struct ChannelTable<T> {
-    kinds: [BTreeMap<Arc<[u8]>, T>; 3],
+    kinds: [BTreeMap<Arc<[u8]>, T>; KINDS.len()],
     bytes: usize,
 }
 
@@ -96,6 +96,7 @@ impl ChannelTable<Vec<Arc<Mailbox>>> {
             (DeliveryScope::ShardedEvent, Mode::Cluster) => origin == MessageOrigin::Local,
             (DeliveryScope::ShardedEvent, _) => mode == Mode::Standalone,
             (DeliveryScope::UnshardedEvent, _) => mode == Mode::Unsharded,
+            (DeliveryScope::Monitor, _) => mode != Mode::Cluster || origin == MessageOrigin::Local,
         };
         let mut count = 0;
         for ChannelMatch { pattern, value } in self.matching(audience.kind(), channel) {
@@ -104,6 +105,7 @@ impl ChannelTable<Vec<Arc<Mailbox>>> {
                 (None, DeliveryScope::ShardChannel) => {
                     PushMessage::new(&[b"smessage", channel, text])
                 }
+                (None, DeliveryScope::Monitor) => PushMessage::line(text),
                 (None, _) => PushMessage::new(&[b"message", channel, text]),
             };
             for mailbox in value.iter().filter(|mailbox| mailbox.is_open() && hears(mailbox.mode)) {

@@ -9,6 +9,7 @@ use annulet_store::ColdBox;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::slow_log::{SlowCall, SlowLog};
+use crate::state::monitor::MonitoredCall;
 use crate::state::replication::ReplyBarrier;
 
 /// Longest error code that is counted by its name, in bytes.
@@ -58,6 +59,8 @@ pub(crate) struct NestedCalls {
     pub(crate) slow: VecDeque<SlowCall>,
     /// The first entries for the ACL log.
     pub(crate) denials: Vec<Denial>,
+    /// The commands for MONITOR, while there is a monitor.
+    pub(crate) monitored: Vec<MonitoredCall>,
 }
 
 /// Calls of one command with one outcome.
@@ -204,6 +207,7 @@ impl CallReport {
             nested.counts.extend(part.counts);
             nested.slow.extend(part.slow);
             nested.denials.extend(part.denials);
+            nested.monitored.extend(part.monitored);
         }
     }
 
@@ -233,6 +237,11 @@ impl CallReport {
             out.put_u8(it.reason as u8);
             put_word(out, &it.object);
         }
+        for it in self.nested.iter().flat_map(|nested| &nested.monitored) {
+            put_word(out, b"+");
+            put_numbers(out, &[it.is_in_script.into(), it.text.len() as u64]);
+            out.put_slice(&it.text);
+        }
         out.put_u32_le((out.len() - start) as u32);
     }
 
@@ -261,6 +270,14 @@ impl CallReport {
                 let micros = integer(bytes)?;
                 let args = (0..integer(bytes)?).map(|_| word(bytes).map(<[u8]>::to_vec));
                 nested.slow.push_back(SlowCall { micros, args: args.collect::<Option<_>>()? });
+                continue;
+            }
+            if name == b"+" {
+                let (is_in_script, length) = (integer(bytes)? > 0, integer(bytes)? as usize);
+                nested.monitored.push(MonitoredCall {
+                    is_in_script,
+                    text: bytes.split_off(..length)?.to_vec(),
+                });
                 continue;
             }
             if name == b"!" {
@@ -295,6 +312,7 @@ mod tests {
             calls.add(&SlowLog::default(), spec, args.as_args(), timing, reply.as_bytes());
         }
         calls.add_denial(Denial { reason: DenialReason::Key, object: b"k".to_vec() });
+        calls.monitored.extend(MonitoredCall::new(spec, args.as_args(), true));
         assert_eq!((calls.counts.len(), calls.slow.len()), (2, 2));
         let report =
             CallReport { timing, nested: Some(Box::new(calls)).into(), ..CallReport::default() };

@@ -112,7 +112,7 @@ fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
 }
 
 /// Returns whether the argument at `index`, which is not 0, may be a password.
-fn may_be_password(args: Args<'_>, index: usize) -> bool {
+pub(crate) fn may_be_password(args: Args<'_>, index: usize) -> bool {
     let is = |index, word: &[u8]| args.at(index).eq_ignore_ascii_case(word);
     let takes_passwords =
         is(0, b"hello") || is(0, b"acl") && (is(1, b"setuser") || is(1, b"dryrun"));

@@ -32,6 +32,27 @@ impl StreamView<'_> {
         self.entries.page_of(id).start
     }
 
+    /// Returns the last entry to remove if entries are removed in multiples of `step`, or all at once; at most `limit` entries
+    /// unless it is 0.
+    pub fn last_to_trim_by_steps(
+        self,
+        remains: StreamTrim,
+        limit: u64,
+        step: u64,
+    ) -> Option<StreamId> {
+        let excess = match remains {
+            StreamTrim::Length(length) => self.len().saturating_sub(length),
+            StreamTrim::From(id) => {
+                let page = self.entries.page_of(id);
+                (page.start + page.entries().take_while(|entry| entry.id < id).count()) as u64
+            }
+        };
+        let allowed = if limit == 0 { excess } else { excess.min(limit) };
+        let removed =
+            if allowed == self.len() { allowed } else { allowed - allowed.checked_rem(step)? };
+        self.last_to_trim(StreamTrim::Length(self.len() - removed))
+    }
+
     /// Returns the last entry to remove if only whole pages are removed (`~`), at most `limit` entries unless it is 0.
     pub fn last_to_trim_by_pages(self, remains: StreamTrim, limit: u64) -> Option<StreamId> {
         let mut last_to_trim = None;

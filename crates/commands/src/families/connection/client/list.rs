@@ -97,6 +97,7 @@ pub(crate) fn write_line(text: &mut String, client: &ClientSnapshot) {
 /// Returns the flags of a connection, one letter each.
 fn flags(client: &ClientSnapshot) -> String {
     let letters = [
+        ('O', client.is_monitor),
         ('P', ClientType::of(client) == ClientType::PubSub),
         ('b', client.is_blocked),
         ('e', client.no_evict),

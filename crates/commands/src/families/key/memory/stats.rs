@@ -51,10 +51,7 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
 /// Returns the fields in Redis's order, worked out from the sections `Memory` and `Keyspace` of INFO.
 fn fields(info: &str) -> Vec<(String, StatValue)> {
     let lines = || info.lines().filter_map(|line| line.split_once(':'));
-    let number = |wanted: &str| -> i64 {
-        let value = lines().find(|(name, _)| *name == wanted).map(|(_, value)| value.trim());
-        value.and_then(|value| value.parse().ok()).unwrap_or(0)
-    };
+    let number = |name| super::info_number(info, name);
     let databases = || lines().filter(|(name, _)| name.starts_with("db"));
     let keys_of = |(_, counts): (&str, &str)| {
         let keys = counts.split(',').find_map(|count| count.strip_prefix("keys="));

@@ -1,0 +1,26 @@
+//! MONITOR
+//!
+//! Streams the requests of the clients of the port's keyspace, until RESET: on a cluster port those of this node, on the other
+//! ports those of the whole cluster. Administrative commands and passwords are left out.
+
+use crate::api::prelude::*;
+
+pub(crate) const SPEC: Spec = Spec {
+    name: "monitor",
+    summary: "Streams the requests of all clients.",
+    since: "1.0.0",
+    group: Group::Server,
+    arity: Arity::Exactly(1),
+    keys: Keys::None,
+    flags: Flags::ADMIN
+        .and(Flags::NO_SCRIPT)
+        .and(Flags::LOADING)
+        .and(Flags::STALE)
+        .and(Flags::ENDS_BATCH),
+    run: Run::Session(run),
+};
+
+/// Refuses MONITOR within a transaction. Outside of one the DataNode runs it, which knows the subscribers.
+fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, _reply: &mut Reply<'_>) -> Outcome {
+    Err(Error::Other("ERR MONITOR isn't allowed for DENY BLOCKING client".to_owned()))
+}
