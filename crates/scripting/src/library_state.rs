@@ -41,6 +41,8 @@ struct Prototype<'a> {
 enum Origin {
     /// The value of a top-level variable, or an element of it.
     TopLevel,
+    /// The global `table`.
+    TableLibrary,
     /// A built-in function that changes its first argument.
     Mutator,
     Other,
@@ -69,9 +71,11 @@ impl Prototype<'_> {
                     return Some(line);
                 }
                 GETUPVAL if is_top_level(b) => registers[a] = Origin::TopLevel,
+                GETGLOBAL if is_named(bx, b"table\0") => registers[a] = Origin::TableLibrary,
                 GETGLOBAL if is_named(bx, b"rawset\0") => registers[a] = Origin::Mutator,
                 GETTABLE
-                    if c >= 256
+                    if registers[b] == Origin::TableLibrary
+                        && c >= 256
                         && (is_named(c - 256, b"insert\0") || is_named(c - 256, b"remove\0")) =>
                 {
                     registers[a] = Origin::Mutator
@@ -171,6 +175,7 @@ mod tests {
             "return n + t[k]",
             "local n = n n = 1",
             "k[1] = t",
+            "t.insert(n, 1)",
             "local u = {n} u[n] = t table.insert(u, t)",
             "local m = 0 pcall(function() m = n end)",
             "local a, b = t.f(t) a.x = 1 b.x = 1",

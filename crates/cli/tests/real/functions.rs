@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use annulet_client::Options;
 
-use crate::support::cluster::{CLUSTER, DATA_DIRS, ONE_REPLICA, info, key_of_each, text, texts};
+use crate::support::cluster::{
+    CLUSTER, DATA_DIRS, FORWARD_TIMEOUT, ONE_REPLICA, info, key_of_each, text, texts,
+};
 use crate::support::{Client, Cluster, Value, resp, wait};
 use crate::unsharded::UNSHARDED;
 
@@ -171,4 +173,33 @@ async fn the_rust_client_loads_and_calls_functions() {
         client.cmd(["FUNCTION", "DELETE", "f"]).await.unwrap();
         assert!(client.cmd(["FUNCTION", "DELETE", "f"]).await.is_err());
     }
+}
+
+#[test]
+fn a_write_pause_holds_a_queued_change_of_libraries_but_no_function_without_writes() {
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    let [mut admin, mut client] = [port; 2].map(Client::connect);
+    let code = "#!lua name=l\nredis.register_function{function_name='f', callback=function() return 1 end, flags={'no-writes'}}";
+    client.pipeline(&[vec!["FUNCTION", "LOAD", code], vec!["MULTI"], vec!["FUNCTION", "FLUSH"]]);
+    assert_eq!(admin.call(&["CLIENT", "PAUSE", "600000", "WRITE"]), Value::ok());
+    client.send(&resp::request(&["EXEC"])).unwrap();
+    wait::until("EXEC waits", TIMEOUT, || info(port, "blocked_clients") == 1);
+    assert_eq!(admin.call(&["FCALL", "f", "0"]).integer(), 1);
+    assert_eq!(admin.call(&["CLIENT", "UNPAUSE"]), Value::ok());
+    assert_eq!(client.read().unwrap().items(), [Value::ok()]);
+}
+
+#[test]
+fn users_change_while_a_pause_waits_for_an_endless_function() {
+    let cluster = Cluster::start_with(
+        1,
+        &[(FORWARD_TIMEOUT, "1000"), ("ANNULET_DATANODE__BUSY_REPLY_THRESHOLD", "1")],
+    );
+    let [mut admin, mut caller] = [cluster.ports()[0]; 2].map(Client::connect);
+    load(&mut admin, "f", "while true do end");
+    caller.send(&resp::request(&["FCALL", "f", "1", "k"])).unwrap();
+    wait::until("the function is busy", TIMEOUT, || admin.call(&["GET", "k"]).is_error());
+    assert_error(&admin.call(&["CLIENT", "PAUSE", "600000", "WRITE"]), "INDETERMINATE");
+    assert_eq!(admin.call(&["ACL", "SETUSER", "u"]), Value::ok());
 }

@@ -239,7 +239,8 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
             });
         }
         b"VERSION" => {
-            respond(number(args.get(1)?)?, &node.applied_version().to_le_bytes(), deferred)
+            let version = node.applied_version(args.get(2)? == b"1");
+            respond(number(args.get(1)?)?, &version.to_le_bytes(), deferred)
         }
         b"MESSAGES" => messages(node, args, deferred)?,
         b"PROBE" => deferred.ready.borrow_mut().add(0, |out| answer_probe(node, out)),

@@ -26,21 +26,22 @@ pub(super) async fn change(
 ) -> Result<ChangeOutcome, Error> {
     let needs_confirmation =
         ["fsync", ACL, FUNCTIONS, CLIENT_PAUSE].iter().any(|name| change.sets(name));
+    let is_pause = change.sets(CLIENT_PAUSE);
     let outcome = change_cluster(&shared.node, change).await?;
     if needs_confirmation && outcome == ChangeOutcome::Applied {
-        await_members(shared).await?;
+        await_members(shared, is_pause).await?;
     }
     Ok(outcome)
 }
 
-/// Waits until every member has applied the settings that this node has.
-async fn await_members(shared: &ConnectionState) -> Result<(), Error> {
+/// Waits until every member has applied the settings that this node has, and for a pause until its earlier writes have ended.
+async fn await_members(shared: &ConnectionState, is_pause: bool) -> Result<(), Error> {
     let view = shared.node.view();
     let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     // A node that joins later gets the settings before it serves. One that hangs may be removed before the deadline.
     for member in view.members() {
         while shared.node.view().knows(&member.node)
-            && applied_version(shared, member).await.is_none_or(|it| it < view.version())
+            && applied_version(shared, member, is_pause).await.is_none_or(|it| it < view.version())
         {
             if clock::boot_millis() >= deadline {
                 let reason = format!(
@@ -56,14 +57,21 @@ async fn await_members(shared: &ConnectionState) -> Result<(), Error> {
 }
 
 /// Returns the topology version whose settings a member has applied; `None` without an answer.
-async fn applied_version(shared: &ConnectionState, member: &MemberInfo) -> Option<u64> {
+async fn applied_version(
+    shared: &ConnectionState,
+    member: &MemberInfo,
+    is_pause: bool,
+) -> Option<u64> {
     if member.node == shared.node.me() {
-        return Some(shared.node.applied_version());
+        return Some(shared.node.applied_version(is_pause));
     }
     let deadline = clock::boot_millis() + ROUND_MS;
     let link = shared.worker.local::<PeerLinks>().to(&shared.node, &shared.worker, member);
     let answer = exchange(&link, deadline, |id, out| {
-        write_request(out, ["VERSION", &id.to_string()].map(str::as_bytes))
+        write_request(
+            out,
+            ["VERSION", &id.to_string(), if is_pause { "1" } else { "0" }].map(str::as_bytes),
+        )
     });
     let PeerResponse::Gathered(parts) =
         tokio::time::timeout(until(deadline), answer.response()).await.ok()?

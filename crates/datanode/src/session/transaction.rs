@@ -98,12 +98,13 @@ impl TransactionQueue {
             && self.commands.iter().all(|queued| matches!(queued, QueuedCommand::Keys { .. }))
     }
 
-    /// Returns whether `holds` is true for one of the commands that run on slots.
+    /// Returns whether `holds` is true for one of the commands.
     pub(super) fn has_command(&self, holds: impl Fn(&Spec, Args<'_>) -> bool) -> bool {
         let mut requests = self.commands.iter().filter_map(|queued| match queued {
             QueuedCommand::Keys { request, .. } => parse_request(request),
             QueuedCommand::Split(split) => parse_request(&split.requests.first()?.1),
-            QueuedCommand::Session(..) | QueuedCommand::Denied(_) => None,
+            QueuedCommand::Session(_, args) => Some(args.clone()),
+            QueuedCommand::Denied(_) => None,
         });
         requests.any(|args| resolve(args.as_args()).is_ok_and(|spec| holds(spec, args.as_args())))
     }

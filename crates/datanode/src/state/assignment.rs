@@ -161,12 +161,12 @@ impl Node {
     }
 
     /// Returns the topology version whose settings hold for all connections; 0 while a blocking command may lack a change of users,
-    /// or a write from before a pause is in progress.
-    pub(crate) fn applied_version(&self) -> u64 {
+    /// or, with `includes_pause`, while a write from before a pause is in progress.
+    pub(crate) fn applied_version(&self, includes_pause: bool) -> u64 {
         // The view is stored after the users, so the generation is at least that of this version.
         let version = self.view().version();
         let is_applied = self.clients.has_applied_acl(self.acl.generation())
-            && self.client_pause.is_confirmed(&self.clients);
+            && (!includes_pause || self.client_pause.is_confirmed(&self.clients));
         if is_applied { version } else { 0 }
     }
 
