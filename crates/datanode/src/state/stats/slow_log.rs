@@ -14,6 +14,10 @@ use super::Timing;
 const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
 
+/// Settings of Redis and Valkey that take a password. Tools send them even if annulet refuses them.
+const PASSWORD_SETTINGS: [&str; 5] =
+    ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
+
 /// The slow log of a node.
 #[derive(Debug)]
 pub(crate) struct SlowLog {
@@ -118,7 +122,7 @@ pub(crate) fn may_be_password(args: Args<'_>, index: usize) -> bool {
         is(0, b"hello") || is(0, b"acl") && (is(1, b"setuser") || is(1, b"dryrun"));
     is(0, b"auth")
         || takes_passwords && index > 1
-        || is(0, b"config") && is(index - 1, b"requirepass")
+        || is(0, b"config") && PASSWORD_SETTINGS.iter().any(|name| is(index - 1, name.as_bytes()))
 }
 
 #[cfg(test)]
@@ -146,6 +150,14 @@ mod tests {
         log.clear();
         enter(&log, &["GET", "d"]);
         assert_eq!(log.latest(1)[0].id, 3);
+    }
+
+    #[test]
+    fn passwords_in_config_set_are_redacted() {
+        let log = SlowLog::default();
+        enter(&log, &["CONFIG", "SET", "MasterAuth", "a", "timeout", "5", "requirepass", "b"]);
+        let shown = log.latest(1)[0].args[2..].join(&b' ');
+        assert_eq!(shown, b"MasterAuth (redacted) timeout 5 requirepass (redacted)");
     }
 
     #[test]
