@@ -106,41 +106,46 @@ const TURN_MICROS_MAX: u64 = 5000;
 /// Serves one client until its connection ends.
 pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream: TcpStream) {
     let node = &acceptor.node;
-    // Boxed, so that an idle connection does not keep the memory of its handshake.
-    let Some(AcceptedClient { session, record, stream }) = Box::pin(acceptor.accept(stream)).await
-    else {
-        return;
+    // A block, because the future would keep room for its variables even after they have moved.
+    let mut connection = {
+        // Boxed, so that an idle connection does not keep the memory of its handshake.
+        let Some(AcceptedClient { session, record, stream }) =
+            Box::pin(acceptor.accept(stream)).await
+        else {
+            return;
+        };
+        let id = session.id;
+        Connection {
+            local: session.local.as_ref().into(),
+            buffers: worker.local(),
+            shared: Rc::new(ConnectionState::new(
+                Arc::clone(node),
+                worker,
+                Arc::clone(&record),
+                id,
+                acceptor.mode,
+            )),
+            parser: RequestParser::new(limits(&session)),
+            session,
+            record,
+            socket: Socket::new(stream),
+            missing_bytes: 0,
+            counters: ConnectionCounters::default(),
+            subscriptions: None,
+            queue: None,
+            blocked: false,
+            full: false,
+            batches: 0,
+            usage: BufferUsage::default(),
+            has_written: false,
+            is_reset: false,
+            is_unrestricted: false,
+            has_fed_monitors: false,
+            auth_deadline_ms: None,
+            idle_timeout_s: 0,
+        }
     };
-    let id = session.id;
-    let mut connection = Connection {
-        local: session.local.as_ref().into(),
-        buffers: worker.local(),
-        shared: Rc::new(ConnectionState::new(
-            Arc::clone(node),
-            worker,
-            Arc::clone(&record),
-            id,
-            acceptor.mode,
-        )),
-        parser: RequestParser::new(limits(&session)),
-        session,
-        record,
-        socket: Socket::new(stream),
-        missing_bytes: 0,
-        counters: ConnectionCounters::default(),
-        subscriptions: None,
-        queue: None,
-        blocked: false,
-        full: false,
-        batches: 0,
-        usage: BufferUsage::default(),
-        has_written: false,
-        is_reset: false,
-        is_unrestricted: false,
-        has_fed_monitors: false,
-        auth_deadline_ms: None,
-        idle_timeout_s: 0,
-    };
+    let id = connection.session.id;
     connection.run().await;
     connection.shared.abandon();
     connection.discard_transaction();
@@ -536,6 +541,6 @@ mod tests {
     #[test]
     fn ten_thousand_idle_connections_take_little() {
         let each = future_bytes(serve) + size_of::<ConnectionState>() + size_of::<Client>();
-        assert!(each <= 2600, "{each} bytes, without what tokio and the kernel keep");
+        assert!(each <= 2536, "{each} bytes, without what tokio and the kernel keep");
     }
 }
