@@ -30,4 +30,5 @@ pub(crate) mod script_cache;
 pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod spec;
+pub(crate) mod tracking;
 pub(crate) mod value_condition;

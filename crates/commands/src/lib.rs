@@ -44,6 +44,7 @@ pub use api::spec::{
     Arity, BlockingSpec, ChannelKind, KeysRun, Outcome, PubSub, Run, SessionRun, SlotRun,
     SlotsCheck, Spec, Transaction,
 };
+pub use api::tracking::{TrackingMode, TrackingOptions};
 pub use dispatch::CommandTable;
 pub use dispatch::call::{check_in_transaction, run};
 pub use dispatch::table::{TABLE, find, number, resolve, unsupported_reason};

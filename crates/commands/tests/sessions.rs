@@ -8,13 +8,10 @@ use crate::harness::{Harness, both_versions};
 #[test]
 fn hello_answers_in_the_version_it_chooses() {
     let mut server = Harness::new();
-    let map = "$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.2.4\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n\
+    let map = "$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n\
                $4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n";
     assert_eq!(server.text("HELLO 3 SETNAME anna"), format!("%7\r\n{map}"));
-    assert_eq!(
-        (server.session.version, server.session.name.as_slice()),
-        (Version::Resp3, &b"anna"[..])
-    );
+    assert_eq!((server.session.version, &*server.session.name), (Version::Resp3, &b"anna"[..]));
     assert_eq!(server.text("HELLO"), format!("%7\r\n{map}"));
     assert_eq!(server.text("HELLO 2"), format!("*14\r\n{}", map.replace(":3", ":2")));
     assert_eq!(server.session.version, Version::Resp2);
@@ -221,7 +218,7 @@ fn help_names_every_subcommand() {
     {
         assert!(help.contains(&format!("\r\n+{name}\r\n+    ")), "{name}");
     }
-    assert!(help.starts_with("*33\r\n+CLIENT <subcommand>"));
+    assert!(help.starts_with("*37\r\n+CLIENT <subcommand>"));
 }
 
 #[test]

@@ -48,6 +48,7 @@ mod scripts;
 mod settings;
 mod split;
 mod subscriptions;
+mod tracking;
 mod transaction;
 mod transaction_split;
 mod wait;
@@ -139,7 +140,7 @@ pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream:
             usage: BufferUsage::default(),
             has_written: false,
             is_reset: false,
-            is_unrestricted: false,
+            is_fast_path: false,
             has_fed_monitors: false,
             auth_deadline_ms: None,
             idle_timeout_s: 0,
@@ -151,6 +152,7 @@ pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream:
     connection.discard_transaction();
     connection.end_subscriptions();
     node.clients.forget(id);
+    node.channels.remove_client(id);
 }
 
 /// Returns the limits for requests, which are lower before authentication.
@@ -187,8 +189,8 @@ struct Connection {
     has_written: bool,
     /// The client has reset the connection, so no reply reaches it.
     is_reset: bool,
-    /// The requests of this batch skip the checks of [`Self::dispatch_restricted`].
-    is_unrestricted: bool,
+    /// The requests of this batch skip the checks of [`Self::dispatch_slow_path`].
+    is_fast_path: bool,
     /// The request that is being dispatched or held has passed [`Self::feed_monitors`].
     has_fed_monitors: bool,
     /// When the connection is closed unless it has authenticated, in boot milliseconds.
@@ -348,6 +350,7 @@ impl Connection {
         }
         if self.is_user_stale()
             || self.has_messages()
+            || self.has_invalidations()
             || self.shared.wake.poll_raised(cx).is_ready()
         {
             return Poll::Ready(Ok(IoOutcome::Progress));
@@ -461,6 +464,9 @@ impl Connection {
                 self.refresh_user();
             }
             self.take_messages();
+            if self.has_invalidations() {
+                self.take_invalidations();
+            }
             let more = self.run_batch(buffers);
             let now_micros = self.session.active_at_micros;
             let took_micros = now_micros.saturating_sub(*began_micros.get_or_insert(now_micros));

@@ -12,7 +12,7 @@ use crate::to_lua::{self, CommandReply};
 use crate::{LogLevel, Sha1, interrupt, memory, raise};
 
 /// The Redis version that scripts see and `INFO` reports.
-const REDIS_VERSION: (&str, u32) = ("7.2.4", 0x0007_0204);
+const REDIS_VERSION: (&str, u32) = ("7.4.0", 0x0007_0400);
 /// `redis.REPL_ALL`: replicas and the append-only file.
 const REPLICATE_ALL: u32 = 3;
 /// Most arguments of a command. With more, Lua's stack might have no room for the reply after the command has run.

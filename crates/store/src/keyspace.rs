@@ -148,8 +148,7 @@ impl<S> Keyspace<S> {
 
     /// Sets whether expired keys are removed without delay, which takes more time. Takes no lock.
     pub fn expire_promptly(&self, promptly: bool) {
-        self.shared.expires_promptly.store(promptly, Ordering::Relaxed);
-        if promptly {
+        if !self.shared.expires_promptly.swap(promptly, Ordering::Relaxed) && promptly {
             // Slots whose next scan was to come later are scanned once, which schedules the next one.
             for hint in &self.next_expiry {
                 let due = |hint| (hint != NO_EXPIRY).then_some(0);

@@ -66,5 +66,6 @@ mod stalled_migration;
 mod status;
 mod tls;
 mod topology_watch;
+mod tracking;
 mod transactions;
 mod unsharded;

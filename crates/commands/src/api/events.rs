@@ -34,8 +34,10 @@ pub struct EventCollector {
     reported: Vec<(EventClass, KeyEvent)>,
     /// The events of the classes that are on, in order.
     pub list: Vec<KeyEvent>,
-    /// The changes that have become events, for clients in blocking commands.
+    /// The changes that have become events, for clients in blocking commands and for client-side caches.
     pub changes: Vec<KeyChange>,
+    /// Whether the database was flushed, which `changes` does not show.
+    pub has_flushed: bool,
 }
 
 /// All changes of one key by one command.
@@ -54,7 +56,7 @@ impl EventCollector {
     /// Returns an empty collection of events of these classes.
     pub fn of(classes: EventClasses) -> Self {
         let (misses, reported, list, changes) = Default::default();
-        Self { classes, misses, reported, list, changes }
+        Self { classes, misses, reported, list, changes, has_flushed: false }
     }
 
     /// Notes that a key was read and does not exist. Some commands look twice.

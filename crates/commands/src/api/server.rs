@@ -12,9 +12,10 @@ use annulet_store::Db;
 use crate::api::acl::{AclLog, User, Users};
 use crate::api::script_cache::ScriptCache;
 use crate::api::spec::Outcome;
+use crate::api::tracking::TrackingOptions;
 
-/// The Redis version whose behaviour this crate reproduces, as `INFO` and `HELLO` report it.
-pub const REDIS_VERSION: &str = "7.2.4";
+/// The Redis version that `INFO` and `HELLO` report. Clients choose their features by it: redis-py caches only from 7.4 on.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// The server as its commands see it.
 pub trait Server {
@@ -36,6 +37,16 @@ pub trait Server {
 
     /// Ends the blocking command of a connection. Returns false if there is no such connection or it does not wait.
     fn unblock(&self, id: u64, by: UnblockMode) -> bool;
+
+    /// Returns whether `CLIENT TRACKING` can redirect to the client with this id.
+    fn is_redirect_target(&self, _id: u64) -> bool {
+        false
+    }
+
+    /// Returns whether an invalidation for the client with this id has not found the client to which it redirects.
+    fn is_redirect_broken(&self, _id: u64) -> bool {
+        false
+    }
 
     /// Has a pause begun, or with `None` ended, before the command's reply is sent, which an error may replace.
     fn pause_clients(&self, _pause: Option<ClientPause>) {}
@@ -217,6 +228,10 @@ pub struct ClientSnapshot {
     pub is_blocked: bool,
     /// Whether the connection has sent `MONITOR`.
     pub is_monitor: bool,
+    /// The options of `CLIENT TRACKING`, while it is on.
+    pub tracking: Option<Arc<TrackingOptions>>,
+    /// See [`Server::is_redirect_broken`].
+    pub is_redirect_broken: bool,
     /// The name of the last command.
     pub command: &'static str,
     /// The client library.

@@ -8,22 +8,23 @@ use annulet_store::Db;
 use crate::api::acl::User;
 use crate::api::dispatcher::Dispatcher;
 use crate::api::server::{ClientSnapshot, Server};
+use crate::api::tracking::TrackingOptions;
 
 /// One client connection. Plain data: the DataNode owns it and does what the fields ask for.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Unique among the connections of this process since its start, and never used again.
+    /// Unique among the connections of the cluster, and never used again.
     pub id: u64,
     /// The database that the connection has selected.
     pub db: Db,
     /// The protocol version in which replies are written.
     pub version: Version,
     /// The name that `CLIENT SETNAME` has given the connection, or empty.
-    pub name: Vec<u8>,
+    pub name: Box<[u8]>,
     /// The name of the client library, as set by `CLIENT SETINFO LIB-NAME`.
-    pub lib_name: Vec<u8>,
+    pub lib_name: Box<[u8]>,
     /// The version of the client library, as set by `CLIENT SETINFO LIB-VER`.
-    pub lib_version: Vec<u8>,
+    pub lib_version: Box<[u8]>,
     /// Which requests are answered, as set by `CLIENT REPLY`.
     pub(crate) replies: ReplyMode,
     /// Whether the connection is kept when others are closed to free memory, as set by `CLIENT NO-EVICT`.
@@ -43,6 +44,10 @@ pub struct Session {
     pub subscriptions: [u16; 3],
     /// Whether the connection has sent `MONITOR`. The DataNode keeps it up to date.
     pub is_monitor: bool,
+    /// The options of `CLIENT TRACKING`, while it is on.
+    pub tracking: Option<Arc<TrackingOptions>>,
+    /// Whether `CLIENT CACHING` applies to the next command. The DataNode resets it.
+    pub follows_caching: bool,
     /// Whether the connection is to be closed after the replies so far.
     pub closing: bool,
     /// The client's address, `host:port`.
@@ -66,9 +71,9 @@ impl Session {
             id,
             db: Db::default(),
             version: Version::default(),
-            name: Vec::new(),
-            lib_name: Vec::new(),
-            lib_version: Vec::new(),
+            name: Box::default(),
+            lib_name: Box::default(),
+            lib_version: Box::default(),
             replies: ReplyMode::All,
             no_evict: false,
             no_touch: false,
@@ -78,6 +83,8 @@ impl Session {
             slowed_down: false,
             subscriptions: [0; 3],
             is_monitor: false,
+            tracking: None,
+            follows_caching: false,
             closing: false,
             remote: remote.into(),
             local: local.into(),
@@ -92,10 +99,11 @@ impl Session {
     pub(crate) fn reset(&mut self) {
         self.db = self.db.sibling(0).unwrap_or_default();
         self.version = Version::default();
-        self.name = Vec::new();
+        self.name = Box::default();
         self.replies = ReplyMode::All;
         self.no_evict = false;
         self.no_touch = false;
+        self.tracking = None;
     }
 
     /// Returns whether the connection has subscriptions.
@@ -103,9 +111,12 @@ impl Session {
         self.subscriptions != [0; 3]
     }
 
-    /// Returns the memory of the names that the client has given, in bytes.
+    /// Returns the memory of the names and prefixes that the client has given, in bytes.
     pub fn names_bytes(&self) -> usize {
-        self.name.capacity() + self.lib_name.capacity() + self.lib_version.capacity()
+        self.tracking.as_deref().map_or(0, TrackingOptions::prefix_bytes)
+            + self.name.len()
+            + self.lib_name.len()
+            + self.lib_version.len()
     }
 
     /// Returns whether the client wants all replies.
@@ -139,7 +150,7 @@ impl Session {
             local: self.local.to_string(),
             fd: self.fd,
             user: Arc::clone(&self.user),
-            name: self.name.clone(),
+            name: self.name.to_vec(),
             age_seconds: seconds_since(self.connected_at_micros),
             idle_seconds: seconds_since(self.active_at_micros),
             db: self.db,
@@ -148,10 +159,12 @@ impl Session {
             no_touch: self.no_touch,
             is_blocked: false,
             is_monitor: self.is_monitor,
+            tracking: self.tracking.clone(),
+            is_redirect_broken: false,
             subscriptions: self.subscriptions,
             command: self.command,
-            lib_name: self.lib_name.clone(),
-            lib_version: self.lib_version.clone(),
+            lib_name: self.lib_name.to_vec(),
+            lib_version: self.lib_version.to_vec(),
         }
     }
 }

@@ -125,6 +125,10 @@ pub enum ChannelKind {
     Sharded,
     /// The lines of MONITOR. No command of pub/sub has this kind, so none can read or publish them.
     Monitor,
+    /// The changes of all keys with a prefix, for CLIENT TRACKING. Internal, like [`Self::Monitor`].
+    Tracking,
+    /// The invalidations that are redirected to one client. Internal, like [`Self::Monitor`].
+    Redirect,
 }
 
 /// The commands that control a transaction.
@@ -232,6 +236,11 @@ impl Spec {
             Run::Slots { .. } => db.is_unsharded() && self.name != "flushall",
             Run::Session(_) | Run::Scan | Run::Transaction(_) | Run::PubSub(_) => false,
         }
+    }
+
+    /// Returns whether the command is FLUSHDB or FLUSHALL.
+    pub fn is_flush(&self) -> bool {
+        matches!(self.name, "flushdb" | "flushall")
     }
 
     /// Returns whether a batch of parsed requests must end after this one.

@@ -25,7 +25,7 @@ pub(super) fn call(
 ) -> Outcome {
     cx.nested()?.check()?;
     let (supervisor, start) = (cx.nested()?.supervisor, reply.position());
-    supervisor.monitor(spec, args, cx.nested()?.progress.is_in_script);
+    supervisor.observe(spec, args, cx.nested()?.progress.is_in_script);
     let began = supervisor.start_timer(spec, args);
     let mut outcome = if spec.keys.positions(args).any(|position| !cx.holds(args.at(position))) {
         Err(Error::CrossSlot)
@@ -82,6 +82,9 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
             check_nested_flushall(spec, cx.db())?;
             let pattern = check(args)?;
             let gather = gather(cx, spec, |cx, gather| slot(cx, args, gather), pattern.as_ref())?;
+            if spec.is_flush() {
+                cx.report_flush();
+            }
             match finish {
                 Some(finish) => finish(&gather, args, reply),
                 None => {

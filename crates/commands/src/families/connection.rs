@@ -17,6 +17,7 @@ use crate::api::spec::Spec;
 pub(crate) const ROWS: &[&Spec] = &[
     &auth::SPEC,
     &client::SPEC,
+    &client::caching::SPEC,
     &client::getname::SPEC,
     &client::getredir::SPEC,
     &client::help::SPEC,
@@ -30,6 +31,7 @@ pub(crate) const ROWS: &[&Spec] = &[
     &client::reply::SPEC,
     &client::setinfo::SPEC,
     &client::setname::SPEC,
+    &client::tracking::SPEC,
     &client::trackinginfo::SPEC,
     &client::unblock::SPEC,
     &client::unpause::SPEC,

@@ -77,6 +77,8 @@ annulet_net::settings! {
         aclfile: Option<PathBuf> = None, path;
         /// The largest number of entries of the ACL log, which take up to 2 KiB each.
         acllog_max_len: usize = 128, integer::<usize>(0..=100_000);
+        /// The largest number of keys that a node tracks for client-side caches; 0: only their memory is limited.
+        tracking_table_max_keys: u32 = 1_000_000, integer::<u32>(0..=u32::MAX.into());
         /// Refuses clients of other machines while no password is set.
         protected_mode: bool = true, boolean;
         /// File with the cluster secret.

@@ -65,6 +65,9 @@ fn record_details(
         if !nested.monitored.is_empty() {
             monitor::publish_all(node, client_id, &nested.monitored);
         }
+        if let Some(read) = &*nested.read_keys {
+            node.channels.track_reported(client_id, read.get().as_deref());
+        }
         for denial in &nested.denials {
             if let Some(client) = node.clients.get(client_id) {
                 node.acl.log_denial(denial.clone(), DenialContext::Script, &client.session());

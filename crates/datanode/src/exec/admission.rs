@@ -204,10 +204,11 @@ fn make_room(
     Ok(is_full)
 }
 
-/// Returns whether a command may publish messages or keyspace events.
+/// Returns whether a command may publish messages, keyspace events or invalidations.
 #[cold]
 fn may_publish(node: &Node, call: &Call<'_>) -> bool {
     let events = &node.key_events;
     call.spec.runs_other_commands()
-        || events.is_on() && (call.spec.is_write() || events.classes().contains(EventClass::Miss))
+        || node.publishes_changes() && call.spec.is_write()
+        || events.is_on() && events.classes().contains(EventClass::Miss)
 }

@@ -6,6 +6,7 @@ use annulet_commands::{PartialResult, Run};
 use annulet_net::{clock, random};
 use annulet_resp::Error;
 use annulet_ring::SlotSet;
+use annulet_store::DbKind;
 
 use super::admission::{Refusal, admit, no_replicas};
 use super::call::{Call, NotRun};
@@ -32,6 +33,18 @@ pub(crate) struct PartialGather {
     pub(crate) gather: PartialResult,
 }
 
+/// Invalidates client-side caches when a flush ends, also if it fails or is cancelled.
+struct FlushGuard<'n> {
+    node: &'n Node,
+    keyspace: DbKind,
+}
+
+impl Drop for FlushGuard<'_> {
+    fn drop(&mut self) {
+        self.node.channels.publish_flush(self.keyspace);
+    }
+}
+
 /// Runs a cluster-wide command on those of `slots` that this node may use, with pauses for other work. `progress` takes
 /// partial results from time to time; the rest is returned.
 ///
@@ -52,6 +65,8 @@ pub(crate) async fn gather_local(
     let pass_gate = async |barrier| {
         node.replication.wait_for_acks(barrier).await.map_err(|it| it.error(call.spec.is_write()))
     };
+    let flush = (call.spec.is_flush() && !slots.is_empty())
+        .then(|| FlushGuard { node, keyspace: call.db.kind() });
     for slot in slots.iter() {
         let (mark, mut next) = (part.gather.mark(), Some(0));
         while let Some(position) = next {
@@ -109,6 +124,10 @@ pub(crate) async fn gather_local(
         }
     }
     free(std::mem::take(&mut part.gather.garbage));
+    if let Some(flush) = flush {
+        drop(flush);
+        node.channels.arrived(node.channels.last_invalidation()).await;
+    }
     pass_gate(barrier).await?;
     Ok(part)
 }

@@ -99,8 +99,8 @@ impl<'n> Invocation<'n> {
         if deferred.has_published {
             self.report.barrier = barrier;
             let is_held = !self.report.barrier.is_empty();
-            self.report.published =
-                if is_held { PUBLISHED_LATER } else { self.node.release_messages() };
+            let last = if is_held { PUBLISHED_LATER } else { self.node.release_messages() };
+            self.report.published = self.report.published.max(last);
         }
     }
 
@@ -131,7 +131,7 @@ impl<'n> Invocation<'n> {
         'n: 'c,
     {
         let (node, spec) = (self.node, call.spec);
-        if node.key_events.is_on() {
+        if node.publishes_changes() {
             context.collect_events(node.key_events.collect());
         }
         context.set_limits(&node.memory.commands);
@@ -224,6 +224,12 @@ impl<'n> Invocation<'n> {
             // The next run misses the same keys. Those that have expired are reported now.
             events.list.retain(|event| event.name != "keymiss");
         }
+        // The reply waits for these, so that a client that learns of the write finds the caches invalidated.
+        let last = match events.has_flushed {
+            true => self.node.channels.publish_flush(call.db.kind()),
+            false => self.node.invalidate(&events.changes, call.tracker),
+        };
+        self.report.published = self.report.published.max(last);
         let deferred = self.deferred.get_or_insert_default();
         deferred.messages.append(&mut self.node.key_events.messages(events.list));
         deferred.changes.append(&mut events.changes);

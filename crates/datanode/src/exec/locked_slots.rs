@@ -25,6 +25,7 @@ pub(super) struct LockedSlots<'a, 'n> {
 impl<'n> LockedSlots<'_, 'n> {
     /// Returns a context on the slots, for checks before or after the command.
     pub(super) fn context(&mut self, call: &Call<'_>) -> Context<'_> {
+        self.collect_published_changes();
         context(self.guards, call)
     }
 
@@ -92,6 +93,7 @@ impl<'n> LockedSlots<'_, 'n> {
     ) -> T {
         #[cfg(annulet_sim)]
         let before = crate::state::sim_hooks::sequences(self.guards);
+        self.collect_published_changes();
         let (entries, Call { now, db, .. }) = (self.guards[0].entries(), *call);
         let result = step(&mut SlotContext { now, db, random, position, entries });
         #[cfg(annulet_sim)]
@@ -101,6 +103,7 @@ impl<'n> LockedSlots<'_, 'n> {
 
     /// Returns whether one of the command's keys has a large value.
     pub(super) fn has_large_value(&mut self, call: &Call<'_>) -> bool {
+        self.collect_published_changes();
         let [guard] = self.guards else { return false };
         let mut entries = guard.entries();
         call.keys().any(|key| {
@@ -112,6 +115,7 @@ impl<'n> LockedSlots<'_, 'n> {
     /// Takes a snapshot of the values of the command's keys.
     #[cold]
     pub(super) fn snapshot(&mut self, call: &Call<'_>) -> Vec<OwnedEntries<'n>> {
+        self.collect_published_changes();
         let snapshot = |guard: &mut SlotLock<'n>| {
             let slot = guard.slot();
             guard.snapshot(
@@ -123,7 +127,15 @@ impl<'n> LockedSlots<'_, 'n> {
         self.guards.iter_mut().map(snapshot).collect()
     }
 
-    /// Starts recording which keys change, for blocked clients.
+    /// Starts recording which keys change, if that is published. Any access can remove a key that has expired.
+    #[inline]
+    fn collect_published_changes(&mut self) {
+        if self.invocation.node.publishes_changes() {
+            self.collect_changes();
+        }
+    }
+
+    /// Starts recording which keys change.
     pub(super) fn collect_changes(&mut self) {
         for mut entries in self.guards.iter_mut().map(SlotGuard::entries) {
             if !entries.collects_changes() {
@@ -137,7 +149,7 @@ impl<'n> LockedSlots<'_, 'n> {
     pub(super) fn defer_work(&mut self, call: &Call<'_>) {
         for guard in self.guards.iter_mut().filter(|guard| !guard.is_checked_out()) {
             if guard.has_garbage() || guard.entries().collects_changes() {
-                defer_work_of(guard, self.invocation);
+                defer_work_of(guard, self.invocation, call);
             }
             if guard.has_change_records() {
                 if guard.is_replicated() {
@@ -179,8 +191,12 @@ fn context<'a>(guards: &'a mut [SlotLock<'_>], call: &Call<'_>) -> Context<'a> {
 }
 
 #[cold]
-fn defer_work_of(guard: &mut SlotLock<'_>, invocation: &mut Invocation<'_>) {
+fn defer_work_of(guard: &mut SlotLock<'_>, invocation: &mut Invocation<'_>, call: &Call<'_>) {
     let (node, mut changes) = (invocation.node, guard.entries().take_changes());
+    // A flush invalidates all keys when it ends.
+    if !call.spec.is_flush() {
+        node.invalidate(&changes, 0);
+    }
     if node.key_events.is_on() && !changes.is_empty() {
         // The command has collected its own events. These keys have expired in the checks around it.
         let mut events = node.key_events.collect();
@@ -191,7 +207,7 @@ fn defer_work_of(guard: &mut SlotLock<'_>, invocation: &mut Invocation<'_>) {
             .messages
             .append(&mut node.key_events.messages(events.list));
         changes = events.changes;
-    } else if !node.key_events.is_on() && !node.blocked.has(guard.slot()) {
+    } else if !node.publishes_changes() && !node.blocked.has(guard.slot()) {
         // Clients block only under the slot's lock, so none is missed.
         guard.entries().collect_changes(false);
     }

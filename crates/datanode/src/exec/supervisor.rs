@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{
-    CommandTable, Context, Denial, FunctionLibraries, LogLevel, Mode, NestedProgress, Outcome,
-    PubSub, PubSubMessage, ScriptCache, Spec, Supervisor,
+    CommandTable, Context, Denial, Flags, FunctionLibraries, LogLevel, Mode, NestedProgress,
+    Outcome, PubSub, PubSubMessage, ScriptCache, Spec, Supervisor,
 };
 use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
@@ -40,6 +40,8 @@ struct NodeSupervisor<'a> {
     node: &'a Node,
     offloaded: Option<&'a OffloadedCall>,
     is_out_of_memory: bool,
+    /// Whether the client is a tracker, whose node has to know what its scripts read.
+    reports_reads: bool,
     request_bytes: u64,
     /// The peak of the growth, which is included in the node's `uncommitted_bytes`.
     reported_bytes: Cell<usize>,
@@ -75,6 +77,7 @@ pub(super) fn run(
         node,
         offloaded,
         is_out_of_memory,
+        reports_reads: call.tracker != 0,
         request_bytes: call.args.iter().map(|arg| arg.len() as u64).sum(),
         reported_bytes: Cell::new(0),
         began_cpu_micros: recent_cpu_micros(),
@@ -111,6 +114,13 @@ pub(super) fn run(
 }
 
 impl NodeSupervisor<'_> {
+    #[cold]
+    fn report_read(&self, spec: &Spec, args: Args<'_>) {
+        let mut pending = self.pending.borrow_mut();
+        let keys = pending.calls.read_keys.get_or_insert_default();
+        spec.keys.positions(args).for_each(|at| keys.add(args.at(at)));
+    }
+
     /// Fails if all running scripts and transactions together have grown too much. The keyspace counts their growth only when
     /// their slots are released, so nothing is evicted for writes that may be rolled back.
     fn check_growth(&self, bytes: usize) -> Outcome {
@@ -208,7 +218,10 @@ impl Supervisor for NodeSupervisor<'_> {
         text.ok_or_else(|| Error::Other("ERR the node is not running".to_owned()))
     }
 
-    fn monitor(&self, spec: &Spec, args: Args<'_>, is_in_script: bool) {
+    fn observe(&self, spec: &Spec, args: Args<'_>, is_in_script: bool) {
+        if self.reports_reads && is_in_script && spec.flags.contains(Flags::READ) {
+            self.report_read(spec, args);
+        }
         if self.node.channels.has_monitors() {
             self.pending.borrow_mut().monitored.add(spec, args, is_in_script);
         }

@@ -69,7 +69,19 @@ impl Server for ServerView<'_> {
     }
 
     fn clients(&self) -> Vec<ClientSnapshot> {
-        self.node.clients.snapshots(clock::unix_micros())
+        let mut clients = self.node.clients.snapshots(clock::unix_micros());
+        for client in clients.iter_mut().filter(|it| it.tracking.is_some()) {
+            client.is_redirect_broken = self.is_redirect_broken(client.id);
+        }
+        clients
+    }
+
+    fn is_redirect_target(&self, id: u64) -> bool {
+        self.node.clients.get(id).is_some() || self.node.channels.is_remote_redirect_target(id)
+    }
+
+    fn is_redirect_broken(&self, id: u64) -> bool {
+        self.node.channels.is_redirect_broken(id)
     }
 
     fn users(&self) -> Arc<Users> {

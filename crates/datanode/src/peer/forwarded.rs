@@ -161,12 +161,14 @@ pub(super) struct FrameHeader {
     topology: u64,
     /// The sender, as [`RequestId`](crate::state::replication::dedup::RequestId) names it.
     origin: u64,
+    /// See [`Call::tracker`].
+    tracker: u64,
 }
 
 impl FrameHeader {
     pub(super) fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
-        let ForwardRequest { id, db, version, topology, count, .. } = *forward;
-        Self { id, count, db, version, topology, origin }
+        let ForwardRequest { id, db, version, topology, count, tracker, .. } = *forward;
+        Self { id, count, db, version, topology, origin, tracker }
     }
 
     /// Runs the requests of a new frame and appends the answer, which may [have to wait](PendingRequests::hold_answer). Returns the
@@ -223,7 +225,7 @@ impl FrameHeader {
         // Later requests of the frame may write.
         let dedup = decode_id(&pending.ids, self.origin, pending.indices[place], self.count)
             .map(|dedup| Box::new(DedupRequest { precedes_write: true, ..dedup }));
-        let call = OwnedCall { dedup, ..OwnedCall::new(head, args) };
+        let call = OwnedCall { dedup, tracker: self.tracker, ..OwnedCall::new(head, args) };
         let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
         pending.requests.drain(bytes);
         Some((pending.indices.remove(place), done))
@@ -272,8 +274,15 @@ impl FrameHeader {
             let dedup = decode_id(ids, self.origin, index, self.count)
                 .map(|it| DedupRequest { precedes_write: request.precedes_write, ..it });
             let now = UnixMillis(began_micros / 1000);
-            let call =
-                Call { spec, args, db: self.db, now, is_blocked: false, dedup: dedup.as_ref() };
+            let call = Call {
+                spec,
+                args,
+                db: self.db,
+                now,
+                is_blocked: false,
+                dedup: dedup.as_ref(),
+                tracker: self.tracker,
+            };
             let slots = match request.first_key {
                 Some((slot, _)) if spec.keys.is_single() && spec.group != Group::Generic => {
                     Slots::from_buf_and_len([slot; 2], 1)

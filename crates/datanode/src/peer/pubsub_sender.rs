@@ -11,7 +11,7 @@ use annulet_ring::NodeRef;
 use super::{PeerLinks, PeerResponse, exchange};
 use crate::state::node::Node;
 use crate::state::pubsub::batch::{Acknowledgement, MessageBatch};
-use crate::state::pubsub::peer::{IDLE_MS, PubSubPeer};
+use crate::state::pubsub::peer::{HEARTBEAT_MS, IDLE_MS, PubSubPeer};
 use crate::state::workers::Worker;
 
 /// How long one attempt to send a batch may take, in milliseconds. The link notices a silent node much sooner.
@@ -62,12 +62,15 @@ impl BatchSender {
         let mut expects_more = false;
         loop {
             let now_ms = clock::boot_millis();
-            let Some(batch) = self.update(|peer, sequence| peer.next_batch(sequence, now_ms))?
-            else {
+            let (batch, needs_heartbeats) = self.update(|peer, sequence| {
+                (peer.next_batch(sequence, now_ms), peer.needs_heartbeats())
+            })?;
+            let Some(batch) = batch else {
                 tokio::select! {
                     biased;
                     () = wake.notified() => {}
                     () = tokio::time::sleep(Duration::from_millis(IDLE_MS)), if expects_more => {}
+                    () = tokio::time::sleep(Duration::from_millis(HEARTBEAT_MS)), if needs_heartbeats => {}
                 }
                 continue;
             };
@@ -89,10 +92,13 @@ impl BatchSender {
         let channels = &self.node.channels;
         let mut state = channels.state.lock();
         state.sequence += 1;
-        let sequence = state.sequence;
+        let (sequence, has_caches) = (state.sequence, state.has_caches());
         let peer = state.peers.get_mut(&self.to).filter(|peer| peer.session == self.session)?;
         let result = change(peer, sequence);
         channels.shed(peer);
+        if peer.check_lag(has_caches, clock::boot_millis()) {
+            state.flush_caches();
+        }
         let is_relieved = channels.update_backpressure(&state);
         drop(state);
         if is_relieved {

@@ -152,13 +152,15 @@ pub(crate) struct ForwardRequest<'a> {
     pub(crate) requests: &'a [u8],
     /// The [ids](super::wire_dedup) of the requests; empty unless they may be retried after a failover.
     pub(crate) ids: &'a [u8],
+    /// The id of the client if it has CLIENT TRACKING on, and else 0.
+    pub(crate) tracker: u64,
 }
 
 impl<'a> ForwardRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut numbers = [[0; DIGITS_MAX]; 5];
-        let [id, db, budget, topology, count] = &mut numbers;
-        let args: [&[u8]; 9] = [
+        let mut numbers = [[0; DIGITS_MAX]; 6];
+        let [id, db, budget, topology, count, tracker] = &mut numbers;
+        let args: [&[u8]; 10] = [
             b"FWD",
             decimal(id, self.id),
             decimal(db, u64::from(self.db.code())),
@@ -168,15 +170,16 @@ impl<'a> ForwardRequest<'a> {
             decimal(count, u64::from(self.count)),
             self.requests,
             self.ids,
+            decimal(tracker, self.tracker),
         ];
         annulet_resp::write_request(
             out,
-            args[..8 + usize::from(!self.ids.is_empty())].iter().copied(),
+            args[..8 + optional_args(self.ids, self.tracker)].iter().copied(),
         );
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (8..=9).contains(&args.len()).then_some(())?;
+        (8..=10).contains(&args.len()).then_some(())?;
         let (count, requests) = (number(args.at(6))?, args.at(7));
         // Each request takes some bytes, so that a small frame cannot ask for a large table.
         (count as usize <= requests.len()).then_some(())?;
@@ -189,8 +192,14 @@ impl<'a> ForwardRequest<'a> {
             count,
             requests,
             ids: args.get(8).unwrap_or_default(),
+            tracker: args.get(9).map_or(Some(0), number)?,
         })
     }
+}
+
+/// Returns how many of the two last arguments of FWD and BLOCK have to be sent.
+pub(super) fn optional_args(ids: &[u8], tracker: u64) -> usize {
+    if tracker == 0 { usize::from(!ids.is_empty()) } else { 2 }
 }
 
 /// The outcome of one forwarded request, as an answer states it.

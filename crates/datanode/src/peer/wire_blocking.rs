@@ -4,7 +4,7 @@ use annulet_resp::{Args, Version};
 use annulet_store::Db;
 use bytes::{BufMut, BytesMut};
 
-use super::wire::{DIGITS_MAX, decimal, parse_request};
+use super::wire::{DIGITS_MAX, decimal, optional_args, parse_request};
 use crate::exec::blocking::WaitOutcome;
 use crate::state::blocked_clients::ArrivalOrder;
 use crate::state::stats::{CallReport, Completion};
@@ -24,13 +24,15 @@ pub(crate) struct BlockRequest<'a> {
     pub(crate) request: &'a [u8],
     /// The [id](super::wire_dedup) of the request; empty unless it may be retried after a failover.
     pub(crate) ids: &'a [u8],
+    /// The id of the client if it has CLIENT TRACKING on, and else 0.
+    pub(crate) tracker: u64,
 }
 
 impl<'a> BlockRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut numbers = [[0; DIGITS_MAX]; 6];
-        let [id, db, version, micros, random, budget] = &mut numbers;
-        let args: [&[u8]; 10] = [
+        let mut numbers = [[0; DIGITS_MAX]; 7];
+        let [id, db, version, micros, random, budget, tracker] = &mut numbers;
+        let args: [&[u8]; 11] = [
             b"BLOCK",
             decimal(id, self.id),
             decimal(db, u64::from(self.db.code())),
@@ -41,15 +43,16 @@ impl<'a> BlockRequest<'a> {
             decimal(budget, self.budget_ms),
             self.request,
             self.ids,
+            decimal(tracker, self.tracker),
         ];
         annulet_resp::write_request(
             out,
-            args[..9 + usize::from(!self.ids.is_empty())].iter().copied(),
+            args[..9 + optional_args(self.ids, self.tracker)].iter().copied(),
         );
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (9..=10).contains(&args.len()).then_some(())?;
+        (9..=11).contains(&args.len()).then_some(())?;
         Some(Self {
             id: number(args.at(1))?,
             db: Db::of_code(number(args.at(2))?)?,
@@ -67,6 +70,7 @@ impl<'a> BlockRequest<'a> {
             budget_ms: number(args.at(7))?,
             request: args.at(8),
             ids: args.get(9).unwrap_or_default(),
+            tracker: args.get(10).map_or(Some(0), number)?,
         })
     }
 }

@@ -25,10 +25,10 @@ pub(super) struct BlockedCall {
 }
 
 impl Connection {
-    /// Dispatches the request of a client that has not authenticated, or whose user is restricted, and every request
+    /// Dispatches the request of a client that has not authenticated, is restricted or has tracking on, and every request
     /// during a pause or while there is a monitor.
     #[inline(never)]
-    pub(super) fn dispatch_restricted(
+    pub(super) fn dispatch_slow_path(
         &mut self,
         node: &Node,
         request: &Request<'_>,
@@ -53,7 +53,7 @@ impl Connection {
             Some(script) => Request { args: script.as_args(), encoded: None, ..*request },
             None => *request,
         };
-        let flow = self.dispatch(node, &request, first_slot);
+        let flow = self.dispatch_tracked(node, &request, first_slot);
         self.has_fed_monitors &= flow == BatchFlow::Hold;
         flow
     }

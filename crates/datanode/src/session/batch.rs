@@ -117,8 +117,9 @@ impl Connection {
         let unsent_bytes = self.socket.unsent_bytes();
         // The batch ends when a request changes it, or the user.
         let authenticated = self.session.authenticated;
-        self.is_unrestricted = authenticated
+        self.is_fast_path = authenticated
             && !self.session.user.is_restricted()
+            && self.session.tracking.is_none()
             && !self.has_fed_monitors
             && !node.channels.has_monitors()
             && !node.client_pause.is_on(now_micros / 1000);
@@ -258,10 +259,10 @@ impl Connection {
                 let (db, version) = (self.session.db, self.session.version);
                 let is_remote = parsed.slot.is_some() && parsed.hash.is_none();
                 let request = &Request { spec, args, encoded, db, version, now_micros, is_remote };
-                if self.is_unrestricted {
+                if self.is_fast_path {
                     self.dispatch(node, request, parsed.slot)
                 } else {
-                    self.dispatch_restricted(node, request, parsed.slot)
+                    self.dispatch_slow_path(node, request, parsed.slot)
                 }
             }
             None => self.reject_invalid(args),

@@ -56,6 +56,11 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let ended = run(shared, command, out).await;
         shared.is_blocked.set(false);
         shared.blocked_call.take();
+        let (spec, args) = (command.head.spec, command.args.as_args());
+        if shared.tracker.get() != 0 && !spec.is_write() && ended.is_ok() {
+            let keys: Vec<_> = spec.keys.positions(args).map(|at| args.at(at)).collect();
+            shared.node.channels.track_reported(shared.client_id, Some(&keys));
+        }
         ended
     });
     shared.add_barrier_bytes(call_bytes + keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
@@ -183,6 +188,7 @@ async fn ask(
             since,
             has_waited,
             origin: None,
+            tracker: shared.tracker.get(),
             dedup: shared.local_retry(command.reply_index),
             cancellation,
         };
@@ -211,6 +217,7 @@ async fn ask(
             budget_ms,
             request: &request,
             ids: &ids,
+            tracker: shared.tracker.get(),
         }
         .encode(out);
     });

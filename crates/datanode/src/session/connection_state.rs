@@ -88,6 +88,8 @@ pub(super) struct ConnectionState {
     /// The connection in the registry of clients.
     pub(super) client: Arc<Client>,
     pub(super) client_id: u64,
+    /// The id of the client while it has CLIENT TRACKING on, and else 0.
+    pub(super) tracker: Cell<u64>,
     routes: RefCell<RouteCache>,
     pub(super) mode: Mode,
     pub(super) replies: RefCell<ReplyQueue>,
@@ -160,6 +162,7 @@ impl ConnectionState {
             worker,
             client,
             client_id,
+            tracker: Cell::new(0),
             routes: RefCell::default(),
             mode,
             replies: RefCell::default(),
@@ -349,7 +352,7 @@ impl ConnectionState {
     /// Records a queued command, and stores its reply unless the connection has ended.
     pub(super) fn answer(&self, command: &PendingCommand, report: &CallReport, reply: &[u8]) {
         self.record(command.head.spec, RequestArgs::Encoded(&command.request), report, reply);
-        if !report.barrier.is_empty() && !self.is_abandoned.get() {
+        if self.must_hold(report) && !self.is_abandoned.get() {
             return self.hold(command.reply_index, command.head.spec, report, reply);
         }
         self.note_published(self.node.resolve_published(report.published));

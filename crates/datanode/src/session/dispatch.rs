@@ -80,8 +80,12 @@ impl Connection {
                 true => self.start_monitor(node, request),
                 false => return BatchFlow::Hold,
             },
-            // The requests before it are not paused.
-            Run::Session(_) if !is_idle && spec.name == "client|pause" => return BatchFlow::Hold,
+            // The requests before it are not paused, and are tracked as before.
+            Run::Session(_)
+                if !is_idle && matches!(spec.name, "client|pause" | "client|tracking") =>
+            {
+                return BatchFlow::Hold;
+            }
             // The writes before it are answered, and are part of the snapshot.
             Run::Session(_)
                 if !is_idle && (persistence::is_save_command(spec) || spec.name == "shutdown") =>
@@ -141,6 +145,7 @@ impl Connection {
                 now: UnixMillis(request.now_micros / 1000),
                 is_blocked: false,
                 dedup: None,
+                tracker: self.shared.tracker.get(),
             };
             if !self.shared.replies.borrow().is_empty() {
                 if self.run_behind_replies(node, &call, slots) {
@@ -158,7 +163,7 @@ impl Connection {
                         report,
                         reply.since(start),
                     );
-                    if !report.barrier.is_empty() {
+                    if self.shared.must_hold(report) {
                         return self.hold_output(spec, report, start);
                     }
                     return self.shared.note_published(report.published);
@@ -179,7 +184,7 @@ impl Connection {
                 return false;
             };
             self.shared.record(call.spec, RequestArgs::Parsed(call.args), &report, &out[start..]);
-            if report.barrier.is_empty() {
+            if !self.shared.must_hold(&report) {
                 self.shared.note_published(report.published);
             } else {
                 held = Some((report, SmallVec::from_slice(&out[start..])));
@@ -244,6 +249,7 @@ impl Connection {
             self.discard_transaction();
             error = exec_abort(&error);
         }
+        self.end_caching(spec);
         let out = super::connection_state::encode(&error);
         match spec {
             Some(spec) => {

@@ -261,7 +261,11 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
         return Err(NotRun::Unavailable);
     };
     let dedup = shared.local_retry(command.reply_index);
-    let call = Call { dedup: dedup.as_ref(), ..command.head.call(parser.args(&command.request)) };
+    let call = Call {
+        dedup: dedup.as_ref(),
+        tracker: shared.tracker.get(),
+        ..command.head.call(parser.args(&command.request))
+    };
     let report =
         run::execute_buffered(&shared.node, &call, &[slot], &mut out, command.head.version)?;
     shared.answer(command, &report, &out);
@@ -289,6 +293,7 @@ pub(super) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
                 topology: frame.topology,
                 count: frame.commands.len() as u32,
                 requests: &frame.requests,
+                tracker: shared.tracker.get(),
                 ids: ids.as_deref().unwrap_or_default(),
             }
             .encode(out);

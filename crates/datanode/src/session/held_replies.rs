@@ -1,7 +1,9 @@
-//! Replies of commands that have run on this node, and wait at the reply gate until replicas have acknowledged them. The connection
-//! goes on with its next requests meanwhile.
+//! Replies of commands that have run on this node, and wait at the reply gate until replicas have acknowledged them, and other
+//! nodes their invalidations. The connection goes on with its next requests meanwhile.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use annulet_commands::Spec;
@@ -25,6 +27,8 @@ pub(super) struct HeldReplies {
     /// The barriers of all of them: the connection is woken once for a whole batch.
     barrier: ReplyBarrier,
     registration: GateRegistration,
+    /// Set while the first reply waits only for its invalidations to arrive.
+    arrival: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
 struct HeldReply {
@@ -43,6 +47,12 @@ impl HeldReplies {
 }
 
 impl ConnectionState {
+    /// Returns whether the reply of a command cannot be sent yet.
+    #[inline(always)]
+    pub(super) fn must_hold(&self, report: &CallReport) -> bool {
+        !report.barrier.is_empty() || report.published > 0 && self.node.channels.has_trackers()
+    }
+
     /// Holds the reply for `reply_index` until the barrier in `report` has passed.
     #[inline(never)]
     pub(super) fn hold(
@@ -74,7 +84,8 @@ impl ConnectionState {
         let (mut slot, mut replies) = (self.held.borrow_mut(), self.replies.borrow_mut());
         let Some(held) = slot.as_mut() else { return };
         let has_all_passed = self.node.replication.check(held.barrier) == Poll::Ready(Ok(()));
-        while let Some(first) = held.queue.front() {
+        held.arrival = None;
+        while let Some(first) = held.queue.front_mut() {
             let outcome = if has_all_passed {
                 Poll::Ready(Ok(()))
             } else {
@@ -83,8 +94,16 @@ impl ConnectionState {
             match outcome {
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) => {
+                    first.published = self.node.resolve_published(first.published);
+                    let (channels, number) = (&self.node.channels, first.published);
+                    if number > 0 && channels.has_trackers() && !channels.has_arrived(number) {
+                        let channels = Arc::clone(channels);
+                        held.arrival =
+                            Some(Box::pin(async move { channels.arrived(number).await }));
+                        break;
+                    }
                     replies.fill(first.reply_index, &held.bytes[..first.length]);
-                    self.note_published(self.node.resolve_published(first.published));
+                    self.note_published(number);
                 }
                 Poll::Ready(Err(failure)) => {
                     let error = failure.error(first.is_write);
@@ -109,9 +128,12 @@ impl ConnectionState {
 
     /// Returns ready when [`release_held`](Self::release_held) has work.
     #[inline(never)]
-    pub(super) fn poll_held(&self, context: &Context<'_>) -> Poll<()> {
+    pub(super) fn poll_held(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut held = self.held.borrow_mut();
         let Some(held) = held.as_mut() else { return Poll::Pending };
+        if let Some(arrival) = &mut held.arrival {
+            return arrival.as_mut().poll(context).map(|()| held.arrival = None);
+        }
         let Some(first) = held.queue.front() else { return Poll::Pending };
         let replication = &self.node.replication;
         match replication.poll_barrier(held.barrier, &mut held.registration, context) {

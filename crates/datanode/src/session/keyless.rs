@@ -25,7 +25,7 @@ impl Connection {
         if !unblocks
             && spec.group != Group::Scripting
             && !changes_users_or_file(spec)
-            && !matches!(spec.name, "client|pause" | "client|unpause")
+            && !matches!(spec.name, "client|pause" | "client|unpause" | "client|tracking")
             && !persistence::is_save_command(spec)
             && !matches!(
                 spec.name,
@@ -38,6 +38,9 @@ impl Connection {
         }
         barrier::spawn(&self.shared, request, async move |shared, command, out| {
             *out = run(shared, spec, command.args.as_args()).await?;
+            if spec.name == "client|tracking" {
+                shared.node.channels.replicated().await;
+            }
             if unblocks {
                 shared.node.clients.cancellations_confirmed().await;
             }
@@ -78,6 +81,10 @@ impl Connection {
             // The user may have changed, and denials in scripts are logged with that of the record.
             Ok(()) if spec.flags.contains(Flags::NO_AUTH) => self.update_record(),
             outcome => outcome?,
+        }
+        if spec.name == "client|tracking" || spec.name == "reset" && self.shared.tracker.get() != 0
+        {
+            self.apply_tracking();
         }
         Ok(server.deferred_action.take())
     }

@@ -28,6 +28,8 @@ enum Segment {
     Ready { start: usize, end: usize },
     /// A reply that is not ready.
     Waiting,
+    /// A reply of which only a part was sent.
+    Partial,
     /// A reply that is not ready and that the client does not want.
     Unwanted,
 }
@@ -78,6 +80,17 @@ impl ReplyQueue {
     /// Returns the place before which all replies are ready.
     pub(crate) fn first_missing(&self) -> ReplyIndex {
         ReplyIndex(self.left)
+    }
+
+    /// Returns the place of the last reply that is not ready.
+    pub(crate) fn last_missing(&self) -> Option<ReplyIndex> {
+        let index = self.segments.iter().rposition(|it| !matches!(it, Segment::Ready { .. }))?;
+        Some(ReplyIndex(self.left + index as u64))
+    }
+
+    /// Returns whether the next reply was sent [in part](Self::extend).
+    pub(crate) fn has_partial_reply(&self) -> bool {
+        self.segments.front() == Some(&Segment::Partial)
     }
 
     /// Returns the bytes of memory that the queue takes.
@@ -165,7 +178,8 @@ impl ReplyQueue {
     /// rest.
     pub(crate) fn extend(&mut self, reply_index: ReplyIndex, part: &[u8]) {
         debug_assert_eq!(reply_index.0, self.left, "nothing waits in front of it");
-        if self.segments.front() == Some(&Segment::Waiting) {
+        if let Some(first @ (Segment::Waiting | Segment::Partial)) = self.segments.front_mut() {
+            *first = Segment::Partial;
             self.front.extend_from_slice(part);
         }
     }

@@ -52,7 +52,7 @@ impl Subscriptions {
         let [channels, patterns, sharded] = self.counts;
         let count = match kind {
             ChannelKind::Sharded => sharded,
-            ChannelKind::Monitor => 0,
+            ChannelKind::Monitor | ChannelKind::Tracking | ChannelKind::Redirect => 0,
             ChannelKind::Named | ChannelKind::Pattern => channels + patterns,
         };
         count as usize

@@ -98,15 +98,32 @@ impl TransactionQueue {
             && self.commands.iter().all(|queued| matches!(queued, QueuedCommand::Keys { .. }))
     }
 
+    /// Visits the commands in their order, and a split one in its parts.
+    pub(super) fn for_each_command(&self, mut visit: impl FnMut(&Spec, Args<'_>)) {
+        let mut visit = |args: Option<OwnedArgs>| {
+            if let Some(args) = args
+                && let Ok(spec) = resolve(args.as_args())
+            {
+                visit(spec, args.as_args());
+            }
+        };
+        for queued in &self.commands {
+            match queued {
+                QueuedCommand::Keys { request, .. } => visit(parse_request(request)),
+                QueuedCommand::Split(split) => {
+                    split.requests.iter().for_each(|(_, part)| visit(parse_request(part)))
+                }
+                QueuedCommand::Session(_, args) => visit(Some(args.clone())),
+                QueuedCommand::Denied(_) => {}
+            }
+        }
+    }
+
     /// Returns whether `holds` is true for one of the commands.
     pub(super) fn has_command(&self, holds: impl Fn(&Spec, Args<'_>) -> bool) -> bool {
-        let mut requests = self.commands.iter().filter_map(|queued| match queued {
-            QueuedCommand::Keys { request, .. } => parse_request(request),
-            QueuedCommand::Split(split) => parse_request(&split.requests.first()?.1),
-            QueuedCommand::Session(_, args) => Some(args.clone()),
-            QueuedCommand::Denied(_) => None,
-        });
-        requests.any(|args| resolve(args.as_args()).is_ok_and(|spec| holds(spec, args.as_args())))
+        let mut is_found = false;
+        self.for_each_command(|spec, args| is_found |= holds(spec, args));
+        is_found
     }
 
     /// Converts a scripting command to its queued form. No script cache changes before the transaction runs, so an EVALSHA
@@ -291,6 +308,10 @@ impl TransactionQueue {
                     reply.raw(&bytes);
                 }
             }
+        }
+        if shared.tracker.get() != 0 {
+            // CLIENT CACHING may have been among the commands.
+            shared.on_connection(|connection| connection.end_caching(None)).await;
         }
         for text in self.new_scripts.values() {
             // A text that is no script has its error in the reply.
@@ -515,9 +536,9 @@ fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     check_in_transaction(spec)?;
     if let Run::Session(_) | Run::Transaction(_) = spec.run {
         return match spec.name {
-            "select" | "auth" | "hello" => Err(Error::Other(format!(
+            "select" | "auth" | "hello" | "client|tracking" => Err(Error::Other(format!(
                 "ERR {} cannot be part of a transaction; send it before MULTI",
-                spec.name.to_ascii_uppercase()
+                spec.name.replace('|', " ").to_ascii_uppercase()
             ))),
             _ => Ok(QueuedCommand::Session(spec, args.to_owned())),
         };

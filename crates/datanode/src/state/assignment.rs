@@ -91,6 +91,9 @@ impl Node {
             log.begin_term(slot, decision.began, guard.sequence());
             log.request_sync();
         }
+        if decision.role == Role::Owner {
+            self.channels.note_owned_slot();
+        }
         let is_replica = decision.role == Role::Replica;
         if !had_copy || dropped.is_some() || was_owner && is_replica {
             self.replication.dedup.note_new_copy(slot, version, is_replica);
@@ -130,8 +133,11 @@ impl Node {
         settings::apply_functions(self, view.settings());
         let mut effects = Vec::new();
         let mut dropped = Vec::new();
+        // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
+        let mut flushes_caches = departed > 0;
         for change in &topology.slots {
             for slot in change.slots.iter() {
+                flushes_caches |= change.failover.max(change.began) > before.epoch(slot);
                 self.note_owner_failure(slot, change, &before, &view, &me);
                 let mut guard = self.keyspace().lock(slot);
                 let decision = Assignment::of(change, &me);
@@ -155,6 +161,10 @@ impl Node {
         settings::apply(self, &changed);
         acl::apply(self, view.settings());
         self.view.store(Arc::new(view));
+        if flushes_caches {
+            // After the view, so that no later read goes to the former owner.
+            self.channels.flush_caches();
+        }
         self.changed();
         self.release_held_replies();
         Ok(dropped)
@@ -272,6 +282,7 @@ impl Node {
             dropped.push(self.detach(&mut guard));
         }
         self.replication.inbound.lock().clear();
+        self.channels.flush_caches();
         self.changed();
         self.release_held_replies();
         dropped

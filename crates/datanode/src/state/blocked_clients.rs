@@ -37,6 +37,8 @@ pub(crate) struct BlockedRequest {
     pub(crate) origin: Option<NodeRef>,
     /// Set if the request was forwarded in sync mode.
     pub(crate) dedup: Option<DedupRequest>,
+    /// The id of the client if it has CLIENT TRACKING on, and else 0.
+    pub(crate) tracker: u64,
     /// Ends the wait. From then on no element is taken for the request.
     pub(crate) cancellation: Cancellation,
 }

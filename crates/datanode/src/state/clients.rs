@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::task::Waker;
 
 use annulet_commands::{ClientSnapshot, Session};
-use annulet_net::{LogRateLimiter, clock, process};
+use annulet_net::{LogRateLimiter, clock, process, random};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -30,6 +30,8 @@ const CHECK_INTERVAL_MS: u64 = 50;
 const LARGE_GROWTH_BYTES: usize = 64 * 1024;
 /// Large requests are signalled once they add up to 1/128 of the node's memory limit: a wake-up takes as long as a SET of 64 KiB.
 const LARGE_REQUESTS_SHARE: usize = 128;
+/// Ids begin at a random number, so that one does not name a client of another node. They stay exact as numbers of JavaScript.
+const FIRST_ID_MAX: u64 = 1 << 49;
 static EVICTED: LogRateLimiter = LogRateLimiter::new();
 /// The buffers of all clients may take 1/4 of the node's memory limit.
 const MEMORY_SHARE: u64 = 4;
@@ -52,6 +54,8 @@ pub(crate) struct Client {
     closing: AtomicBool,
     /// See [`Client::lingers`]. Set before `closing`, which publishes it.
     lingers: AtomicBool,
+    /// Whether the broker has invalidations for the client. Written under its lock.
+    has_invalidations: AtomicBool,
     waker: Mutex<Option<Waker>>,
     buffers: Mutex<ClientBuffers>,
     unblock: Mutex<BlockState>,
@@ -124,6 +128,24 @@ impl Client {
         self.closing.store(true, Ordering::Release);
         self.unblock(None);
         self.wake();
+    }
+
+    /// Returns whether the broker has invalidations for the client.
+    #[inline]
+    pub(crate) fn has_invalidations(&self) -> bool {
+        self.has_invalidations.load(Ordering::Acquire)
+    }
+
+    /// Tells the connection that it has invalidations.
+    pub(crate) fn signal_invalidations(&self) {
+        if !self.has_invalidations.swap(true, Ordering::AcqRel) {
+            self.wake();
+        }
+    }
+
+    /// Notes that the connection has taken its invalidations.
+    pub(crate) fn clear_invalidations(&self) {
+        self.has_invalidations.store(false, Ordering::Release);
     }
 
     /// Wakes the connection's task.
@@ -206,7 +228,7 @@ impl Clients {
             );
         }
         Self {
-            issued: AtomicU64::default(),
+            issued: AtomicU64::new(random::u64() % FIRST_ID_MAX),
             max: AtomicUsize::new(clients_max.min(ceiling)),
             ceiling,
             open: Mutex::default(),
@@ -442,6 +464,7 @@ impl Clients {
             session: Mutex::new(session.clone()),
             closing: AtomicBool::new(open.closing),
             lingers: AtomicBool::new(open.closing),
+            has_invalidations: AtomicBool::new(false),
             waker: Mutex::new(None),
             buffers: Mutex::new(ClientBuffers {
                 is_unauthenticated: !session.authenticated,
@@ -504,7 +527,7 @@ impl Clients {
     pub(crate) fn address_and_name(&self, id: u64) -> Option<(String, Vec<u8>)> {
         let client = self.get(id)?;
         let session = client.session();
-        Some((session.remote.to_string(), session.name.clone()))
+        Some((session.remote.to_string(), session.name.to_vec()))
     }
 
     /// All connections, oldest first.

@@ -7,9 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU16};
 
 use annulet_commands::{EventClass, EventClasses, EventCollector, KeyEvent};
-use annulet_store::{Db, Entries};
+use annulet_store::{ChangeKind, Db, Entries, KeyChange};
 
 use super::node::{Node, SlotLock};
+use super::pubsub::tracking::ChangedKey;
 use super::pubsub::{DeliveryScope, Publication};
 
 /// Which events are published; by default none.
@@ -73,6 +74,22 @@ impl KeyEvents {
 }
 
 impl Node {
+    /// Returns whether changes of keys are published: as events, or for trackers.
+    #[inline]
+    pub(crate) fn publishes_changes(&self) -> bool {
+        self.key_events.is_on() || self.channels.has_trackers()
+    }
+
+    /// Publishes changes for trackers. `writer` is the tracker whose command has made them, or 0. Returns the number of the last
+    /// message for other nodes; 0 if none.
+    pub(crate) fn invalidate(&self, changes: &[KeyChange], writer: u64) -> u64 {
+        self.channels.publish_changes(changes.iter().map(|KeyChange { db, key, kind }| {
+            let is_write =
+                matches!(kind, ChangeKind::Created | ChangeKind::Changed | ChangeKind::Removed);
+            ChangedKey { keyspace: db.kind(), key, writer: if is_write { writer } else { 0 } }
+        }))
+    }
+
     /// Removes expired keys from a locked slot with `remove`, and publishes their events.
     pub(crate) fn expire_keys(
         &self,
@@ -80,7 +97,7 @@ impl Node {
         remove: impl FnOnce(&mut Entries<'_>),
     ) {
         let mut entries = guard.entries();
-        if !self.key_events.is_on() {
+        if !self.publishes_changes() {
             return remove(&mut entries);
         }
         if !entries.collects_changes() {
@@ -89,6 +106,7 @@ impl Node {
         remove(&mut entries);
         let mut events = self.key_events.collect();
         events.add_expired(entries.take_changes());
+        self.invalidate(&events.changes, 0);
         if !events.list.is_empty() {
             let messages = self.key_events.messages(events.list);
             let (mut barrier, mut pending) = Default::default();
@@ -102,8 +120,13 @@ impl Node {
         }
     }
 
-    /// Publishes the events of keys that were evicted.
-    pub(crate) fn publish_evicted<'k>(&self, keys: impl Iterator<Item = (Db, &'k [u8])>) {
+    /// Publishes the events and invalidations of keys that were evicted.
+    pub(crate) fn publish_evicted<'k>(&self, keys: impl Iterator<Item = (Db, &'k [u8])> + Clone) {
+        self.channels.publish_changes(keys.clone().map(|(db, key)| ChangedKey {
+            keyspace: db.kind(),
+            key,
+            writer: 0,
+        }));
         if !self.key_events.has_evictions() {
             return;
         }

@@ -88,6 +88,8 @@ pub(crate) struct Node {
     pub(crate) script_info: OnceLock<ScriptInfo>,
     /// Keyspace notifications.
     pub(crate) key_events: KeyEvents,
+    /// The setting `tracking-table-max-keys`.
+    pub(crate) tracked_keys_max: AtomicU32,
     /// Changes of the cluster's settings that clients of this node have asked for.
     pub(crate) config_changes: PendingConfigChanges,
     pub(crate) stats: Stats,
@@ -191,6 +193,7 @@ impl Node {
             is_protected: AtomicBool::new(config.protected_mode),
             script_info: OnceLock::new(),
             key_events: KeyEvents::default(),
+            tracked_keys_max: AtomicU32::new(config.tracking_table_max_keys),
             config_changes: PendingConfigChanges::default(),
             scripts: ScriptCache::default(),
             function_change_lock: Arc::default(),

@@ -14,6 +14,7 @@ pub(crate) mod peer;
 mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tracking;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub(crate) use self::batch::{DeliveryScope, MessageBatch, Publication};
 pub(crate) use self::mailbox::Mailbox;
 use self::peer::{LEASE_MS, PubSubPeer};
 use self::table::{ChannelTable, MessageOrigin};
+use self::tracking::{INVALIDATE_CHANNEL, TrackingState};
 use super::stats;
 use crate::util::notify;
 
@@ -48,6 +50,10 @@ pub(crate) struct PubSubBroker {
     is_full: AtomicBool,
     /// Whether some node is known to have a monitor. Written while `state` is locked.
     has_monitors: AtomicBool,
+    /// Whether some node is known to have a [tracker](tracking). Written while `state` is locked.
+    has_trackers: AtomicBool,
+    /// See [`Self::last_invalidation`].
+    last_invalidation: AtomicU64,
     /// See [`Self::has_backpressure`]. In boot milliseconds.
     backpressure_until_ms: AtomicU64,
     /// Changes when a batch has arrived, was acknowledged or is overdue, and when the members change.
@@ -63,6 +69,9 @@ pub(crate) struct PubSubState {
     /// The identity under which the peers know this node.
     pub(crate) me: Option<NodeRef>,
     subscribers: ChannelTable<Vec<Arc<Mailbox>>>,
+    tracking: TrackingState,
+    /// Whether this node has ever owned a slot, and so may have changed keys.
+    has_owned_slots: bool,
     pub(crate) peers: BTreeMap<NodeRef, PubSubPeer>,
     /// Rises with each change of the subscriptions on this node.
     version: u64,
@@ -88,10 +97,32 @@ impl PubSubState {
         let now_ms = clock::boot_millis();
         for peer in self.peers.values_mut() {
             peer.queue_change(change.clone(), self.version, now_ms);
-            if peer.is_far_behind(self.subscribers.bytes()) {
-                peer.queue_snapshot(self.subscribers.counts(), self.version, now_ms);
+            if peer.is_far_behind(self.subscribers.bytes() + self.tracking.subscription_bytes) {
+                peer.queue_snapshot(
+                    self.subscribers.counts().chain(self.tracking.counts()),
+                    self.version,
+                    now_ms,
+                );
             }
         }
+    }
+
+    /// Gives a message to the clients of this node. Returns the number of its subscribers.
+    fn deliver(&mut self, message: &Publication, origin: MessageOrigin) -> u64 {
+        match message.audience {
+            DeliveryScope::KeyChange => self.apply_key_change(message),
+            DeliveryScope::Flush => self.flush_trackers(&message.channel),
+            DeliveryScope::Redirect => self.apply_redirect(message),
+            _ => return self.subscribers.deliver(message, origin),
+        }
+        0
+    }
+
+    /// Queues a message under the next number. Returns the number of its known subscribers on other nodes.
+    fn queue_for_peers(&mut self, message: &Arc<Publication>) -> u64 {
+        self.sequence += 1;
+        let (number, now_ms) = (self.sequence, clock::boot_millis());
+        self.peers.values_mut().map(|peer| peer.queue_message(message, number, now_ms)).sum()
     }
 
     /// Returns the subscription counts of the other nodes that a client of this port sees: none on the cluster port.
@@ -114,11 +145,17 @@ impl PubSubBroker {
     /// Subscribes a client to a channel. It may be told so after [`replicated`](Self::replicated).
     pub(crate) fn subscribe(&self, kind: ChannelKind, channel: &[u8], mailbox: &Arc<Mailbox>) {
         self.change(kind, channel, |mailboxes| mailboxes.push(Arc::clone(mailbox)));
+        if (kind, channel) == (ChannelKind::Named, INVALIDATE_CHANNEL) {
+            self.set_redirect_target(mailbox, true);
+        }
     }
 
     /// Ends the subscription of a client to a channel.
     pub(crate) fn unsubscribe(&self, kind: ChannelKind, channel: &[u8], mailbox: &Arc<Mailbox>) {
         self.change(kind, channel, |all| all.retain(|other| !Arc::ptr_eq(other, mailbox)));
+        if (kind, channel) == (ChannelKind::Named, INVALIDATE_CHANNEL) {
+            self.set_redirect_target(mailbox, false);
+        }
     }
 
     fn change(&self, kind: ChannelKind, name: &[u8], change: impl FnOnce(&mut Vec<Arc<Mailbox>>)) {
@@ -130,7 +167,7 @@ impl PubSubBroker {
             state.subscribers.insert(kind, Arc::clone(&name), mailboxes);
         }
         state.replicate(&SubscriptionDelta::Set { kind, name, count });
-        self.update_monitors(&state);
+        self.update_flags(&state);
     }
 
     /// Returns whether some node is known to have a monitor.
@@ -139,10 +176,24 @@ impl PubSubBroker {
         self.has_monitors.load(Relaxed)
     }
 
-    fn update_monitors(&self, state: &PubSubState) {
-        let has_any = !state.subscribers.of(ChannelKind::Monitor).is_empty()
-            || state.peers.values().any(|peer| !peer.counts.of(ChannelKind::Monitor).is_empty());
-        self.has_monitors.store(has_any, Relaxed);
+    /// Returns whether some node is known to have a tracker. A write asks after it has locked its slot, so it sees every tracker
+    /// that has read from the slot.
+    #[inline]
+    pub(crate) fn has_trackers(&self) -> bool {
+        self.has_trackers.load(Relaxed)
+    }
+
+    /// Notes that this node owns a slot, before it changes a key of it.
+    pub(crate) fn note_owned_slot(&self) {
+        self.state.lock().has_owned_slots = true;
+    }
+
+    fn update_flags(&self, state: &PubSubState) {
+        let is_remote = |kind| state.peers.values().any(|peer| !peer.counts.of(kind).is_empty());
+        let has_monitors = !state.subscribers.of(ChannelKind::Monitor).is_empty();
+        self.has_monitors.store(has_monitors || is_remote(ChannelKind::Monitor), Relaxed);
+        self.has_trackers
+            .store(state.tracking.has_trackers() || is_remote(ChannelKind::Tracking), Relaxed);
     }
 
     /// Returns the number of channels or patterns of one kind that have subscribers on this node.
@@ -175,12 +226,13 @@ impl PubSubBroker {
     /// Gives a message to the subscribers of this node and queues it for the other nodes. Never refuses one: commands
     /// that may publish do not begin while [`is_full`](Self::is_full).
     pub(crate) fn publish(&self, message: Publication) -> PublishReceipt {
-        let (message, mut state) = (Arc::new(message), self.state.lock());
-        let local = state.subscribers.deliver(&message, MessageOrigin::Local);
-        state.sequence += 1;
-        let (number, now_ms, mut remote) = (state.sequence, clock::boot_millis(), 0);
+        self.publish_locked(&mut self.state.lock(), message)
+    }
+
+    fn publish_locked(&self, state: &mut PubSubState, message: Publication) -> PublishReceipt {
+        let local = state.deliver(&message, MessageOrigin::Local);
+        let (remote, number) = (state.queue_for_peers(&Arc::new(message)), state.sequence);
         for peer in state.peers.values_mut() {
-            remote += peer.queue_message(&message, number, now_ms);
             self.shed(peer);
             if peer.is_full() {
                 self.is_full.store(true, Relaxed);
@@ -275,7 +327,7 @@ impl PubSubBroker {
                 state.version += 1;
                 let mut peer = PubSubPeer::new(state.sequence, owed.contains(node));
                 peer.queue_snapshot(
-                    state.subscribers.counts(),
+                    state.subscribers.counts().chain(state.tracking.counts()),
                     state.version,
                     clock::boot_millis(),
                 );
@@ -285,7 +337,7 @@ impl PubSubBroker {
         if has_missed {
             self.close_subscribers(state);
         }
-        self.update_monitors(state);
+        self.update_flags(state);
         self.update_backpressure(state);
     }
 
@@ -304,19 +356,29 @@ impl PubSubBroker {
             return Some(peer.acknowledgement());
         }
         if peer.has_new_session(batch) {
-            peer.queue_snapshot(state.subscribers.counts(), state.version, clock::boot_millis());
+            peer.queue_snapshot(
+                state.subscribers.counts().chain(state.tracking.counts()),
+                state.version,
+                clock::boot_millis(),
+            );
         }
-        peer.apply(batch);
+        let unknown_at = peer.apply(batch);
+        if let Some(version) = unknown_at.filter(|_| state.has_owned_slots) {
+            state.sequence += 1;
+            peer.queue_speculative_flush(version, state.sequence);
+        }
         let acknowledgement = peer.acknowledgement();
         if peer.has_lost_before(batch) {
             self.close_subscribers(state);
+            state.flush_caches();
         } else {
-            for envelope in batch.messages.iter().filter(|envelope| peer.is_needed(envelope)) {
-                state.subscribers.deliver(&envelope.message, MessageOrigin::Remote);
+            let needed: Vec<_> = batch.messages.iter().filter(|it| peer.is_needed(it)).collect();
+            for envelope in needed {
+                state.deliver(&envelope.message, MessageOrigin::Remote);
             }
         }
         if !batch.changes.is_empty() {
-            self.update_monitors(state);
+            self.update_flags(state);
         }
         self.progress.send_replace(());
         Some(acknowledgement)
@@ -352,7 +414,12 @@ impl PubSubBroker {
 
     /// Waits until the messages up to this number have reached their subscribers on all nodes that answer.
     pub(crate) async fn arrived(&self, number: u64) {
-        self.until_all(|peer| peer.has_received(number) || peer.is_stalled()).await;
+        self.until_all(|peer| !peer.is_awaited(number)).await;
+    }
+
+    /// Returns whether [`arrived`](Self::arrived) would return at once.
+    pub(crate) fn has_arrived(&self, number: u64) -> bool {
+        !self.state.lock().peers.values().any(|peer| peer.is_awaited(number))
     }
 
     /// Waits until all nodes that answer have all messages, and know that no more are on their way.

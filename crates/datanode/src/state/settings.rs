@@ -15,7 +15,7 @@ use annulet_cluster::replication::ReplicationPolicy;
 use annulet_cluster::settings::{
     CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, Settings, is_sensitive,
 };
-use annulet_commands::{EventClass, EventClasses, FunctionLibraries, Mode, Users};
+use annulet_commands::{EventClasses, FunctionLibraries, Mode, Users};
 use annulet_net::settings::{Setting, SettingsTable};
 use annulet_resp::Error;
 use annulet_store::DbKind;
@@ -66,7 +66,6 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         "notify-keyspace-events" => |node, new| {
             let classes = EventClasses::parse(&new.notify_keyspace_events).unwrap_or_default();
             node.key_events.set_classes(classes);
-            node.keyspace().expire_promptly(classes.publishes_class(EventClass::Expired));
         },
         "protected-mode" => |node, new| node.is_protected.store(new.protected_mode, Relaxed),
         "slowlog-log-slower-than" => {
@@ -78,6 +77,9 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         "stream-node-max-entries" => |node, new| {
             node.memory.commands.stream_node_max_entries.store(new.stream_node_max_entries, Relaxed)
         },
+        "tracking-table-max-keys" => {
+            |node, new| node.tracked_keys_max.store(new.tracking_table_max_keys, Relaxed)
+        }
         "timeout" => |node, new| {
             node.idle_timeout_s.store(new.timeout, Relaxed);
             node.clients.wake_all();

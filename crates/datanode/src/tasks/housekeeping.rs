@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use annulet_commands::EventClass;
 use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
 use annulet_store::{DetachedEntries, UnixMillis};
@@ -12,6 +13,7 @@ use annulet_store::{DetachedEntries, UnixMillis};
 use crate::state::lifecycle::DrainState;
 use crate::state::lock_time::measured;
 use crate::state::node::Node;
+use crate::state::pubsub::tracking::TrackingLimits;
 use crate::state::stats::RateBaseline;
 use crate::state::{memory, stats, unsharded_db_sizes};
 use crate::util::lazy_free::free_here;
@@ -59,6 +61,14 @@ pub(crate) async fn run(node: Arc<Node>) {
             _ = ticks.tick() => {}
             _ = stop.wait_for(|stop| *stop) => return,
         }
+        node.channels.limit_tracking(TrackingLimits {
+            keys_max: node.tracked_keys_max.load(Relaxed) as usize,
+            bytes_max: node.clients.buffer_bytes_max() / 2,
+        });
+        node.keyspace().expire_promptly(
+            node.channels.has_trackers()
+                || node.key_events.classes().publishes_class(EventClass::Expired),
+        );
         let now_ms = clock::unix_millis();
         if !node.client_pause.is_on(now_ms)
             && node.keyspace().due(UnixMillis(now_ms), Slot::FIRST).is_some()
@@ -139,7 +149,7 @@ impl ExpiryCursor {
 
 /// Removes the expired entries of a few buckets of one slot. False: this node may not change the slot now.
 fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
-    if node.key_events.is_on() && node.is_publishing_paused() {
+    if node.publishes_changes() && node.is_publishing_paused() {
         return false;
     }
     measured(&node.stats, || {

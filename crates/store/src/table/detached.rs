@@ -59,7 +59,7 @@ impl DetachedEntries {
     }
 
     /// Returns the databases and keys of evicted entries.
-    pub fn evicted(&self) -> impl Iterator<Item = (Db, &[u8])> {
+    pub fn evicted(&self) -> impl Iterator<Item = (Db, &[u8])> + Clone {
         self.entries.iter().map(|entry| (entry.db(), entry.key()))
     }
 

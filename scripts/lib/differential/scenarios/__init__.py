@@ -2,11 +2,11 @@
 import random
 import time
 
-from . import acl, dump, functions, lua, memory, scripts, server, watch
+from . import acl, dump, functions, lua, memory, scripts, server, tracking, watch
 from .comparison import Comparison
 
 ALL = {"scripts": scripts, "lua": lua, "watch": watch, "dump": dump, "memory": memory, "acl": acl, "functions": functions,
-       "server": server}
+       "server": server, "tracking": tracking}
 
 
 def run(servers, names, seed):

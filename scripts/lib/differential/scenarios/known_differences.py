@@ -22,6 +22,12 @@ KNOWN = [
                "", r"""('MULTI', 'DEL @t',|fills up between) 'EVAL " return.* INCR""", r":1.*:11|b':1', b''", "-OOM"),
     Difference("A node caches the text of an EVAL before it is compiled, so EVALSHA repeats the syntax error.",
                "", r"^EVALSHA after a refused SCRIPT LOAD", "-ERR", "-NOSCRIPT"),
+    Difference("An LTRIM that removes nothing invalidates the key in Redis, and not in Valkey.",
+               "redis", r"^TRACKING ON;.*LTRIM \{w\}l 0 -1", r"^\[\]", r"\{w\}l"),
+    Difference("NOLOOP covers the writes of the client's scripts. The other servers leave those out only without BCAST.",
+               "", r"^TRACKING ON BCAST NOLOOP; \['EVAL.*another client: \[\]", r"^\[\]", r"\{w\}"),
+    Difference("A change of a stream's consumer groups or last id invalidates it, since XINFO and XPENDING show that. So does any XDEL.",
+               "", r"^TRACKING ON;.*(XACK|XREADGROUP|XCLAIM|XAUTOCLAIM|XSETID|XGROUP|XDEL)", r"^\[b'[^']*\{w\}x[^']*'\]", r"^\[\]"),
 ]
 
 

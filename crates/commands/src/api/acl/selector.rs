@@ -226,7 +226,7 @@ impl Selector {
             || self.channels.iter().any(|pattern| match kind {
                 ChannelKind::Pattern => pattern.as_bytes() == channel,
                 ChannelKind::Named | ChannelKind::Sharded => matches(pattern, channel),
-                ChannelKind::Monitor => false,
+                ChannelKind::Monitor | ChannelKind::Tracking | ChannelKind::Redirect => false,
             })
     }
 

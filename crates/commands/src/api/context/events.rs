@@ -63,6 +63,11 @@ impl Context<'_> {
         }
     }
 
+    /// Notes that the running command has flushed the database.
+    pub(crate) fn report_flush(&mut self) {
+        self.events.iter_mut().for_each(|events| events.has_flushed = true);
+    }
+
     /// Returns whether events are collected.
     #[inline]
     pub fn collects_events(&self) -> bool {

@@ -68,8 +68,8 @@ pub trait Supervisor {
         Ok(String::new())
     }
 
-    /// Takes a command that is about to run, for MONITOR.
-    fn monitor(&self, _spec: &Spec, _args: Args<'_>, _is_in_script: bool) {}
+    /// Takes a command that is about to run, for MONITOR and CLIENT TRACKING.
+    fn observe(&self, _spec: &Spec, _args: Args<'_>, _is_in_script: bool) {}
 
     /// Called before a command runs. Returns a value for [`record`](Self::record).
     fn start_timer(&self, _spec: &Spec, _args: Args<'_>) -> u64 {
@@ -180,7 +180,7 @@ impl<'a> Context<'a> {
             progress: NestedProgress::default(),
             abort: None,
         };
-        let earlier_events = self.events.as_ref().map_or(0, |events| events.list.len());
+        let earlier = self.events.as_ref().map(|events| (events.list.len(), events.changes.len()));
         let mut nested = Context {
             locked: self.locked.iter_mut().map(Entries::reborrow).collect(),
             events: self.events.take().into(),
@@ -197,7 +197,11 @@ impl<'a> Context<'a> {
             (self.hits, self.misses) = (nested.hits, nested.misses);
         } else {
             nested.locked.iter_mut().for_each(|entries| entries.rollback(self.now));
-            self.events.iter_mut().for_each(|events| events.list.truncate(earlier_events));
+            if let (Some(events), Some((list_len, changes_len))) = (&mut *self.events, earlier) {
+                events.list.truncate(list_len);
+                events.changes.truncate(changes_len);
+                events.has_flushed = false;
+            }
         }
         outcome
     }

@@ -5,15 +5,10 @@ use annulet_resp::Error;
 /// Length in bytes above which a word is not the name of a command or subcommand.
 const NAME_BYTES_MAX: usize = 32;
 
-/// Commands of Redis 7.2 that are not built yet. ACL rules may name them.
-const PLANNED: [&str; 2] = ["client|caching", "client|tracking"];
-
 /// Implements [`Dispatcher::is_unsupported`](crate::Dispatcher::is_unsupported).
 pub(crate) fn is_unsupported(name: &str) -> bool {
     let container = name.split_once('|').map_or(name, |(container, _)| container);
-    [name, container]
-        .iter()
-        .any(|name| unsupported_reason(name).is_some() || PLANNED.contains(name))
+    [name, container].iter().any(|name| unsupported_reason(name).is_some())
 }
 
 /// Returns why a command is left out, if it is. `name` is in lower case: `swapdb`, or `module|load` for a subcommand.

@@ -5,6 +5,7 @@
 //! > CLIENT nosuch
 //! (error) ERR unknown subcommand 'nosuch'. Try CLIENT HELP.
 
+pub(crate) mod caching;
 pub(crate) mod getname;
 pub(crate) mod getredir;
 pub(crate) mod help;
@@ -18,6 +19,7 @@ pub(crate) mod pause;
 pub(crate) mod reply;
 pub(crate) mod setinfo;
 pub(crate) mod setname;
+pub(crate) mod tracking;
 pub(crate) mod trackinginfo;
 pub(crate) mod unblock;
 pub(crate) mod unpause;
@@ -41,11 +43,17 @@ pub(crate) const SPEC: Spec = Spec {
 const OWN_FLAGS: Flags =
     Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::CONNECTION);
 
+/// Returns the connection on which the command runs.
+fn own_connection(cx: &SessionContext<'_>) -> ClientSnapshot {
+    let is_redirect_broken = cx.server.is_redirect_broken(cx.session.id);
+    ClientSnapshot { is_redirect_broken, ..cx.session.snapshot(cx.now_micros) }
+}
+
 /// Returns every connection of this node, oldest first.
 fn connections(cx: &SessionContext<'_>) -> Vec<ClientSnapshot> {
     let mut clients = cx.server.clients();
     // The server's list may show the own connection as it was before this batch of requests.
-    let own = cx.session.snapshot(cx.now_micros);
+    let own = own_connection(cx);
     match clients.iter_mut().find(|client| client.id == own.id) {
         Some(client) => *client = own,
         None => clients.push(own),

@@ -39,7 +39,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         return Err(Error::HelloWithoutAuth);
     }
     if let Some(name) = name {
-        cx.session.name = name.to_vec();
+        cx.session.name = name.into();
     }
     if let Some(version) = version {
         cx.session.version = version;

@@ -131,6 +131,8 @@ pub(super) const ANNULET: &[MetricRow] = &[
     })
     .alias("annulet_served_for_others")
     .exported("annulet_peer_commands_received_total", "Commands received from peers"),
+    MetricRow::gauge("annulet_tracking_bytes", |it| it.node.channels.tracking_stats().bytes)
+        .exported("annulet_tracking_bytes", "Memory of tracked keys and unsent invalidations"),
     MetricRow::counter("annulet_pubsub_lost_messages", |it| get(&it.node.channels.lost_messages))
         .exported(
             "annulet_pubsub_lost_messages_total",

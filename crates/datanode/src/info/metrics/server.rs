@@ -68,7 +68,8 @@ pub(super) const CLIENTS: &[MetricRow] = &[
     MetricRow::fixed("client_recent_max_output_buffer", "0"),
     MetricRow::gauge("blocked_clients", |it| it.node.clients.count_blocked() as u64)
         .exported("redis_blocked_clients", "Clients in a blocking command, such as BLPOP"),
-    MetricRow::fixed("tracking_clients", "0"),
+    MetricRow::gauge("tracking_clients", |it| it.node.channels.tracking_stats().clients)
+        .exported("redis_tracking_clients", "Clients with a client-side cache"),
     MetricRow::gauge("pubsub_clients", |it| it.node.clients.count_subscribed() as u64),
     MetricRow::gauge("watching_clients", |it| stats::get(&it.node.stats.watching_clients)),
     MetricRow::fixed("clients_in_timeout_table", "0"),

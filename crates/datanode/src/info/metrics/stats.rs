@@ -70,9 +70,10 @@ pub(super) const STATS: &[MetricRow] = &[
     MetricRow::fixed("active_defrag_key_misses", "0"),
     MetricRow::fixed("total_active_defrag_time", "0"),
     MetricRow::fixed("current_active_defrag_time", "0"),
-    MetricRow::fixed("tracking_total_keys", "0"),
-    MetricRow::fixed("tracking_total_items", "0"),
-    MetricRow::fixed("tracking_total_prefixes", "0"),
+    MetricRow::gauge("tracking_total_keys", |it| it.node.channels.tracking_stats().keys)
+        .exported("redis_tracking_total_keys", "Keys that are tracked for client-side caches"),
+    MetricRow::gauge("tracking_total_items", |it| it.node.channels.tracking_stats().items),
+    MetricRow::gauge("tracking_total_prefixes", |it| it.node.channels.tracking_stats().prefixes),
     MetricRow::fixed("unexpected_error_replies", "0"),
     MetricRow::counter("total_error_replies", |it| it.node.stats.errors.total()),
     MetricRow::fixed("dump_payload_sanitizations", "0"),

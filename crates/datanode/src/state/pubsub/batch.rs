@@ -12,15 +12,24 @@ use crate::util::parse::number;
 /// Approximate memory of a queued message or change without its names and text, in bytes.
 pub(crate) const RECORD_BYTES: usize = 128;
 /// The kinds of subscriptions, in the order of their codes.
-pub(crate) const KINDS: [ChannelKind; 4] =
-    [ChannelKind::Named, ChannelKind::Pattern, ChannelKind::Sharded, ChannelKind::Monitor];
+pub(crate) const KINDS: [ChannelKind; 6] = [
+    ChannelKind::Named,
+    ChannelKind::Pattern,
+    ChannelKind::Sharded,
+    ChannelKind::Monitor,
+    ChannelKind::Tracking,
+    ChannelKind::Redirect,
+];
 /// The audiences, in the order of their codes.
-const AUDIENCES: [DeliveryScope; 5] = [
+const AUDIENCES: [DeliveryScope; 8] = [
     DeliveryScope::Channel,
     DeliveryScope::ShardChannel,
     DeliveryScope::ShardedEvent,
     DeliveryScope::UnshardedEvent,
     DeliveryScope::Monitor,
+    DeliveryScope::KeyChange,
+    DeliveryScope::Flush,
+    DeliveryScope::Redirect,
 ];
 /// Arguments of a frame before its records, and of each record.
 const HEADER_ARGS: usize = 9;
@@ -39,6 +48,12 @@ pub(crate) enum DeliveryScope {
     UnshardedEvent,
     /// A line of MONITOR: monitors of its keyspace, and on the cluster port only those of the client's node.
     Monitor,
+    /// For trackers: the channel is a byte for the keyspace and a key, the text the id of the tracker that has changed it, if any.
+    KeyChange,
+    /// For trackers: any key may have changed. The channel is the byte for the keyspace, or empty for both.
+    Flush,
+    /// An invalidation for the client whose id is the channel. The text is a byte for the keyspace and a key, or empty for a flush.
+    Redirect,
 }
 
 impl DeliveryScope {
@@ -46,6 +61,8 @@ impl DeliveryScope {
         match self {
             Self::ShardChannel => ChannelKind::Sharded,
             Self::Monitor => ChannelKind::Monitor,
+            Self::KeyChange | Self::Flush => ChannelKind::Tracking,
+            Self::Redirect => ChannelKind::Redirect,
             Self::Channel | Self::ShardedEvent | Self::UnshardedEvent => ChannelKind::Named,
         }
     }
@@ -144,12 +161,18 @@ impl MessageBatch {
                 SubscriptionDelta::Reset => record(b"R", None, b"", b""),
                 SubscriptionDelta::Barrier => record(b"B", None, b"", b""),
                 SubscriptionDelta::Set { kind, name, count } => {
-                    record([b"S0", b"S1", b"S2", b"S3"][*kind as usize], Some(*count), name, b"");
+                    record(
+                        [b"S0", b"S1", b"S2", b"S3", b"S4", b"S5"][*kind as usize],
+                        Some(*count),
+                        name,
+                        b"",
+                    );
                 }
             }
         }
         for OutboundPublication { message, unwanted_at } in &self.messages {
-            let tag = [b"M0", b"M1", b"M2", b"M3", b"M4"][message.audience as usize];
+            let tag =
+                [b"M0", b"M1", b"M2", b"M3", b"M4", b"M5", b"M6", b"M7"][message.audience as usize];
             record(tag, *unwanted_at, &message.channel, &message.text);
         }
         write_request(out, words.iter().map(|word| &**word));

@@ -40,7 +40,7 @@ impl PushMessage {
 /// The messages for one subscriber, which any thread may add.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    client: Arc<Client>,
+    pub(super) client: Arc<Client>,
     /// The port to which the client is connected.
     pub(super) mode: Mode,
     messages: Mutex<VecDeque<PushMessage>>,

@@ -7,10 +7,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use annulet_commands::ChannelKind;
 use tokio::sync::Notify;
 
 use super::batch::{
-    Acknowledgement, MessageBatch, OutboundPublication, Publication, SubscriptionDelta,
+    Acknowledgement, DeliveryScope, MessageBatch, OutboundPublication, Publication,
+    SubscriptionDelta,
 };
 use super::table::ChannelTable;
 
@@ -18,6 +20,8 @@ use super::table::ChannelTable;
 pub(crate) const LEASE_MS: u64 = 400;
 /// Bytes of queued messages for known subscribers, above which publishers wait.
 pub(crate) const QUEUE_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Bytes of queued messages above which a redirected invalidation drops them. It comes from a third node, which cannot be made to wait.
+const REDIRECT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes of queued speculative messages, above which further ones are dropped. They never slow a publisher.
 const SPECULATIVE_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes by which queued changes may exceed two snapshots before they are replaced by one.
@@ -26,6 +30,10 @@ const CHANGES_BYTES_MAX: usize = 1024 * 1024;
 const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// After this long without an acknowledgement no client waits for the arrival of its messages any more.
 const STALLED_MS: u64 = 1000;
+/// While clients of this node have caches, the peer gets a batch at least this often.
+pub(crate) const HEARTBEAT_MS: u64 = 100;
+/// The caches are flushed when the peer's messages may be this late: before [`STALLED_MS`], when its writers stop waiting for them.
+const CACHE_LAG_MS_MAX: u64 = 800;
 /// After this long without an acknowledgement a full queue is dropped.
 pub(crate) const SILENCE_TIMEOUT_MS: u64 = 3000;
 /// This long after its last message the peer is told that no more are on their way.
@@ -43,6 +51,16 @@ struct QueuedChange {
     /// The version of the subscriptions after the change; 0 within a snapshot.
     version: u64,
     queued_ms: u64,
+}
+
+/// How far this node has caught up with the messages of a peer.
+#[derive(Debug)]
+struct DeliveryLag {
+    /// All messages from before this time have come, or the caches were flushed then.
+    complete_ms: u64,
+    /// The time at which the peer had no message after the number `awaited`.
+    asked_ms: u64,
+    awaited: u64,
 }
 
 /// The pub/sub state for one other node.
@@ -94,6 +112,10 @@ pub(crate) struct PubSubPeer {
     /// The numbers up to which the peer has announced messages for this node, and up to which they have come.
     pub(crate) announced: u64,
     pub(crate) delivered: u64,
+    /// When the last acknowledged batch was sent, whose answer has given `announced`.
+    announced_ms: u64,
+    /// Measured while clients of this node have caches.
+    lag: Option<DeliveryLag>,
 }
 
 impl PubSubPeer {
@@ -109,31 +131,50 @@ impl PubSubPeer {
         number: u64,
         now_ms: u64,
     ) -> u64 {
-        let receivers = self.counts.receivers(message.audience.kind(), &message.channel);
-        if receivers == 0 && now_ms < self.lease_until_ms {
+        let receivers = self.counts.receivers_of(message);
+        // Trackers that are not known yet get one flush instead of speculative changes.
+        if receivers == 0
+            && (now_ms < self.lease_until_ms || message.audience.kind() == ChannelKind::Tracking)
+        {
             return 0;
         }
-        let unwanted_at = (receivers == 0).then(|| self.counts_version.unwrap_or_default());
-        let envelope = OutboundPublication { message: Arc::clone(message), unwanted_at };
-        self.wake.notify_one();
-        match unwanted_at {
-            None => {
-                self.wanted_bytes += envelope.bytes();
-                (self.last_wanted, self.last_wanted_ms) = (number, now_ms);
-            }
-            Some(version) if self.speculative_bytes + envelope.bytes() > SPECULATIVE_BYTES_MAX => {
-                self.note_skipped(version);
-                return 0;
-            }
-            Some(_) => self.speculative_bytes += envelope.bytes(),
+        if message.audience == DeliveryScope::Redirect && self.wanted_bytes > REDIRECT_BYTES_MAX {
+            self.drop_messages();
         }
+        let message = Arc::clone(message);
+        if receivers == 0 {
+            self.queue_speculative(message, self.counts_version.unwrap_or_default(), number);
+            return 0;
+        }
+        let envelope = OutboundPublication { message, unwanted_at: None };
+        self.wanted_bytes += envelope.bytes();
+        (self.last_wanted, self.last_wanted_ms) = (number, now_ms);
         self.messages.push_back(QueuedMessage { number, envelope });
+        self.wake.notify_one();
         receivers
+    }
+
+    /// Queues a flush that applies only if the peer's trackers did not wait for this node to get past `version` of their subscriptions.
+    pub(crate) fn queue_speculative_flush(&mut self, version: u64, number: u64) {
+        let flush =
+            Publication { audience: DeliveryScope::Flush, channel: Vec::new(), text: Vec::new() };
+        self.queue_speculative(Arc::new(flush), version, number);
+    }
+
+    /// Queues a message that has no subscribers in this version of the peer's counts.
+    fn queue_speculative(&mut self, message: Arc<Publication>, version: u64, number: u64) {
+        let envelope = OutboundPublication { message, unwanted_at: Some(version) };
+        self.wake.notify_one();
+        if self.speculative_bytes + envelope.bytes() > SPECULATIVE_BYTES_MAX {
+            return self.note_skipped(version);
+        }
+        self.speculative_bytes += envelope.bytes();
+        self.messages.push_back(QueuedMessage { number, envelope });
     }
 
     /// Returns whether the peer is known to have subscribers for a message.
     pub(crate) fn has_subscribers(&self, message: &Publication) -> bool {
-        self.counts.receivers(message.audience.kind(), &message.channel) > 0
+        self.counts.receivers_of(message) > 0
     }
 
     /// Notes that a message is dropped instead of queued, which the next batch reports. Returns whether it had known subscribers.
@@ -223,6 +264,39 @@ impl PubSubPeer {
         self.acknowledged >= number.min(self.last_wanted)
     }
 
+    /// Returns whether a client has to wait for the peer to acknowledge the message with this number.
+    pub(crate) fn is_awaited(&self, number: u64) -> bool {
+        !self.has_received(number) && !self.is_stalled()
+    }
+
+    /// Returns whether the caches of this node's clients have to be flushed now, because the peer's invalidations may be late.
+    pub(crate) fn check_lag(&mut self, has_caches: bool, now_ms: u64) -> bool {
+        if !has_caches {
+            self.lag = None;
+            return false;
+        }
+        let lag =
+            self.lag.get_or_insert(DeliveryLag { complete_ms: now_ms, asked_ms: 0, awaited: 0 });
+        // Under load the latest announcement is always ahead, so an earlier one is kept until it is reached.
+        while self.delivered >= lag.awaited {
+            lag.complete_ms = lag.complete_ms.max(lag.asked_ms);
+            if lag.asked_ms == self.announced_ms {
+                break;
+            }
+            (lag.asked_ms, lag.awaited) = (self.announced_ms, self.announced);
+        }
+        let is_late = now_ms >= lag.complete_ms + CACHE_LAG_MS_MAX;
+        if is_late {
+            lag.complete_ms = now_ms;
+        }
+        is_late
+    }
+
+    /// Returns whether the peer gets a batch every [`HEARTBEAT_MS`].
+    pub(crate) fn needs_heartbeats(&self) -> bool {
+        self.lag.is_some()
+    }
+
     /// Returns whether the peer has yet to acknowledge a message for its subscribers, or the loss of one.
     pub(crate) fn has_unacknowledged(&self) -> bool {
         self.has_lost || self.acknowledged < self.last_wanted
@@ -261,7 +335,8 @@ impl PubSubPeer {
         };
         let has_news = batch.has_lost
             || batch.skipped_at.is_some()
-            || batch.is_publishing != self.expects_more;
+            || batch.is_publishing != self.expects_more
+            || self.needs_heartbeats() && now_ms >= self.announced_ms + HEARTBEAT_MS;
         if !has_news && self.changes.is_empty() && self.messages.is_empty() {
             // A burst may have left large buffers.
             (self.changes, self.messages) = Default::default();
@@ -303,7 +378,7 @@ impl PubSubPeer {
         (self.acknowledged, self.expects_more) = (batch.through, batch.is_publishing);
         self.replicated_version = self.replicated_version.max(batch.version);
         self.stale_since_ms = self.changes.front().map(|queued| queued.queued_ms);
-        self.announced = answer.announced;
+        (self.announced, self.announced_ms) = (answer.announced, sent_ms);
         if self.has_snapshot() && self.counts_version == Some(answer.lease_version) {
             self.lease_until_ms = sent_ms + LEASE_MS;
         }
@@ -319,8 +394,10 @@ impl PubSubPeer {
         self.received_session != 0 && self.received_session != batch.session
     }
 
-    /// Applies a batch of the peer, except for its messages.
-    pub(crate) fn apply(&mut self, batch: &MessageBatch) {
+    /// Applies a batch of the peer, except for its messages. If it subscribes to further changes of keys, returns a version of the
+    /// peer's counts that lacked them.
+    pub(crate) fn apply(&mut self, batch: &MessageBatch) -> Option<u64> {
+        let mut unknown_at = None;
         (self.received_session, self.received_sequence) = (batch.session, batch.sequence);
         (self.delivered, self.is_publishing) = (batch.through, batch.is_publishing);
         for change in &batch.changes {
@@ -333,12 +410,16 @@ impl PubSubPeer {
                     self.counts.remove(*kind, name);
                 }
                 SubscriptionDelta::Set { kind, name, count } => {
+                    if *kind == ChannelKind::Tracking {
+                        unknown_at = Some(self.counts_version.unwrap_or_default());
+                    }
                     self.counts.insert(*kind, Arc::clone(name), *count)
                 }
                 SubscriptionDelta::Barrier => {}
             }
         }
         self.counts_version = self.counts_version.map(|version| version.max(batch.version));
+        unknown_at
     }
 
     /// Returns whether a subscriber of this node may be waiting for a message of the peer. Other speculative messages are

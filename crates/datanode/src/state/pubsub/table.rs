@@ -1,6 +1,7 @@
 //! Subscriptions by channel and pattern: the mailboxes of this node, or the counts of another one.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use annulet_commands::{ChannelKind, Glob, Mode};
@@ -68,7 +69,38 @@ impl<T> ChannelTable<T> {
     }
 }
 
+/// Returns the entries whose names are prefixes of `key`, the longest first.
+pub(super) fn prefixes_of<'a, T>(
+    entries: &'a BTreeMap<Arc<[u8]>, T>,
+    key: &'a [u8],
+) -> impl Iterator<Item = (&'a Arc<[u8]>, &'a T)> {
+    let mut rest = Some(key);
+    std::iter::from_fn(move || {
+        loop {
+            let (name, value) =
+                entries.range::<[u8], _>((Unbounded, Included(rest?))).next_back()?;
+            // Each further prefix sorts before this name, so it is a prefix of the name too.
+            let common = name.iter().zip(key).take_while(|(a, b)| a == b).count();
+            if common == name.len() {
+                rest = common.checked_sub(1).map(|length| &key[..length]);
+                return Some((name, value));
+            }
+            rest = Some(&key[..common]);
+        }
+    })
+}
+
 impl ChannelTable<u64> {
+    /// Returns the number of subscriptions that get a message; for trackers 1 at most.
+    pub(crate) fn receivers_of(&self, Publication { audience, channel, .. }: &Publication) -> u64 {
+        let prefixes = self.of(ChannelKind::Tracking);
+        match audience {
+            DeliveryScope::KeyChange => prefixes_of(prefixes, channel).next().is_some().into(),
+            DeliveryScope::Flush => prefixes.keys().any(|it| it.starts_with(channel)).into(),
+            _ => self.receivers(audience.kind(), channel),
+        }
+    }
+
     /// Returns the number of subscriptions that get a message on this channel.
     pub(crate) fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> u64 {
         if self.bytes == 0 { 0 } else { self.matching(kind, channel).map(|it| it.value).sum() }
@@ -97,6 +129,7 @@ impl ChannelTable<Vec<Arc<Mailbox>>> {
             (DeliveryScope::ShardedEvent, _) => mode == Mode::Standalone,
             (DeliveryScope::UnshardedEvent, _) => mode == Mode::Unsharded,
             (DeliveryScope::Monitor, _) => mode != Mode::Cluster || origin == MessageOrigin::Local,
+            (DeliveryScope::KeyChange | DeliveryScope::Flush | DeliveryScope::Redirect, _) => false,
         };
         let mut count = 0;
         for ChannelMatch { pattern, value } in self.matching(audience.kind(), channel) {

@@ -1,10 +1,13 @@
 //! Two nodes whose batches the test carries by hand.
 
+use annulet_commands::{TrackingMode, TrackingOptions};
 use annulet_resp::{Reply, RequestParser, Version};
 use annulet_ring::{Incarnation, NodeId};
+use annulet_store::DbKind;
 use bytes::BytesMut;
 
 use super::peer::{QUEUE_BYTES_MAX, SILENCE_TIMEOUT_MS};
+use super::tracking::{ChangedKey, TrackingLimits};
 use super::*;
 use crate::peer::wire::LIMITS;
 
@@ -210,4 +213,104 @@ fn a_node_that_has_rejoined_delivers_nothing_to_the_subscribers_of_its_former_in
     let rejoined = NodeRef { inc: Incarnation(2), ..b.me.clone() };
     assert!(b.channels.receive(&rejoined, &a.me, &batch).is_none());
     assert_eq!(received(&mailbox), 0);
+}
+
+const TRACKER: u64 = 1;
+const FLUSH: &str = ">2 $10 invalidate _ ";
+
+impl TestNode {
+    /// Starts tracking, in broadcast mode if there are prefixes.
+    fn start_tracking(&self, prefixes: &[&str]) {
+        let mode =
+            if prefixes.is_empty() { TrackingMode::Default } else { TrackingMode::Broadcast };
+        let prefixes = prefixes.iter().map(|it| it.as_bytes().to_vec()).collect();
+        let options = TrackingOptions { mode, prefixes, ..TrackingOptions::default() };
+        self.channels.add_recipient(TRACKER, &self.subscribe().client);
+        self.channels.set_tracking(TRACKER, DbKind::Sharded, Some(Arc::new(options)));
+    }
+
+    /// Publishes a change, and returns whether the other node gets it.
+    fn change(&self, key: &str) -> bool {
+        let change = ChangedKey { keyspace: DbKind::Sharded, key: key.as_bytes(), writer: 0 };
+        self.channels.publish_changes([change].into_iter()) > 0
+    }
+
+    fn invalidations(&self) -> String {
+        let mut out = BytesMut::new();
+        self.channels.take_invalidations(TRACKER).write(&mut Reply::new(&mut out, Version::Resp3));
+        String::from_utf8_lossy(&out).replace("\r\n", " ")
+    }
+}
+
+#[test]
+fn only_the_changes_under_a_tracked_prefix_leave_their_node() {
+    let [a, b] = unsynced_nodes();
+    b.start_tracking(&["a", "abc", "c:"]);
+    b.flush(&a);
+    assert_eq!(
+        ["", "abd", "b", "c", "c:"].map(|key| a.change(key)),
+        [false, true, false, false, true]
+    );
+    a.flush(&b);
+    assert_eq!(b.invalidations(), ">2 $10 invalidate *1 $3 abd >2 $10 invalidate *1 $2 c: ");
+}
+
+#[test]
+fn an_owner_that_learns_late_of_a_tracker_flushes_its_cache() {
+    for (is_owner, is_late) in [(true, true), (true, false), (false, true)] {
+        let [a, b] = unsynced_nodes();
+        b.flush(&a);
+        if is_owner {
+            a.channels.note_owned_slot();
+        }
+        b.start_tracking(&[]);
+        b.confirm(if is_late { MUCH_LATER_MS } else { 0 });
+        b.flush(&a);
+        a.flush(&b);
+        assert_eq!(b.invalidations(), if is_owner && is_late { FLUSH } else { "" });
+    }
+}
+
+#[test]
+fn caches_are_flushed_when_a_node_answers_but_its_changes_do_not_arrive() {
+    let [a, b] = unsynced_nodes();
+    b.start_tracking(&[]);
+    b.flush(&a);
+    let is_late_at = |now_ms| {
+        a.change("key");
+        b.send(&a, now_ms);
+        b.peer(|peer, _| peer.check_lag(true, now_ms))
+    };
+    for now_ms in (100..5000).step_by(100) {
+        assert!(!is_late_at(now_ms));
+        a.flush(&b);
+    }
+    assert!((5000..6000).step_by(100).any(is_late_at));
+}
+
+#[test]
+fn the_memory_for_a_tracker_that_takes_no_invalidations_is_limited() {
+    let [a, _] = unsynced_nodes();
+    a.start_tracking(&[]);
+    a.channels.limit_tracking(TrackingLimits { keys_max: 0, bytes_max: 100_000 });
+    for key in 0..10_000_u32 {
+        a.channels.track(TRACKER, DbKind::Sharded, &key.to_le_bytes());
+        assert!(a.channels.tracking_stats().bytes <= 150_000);
+    }
+    assert_eq!(a.invalidations(), FLUSH);
+}
+
+#[test]
+fn a_key_that_changes_before_its_read_is_reported_is_invalidated_at_once() {
+    let [a, _] = unsynced_nodes();
+    a.start_tracking(&[]);
+    for later_changes in [0, 5000] {
+        a.channels.expect_reads(TRACKER, true);
+        a.change("a");
+        (0..later_changes).for_each(|_| _ = a.change("other"));
+        a.channels.track_reported(TRACKER, Some(&[b"a"]));
+        assert_eq!(a.invalidations(), ">2 $10 invalidate *1 $1 a ");
+    }
+    a.channels.track_reported(TRACKER, None);
+    assert_eq!(a.invalidations(), FLUSH);
 }

@@ -254,6 +254,10 @@ impl Node {
 
     /// Returns the number of the last message of a command whose barrier has passed, from that in its report.
     pub(crate) fn resolve_published(&self, published: u64) -> u64 {
-        if published == PUBLISHED_LATER { self.release_messages() } else { published }
+        if published == PUBLISHED_LATER {
+            self.release_messages().max(self.channels.last_invalidation())
+        } else {
+            published
+        }
     }
 }

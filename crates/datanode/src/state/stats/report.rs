@@ -1,6 +1,6 @@
 //! What the node that runs a command tells the node that records it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_commands::{Denial, DenialReason, Spec, TABLE, number};
@@ -18,6 +18,10 @@ const CODE_BYTES_MAX: usize = 32;
 const SLOW_CALLS_MAX: usize = 1024;
 /// Most entries for the ACL log that one script or transaction reports.
 const DENIALS_MAX: usize = 128;
+/// Memory of the [`ReadKeys`] of one request, above which they count as too many, in bytes.
+const READ_KEYS_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Approximate memory of one of them besides its name, in bytes.
+const READ_KEY_BYTES: usize = 64;
 /// Number of distinct commands and error codes in a report above which new codes count as `ERR`.
 const COUNTS_MAX: usize = 1024;
 
@@ -61,6 +65,30 @@ pub(crate) struct NestedCalls {
     pub(crate) denials: Vec<Denial>,
     /// The commands for MONITOR, while there is a monitor.
     pub(crate) monitored: Vec<MonitoredCall>,
+    /// The keys that the scripts of a tracker have read.
+    pub(crate) read_keys: ColdBox<ReadKeys>,
+}
+
+/// Keys that have to be tracked for a client.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReadKeys {
+    keys: BTreeSet<Box<[u8]>>,
+    /// The memory of the keys, including the one that did not fit.
+    bytes: usize,
+}
+
+impl ReadKeys {
+    pub(crate) fn add(&mut self, key: &[u8]) {
+        if self.bytes <= READ_KEYS_BYTES_MAX && !self.keys.contains(key) {
+            self.bytes += READ_KEY_BYTES + key.len();
+            self.keys.extend((self.bytes <= READ_KEYS_BYTES_MAX).then(|| key.into()));
+        }
+    }
+
+    /// Returns the keys; `None` if they are too many.
+    pub(crate) fn get(&self) -> Option<Vec<&[u8]>> {
+        (self.bytes <= READ_KEYS_BYTES_MAX).then(|| self.keys.iter().map(|key| &**key).collect())
+    }
 }
 
 /// Calls of one command with one outcome.
@@ -202,12 +230,17 @@ impl CallReport {
         let nanos = self.timing.mean_nanos().saturating_add(part.timing.mean_nanos());
         self.timing = Timing { nanos: nanos.saturating_mul(weight), weight };
         self.is_rejected |= part.is_rejected;
-        if let Some(part) = part.nested.take() {
+        if let Some(mut part) = part.nested.take() {
             let nested = self.nested.get_or_insert_default();
             nested.counts.extend(part.counts);
             nested.slow.extend(part.slow);
             nested.denials.extend(part.denials);
             nested.monitored.extend(part.monitored);
+            if let Some(part) = part.read_keys.take() {
+                let all = nested.read_keys.get_or_insert_default();
+                all.keys.extend(part.keys);
+                all.bytes += part.bytes;
+            }
         }
     }
 
@@ -241,6 +274,14 @@ impl CallReport {
             put_word(out, b"+");
             put_numbers(out, &[it.is_in_script.into(), it.text.len() as u64]);
             out.put_slice(&it.text);
+        }
+        if let Some(read) = self.nested.as_ref().and_then(|nested| nested.read_keys.as_ref()) {
+            put_word(out, b"?");
+            put_numbers(out, &[read.bytes as u64, read.keys.len() as u64]);
+            for key in &read.keys {
+                put_numbers(out, &[key.len() as u64]);
+                out.put_slice(key);
+            }
         }
         out.put_u32_le((out.len() - start) as u32);
     }
@@ -280,6 +321,15 @@ impl CallReport {
                 });
                 continue;
             }
+            if name == b"?" {
+                let read = nested.read_keys.get_or_insert_default();
+                read.bytes = integer(bytes)? as usize;
+                for _ in 0..integer(bytes)? {
+                    let length = integer(bytes)? as usize;
+                    read.keys.insert(bytes.split_off(..length)?.into());
+                }
+                continue;
+            }
             if name == b"!" {
                 let reason = *DenialReason::ALL.get(usize::from(bytes.try_get_u8().ok()?))?;
                 nested.denials.push(Denial { reason, object: word(bytes)?.to_vec() });
@@ -313,6 +363,7 @@ mod tests {
         }
         calls.add_denial(Denial { reason: DenialReason::Key, object: b"k".to_vec() });
         calls.monitored.extend(MonitoredCall::new(spec, args.as_args(), true));
+        calls.read_keys.get_or_insert_default().add(b"k");
         assert_eq!((calls.counts.len(), calls.slow.len()), (2, 2));
         let report =
             CallReport { timing, nested: Some(Box::new(calls)).into(), ..CallReport::default() };

@@ -24,7 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    match cx.session.name.as_slice() {
+    match &*cx.session.name {
         b"" => reply.null(),
         name => reply.bulk(name),
     }

@@ -1,12 +1,13 @@
 //! CLIENT GETREDIR
 //!
-//! The connection that receives invalidation messages: always -1, since client-side caching is not supported.
+//! The connection that receives invalidation messages: its id, 0 if it is this one, or -1 without CLIENT TRACKING.
 //!
 //! > CLIENT GETREDIR
 //! (integer) -1
 
 use super::OWN_FLAGS;
 use crate::api::prelude::*;
+use crate::api::tracking::shown_redirect;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|getredir",
@@ -19,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.integer(-1);
+fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.integer(shown_redirect(cx.session.tracking.as_deref()));
     Ok(())
 }

@@ -19,7 +19,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut text = String::new();
-    write_line(&mut text, &cx.session.snapshot(cx.now_micros));
+    write_line(&mut text, &super::own_connection(cx));
     reply.verbatim("txt", &text);
     Ok(())
 }

@@ -12,6 +12,7 @@ use std::fmt::Write;
 use super::{ClientType, OWN_FLAGS, connections, up_to_nul};
 use crate::api::prelude::*;
 use crate::api::server::ClientSnapshot;
+use crate::api::tracking::{TrackingMode, shown_redirect};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|list",
@@ -76,7 +77,7 @@ pub(crate) fn write_line(text: &mut String, client: &ClientSnapshot) {
         text,
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={channels} psub={patterns} ssub={sharded} multi=-1 \
          qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r \
-         cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+         cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
         client.id,
         client.remote,
         client.local,
@@ -88,6 +89,7 @@ pub(crate) fn write_line(text: &mut String, client: &ClientSnapshot) {
         client.db.number(),
         client.command,
         client.user.name(),
+        shown_redirect(client.tracking.as_deref()),
         client.version.number(),
         ascii(&client.lib_name),
         ascii(&client.lib_version),
@@ -100,6 +102,9 @@ fn flags(client: &ClientSnapshot) -> String {
         ('O', client.is_monitor),
         ('P', ClientType::of(client) == ClientType::PubSub),
         ('b', client.is_blocked),
+        ('t', client.tracking.is_some()),
+        ('R', client.is_redirect_broken),
+        ('B', client.tracking.as_ref().is_some_and(|it| it.mode == TrackingMode::Broadcast)),
         ('e', client.no_evict),
         ('T', client.no_touch),
     ];

@@ -33,7 +33,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     if !is_attribute(value) {
         return Err(Error::InvalidClientInfo { attribute: typed(option) });
     }
-    *field = value.to_vec();
+    *field = value.into();
     reply.ok();
     Ok(())
 }

@@ -26,7 +26,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     if !is_attribute(name) {
         return Err(Error::InvalidClientName);
     }
-    cx.session.name = name.to_vec();
+    cx.session.name = name.into();
     reply.ok();
     Ok(())
 }

@@ -1,0 +1,495 @@
+//! Client-side caching: turns changes of keys into invalidations for the clients of this node (decision 0065).
+//!
+//! A *tracker* is a client that has sent `CLIENT TRACKING ON`. Its node subscribes to the changes of its keyspace, or of its
+//! prefixes, and remembers what it reads. So the owners of keys keep no state, and a migration moves none. Whenever a change may have
+//! been missed, trackers get a *flush*: the invalidation of all keys.
+
+mod inbox;
+mod table;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use annulet_commands::{ChannelKind, TrackingMode, TrackingOptions};
+use annulet_net::task;
+use annulet_store::DbKind;
+
+use self::inbox::{Inbox, Invalidation};
+use self::table::{ChangeHistory, InvalidationTable, key_hash};
+use super::batch::{RECORD_BYTES, SubscriptionDelta};
+use super::table::prefixes_of;
+use super::{DeliveryScope, Mailbox, PubSubBroker, PubSubState, Publication};
+use crate::state::clients::Client;
+use crate::util::parse::number;
+
+/// The channel on which clients get invalidations in RESP2.
+pub(super) const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
+/// Bytes of one inbox, above which a flush replaces its keys.
+const INBOX_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Bytes that an inbox may have even when all inboxes together are at their limit.
+const INBOX_BYTES_MIN: usize = 1024;
+/// Keys that are handled before the broker is unlocked for other threads.
+const KEYS_PER_LOCK_MAX: usize = 256;
+/// Keys that one call evicts from a table whose limits were lowered.
+const EVICTIONS_MAX: usize = 4096;
+
+/// Returns a key or a prefix behind one byte for its keyspace. As in Redis, the database does not count.
+fn qualified(keyspace: DbKind, key: &[u8]) -> Vec<u8> {
+    [&[keyspace as u8], key].concat()
+}
+
+/// Returns the name under which other nodes reach a subscriber of [`INVALIDATE_CHANNEL`].
+fn redirect_channel(client_id: u64) -> Vec<u8> {
+    client_id.to_string().into_bytes()
+}
+
+/// The trackers of one node.
+#[derive(Debug, Default)]
+pub(super) struct TrackingState {
+    trackers: BTreeMap<u64, Tracker>,
+    /// Trackers, and clients to which trackers may redirect.
+    recipients: BTreeMap<u64, Recipient>,
+    /// By qualified prefix. Trackers that do not broadcast count for the empty prefix.
+    subscriptions: BTreeMap<Arc<[u8]>, PrefixSubscription>,
+    /// The approximate size of a snapshot of the subscriptions.
+    pub(super) subscription_bytes: usize,
+    table: InvalidationTable,
+    history: ChangeHistory,
+    limits: TrackingLimits,
+    /// The sum over all inboxes.
+    inbox_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Tracker {
+    options: Arc<TrackingOptions>,
+    keyspace: DbKind,
+    is_redirect_broken: bool,
+    /// The position of the history before the request whose reads are [reported](PubSubBroker::expect_reads).
+    report_since: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Recipient {
+    client: Arc<Client>,
+    inbox: Inbox,
+}
+
+#[derive(Debug, Default)]
+struct PrefixSubscription {
+    trackers: usize,
+    /// The ids of those in broadcast mode.
+    broadcast: BTreeSet<u64>,
+}
+
+/// The limits of the memory for tracking.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TrackingLimits {
+    /// Keys of the invalidation table; 0: no limit.
+    pub(crate) keys_max: usize,
+    /// Bytes of the table. The inboxes may take half as many.
+    pub(crate) bytes_max: usize,
+}
+
+impl Default for TrackingLimits {
+    fn default() -> Self {
+        Self { keys_max: 0, bytes_max: INBOX_BYTES_MAX }
+    }
+}
+
+/// The figures of INFO.
+pub(crate) struct TrackingStats {
+    pub(crate) clients: u64,
+    pub(crate) keys: u64,
+    pub(crate) items: u64,
+    pub(crate) prefixes: u64,
+    pub(crate) bytes: u64,
+}
+
+/// A change of a key on this node.
+pub(crate) struct ChangedKey<'a> {
+    pub(crate) keyspace: DbKind,
+    pub(crate) key: &'a [u8],
+    /// The id of the tracker that has made the change; 0 if none has.
+    pub(crate) writer: u64,
+}
+
+impl Tracker {
+    /// Returns the qualified prefixes of the keys whose changes the tracker needs.
+    fn prefixes(&self) -> impl Iterator<Item = Arc<[u8]>> {
+        let whole = self.options.prefixes.is_empty().then_some(&[][..]);
+        let prefixes = self.options.prefixes.iter().map(Vec::as_slice).chain(whole);
+        prefixes.map(|prefix| qualified(self.keyspace, prefix).into())
+    }
+}
+
+impl TrackingState {
+    pub(super) fn has_trackers(&self) -> bool {
+        !self.trackers.is_empty()
+    }
+
+    /// Returns the subscriptions as changes of an empty replica.
+    pub(super) fn counts(&self) -> impl Iterator<Item = SubscriptionDelta> {
+        self.subscriptions.keys().map(|name| prefix_count(Arc::clone(name), 1))
+    }
+
+    fn add_recipient(&mut self, id: u64, client: &Arc<Client>) {
+        let new = || Recipient { client: Arc::clone(client), inbox: Inbox::default() };
+        self.recipients.entry(id).or_insert_with(new);
+    }
+
+    /// Adds to the inbox of a client. Returns false if it is no recipient on this node.
+    fn put(&mut self, id: u64, invalidation: Invalidation<'_>) -> bool {
+        let Some(Recipient { client, inbox }) = self.recipients.get_mut(&id) else { return false };
+        self.inbox_bytes -= inbox.bytes;
+        inbox.add(invalidation);
+        let free_bytes = (self.limits.bytes_max / 2).saturating_sub(self.inbox_bytes);
+        if inbox.bytes > free_bytes.clamp(INBOX_BYTES_MIN, INBOX_BYTES_MAX) {
+            inbox.replace_with_flush();
+        }
+        self.inbox_bytes += inbox.bytes;
+        client.signal_invalidations();
+        true
+    }
+
+    /// Empties the table. A large one is freed in the background: the broker is locked.
+    fn clear_table(&mut self) {
+        let table = std::mem::take(&mut self.table);
+        if table.len() > EVICTIONS_MAX {
+            task::blocking(move || drop(table));
+        }
+    }
+
+    fn is_table_full(&self) -> bool {
+        (1..self.table.len()).contains(&self.limits.keys_max)
+            || self.table.bytes() > self.limits.bytes_max
+    }
+}
+
+fn prefix_count(name: Arc<[u8]>, count: u64) -> SubscriptionDelta {
+    SubscriptionDelta::Set { kind: ChannelKind::Tracking, name, count }
+}
+
+impl PubSubState {
+    /// Returns whether clients of this node rely on invalidations.
+    pub(crate) fn has_caches(&self) -> bool {
+        self.tracking.has_trackers() || !self.subscribers.of(ChannelKind::Redirect).is_empty()
+    }
+
+    /// Sends a flush to all such clients, because a change may have been missed.
+    pub(crate) fn flush_caches(&mut self) {
+        self.flush_trackers(&[]);
+        for id in self.subscribers.of(ChannelKind::Redirect).keys().filter_map(|it| number(it)) {
+            self.tracking.put(id, Invalidation::Flush);
+        }
+    }
+
+    /// Sends a flush to the trackers of a keyspace, which is named by its byte, or else to all.
+    pub(super) fn flush_trackers(&mut self, keyspace: &[u8]) {
+        let trackers = self.tracking.trackers.iter();
+        let trackers = trackers.filter(|(_, it)| [it.keyspace as u8].starts_with(keyspace));
+        let ids: Vec<u64> = trackers.map(|(id, _)| *id).collect();
+        if ids.len() == self.tracking.trackers.len() {
+            self.tracking.clear_table();
+        }
+        self.tracking.history.add_flush();
+        ids.into_iter().for_each(|id| self.notify(id, Invalidation::Flush));
+    }
+
+    /// Applies a message of the scope [`DeliveryScope::KeyChange`].
+    pub(super) fn apply_key_change(&mut self, Publication { channel, text, .. }: &Publication) {
+        let Some(key) = channel.get(1..).filter(|_| self.tracking.has_trackers()) else { return };
+        let writer = number(text).unwrap_or(0);
+        let is_ignored = self.tracking.trackers.get(&writer).is_some_and(|it| it.options.no_loop);
+        let ignored = is_ignored.then_some(writer);
+        self.tracking.history.add(channel, writer);
+        self.notify_readers(channel, ignored);
+        let listeners: Vec<_> = prefixes_of(&self.tracking.subscriptions, channel)
+            .flat_map(|(prefix, it)| it.broadcast.iter().map(|id| (*id, Arc::clone(prefix))))
+            .filter(|(id, _)| Some(*id) != ignored)
+            .collect();
+        for (id, prefix) in &listeners {
+            self.notify(*id, Invalidation::Broadcast { prefix, key });
+        }
+    }
+
+    /// Applies a message of the scope [`DeliveryScope::Redirect`].
+    pub(super) fn apply_redirect(&mut self, Publication { channel, text, .. }: &Publication) {
+        let invalidation = text.get(1..).map_or(Invalidation::Flush, Invalidation::Key);
+        self.tracking.put(number(channel).unwrap_or(0), invalidation);
+    }
+
+    /// Invalidates a qualified key for its readers, and stops tracking it for them.
+    fn notify_readers(&mut self, key: &[u8], ignored: Option<u64>) {
+        for id in self.tracking.table.remove(key) {
+            let mode = self.tracking.trackers.get(&id).map(|it| it.options.mode);
+            if Some(id) == ignored {
+                // A read behind this write in the pipeline may rely on the entry.
+                self.tracking.table.insert(key.to_vec(), id, |_| true);
+            } else if mode != Some(TrackingMode::Broadcast) {
+                self.notify(id, Invalidation::Key(&key[1..]));
+            }
+        }
+    }
+
+    /// Sends an invalidation to a tracker, or to the client to which it redirects.
+    fn notify(&mut self, id: u64, invalidation: Invalidation<'_>) {
+        let Some(tracker) = self.tracking.trackers.get(&id) else { return };
+        let (target, keyspace) = (tracker.options.redirect.unwrap_or(id), tracker.keyspace);
+        if self.tracking.put(target, invalidation) {
+            return;
+        }
+        let text = match invalidation {
+            Invalidation::Key(key) | Invalidation::Broadcast { key, .. } => {
+                qualified(keyspace, key)
+            }
+            Invalidation::Flush => Vec::new(),
+        };
+        let (audience, channel) = (DeliveryScope::Redirect, redirect_channel(target));
+        if self.queue_for_peers(&Arc::new(Publication { audience, channel, text })) == 0 {
+            self.tracking.trackers.entry(id).and_modify(|it| it.is_redirect_broken = true);
+            if let Some(Recipient { client, inbox }) = self.tracking.recipients.get_mut(&id) {
+                inbox.broken_redirect = Some(target);
+                client.signal_invalidations();
+            }
+        }
+    }
+
+    /// Adds a reader of a qualified key. A full table does not grow.
+    fn add_reader(&mut self, id: u64, key: Vec<u8>) {
+        let TrackingState { table, trackers, .. } = &mut self.tracking;
+        let (keys_before, bytes_before) = (table.len(), table.bytes());
+        table.insert(key, id, |id| trackers.contains_key(&id));
+        self.evict_while(|table| table.len() > keys_before || table.bytes() > bytes_before);
+    }
+
+    /// Invalidates keys while the table is full and `goes_on` returns true.
+    fn evict_while(&mut self, goes_on: impl Fn(&InvalidationTable) -> bool) {
+        while self.tracking.is_table_full()
+            && goes_on(&self.tracking.table)
+            && let Some(key) = self.tracking.table.next_victim()
+        {
+            self.notify_readers(&key, None);
+        }
+    }
+
+    /// Replaces or removes a tracker, and replicates the subscriptions that begin or end.
+    fn set_tracker(&mut self, id: u64, new: Option<Tracker>) {
+        let old = self.tracking.trackers.remove(&id);
+        let is_broadcast =
+            new.as_ref().is_some_and(|it| it.options.mode == TrackingMode::Broadcast);
+        // The new prefixes come first, so that a subscription of both has no gap. They include the old ones.
+        for prefix in new.iter().flat_map(Tracker::prefixes) {
+            let subscription = self.tracking.subscriptions.entry(Arc::clone(&prefix)).or_default();
+            subscription.trackers += 1;
+            subscription.broadcast.extend(is_broadcast.then_some(id));
+            if subscription.trackers == 1 {
+                self.tracking.subscription_bytes += RECORD_BYTES + prefix.len();
+                self.replicate(&prefix_count(prefix, 1));
+            }
+        }
+        for prefix in old.iter().flat_map(Tracker::prefixes) {
+            let Some(subscription) = self.tracking.subscriptions.get_mut(&prefix) else { continue };
+            subscription.trackers -= 1;
+            if !is_broadcast {
+                subscription.broadcast.remove(&id);
+            }
+            if subscription.trackers == 0 {
+                self.tracking.subscriptions.remove(&prefix);
+                self.tracking.subscription_bytes -= RECORD_BYTES + prefix.len();
+                self.replicate(&prefix_count(prefix, 0));
+            }
+        }
+        self.tracking.trackers.extend(new.map(|tracker| (id, tracker)));
+        if !self.tracking.has_trackers() {
+            self.tracking.clear_table();
+        }
+    }
+}
+
+/// For the node of a tracker.
+impl PubSubBroker {
+    /// Makes a client of this node a recipient of invalidations, until [`remove_client`](Self::remove_client).
+    pub(crate) fn add_recipient(&self, id: u64, client: &Arc<Client>) {
+        self.state.lock().tracking.add_recipient(id, client);
+    }
+
+    /// Starts, changes or with `None` stops tracking for a recipient. It may be told so after [`replicated`](Self::replicated).
+    pub(crate) fn set_tracking(
+        &self,
+        id: u64,
+        keyspace: DbKind,
+        options: Option<Arc<TrackingOptions>>,
+    ) {
+        let tracker = options.map(|options| Tracker {
+            options,
+            keyspace,
+            is_redirect_broken: false,
+            report_since: None,
+        });
+        let mut state = self.state.lock();
+        state.set_tracker(id, tracker);
+        self.update_flags(&state);
+    }
+
+    /// Forgets a client whose connection has ended.
+    pub(crate) fn remove_client(&self, id: u64) {
+        let mut state = self.state.lock();
+        if let Some(recipient) = state.tracking.recipients.remove(&id) {
+            state.tracking.inbox_bytes -= recipient.inbox.bytes;
+            state.set_tracker(id, None);
+            self.update_flags(&state);
+        }
+    }
+
+    /// Lets trackers on other nodes redirect to a subscriber of [`INVALIDATE_CHANNEL`], or ends that.
+    pub(super) fn set_redirect_target(&self, mailbox: &Arc<Mailbox>, is_subscribed: bool) {
+        let id = mailbox.client.session().id;
+        if is_subscribed {
+            self.add_recipient(id, &mailbox.client);
+            self.subscribe(ChannelKind::Redirect, &redirect_channel(id), mailbox);
+        } else {
+            self.unsubscribe(ChannelKind::Redirect, &redirect_channel(id), mailbox);
+        }
+    }
+
+    /// Returns whether another node has a subscriber of [`INVALIDATE_CHANNEL`] with this id.
+    pub(crate) fn is_remote_redirect_target(&self, id: u64) -> bool {
+        let (state, channel) = (self.state.lock(), redirect_channel(id));
+        state.peers.values().any(|peer| peer.counts.receivers(ChannelKind::Redirect, &channel) > 0)
+    }
+
+    /// Returns whether an invalidation for a tracker has not found the client to which it redirects.
+    pub(crate) fn is_redirect_broken(&self, id: u64) -> bool {
+        self.state.lock().tracking.trackers.get(&id).is_some_and(|it| it.is_redirect_broken)
+    }
+
+    /// Tracks a key that a tracker is about to read.
+    pub(crate) fn track(&self, id: u64, keyspace: DbKind, key: &[u8]) {
+        let key = qualified(keyspace, key);
+        self.state.lock().add_reader(id, key);
+    }
+
+    /// Sends a flush to a tracker whose read is too large to be tracked.
+    pub(crate) fn flush_tracker(&self, id: u64) {
+        self.state.lock().notify(id, Invalidation::Flush);
+    }
+
+    /// Says whether [`track_reported`](Self::track_reported) applies to a tracker's next request. No other request that reports its
+    /// reads may be under way.
+    pub(crate) fn expect_reads(&self, id: u64, is_tracked: bool) {
+        let TrackingState { trackers, history, .. } = &mut self.state.lock().tracking;
+        trackers
+            .entry(id)
+            .and_modify(|it| it.report_since = is_tracked.then_some(history.position));
+    }
+
+    /// Tracks the keys that a request has read; `None`: they are too many. Those that may have changed since it began are invalidated
+    /// at once.
+    pub(crate) fn track_reported(&self, id: u64, keys: Option<&[&[u8]]>) {
+        for chunk in keys.unwrap_or(&[&[]]).chunks(KEYS_PER_LOCK_MAX) {
+            let mut state = self.state.lock();
+            let Some(&Tracker { keyspace, report_since: Some(since), ref options, .. }) =
+                state.tracking.trackers.get(&id)
+            else {
+                return;
+            };
+            if keys.is_none() {
+                return state.notify(id, Invalidation::Flush);
+            }
+            let changed = state.tracking.history.since(since, options.no_loop.then_some(id));
+            for key in chunk {
+                let name = qualified(keyspace, key);
+                match changed.as_ref().is_none_or(|it| it.binary_search(&key_hash(&name)).is_ok()) {
+                    true => state.notify(id, Invalidation::Key(key)),
+                    false => state.add_reader(id, name),
+                }
+            }
+        }
+    }
+
+    /// Takes the pending invalidations of a client.
+    pub(crate) fn take_invalidations(&self, id: u64) -> Inbox {
+        let tracking = &mut self.state.lock().tracking;
+        let Some(Recipient { client, inbox }) = tracking.recipients.get_mut(&id) else {
+            return Inbox::default();
+        };
+        // Under the lock under which it is set, so that no signal is lost.
+        client.clear_invalidations();
+        tracking.inbox_bytes -= inbox.bytes;
+        std::mem::take(inbox)
+    }
+
+    /// Sends a flush to all clients of this node that rely on invalidations.
+    pub(crate) fn flush_caches(&self) {
+        self.state.lock().flush_caches();
+    }
+
+    /// Sets the limits, and evicts some keys from a table that exceeds them.
+    pub(crate) fn limit_tracking(&self, limits: TrackingLimits) {
+        let mut state = self.state.lock();
+        state.tracking.limits = limits;
+        let keys_min = state.tracking.table.len().saturating_sub(EVICTIONS_MAX);
+        state.evict_while(|table| table.len() > keys_min);
+    }
+
+    pub(crate) fn tracking_stats(&self) -> TrackingStats {
+        let tracking = &self.state.lock().tracking;
+        let prefixes = tracking.subscriptions.values().filter(|it| !it.broadcast.is_empty());
+        TrackingStats {
+            clients: tracking.trackers.len() as u64,
+            keys: tracking.table.len() as u64,
+            items: tracking.table.items as u64,
+            prefixes: prefixes.count() as u64,
+            bytes: (tracking.table.bytes() + tracking.inbox_bytes) as u64,
+        }
+    }
+}
+
+/// For the owner of keys.
+impl PubSubBroker {
+    /// Publishes changes of keys. Returns a number for [`arrived`](Self::arrived); 0 if no other node needs them.
+    ///
+    /// They do not wait for replicas or the disk: an invalidation that comes early only makes a client read again.
+    pub(crate) fn publish_changes<'k>(&self, changes: impl Iterator<Item = ChangedKey<'k>>) -> u64 {
+        let mut last_key = None;
+        let changes =
+            changes.filter(|it| last_key.replace((it.key, it.writer)) != Some((it.key, it.writer)));
+        self.publish_invalidations(changes.map(|ChangedKey { keyspace, key, writer }| {
+            Publication {
+                audience: DeliveryScope::KeyChange,
+                channel: qualified(keyspace, key),
+                text: if writer == 0 { Vec::new() } else { writer.to_string().into_bytes() },
+            }
+        }))
+    }
+
+    /// Publishes that a database was flushed. Returns a number like [`publish_changes`](Self::publish_changes).
+    pub(crate) fn publish_flush(&self, keyspace: DbKind) -> u64 {
+        let (audience, channel) = (DeliveryScope::Flush, qualified(keyspace, b""));
+        self.publish_invalidations(std::iter::once(Publication {
+            audience,
+            channel,
+            text: Vec::new(),
+        }))
+    }
+
+    fn publish_invalidations(&self, messages: impl Iterator<Item = Publication>) -> u64 {
+        let (mut messages, mut last) = (messages.peekable(), 0);
+        while self.has_trackers() && messages.peek().is_some() {
+            // One lock for many keys, so that a tracker in broadcast mode gets those of a command together.
+            let mut state = self.state.lock();
+            for message in messages.by_ref().take(KEYS_PER_LOCK_MAX) {
+                last = last.max(self.publish_locked(&mut state, message).number);
+            }
+            self.last_invalidation.fetch_max(last, SeqCst);
+        }
+        last
+    }
+
+    /// Returns the highest number that [`publish_changes`](Self::publish_changes) has returned.
+    pub(crate) fn last_invalidation(&self) -> u64 {
+        self.last_invalidation.load(SeqCst)
+    }
+}
