@@ -17,7 +17,7 @@ use crate::library::JsonSettings;
 use crate::memory::MemoryBudget;
 use crate::random::Rand48;
 use crate::to_reply::{ReplyFieldNames, ReplyWriter};
-use crate::{Script, compiler, interrupt, memory, raise, sandbox, script};
+use crate::{Script, compiler, interrupt, memory, raise, sandbox, script, upvalues};
 
 /// Limits and settings of an engine.
 #[derive(Clone, Copy, Debug)]
@@ -205,10 +205,13 @@ impl Engine {
             .saturating_sub(before + script.body().len())
             .max(script.body().len());
         self.lua.gc_restart();
-        let function = function?.map_err(|message| {
+        let mut function = function?.map_err(|message| {
             let message = message.to_string_lossy();
             mlua::Error::runtime(format!("Error compiling {kind}: {message}"))
         })?;
+        if script.refuses_state {
+            function = upvalues::instrument(&self.lua, &function)?;
+        }
         let index = self.cache.insert(script.sha1(), bytes);
         self.scripts.raw_set(index, function).inspect_err(|_| self.forget_scripts())?;
         Ok(index)
@@ -226,7 +229,10 @@ impl Engine {
         let strings = |skipped, len| args.iter().skip(skipped).take(len).map(ScriptArgument);
         let keys = lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
         let rest = lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
-        self.run_limited((index, keys, rest, script.function()))
+        match script.function() {
+            Some(name) => self.run_limited((index, keys, rest, name, script.refuses_state)),
+            None => self.run_limited((index, keys, rest)),
+        }
     }
 
     /// Calls `run` of the sandbox within the memory limit, and returns the script's value.

@@ -18,7 +18,6 @@ mod function_library;
 mod host;
 mod interrupt;
 mod library;
-mod library_state;
 mod memory;
 mod raise;
 mod random;
@@ -29,6 +28,7 @@ mod script;
 mod string_builder;
 mod to_lua;
 mod to_reply;
+mod upvalues;
 
 pub use engine::{Engine, EngineOptions};
 pub use function_library::{FunctionLibrary, LibraryFunction};

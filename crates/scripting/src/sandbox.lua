@@ -321,9 +321,10 @@ local environment = setmetatable({}, { __index = globals, __newindex = refuse_wr
 local scripts = {}
 
 -- The code of a library runs before each call of a function. It sees only `loading_globals`, so it always registers the same.
-local next, setfenv = next, setfenv
+local next, getfenv, setfenv, PROBE = next, getfenv, setfenv, native.probe
 local library_metatable = { __newindex = refuse_write, __metatable = false }
-local library_environment = setmetatable({}, library_metatable)
+-- While the global PROBE is true, the functions of a library only return their upvalues: see upvalues.rs.
+local library_environment = setmetatable({ [PROBE] = false }, library_metatable)
 -- While that code runs: the callbacks by name, and during FUNCTION LOAD the list that `add_functions` in Rust reads.
 local callbacks, registered
 
@@ -409,24 +410,112 @@ end
 local loading_view = readonly(setmetatable(loading_api, strict))
 local loading_globals = setmetatable({ redis = loading_view, server = loading_view }, strict)
 
+-- Our functions that the code of a library can get hold of, except the iterators of gmatch.
+local is_stateless = {}
+for _, source in ipairs({ loading_api, strings.__index }) do
+    for _, value in next, source do
+        is_stateless[value] = true
+    end
+end
+
+local is_object = { table = true, ["function"] = true }
+
+-- Returns a shallow copy of each table, and the upvalues of each function, that `callback` can reach.
+local function take_snapshot(callback)
+    local tables, closures, pending, count = {}, {}, { callback }, 1
+    library_environment[PROBE] = true
+    while count > 0 do
+        local object = pending[count]
+        count = count - 1
+        if not (tables[object] or closures[object] or is_stateless[object]) then
+            local contents, saved = object, nil
+            if type(object) == "table" then
+                saved = {}
+                tables[object] = saved
+            elseif getfenv(object) == library_environment then
+                saved = { object() }
+                contents, closures[object] = saved, saved
+            else
+                native.refuse_state()
+            end
+            for key, value in next, contents do
+                saved[key] = value
+                if is_object[type(key)] then
+                    count = count + 1
+                    pending[count] = key
+                end
+                if is_object[type(value)] then
+                    count = count + 1
+                    pending[count] = value
+                end
+            end
+        end
+    end
+    library_environment[PROBE] = false
+    return tables, closures
+end
+
+-- Compares two tables, and uses up `saved`. NaN equals NaN, and 0 differs from -0.
+local function differs(contents, saved)
+    for key, new in next, contents do
+        local old = saved[key]
+        if (new ~= old and (new == new or old == old)) or (new == 0 and 1 / new ~= 1 / old) then
+            return true
+        end
+        saved[key] = nil
+    end
+    return next(saved) ~= nil
+end
+
+-- Returns whether anything differs from the results of `take_snapshot`.
+local function has_changed(tables, closures)
+    -- The code of a library cannot set metatables. They are checked first, so that no comparison calls __eq.
+    for object in next, tables do
+        if getmetatable(object) ~= nil and not views[object] then
+            return true
+        end
+    end
+    for object, saved in next, tables do
+        if differs(object, saved) then
+            return true
+        end
+    end
+    library_environment[PROBE] = true
+    for object, saved in next, closures do
+        if differs({ object() }, saved) then
+            return true
+        end
+    end
+    return false
+end
+
 -- Runs the code of a library, and then its function `name`. For an empty name it returns the list of its functions.
-local function run_library(library, keys, args, name)
+local function run_library(library, keys, args, name, refuses_state)
     local by_name, list = {}, name == "" and {}
-    globals.KEYS, globals.ARGV = nil, nil
+    globals.KEYS, globals.ARGV, library_environment[PROBE] = nil, nil, false
     callbacks, registered, library_metatable.__index = by_name, list, loading_globals
     local ok, problem = raw_xpcall(setfenv(library, library_environment), record_error)
     callbacks, registered, library_metatable.__index = nil, nil, globals
     if not ok or list then
         return ok, ok and list or problem
     end
-    return raw_xpcall(function()
+    local tables, closures, value
+    if refuses_state then
+        tables, closures = take_snapshot(by_name[name])
+    end
+    ok, value = raw_xpcall(function()
         return by_name[name](keys, args)
     end, record_error)
+    -- Redis also keeps the changes of a call that fails.
+    if refuses_state and has_changed(tables, closures) then
+        native.refuse_state()
+    end
+    return ok, value
 end
 
-local function run(index, keys, args, function_name)
+local function run(index, keys, args, function_name, refuses_state)
     if function_name then
-        return run_library(scripts[index], keys, args, function_name)
+        return run_library(scripts[index], keys, args, function_name, refuses_state)
     end
     -- A library that was stopped may have left them.
     callbacks, registered = nil, nil

@@ -6,7 +6,8 @@ use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use crate::arguments::Arguments;
 use crate::engine::EngineState;
-use crate::{compiler, interrupt, library, memory, raise, readonly, redis};
+use crate::script::STATELESS_COMMENT;
+use crate::{compiler, interrupt, library, memory, raise, readonly, redis, upvalues};
 
 /// The name under which errors mention a script.
 pub(crate) const CHUNK_NAME: &str = "@user_script";
@@ -17,7 +18,8 @@ pub(crate) const SOURCE_NAME: &str = "=sandbox";
 
 /// Builds the globals that scripts see and makes them those of the state.
 ///
-/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args, function_name)`, with the results of `xpcall`.
+/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args, function_name, refuses_state)`,
+/// with the results of `xpcall`.
 pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, Function)> {
     lua.set_named_registry_value(compiler::LOAD, lua.globals().get::<Function>("load")?)?;
     library::variadic::install(lua, state)?;
@@ -41,6 +43,8 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
         interrupt::note_limit();
         Ok(())
     })?;
+    native.set("probe", upvalues::PROBE)?;
+    library::add(lua, &native, "refuse_state", refuse_state)?;
     native.set("is_lua", lua.create_function(|_, f: Function| Ok(f.info().what != "C"))?)?;
     let shared = Rc::clone(state);
     native.set("random", lua.create_function(move |lua, args| random(lua, &shared, args))?)?;
@@ -73,6 +77,14 @@ fn caught(lua: &Lua, state: &EngineState, error: Value) -> mlua::Result<Value> {
         }
         error => Ok(error),
     }
+}
+
+/// Stops a function that has changed the variables of its library, so that the host rolls it back.
+fn refuse_state(args: &Arguments<'_>) -> mlua::Result<()> {
+    let reason = format!(
+        "The function was rolled back: it changes a top-level variable of its library, or a table or closure in one, and those are reset before each call. Keep state in keys; if the reset does no harm, add the line '{STATELESS_COMMENT}'"
+    );
+    Err(interrupt::stop_at_limit(args.lua(), &reason))
 }
 
 fn random(lua: &Lua, state: &EngineState, args: MultiValue) -> mlua::Result<f64> {

@@ -9,6 +9,8 @@ use sha1::Digest;
 
 /// Longest text of a script, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 4 << 20;
+/// The comment by which a library accepts that its variables do not outlive a call.
+pub(crate) const STATELESS_COMMENT: &str = "-- annulet: stateless";
 
 /// The SHA1 of a script's text, by which `EVALSHA` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -93,6 +95,8 @@ pub struct Script {
     text: Arc<[u8]>,
     /// If the text is that of a library, the function to call; empty while the library is loaded.
     function: Option<Box<str>>,
+    /// Whether the text is that of a library whose functions must not change its variables.
+    pub(crate) refuses_state: bool,
     /// Where the Lua begins: at the end of the line with the flags, so that lines are counted from 1.
     body_start: usize,
     sha1: Sha1,
@@ -117,6 +121,7 @@ impl Script {
         Ok(Self {
             text: text.into(),
             function: None,
+            refuses_state: false,
             body_start,
             sha1: Sha1::of(text),
             flags,
@@ -129,6 +134,7 @@ impl Script {
         Self {
             text: code.into(),
             function: Some("".into()),
+            refuses_state: memchr::memmem::find(code, STATELESS_COMMENT.as_bytes()).is_none(),
             body_start,
             sha1: Sha1::of(code),
             flags: ScriptFlags::default(),

@@ -109,11 +109,10 @@ fn each_call_begins_with_a_fresh_library_and_what_cannot_work_is_refused() {
     for rounds in ["1", "1", "3e6", "1"] {
         assert_eq!(client.call(&["FCALL", "f", "1", "k", rounds]).integer(), 1);
     }
+    load(&mut client, "counter", "redis.call('INCR', keys[1]) calls = calls + 1");
+    assert_error(&client.call(&["FCALL", "counter", "1", "k"]), "changes a top-level variable");
+    assert_eq!(client.call(&["GET", "k"]).text(), "4");
     for (code, reason) in [
-        (
-            "local n = 0 redis.register_function('f', function() n = n + 1 end)",
-            "line 2 changes a top-level variable",
-        ),
         ("while true do end", "FUNCTION LOAD timeout"),
         ("local s = 'x' while true do s = s .. s end", "Error registering"),
         ("redis.register_function(('f'):rep(2e6), function() end)", "too long"),

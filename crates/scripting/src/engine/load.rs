@@ -1,35 +1,26 @@
 //! Runs the code of a library to learn which functions it registers.
 
 use annulet_resp::Error;
-use mlua::{Function, LuaString, Table, Value};
+use mlua::{LuaString, Table, Value};
 
 use super::Engine;
 use crate::host::HOST;
-use crate::{FunctionLibrary, Host, ScriptFlags, interrupt, library_state, script};
+use crate::{FunctionLibrary, Host, ScriptFlags, interrupt, script};
 
 /// Most bytes of the names and descriptions of a library's functions, which its code may compute.
 const METADATA_BYTES_MAX: usize = 1 << 20;
-/// The comment by which a library accepts that its variables do not outlive a call.
-const STATELESS_COMMENT: &str = "-- annulet: stateless";
 
 impl Engine {
     /// Returns the library with this code. `host` can stop the code, and gets no commands.
     ///
     /// # Errors
-    /// When the code is not valid, fails, is stopped, registers no function, or seems to keep state in its variables.
+    /// When the code is not valid, fails, is stopped, or registers no function.
     pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Result<FunctionLibrary, Error> {
         let mut library = FunctionLibrary::new(code)?;
         let mut prefix = "";
         let outcome = HOST.set(host, || {
             let index = self.prepare(&library.script)?;
             prefix = "ERR Error registering functions: ";
-            if memchr::memmem::find(code, STATELESS_COMMENT.as_bytes()).is_none()
-                && let Some(line) = library_state::find_write(&self.scripts.raw_get::<Function>(index)?.dump(false))
-            {
-                return Err(mlua::Error::runtime(format!(
-                    "line {line} changes a top-level variable, and those are reset before each call. Keep state in keys; if the reset does no harm, add the line '{STATELESS_COMMENT}'"
-                )));
-            }
             let registered = self.run_limited((index, Value::Nil, Value::Nil, ""))?;
             self.add_functions(&mut library, &self.lua.unpack(registered)?)
         });
