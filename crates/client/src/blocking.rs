@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use annulet_net::Backoff;
+use annulet_net::{Backoff, clock};
 use tokio::time::sleep;
 
 use crate::command::BlockingRequest;
@@ -21,21 +21,28 @@ const LAST_REPLY_GRACE: Duration = Duration::from_millis(250);
 impl Client {
     /// Runs a blocking command. It is sent again only when a reply says that it did not run.
     pub(crate) async fn run_blocking(&self, request: BlockingRequest) -> Result<Value, Error> {
-        let BlockingRequest { command, slot, timeout, reads_from_end } = request;
+        let BlockingRequest { slot, timeout, reads_from_end, .. } = request;
+        let now = || Duration::from_millis(clock::boot_millis());
+        let mut first_sent = None;
         let mut budget = RetryBudget::new(self.timeout);
         loop {
             let knows_members = self.topology().generation() > 0;
             let (mut connection, id) =
                 self.checkout(slot, Command::new("CLIENT").arg("ID"), &mut budget).await?;
             let node = connection.address.clone();
-            let mut wait = RetryBudget::new(timeout.saturating_add(self.timeout));
+            let sent = now();
+            let elapsed = sent - *first_sent.get_or_insert(sent);
+            let left = timeout.saturating_sub(elapsed);
+            let mut wait = RetryBudget::new(left.saturating_add(self.timeout));
             let mut is_unblocking = false;
             let departure = self.await_departure(&node, id.as_integer(), &mut is_unblocking);
             let reply = tokio::select! {
                 biased;
-                reply = wait.send(connection.call(command.clone())) => reply??,
+                reply = wait.send(connection.call(request.command_after(elapsed))) => reply??,
                 error = departure, if knows_members => return Err(error),
             };
+            // The wait for an element leaves the time for retries untouched.
+            budget.extend((now() - sent).min(left));
             // A late CLIENT UNBLOCK must not reach the next command on the connection.
             if !is_unblocking {
                 self.shared.pool.release(connection);

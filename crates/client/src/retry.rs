@@ -27,6 +27,13 @@ impl RetryBudget {
         Self { timeout, deadline: Box::pin(sleep(timeout)), backoff }
     }
 
+    /// Postpones the deadline.
+    pub(crate) fn extend(&mut self, time: Duration) {
+        if let Some(deadline) = self.deadline.deadline().checked_add(time) {
+            self.deadline.as_mut().reset(deadline);
+        }
+    }
+
     /// Runs a step that precedes the command.
     ///
     /// # Errors

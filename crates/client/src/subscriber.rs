@@ -100,15 +100,20 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Removes a subscription; its earlier messages are still delivered. Dropping the future removes none, and causes a
-    /// reconnect.
+    /// Removes a subscription; its earlier messages are still delivered. Dropping the future causes a reconnect without it.
     ///
     /// # Errors
-    /// [`Error::Server`], [`Error::TimedOut`] or [`Error::Refused`]; the subscription is not removed.
+    /// [`Error::Server`], [`Error::TimedOut`] or [`Error::Refused`]; the subscriber then reconnects without the subscription.
     pub async fn unsubscribe(&mut self, subscription: &Subscription) -> Result<(), Error> {
-        self.change(subscription.command("UNSUBSCRIBE")).await?;
+        // A new connection must not ask for the subscription, which may not be allowed any more.
         self.subscriptions.remove(subscription);
-        Ok(())
+        if let Some(connecting) = self.connecting.take() {
+            connecting.abort();
+        }
+        if self.link.is_none() {
+            return Ok(());
+        }
+        self.change(subscription.command("UNSUBSCRIBE")).await.inspect_err(|_| self.link = None)
     }
 
     /// Waits for the next message or reconnect, without a timeout. Cancel safe.

@@ -28,8 +28,25 @@ pub(crate) struct BlockingRequest {
     pub(crate) slot: Option<Slot>,
     /// The command's own timeout; [`Duration::MAX`] if it has none.
     pub(crate) timeout: Duration,
+    /// The position of the timeout among the arguments, and its units per second.
+    timeout_argument: (usize, f64),
     /// Whether the command reads from the current end of a stream, so that a retry could skip entries.
     pub(crate) reads_from_end: bool,
+}
+
+impl BlockingRequest {
+    /// Returns the command with what is left of its timeout after `elapsed`: at least a millisecond, since 0 means no timeout.
+    pub(crate) fn command_after(&self, elapsed: Duration) -> Command {
+        if elapsed.is_zero() || self.timeout == Duration::MAX {
+            return self.command.clone();
+        }
+        let (position, units_per_second) = self.timeout_argument;
+        let left_ms = self.timeout.saturating_sub(elapsed).as_millis().max(1);
+        let left = (left_ms as f64 / (1000.0 / units_per_second)).to_string();
+        let argument =
+            |index| if index == position { Some(left.as_bytes()) } else { self.command.at(index) };
+        Command::from_args((0..).map_while(argument))
+    }
 }
 
 /// The part of a split command for one slot.
@@ -67,10 +84,12 @@ impl Command {
             (Err(_), Route::Owners(merge)) => return self.split(known.keys, access, merge),
             (slot, _) => slot?,
         };
-        if let Some(timeout) = self.blocking_timeout(known) {
+        if let Some(timeout_argument) = self.timeout_argument(known) {
+            let timeout = self.blocking_timeout(timeout_argument);
             let reads_from_end = known.name == "xread"
                 && (1..self.len()).any(|index| matches!(self.at(index), Some(b"$" | b"+")));
-            let request = BlockingRequest { command: self, slot, timeout, reads_from_end };
+            let request =
+                BlockingRequest { command: self, slot, timeout, timeout_argument, reads_from_end };
             return Ok(CommandRequests::Blocking(request));
         }
         let is_pubsub =
@@ -111,16 +130,20 @@ impl Command {
 
     /// Returns the timeout of a command that blocks. It is [`Duration::MAX`] for 0, and for an invalid number, which the
     /// server refuses.
-    fn blocking_timeout(&self, known: &CommandRoute) -> Option<Duration> {
-        let (index, units_per_second) = match (known.route, known.keys) {
-            (Route::Waiting, Keys::Counted(_)) => (1, 1.0),
-            (Route::Waiting, _) => (self.len() - 1, 1.0),
-            (_, Keys::Streams(_)) => (self.block_option()? + 1, 1000.0),
-            _ => return None,
-        };
+    fn blocking_timeout(&self, (index, units_per_second): (usize, f64)) -> Duration {
         let number = self.at(index).and_then(|arg| str::from_utf8(arg).ok()?.parse::<f64>().ok());
         let timeout = number.and_then(|it| Duration::try_from_secs_f64(it / units_per_second).ok());
-        Some(timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(Duration::MAX))
+        timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(Duration::MAX)
+    }
+
+    /// Returns the position of the timeout of a command that blocks, and its units per second.
+    fn timeout_argument(&self, known: &CommandRoute) -> Option<(usize, f64)> {
+        match (known.route, known.keys) {
+            (Route::Waiting, Keys::Counted(_)) => Some((1, 1.0)),
+            (Route::Waiting, _) => Some((self.len() - 1, 1.0)),
+            (_, Keys::Streams(_)) => Some((self.block_option()? + 1, 1000.0)),
+            _ => None,
+        }
     }
 
     /// Returns the position of the option BLOCK of XREAD or XREADGROUP.

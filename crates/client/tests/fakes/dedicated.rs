@@ -90,3 +90,57 @@ async fn messages_ahead_of_a_confirmation_are_kept_up_to_a_limit_and_then_the_ga
     }
     assert!(matches!(subscriber.next().await, Ok(SubscriberEvent::Reconnected)));
 }
+
+#[tokio::test]
+async fn a_repeated_blocking_command_waits_only_for_the_rest_of_its_timeout() {
+    for (command, index) in
+        [("BLPOP k 600", 2), ("BLMPOP 600 1 k LEFT", 1), ("XREAD BLOCK 600000 STREAMS k 0", 2)]
+    {
+        let node = FakeNode::start(move |asked| match asked.text().as_str() {
+            "CLIENT ID" => send(":1\r\n"),
+            text if text == command => send("-TRYAGAIN later\r\n"),
+            _ => send("_\r\n"),
+        })
+        .await;
+        let (_namenode, client) = cluster_of(&[&node], options().connect_on_demand()).await;
+        assert_eq!(client.cmd(command.split(' ')).await, Ok(Value::Null));
+        let timeout = |text: &str| text.split(' ').nth(index).unwrap().parse::<f64>().unwrap();
+        let share = timeout(node.heard().last().unwrap()) / timeout(command);
+        assert!((0.9..1.0).contains(&share), "{:?}", node.heard());
+    }
+}
+
+#[tokio::test]
+async fn a_blocking_command_is_repeated_after_a_wait_beyond_the_timeout_of_the_client() {
+    let timeout = Duration::from_secs(1);
+    let node = FakeNode::start(move |asked| match asked.text().as_str() {
+        "CLIENT ID" => send(":1\r\n"),
+        "BLPOP k 600" => {
+            std::thread::sleep(timeout);
+            send("-TRYAGAIN later\r\n")
+        }
+        _ => send("_\r\n"),
+    })
+    .await;
+    let (_namenode, client) = cluster_of(&[&node], options().connect_on_demand()).await;
+    assert_eq!(client.with_timeout(timeout).cmd(["BLPOP", "k", "600"]).await, Ok(Value::Null));
+}
+
+#[tokio::test]
+async fn a_subscriber_goes_on_after_it_has_removed_a_subscription_that_is_not_allowed_any_more() {
+    let node = FakeNode::start(|asked| match (asked.connection, asked.text().as_str()) {
+        (_, "PING") => send("+PONG\r\n"),
+        (0, "SUBSCRIBE b") => FakeResponse::Close(SUBSCRIBED.into()),
+        (_, "SUBSCRIBE b") => send("-NOPERM no\r\n"),
+        _ => send(SUBSCRIBED),
+    })
+    .await;
+    let (_namenode, client) = cluster_of(&[&node], options().connect_on_demand()).await;
+    let mut subscriber = client.subscriber();
+    for channel in ["a", "b"] {
+        subscriber.subscribe(Subscription::Channel(channel.into())).await.expect("confirmed");
+    }
+    assert!(matches!(subscriber.next().await, Err(Error::Server(_))));
+    assert_eq!(subscriber.unsubscribe(&Subscription::Channel("b".into())).await, Ok(()));
+    assert_eq!(subscriber.next().await, Ok(SubscriberEvent::Reconnected));
+}
