@@ -252,6 +252,8 @@ impl Client {
     }
 
     /// Runs requests concurrently, with one timeout for all. Returns one outcome for each, in their order.
+    ///
+    /// The router keeps no order between a request without a slot and those for other targets, so they wait for each other.
     pub(crate) async fn run_all(
         &self,
         requests: Vec<(Target, EncodedCommand)>,
@@ -260,17 +262,20 @@ impl Client {
         let mut tickets = Vec::with_capacity(targets.len());
         let mut outcomes = Vec::with_capacity(targets.len());
         let all = async {
-            for (target, encoded) in requests {
-                tickets.push(Some(self.submit(target, encoded).await));
-            }
-            for ticket in &mut tickets {
-                let outcome = match ticket.as_mut() {
-                    Some(Ok(waiting)) => waiting.await,
-                    Some(Err(error)) => Err(error.clone()),
-                    None => Err(Error::Closed),
-                };
-                *ticket = None;
-                outcomes.push(outcome);
+            let mut requests = requests.into_iter();
+            for stage in targets.chunk_by(|a, b| a == b || a.slot().and(b.slot()).is_some()) {
+                for (target, encoded) in requests.by_ref().take(stage.len()) {
+                    tickets.push(Some(self.submit(target, encoded).await));
+                }
+                for ticket in &mut tickets[outcomes.len()..] {
+                    let outcome = match ticket.as_mut() {
+                        Some(Ok(waiting)) => waiting.await,
+                        Some(Err(error)) => Err(error.clone()),
+                        None => Err(Error::Closed),
+                    };
+                    *ticket = None;
+                    outcomes.push(outcome);
+                }
             }
         };
         if tokio::time::timeout(self.timeout, all).await.is_err() {

@@ -7,7 +7,8 @@ use crate::{Client, Command, Error, SetOptions, Value};
 /// A list of commands that are sent without waiting for each other's replies; made by [`Client::pipeline`].
 ///
 /// The replies have the order of the commands. Commands on one slot run in that order too; commands on different slots
-/// run concurrently. Only [`Self::exec`] is atomic. A command that fails does not stop the others. The keys of a command
+/// run concurrently. A command without keys, such as PUBLISH or FLUSHALL, keeps its place, which costs a round trip.
+/// Only [`Self::exec`] is atomic. A command that fails does not stop the others. The keys of a command
 /// must be in one slot; use [`Client::run`] for MGET and others over several slots.
 ///
 /// ```no_run

@@ -341,3 +341,21 @@ async fn without_a_namenode_transactions_use_the_given_sharded_ports_and_no_othe
     assert_eq!(client.incr("a").await?, 2);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_without_keys_keep_their_place_in_a_pipeline() -> TestResult {
+    let cluster = Cluster::start(2);
+    for client in connect(&cluster).await? {
+        for round in 0..20 {
+            let script = redis::Script::new(&format!("return {round}"));
+            let mut pipeline = redis::pipe();
+            pipeline.cmd("FLUSHALL").ignore();
+            for key in 0..50 {
+                pipeline.set(key, 1).ignore();
+            }
+            pipeline.cmd("DBSIZE").load_script(&script).ignore().invoke_script(&script.key(round));
+            assert_eq!(pipeline.query_async::<(u64, u64)>(&mut client.redis()).await?, (50, round));
+        }
+    }
+    Ok(())
+}
