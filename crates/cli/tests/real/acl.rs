@@ -259,17 +259,23 @@ fn a_user_may_watch_the_topology_without_the_secret_and_do_nothing_else() {
         assert_error(&mut watcher, line, "NOPERM");
     }
     let arguments = ["watch", "--namenode", &address(namenode), "--user", "watcher"];
-    let watch = Process::start(
-        cluster.directory.path(),
-        "watch",
-        &arguments,
-        &[("ANNULET_PASSWORD", "pw")],
-    );
-    wait::until("watch shows the members", TIMEOUT, || watch.output().contains(&address(port)));
+    let watches = [("watch", &[][..]), ("watch-json", &["--json"])].map(|(name, format)| {
+        let watch = Process::start(
+            cluster.directory.path(),
+            name,
+            &[&arguments, format].concat(),
+            &[("ANNULET_PASSWORD", "pw")],
+        );
+        wait::until("watch shows the members", TIMEOUT, || watch.output().contains(&address(port)));
+        watch
+    });
     let mut idle = log_in(namenode, "watcher");
     call(&mut watcher, "SUBSCRIBE topology");
     assert!(texts(watcher.read().unwrap())[2].contains(&address(port)));
     assert_eq!(call(&mut admin, "ACL SETUSER watcher off"), Value::ok());
     assert!(watcher.try_call(&["PING"]).is_err());
     assert_eq!(idle.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    for watch in watches {
+        wait::until("watch reports the refusal", TIMEOUT, || watch.log().contains("WRONGPASS"));
+    }
 }

@@ -22,6 +22,7 @@ const QUIET: Duration = Duration::from_secs(5);
 /// Follows the topology until the client is closed. While no NameNode can be reached the last topology stays valid.
 pub(crate) async fn listen(shared: Arc<ClientState>, sources: SeedAddresses) {
     let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
+    let mut reports_refusal = false;
     loop {
         for namenode in &sources.namenodes {
             let mut heard = false;
@@ -31,6 +32,10 @@ pub(crate) async fn listen(shared: Arc<ClientState>, sources: SeedAddresses) {
             if heard {
                 tracing::warn!("lost the NameNode at {address}: {error}; connecting again");
                 backoff.reset();
+                reports_refusal = true;
+            } else if matches!(error, CallError::Server(_)) && std::mem::take(&mut reports_refusal)
+            {
+                tracing::warn!("{address} refuses to report the topology: {error}; trying again");
             } else {
                 tracing::debug!(%address, %error, "not subscribed to the NameNode");
             }

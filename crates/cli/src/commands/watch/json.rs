@@ -20,16 +20,20 @@ pub(super) async fn run(args: &WatchArgs) -> CliResult {
     let mut namenode = AdminClient::connect_watcher(args).await?;
     let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
     loop {
-        let error = match follow(args, &mut namenode, &mut backoff).await {
+        let mut reported = match follow(args, &mut namenode, &mut backoff).await {
             CliError::OutputClosed => return Err(CliError::OutputClosed),
             error => error,
         };
-        tracing::warn!("{error}; connecting again");
+        tracing::warn!("{reported}; connecting again");
         namenode = loop {
             tokio::time::sleep(backoff.next_wait()).await;
             match AdminClient::connect_watcher(args).await {
                 Ok(namenode) => break namenode,
-                Err(error) => tracing::debug!("{error}"),
+                Err(error) if error == reported => {}
+                Err(error) => {
+                    tracing::warn!("{error}; trying again");
+                    reported = error;
+                }
             }
         };
     }
