@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const SETTINGS_MAX: usize = 256;
 /// The largest total length of names and values in bytes of JSON, without [`FUNCTIONS`]: they are sent to every node that registers.
 pub const SETTINGS_BYTES_MAX: usize = 512 * 1024;
+/// The part of [`SETTINGS_BYTES_MAX`] that the values of [`ACL`] and [`ACL_WATCHERS`] may take. The rest stays for CONFIG SET and CLIENT PAUSE.
+const USERS_BYTES_MAX: usize = SETTINGS_BYTES_MAX - 16 * 1024;
 /// The largest length of [`FUNCTIONS`] in bytes. It has a limit of its own, so that it leaves room for users.
 pub const FUNCTIONS_BYTES_MAX: usize = 1024 * 1024;
 
@@ -121,6 +123,9 @@ impl Settings {
                 "the functions of a cluster take at most {FUNCTIONS_BYTES_MAX} bytes"
             ));
         }
+        if next.users_bytes() > USERS_BYTES_MAX.max(self.users_bytes()) {
+            return Err(format!("the users of a cluster take at most {USERS_BYTES_MAX} bytes"));
+        }
         let others = next.0.iter().filter(|(name, _)| *name != FUNCTIONS);
         let bytes: usize = others.map(|(name, it)| json_bytes(name) + json_bytes(&it.value)).sum();
         if next.0.len() > SETTINGS_MAX || bytes > SETTINGS_BYTES_MAX {
@@ -130,6 +135,10 @@ impl Settings {
         }
         *self = next;
         Ok(())
+    }
+
+    fn users_bytes(&self) -> usize {
+        [ACL, ACL_WATCHERS].into_iter().filter_map(|name| self.get(name)).map(json_bytes).sum()
     }
 
     /// Returns the name of a setting for which `other` has a later value.
@@ -201,10 +210,12 @@ mod tests {
     }
 
     #[test]
-    fn functions_leave_room_for_users_and_escapes_count() {
+    fn functions_and_users_leave_room_for_other_settings_and_escapes_count() {
         let mut ours = settings(&[(FUNCTIONS, &"x".repeat(FUNCTIONS_BYTES_MAX), 1)]);
         let mut fits = |name: &str, value| ours.set([(name.to_owned(), value)].into(), 2).is_ok();
-        assert!(fits(ACL, "x".repeat(SETTINGS_BYTES_MAX - ACL.len())));
+        assert!(fits(ACL, "x".repeat(USERS_BYTES_MAX)));
+        assert!(!fits(ACL_WATCHERS, "x".to_owned()));
+        assert!(fits(CLIENT_PAUSE, "x".repeat(10_000)));
         assert!(!fits(ACL, "\x01".repeat(SETTINGS_BYTES_MAX / 5)));
         assert!(!fits(FUNCTIONS, "x".repeat(FUNCTIONS_BYTES_MAX + 1)));
     }
