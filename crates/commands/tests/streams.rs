@@ -139,3 +139,19 @@ fn a_deletion_treats_other_groups_by_its_policy() {
         assert_eq!(server.text("XACK s other 1"), format!(":{pending}\r\n"), "{policy}");
     }
 }
+
+#[test]
+fn trimming_takes_keepref_and_unsupported_options_are_refused_with_a_reason() {
+    let mut server = server();
+    server.run("XREADGROUP GROUP g c STREAMS s >");
+    for line in [
+        "XTRIM s MAXLEN 0 ACKED",
+        "XADD s delref MAXLEN 0 * a b",
+        "XREADGROUP GROUP g c CLAIM 0 STREAMS s >",
+    ] {
+        assert!(server.text(line).contains("is not supported. "), "{line}");
+    }
+    assert_eq!(server.text("XADD s KEEPREF MAXLEN 4 9 a b"), "$3\r\n9-0\r\n");
+    assert_eq!(server.text("XTRIM s MAXLEN 1 KEEPREF"), ":3\r\n");
+    assert_eq!(server.text("XACK s g 1 3"), ":2\r\n");
+}

@@ -1,4 +1,4 @@
-//! The options MAXLEN, MINID and LIMIT of XADD and XTRIM.
+//! The options MAXLEN, MINID, LIMIT and KEEPREF of XADD and XTRIM.
 
 use annulet_store::value::{Stream, StreamId, StreamTrim, StreamView};
 
@@ -18,6 +18,8 @@ pub(super) struct TrimOptions {
     remains: Option<StreamTrim>,
     is_approximate: bool,
     limit: Option<u64>,
+    /// Whether KEEPREF was given, which is the default.
+    has_keepref: bool,
 }
 
 impl TrimOptions {
@@ -28,6 +30,15 @@ impl TrimOptions {
         at: usize,
     ) -> Result<Option<usize>, Error> {
         let option = args.at(at);
+        if option.eq_ignore_ascii_case(b"keepref") && !self.has_keepref {
+            self.has_keepref = true;
+            return Ok(Some(at + 1));
+        }
+        if option.eq_ignore_ascii_case(b"delref") || option.eq_ignore_ascii_case(b"acked") {
+            return Err(error(
+                "Trimming with DELREF or ACKED is not supported. It does not look at consumer groups; use XDELEX or XACKDEL",
+            ));
+        }
         let Some(value) = args.get(at + 1) else { return Ok(None) };
         if option.eq_ignore_ascii_case(b"limit") {
             let limit = parse_integer(value).ok_or(Error::NotAnInteger)?;

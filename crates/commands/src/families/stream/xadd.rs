@@ -1,4 +1,4 @@
-//! XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]
+//! XADD key [NOMKSTREAM] [KEEPREF] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]
 //!
 //! Appends an entry to a stream, which is created when there is none, and answers its id.
 //!

@@ -141,6 +141,11 @@ impl<'a> XreadArgs<'a> {
                     request.group = Some((name, args.at(at + 2)));
                     at += 3;
                 }
+                Some(_) if has_group && is(b"claim") => {
+                    let problem =
+                        "ERR The CLAIM option is not supported. Use XAUTOCLAIM for idle entries";
+                    return Err(Error::Other(problem.into()));
+                }
                 _ if is(b"noack") => (request.is_acknowledged, at) = (true, at + 1),
                 _ => return Err(Error::Syntax),
             }

@@ -1,10 +1,11 @@
-//! XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]
+//! XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF]
 //!
 //! Removes the oldest entries of a stream and answers their number.
 //!
 //! - `MAXLEN`: the number of entries that remain; `MINID`: the lowest id that remains.
 //! - `~`: faster, but more entries may remain: only whole pages of up to 100 entries are removed, and `LIMIT` entries at most.
 //!   With a `stream-node-max-entries` below 100, multiples of that number are removed.
+//! - `KEEPREF`, the default: the ids stay pending in consumer groups.
 //!
 //! > XADD orders 1 item tea
 //! "1-0"
