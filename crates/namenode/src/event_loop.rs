@@ -194,19 +194,21 @@ impl EffectDispatcher {
         let (inbox, expected, tls) = (self.inbox.clone(), expected.clone(), self.tls.clone());
         self.runtime.spawn(async move {
             let limit = Duration::from_millis(PROBE_TIMEOUT_MS);
-            let outcome =
-                match tokio::time::timeout(limit, probe_identity(&address, &tls, limit)).await {
-                    Ok(Ok(Some(node))) => ProbeOutcome::Alive(node),
-                    Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                        ProbeOutcome::Refused
-                    }
-                    Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let answer = tokio::time::timeout(limit, probe_identity(&address, &tls, limit)).await;
+            let outcome = match answer {
+                Ok(Ok(Some(node))) => ProbeOutcome::Alive(node),
+                Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    ProbeOutcome::Refused
+                }
+                Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
                     static LOG: LogRateLimiter = LogRateLimiter::new();
-                    LOG.log(|suppressed| tracing::warn!(%address, suppressed, "cannot probe a node: {error}"));
+                    LOG.log(|suppressed| {
+                        tracing::warn!(%address, suppressed, "cannot probe a node: {error}");
+                    });
                     ProbeOutcome::Silent
                 }
                 Ok(_) | Err(_) => ProbeOutcome::Silent,
-                };
+            };
             tracing::debug!(%expected, %address, ?outcome, "probed");
             // Fails only when the event loop has stopped.
             let _ = inbox.send(LoopInput::Event(Event::ProbeAnswered { probe, outcome })).await;

@@ -191,20 +191,18 @@ impl ConfigChange {
                 &node.acl.users().with_default_password(Some(password).filter(|it| !it.is_empty())),
             ),
         };
+        let wrong_port = "it holds for the whole cluster; set it on the sharded or unsharded port";
         let checked =
             values.iter().filter(|(name, _)| *name != "requirepass").map(|&(name, value)| {
                 // The value of every setting is text, so that a replaced character is refused like any invalid one.
                 let text = String::from_utf8_lossy(value).into_owned();
                 if ReplicationPolicy::SETTINGS.contains(&name) {
                     let checked = match mode {
-                    Mode::Cluster => Err(
-                        "it holds for the whole cluster; set it on the sharded or unsharded port"
-                            .to_owned(),
-                    ),
-                    Mode::Standalone | Mode::Unsharded => {
-                        ReplicationPolicy::default().with(name, &text)
-                    }
-                };
+                        Mode::Cluster => Err(wrong_port.to_owned()),
+                        Mode::Standalone | Mode::Unsharded => {
+                            ReplicationPolicy::default().with(name, &text)
+                        }
+                    };
                     checked.map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
                     return Ok((name.to_owned(), text));
                 }
