@@ -8,7 +8,7 @@ use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode, ReplicationPol
 use annulet_net::leader::parse_addresses;
 use annulet_net::secret::Secret;
 use annulet_net::settings::{boolean, duration, integer, path, string};
-use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext, TlsOptions, TlsServerOptions};
+use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_net::{process, tcp};
 
 annulet_net::settings! {
@@ -84,18 +84,7 @@ impl Config {
     /// # Errors
     /// When the TLS settings are incomplete, or a file cannot be used.
     pub fn load_tls(&self) -> Result<TlsContext, TlsConfigError> {
-        let options = TlsOptions {
-            ca_cert_file: self.tls_ca_cert_file.clone(),
-            cert_file: self.tls_cert_file.clone(),
-            key_file: self.tls_key_file.clone(),
-            server_name: self.tls_server_name.clone(),
-        };
-        let server = TlsServerOptions {
-            client_auth: self.tls_auth_clients,
-            allow_plaintext: self.tls_allow_plaintext,
-            address: self.announce.clone(),
-        };
-        TlsContext::server(options, server)
+        annulet_net::load_server_tls!(self, self.announce.clone())
     }
 
     /// Returns the cluster secret, if there is one.

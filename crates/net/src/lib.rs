@@ -13,6 +13,7 @@ pub mod limiter;
 pub mod log;
 pub mod process;
 pub mod random;
+mod reload;
 pub mod secret;
 pub mod settings;
 #[cfg(annulet_sim)]

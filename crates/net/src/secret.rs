@@ -18,8 +18,7 @@ use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use annulet_resp::{Args, write_request};
 use bytes::BytesMut;
@@ -33,8 +32,6 @@ use crate::random;
 pub const SECRET_BYTES_MIN: usize = 16;
 /// The largest size of a secret file.
 const SECRET_FILE_BYTES_MAX: u64 = 64 * 1024;
-/// How often a secret file is read.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest identity that is accepted.
 const IDENTITY_BYTES_MAX: usize = 1024;
 /// The identity of watchers and administrators.
@@ -155,9 +152,9 @@ impl Secret {
         warn_if_others_can_read(path);
         let secret = Self::read(path)?;
         if path.is_file() {
-            let (keys, owned_path) = (Arc::downgrade(&secret.0), path.to_owned());
-            let thread = std::thread::Builder::new().name("annulet-secret".to_owned());
-            thread.spawn(move || reload_on_change(&keys, &owned_path)).map_err(|error| {
+            let owned_path = path.to_owned();
+            let reload = move |keys| reload_on_change(&Self(keys), &owned_path);
+            crate::reload::spawn("annulet-secret", &secret.0, reload).map_err(|error| {
                 SecretError::Unreadable { path: path.to_owned(), reason: error.to_string() }
             })?;
         }
@@ -195,24 +192,15 @@ impl Secret {
     }
 }
 
-fn reload_on_change(keys: &Weak<Mutex<Vec<SecretKey>>>, path: &Path) {
-    let mut last_error = None;
-    loop {
-        std::thread::sleep(RELOAD_INTERVAL);
-        let Some(secret) = keys.upgrade().map(Secret) else { return };
-        let read = Secret::read(path);
-        match &read {
-            Ok(new) if *new != secret => {
-                *secret.0.lock().unwrap_or_else(PoisonError::into_inner) = new.keys();
-                tracing::info!(lines = new.keys().len(), "reloaded the cluster secret");
-            }
-            Err(error) if last_error.as_ref() != Some(error) => tracing::error!(
-                "cannot reload the cluster secret, so the previous one stays in use: {error}"
-            ),
-            Ok(_) | Err(_) => {}
-        }
-        last_error = read.err();
+fn reload_on_change(secret: &Secret, path: &Path) -> Result<(), String> {
+    let new = Secret::read(path).map_err(|error| {
+        format!("cannot reload the cluster secret, so the previous one stays in use: {error}")
+    })?;
+    if new != *secret {
+        *secret.0.lock().unwrap_or_else(PoisonError::into_inner) = new.keys();
+        tracing::info!(lines = new.keys().len(), "reloaded the cluster secret");
     }
+    Ok(())
 }
 
 impl SecretKey {

@@ -14,7 +14,7 @@ mod tests;
 use std::io::ErrorKind::{ConnectionReset, PermissionDenied, UnexpectedEof};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -22,17 +22,14 @@ use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 
 pub use self::acceptor::{RESP_REFUSAL, TlsAcceptor};
-pub use self::certificates::crypto_provider;
+pub use self::certificates::{PemFile, crypto_provider};
 use self::certificates::{PemFiles, RustlsConfigs};
 pub use self::error::TlsConfigError;
 use self::error::connection_error;
 pub(crate) use self::session::TlsSession;
 use crate::settings::SettingValue;
 use crate::tcp::{self, TcpStream};
-use crate::{Stream, clock};
-
-/// How often the files are read.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+use crate::{Stream, clock, reload};
 
 /// The TLS settings of a client or a server. All files are in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,6 +53,26 @@ pub struct TlsServerOptions {
     pub allow_plaintext: bool,
     /// The `host:port` at which other nodes reach this server, if it is known. The certificate must be valid for it.
     pub address: Option<String>,
+}
+
+/// Calls [`TlsContext::server`] with the `tls_*` fields of a configuration, and with [`TlsServerOptions::address`].
+#[macro_export]
+macro_rules! load_server_tls {
+    ($config:ident, $address:expr) => {
+        $crate::tls::TlsContext::server(
+            $crate::tls::TlsOptions {
+                ca_cert_file: $config.tls_ca_cert_file.clone(),
+                cert_file: $config.tls_cert_file.clone(),
+                key_file: $config.tls_key_file.clone(),
+                server_name: $config.tls_server_name.clone(),
+            },
+            $crate::tls::TlsServerOptions {
+                client_auth: $config.tls_auth_clients,
+                allow_plaintext: $config.tls_allow_plaintext,
+                address: $address,
+            },
+        )
+    };
 }
 
 /// The values of `tls-auth-clients`, from the weakest to the strictest.
@@ -152,13 +169,9 @@ impl TlsContext {
         let configs = Mutex::new(Arc::new(files.verify_and_configure(&options, server.as_ref())?));
         let state =
             Arc::new(TlsState { options, server, configs, has_reload_failed: false.into() });
-        let weak = Arc::downgrade(&state);
-        std::thread::Builder::new()
-            .name("annulet-tls".to_owned())
-            .spawn(move || reload_on_change(&weak, files))
-            .map_err(|error| {
-                format!("cannot start the thread that reloads certificates: {error}")
-            })?;
+        reload::spawn("annulet-tls", &state, reloader(files)).map_err(|error| {
+            format!("cannot start the thread that reloads certificates: {error}")
+        })?;
         Ok(Self(Some(state)))
     }
 
@@ -237,13 +250,11 @@ impl TlsContext {
     }
 }
 
-/// Replaces the configurations whenever the files differ from those in use. Comparing their content also notices a swapped
-/// symbolic link. Rejected files are tried again, because a certificate may become valid later.
-fn reload_on_change(state: &Weak<TlsState>, mut in_use: PemFiles) {
-    let (mut last_error, mut was_expired) = (None, false);
-    loop {
-        std::thread::sleep(RELOAD_INTERVAL);
-        let Some(state) = state.upgrade() else { return };
+/// Returns a function that replaces the configurations if the files differ from those in use. Comparing their content also notices
+/// a swapped symbolic link. Rejected files are tried again, because a certificate may become valid later.
+fn reloader(mut in_use: PemFiles) -> impl FnMut(Arc<TlsState>) -> Result<(), String> {
+    let mut was_expired = false;
+    move |state| {
         let reloaded = PemFiles::read(&state.options).and_then(|files| {
             if files != in_use {
                 let configs = files.verify_and_configure(&state.options, state.server.as_ref())?;
@@ -254,14 +265,6 @@ fn reload_on_change(state: &Weak<TlsState>, mut in_use: PemFiles) {
             Ok(())
         });
         state.has_reload_failed.store(reloaded.is_err(), Ordering::Relaxed);
-        if let Err(error) = &reloaded
-            && last_error.as_ref() != Some(error)
-        {
-            tracing::error!(
-                "cannot reload the TLS certificates, so the previous ones stay in use: {error}"
-            );
-        }
-        last_error = reloaded.err();
         let expires_at_s = TlsContext(Some(state)).expires_at_s();
         let is_expired = expires_at_s.is_some_and(|it| it < clock::unix_millis() / 1000);
         if is_expired && !was_expired {
@@ -270,5 +273,8 @@ fn reload_on_change(state: &Weak<TlsState>, mut in_use: PemFiles) {
             );
         }
         was_expired = is_expired;
+        reloaded.map_err(|error| {
+            format!("cannot reload the TLS certificates, so the previous ones stay in use: {error}")
+        })
     }
 }

@@ -424,7 +424,7 @@ fn etcd_is_reached_with_tls_and_a_password_and_wrong_ones_end_the_start() {
     let right = "--etcd-ca-cert-file ca.crt --etcd-cert-file client.crt --etcd-key-file client.key --etcd-user annulet --etcd-password-file right --etcd-prefix /annulet --log-level trace,ureq_proto::util=trace";
     for (from, to, error) in [
         ("ca.crt", "foreign.crt", "invalid peer certificate"),
-        ("client.key", "foreign.key", "is not the PEM key of"),
+        ("client.key", "foreign.key", "does not match the first certificate"),
         ("right", "wrong", "invalid user ID or password"),
         ("/annulet", "/other", "permission denied"),
     ] {

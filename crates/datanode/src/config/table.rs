@@ -9,7 +9,7 @@ use annulet_commands::EventClasses;
 use annulet_net::process;
 use annulet_net::secret::Secret;
 use annulet_net::settings::{boolean, duration, integer, path, string};
-use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext, TlsOptions, TlsServerOptions};
+use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_store::SPILLED_VALUE_BYTES_MAX;
 
 use super::eviction_policy::EvictionPolicy;
@@ -179,18 +179,7 @@ impl Config {
     /// # Errors
     /// When the TLS settings are incomplete, or a file cannot be used.
     pub(crate) fn load_tls(&self, peer_address: &str) -> Result<TlsContext, TlsConfigError> {
-        let options = TlsOptions {
-            ca_cert_file: self.tls_ca_cert_file.clone(),
-            cert_file: self.tls_cert_file.clone(),
-            key_file: self.tls_key_file.clone(),
-            server_name: self.tls_server_name.clone(),
-        };
-        let server = TlsServerOptions {
-            client_auth: self.tls_auth_clients,
-            allow_plaintext: self.tls_allow_plaintext,
-            address: Some(peer_address.to_owned()),
-        };
-        TlsContext::server(options, server)
+        annulet_net::load_server_tls!(self, Some(peer_address.to_owned()))
     }
 
     /// Returns `maxmemory` in bytes; `None` for "auto".

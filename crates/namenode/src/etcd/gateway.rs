@@ -3,16 +3,15 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use annulet_net::tls::{PemFile, crypto_provider};
 use annulet_net::{leader, sanitize};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
@@ -74,7 +73,9 @@ impl Gateway {
         let credentials = match (&config.etcd_user, &config.etcd_password_file) {
             (None, None) => None,
             (Some(name), Some(path)) => {
-                let password = read("etcd_password_file", path)?;
+                let password = std::fs::read(path).map_err(|error| {
+                    format!("etcd_password_file = {path:?} cannot be read: {error}")
+                })?;
                 let password = String::from_utf8_lossy(&password);
                 Some(json!({ "name": name, "password": password.trim_end_matches(['\r', '\n']) }))
             }
@@ -303,39 +304,20 @@ fn describe(endpoint: &str, failure: Failure) -> EtcdError {
     }
 }
 
-fn read(setting: &str, path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("{setting} = {path:?} cannot be read: {error}"))
-}
-
-/// Reads the certificates in a PEM file: at least one.
-fn read_certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(setting, path)?).collect();
-    let found = parsed.ok().filter(|it| !it.is_empty());
-    found.ok_or_else(|| format!("{setting} = {path:?} has no certificate in PEM format"))
-}
-
 /// Returns the TLS configuration, or `None` for clear text.
 fn tls_config(config: &Config) -> Result<Option<TlsConfig>, String> {
     let convert = |chain: &[CertificateDer<'_>]| -> Vec<Certificate<'static>> {
         chain.iter().map(|it| Certificate::from_der(it).to_owned()).collect()
     };
-    let provider = annulet_net::tls::crypto_provider();
     let client_cert =
         match (&config.etcd_cert_file, &config.etcd_key_file) {
             (None, None) => None,
             (Some(cert_path), Some(key_path)) if config.etcd_ca_cert_file.is_some() => {
-                let chain = read_certificates("etcd_cert_file", cert_path)?;
-                let pem = read("etcd_key_file", key_path)?;
-                let unusable = |error: &dyn fmt::Display| {
-                    format!(
-                        "etcd_key_file = {key_path:?} is not the PEM key of etcd_cert_file: {error}"
-                    )
-                };
+                let key = PemFile::read("etcd key", key_path)?;
                 // The HTTP client would panic at a key that does not fit.
-                let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| unusable(&error))?;
-                rustls::sign::CertifiedKey::from_der(chain.clone(), key, &provider)
-                    .map_err(|error| unusable(&error))?;
-                let key = PrivateKey::from_pem(&pem).map_err(|error| unusable(&error))?;
+                let chain = PemFile::read("etcd certificate", cert_path)?.with_key(&key)?.cert;
+                let key = PrivateKey::from_pem(key.bytes())
+                    .map_err(|_| format!("{key_path:?} is not in PEM format"))?;
                 Some(ClientCert::new_with_certs(&convert(&chain), key))
             }
             _ => return Err(
@@ -344,7 +326,8 @@ fn tls_config(config: &Config) -> Result<Option<TlsConfig>, String> {
             ),
         };
     let Some(path) = &config.etcd_ca_cert_file else { return Ok(None) };
-    let roots = RootCerts::new_with_certs(&convert(&read_certificates("etcd_ca_cert_file", path)?));
-    let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
+    let roots =
+        RootCerts::new_with_certs(&convert(&PemFile::read("etcd CA", path)?.certificates()?));
+    let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(crypto_provider());
     Ok(Some(builder.root_certs(roots).client_cert(client_cert).build()))
 }

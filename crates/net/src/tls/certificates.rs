@@ -33,8 +33,9 @@ pub(super) struct PemFiles {
     key: Option<PemFile>,
 }
 
+/// The content of a file with certificates or a private key.
 #[derive(PartialEq, Eq)]
-struct PemFile {
+pub struct PemFile {
     path: PathBuf,
     bytes: Vec<u8>,
 }
@@ -56,16 +57,12 @@ pub(super) struct ServerConfigs {
 impl PemFiles {
     pub(super) fn read(options: &TlsOptions) -> Result<Self, String> {
         let read = |what: &str, path: &Option<PathBuf>| {
-            let read = |path: &Path| match std::fs::read(path) {
-                Ok(bytes) => Ok(PemFile { path: path.to_owned(), bytes }),
-                Err(error) => Err(format!("cannot read the TLS {what} file {path:?}: {error}")),
-            };
-            path.as_deref().map(read).transpose()
+            path.as_deref().map(|path| PemFile::read(what, path)).transpose()
         };
         Ok(Self {
-            ca_cert: read("CA", &options.ca_cert_file)?,
-            cert: read("certificate", &options.cert_file)?,
-            key: read("key", &options.key_file)?,
+            ca_cert: read("TLS CA", &options.ca_cert_file)?,
+            cert: read("TLS certificate", &options.cert_file)?,
+            key: read("TLS key", &options.key_file)?,
         })
     }
 
@@ -179,8 +176,21 @@ impl PemFiles {
 }
 
 impl PemFile {
+    /// Reads a file. An error calls it "the `what` file".
+    pub fn read(what: &str, path: &Path) -> Result<Self, String> {
+        match std::fs::read(path) {
+            Ok(bytes) => Ok(Self { path: path.to_owned(), bytes }),
+            Err(error) => Err(format!("cannot read the {what} file {path:?}: {error}")),
+        }
+    }
+
+    /// Returns the text of this file.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Returns the certificates in this file: at least one.
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
         let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
         let found = parsed.ok().filter(|it| !it.is_empty());
         found.ok_or_else(|| {
@@ -189,7 +199,7 @@ impl PemFile {
     }
 
     /// Returns the certificate chain in this file with its private key.
-    fn with_key(&self, key: &Self) -> Result<CertifiedKey, String> {
+    pub fn with_key(&self, key: &Self) -> Result<CertifiedKey, String> {
         let (cert_path, key_path) = (&self.path, &key.path);
         // The parser's error could quote a part of the key.
         let der = PrivateKeyDer::from_pem_slice(&key.bytes)
