@@ -182,6 +182,11 @@ pub struct OwnedArgs {
 }
 
 impl OwnedArgs {
+    /// Creates an empty request with room for this many arguments, and bytes of them.
+    pub fn with_capacity(count: usize, bytes: usize) -> Self {
+        Self { bytes: Vec::with_capacity(bytes), spans: Vec::with_capacity(count), apart: None }
+    }
+
     /// Returns the arguments as commands take them.
     pub fn as_args(&self) -> Args<'_> {
         Args::new(&self.bytes, &self.spans).with_apart(self.apart.as_ref())

@@ -25,12 +25,11 @@ impl Sha1 {
     /// Reads 40 hexadecimal digits in either case. `None` for anything else.
     pub fn from_hex(hex: &[u8]) -> Option<Self> {
         let digits: &[u8; 40] = hex.try_into().ok()?;
-        let mut bytes = [0; 20];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            let digit = |at: usize| char::from(pair[at]).to_digit(16);
-            *byte = (digit(0)? * 16 + digit(1)?) as u8;
-        }
-        Some(Self(bytes))
+        // Without branches, so that the compiler vectorizes it: each EVALSHA comes here twice.
+        let is_valid =
+            digits.iter().fold(true, |is_valid, digit| is_valid & digit.is_ascii_hexdigit());
+        let values = digits.map(|digit| (digit & 0x0f) + 9 * (digit >> 6));
+        is_valid.then(|| Self(std::array::from_fn(|at| values[2 * at] << 4 | values[2 * at + 1])))
     }
 }
 

@@ -41,6 +41,8 @@ const KEYLESS_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PERMISSIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Longest key that is repeated to route commands without keys, in bytes.
 const ROUTING_KEY_BYTES_MAX: usize = 256;
+/// Bytes that the request of a transaction gets at once. It grows beyond them while the queue is freed.
+const FIRST_BYTES_MAX: usize = 4096;
 
 static PARTS: Spec = EXEC_PARTS;
 
@@ -229,7 +231,9 @@ impl TransactionQueue {
         // Stands for the first key, which may be long and would be repeated.
         let mut anywhere = first_key.filter(|key| key.len() <= ROUTING_KEY_BYTES_MAX).cloned();
         let slot = first_key.map(|key| Slot::of_key(key));
-        let mut args = OwnedArgs::from_iter([PARTS.name]);
+        let mut args =
+            OwnedArgs::with_capacity(1 + 2 * self.commands.len(), self.bytes.min(FIRST_BYTES_MAX));
+        args.push(PARTS.name.as_bytes());
         let mut add = |key: &[u8], part: TransactionPart<'_>| {
             args.push(key);
             args.push(&part.encode());

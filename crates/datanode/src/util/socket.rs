@@ -174,6 +174,7 @@ impl Socket {
     }
 
     /// Takes the worker's buffers where this connection has none of its own.
+    #[inline(always)]
     pub(crate) fn borrow_from(&mut self, pool: &mut BufferPool) {
         if self.input.capacity() == 0 {
             self.input = std::mem::take(&mut pool.input);
@@ -184,6 +185,7 @@ impl Socket {
     }
 
     /// Returns the buffers to the worker; unfinished data moves to buffers of the connection.
+    #[inline(always)]
     pub(crate) fn return_to(&mut self, pool: &mut BufferPool) {
         if self.input.is_empty() {
             give_back(&mut self.input, &mut pool.input);
