@@ -73,6 +73,7 @@ pub(crate) use self::accept::ClientAcceptor;
 use self::batch::WorkerBuffers;
 use self::connection_state::ConnectionState;
 use self::subscriptions::Subscriptions;
+use self::tracking::DeferredReads;
 use self::transaction::TransactionQueue;
 use crate::state::clients::{BufferUsage, Client};
 use crate::state::stats::ConnectionCounters;
@@ -134,6 +135,7 @@ pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream:
             counters: ConnectionCounters::default(),
             subscriptions: None,
             queue: None,
+            deferred_reads: None,
             blocked: false,
             full: false,
             batches: 0,
@@ -177,6 +179,7 @@ struct Connection {
     subscriptions: Option<Box<Subscriptions>>,
     /// Commands queued since MULTI.
     queue: Option<Box<TransactionQueue>>,
+    deferred_reads: Option<Box<DeferredReads>>,
     /// The next request has to wait until all earlier ones of this connection have finished.
     blocked: bool,
     /// There was no room for the reply to the next request at the last check.
@@ -420,7 +423,7 @@ impl Connection {
             + self.shared.memory_bytes()
             // The registry of clients has copies of the names.
             + 2 * self.session.names_bytes()
-            + self.subscriptions_bytes()
+            + self.subscriptions_bytes() + self.deferred_reads.as_ref().map_or(0, |it| it.bytes)
             + self.transaction_bytes();
         let unsent_bytes = self.socket.unsent_bytes();
         let replies = self.shared.replies.borrow();
@@ -479,6 +482,9 @@ impl Connection {
                 // The client is gone. Its requests run on, until a read finds the end of the connection.
                 self.is_reset = true;
                 self.socket.discard_output();
+            }
+            if self.deferred_reads.is_some() {
+                self.track_deferred_reads();
             }
             self.shared.start_held_back(self.socket.unsent_bytes());
             if self.is_reset && !self.shared.may_outlive_client() {

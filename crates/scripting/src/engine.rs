@@ -209,7 +209,7 @@ impl Engine {
             let message = message.to_string_lossy();
             mlua::Error::runtime(format!("Error compiling {kind}: {message}"))
         })?;
-        if script.refuses_state {
+        if script.checks_upvalues {
             function = upvalues::instrument(&self.lua, &function)?;
         }
         let index = self.cache.insert(script.sha1(), bytes);
@@ -230,7 +230,7 @@ impl Engine {
         let keys = lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
         let rest = lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
         match script.function() {
-            Some(name) => self.run_limited((index, keys, rest, name, script.refuses_state)),
+            Some(name) => self.run_limited((index, keys, rest, name, script.checks_upvalues)),
             None => self.run_limited((index, keys, rest)),
         }
     }

@@ -436,7 +436,7 @@ local function take_snapshot(callback)
                 saved = { object() }
                 contents, closures[object] = saved, saved
             else
-                native.refuse_state()
+                native.abort_on_mutation()
             end
             for key, value in next, contents do
                 saved[key] = value
@@ -490,7 +490,7 @@ local function has_changed(tables, closures)
 end
 
 -- Runs the code of a library, and then its function `name`. For an empty name it returns the list of its functions.
-local function run_library(library, keys, args, name, refuses_state)
+local function run_library(library, keys, args, name, checks_upvalues)
     local by_name, list = {}, name == "" and {}
     globals.KEYS, globals.ARGV, library_environment[PROBE] = nil, nil, false
     callbacks, registered, library_metatable.__index = by_name, list, loading_globals
@@ -500,22 +500,22 @@ local function run_library(library, keys, args, name, refuses_state)
         return ok, ok and list or problem
     end
     local tables, closures, value
-    if refuses_state then
+    if checks_upvalues then
         tables, closures = take_snapshot(by_name[name])
     end
     ok, value = raw_xpcall(function()
         return by_name[name](keys, args)
     end, record_error)
     -- Redis also keeps the changes of a call that fails.
-    if refuses_state and has_changed(tables, closures) then
-        native.refuse_state()
+    if checks_upvalues and has_changed(tables, closures) then
+        native.abort_on_mutation()
     end
     return ok, value
 end
 
-local function run(index, keys, args, function_name, refuses_state)
+local function run(index, keys, args, function_name, checks_upvalues)
     if function_name then
-        return run_library(scripts[index], keys, args, function_name, refuses_state)
+        return run_library(scripts[index], keys, args, function_name, checks_upvalues)
     end
     -- A library that was stopped may have left them.
     callbacks, registered = nil, nil

@@ -18,7 +18,7 @@ pub(crate) const SOURCE_NAME: &str = "=sandbox";
 
 /// Builds the globals that scripts see and makes them those of the state.
 ///
-/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args, function_name, refuses_state)`,
+/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args, function_name, checks_upvalues)`,
 /// with the results of `xpcall`.
 pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, Function)> {
     lua.set_named_registry_value(compiler::LOAD, lua.globals().get::<Function>("load")?)?;
@@ -44,7 +44,7 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
         Ok(())
     })?;
     native.set("probe", upvalues::PROBE)?;
-    library::add(lua, &native, "refuse_state", refuse_state)?;
+    library::add(lua, &native, "abort_on_mutation", abort_on_mutation)?;
     native.set("is_lua", lua.create_function(|_, f: Function| Ok(f.info().what != "C"))?)?;
     let shared = Rc::clone(state);
     native.set("random", lua.create_function(move |lua, args| random(lua, &shared, args))?)?;
@@ -80,9 +80,9 @@ fn caught(lua: &Lua, state: &EngineState, error: Value) -> mlua::Result<Value> {
 }
 
 /// Stops a function that has changed the variables of its library, so that the host rolls it back.
-fn refuse_state(args: &Arguments<'_>) -> mlua::Result<()> {
+fn abort_on_mutation(args: &Arguments<'_>) -> mlua::Result<()> {
     let reason = format!(
-        "The function was rolled back: it changes a top-level variable of its library, or a table or closure in one, and those are reset before each call. Keep state in keys; if the reset does no harm, add the line '{STATELESS_COMMENT}'"
+        "The function was rolled back: it changes a top-level variable of its library, or a table or closure in one, or can reach a gmatch iterator there. Those are reset before each call. Keep state in keys; if the reset does no harm, add the comment '{STATELESS_COMMENT}'"
     );
     Err(interrupt::stop_at_limit(args.lua(), &reason))
 }

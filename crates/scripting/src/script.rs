@@ -95,7 +95,7 @@ pub struct Script {
     /// If the text is that of a library, the function to call; empty while the library is loaded.
     function: Option<Box<str>>,
     /// Whether the text is that of a library whose functions must not change its variables.
-    pub(crate) refuses_state: bool,
+    pub(crate) checks_upvalues: bool,
     /// Where the Lua begins: at the end of the line with the flags, so that lines are counted from 1.
     body_start: usize,
     sha1: Sha1,
@@ -120,7 +120,7 @@ impl Script {
         Ok(Self {
             text: text.into(),
             function: None,
-            refuses_state: false,
+            checks_upvalues: false,
             body_start,
             sha1: Sha1::of(text),
             flags,
@@ -133,7 +133,7 @@ impl Script {
         Self {
             text: code.into(),
             function: Some("".into()),
-            refuses_state: memchr::memmem::find(code, STATELESS_COMMENT.as_bytes()).is_none(),
+            checks_upvalues: memchr::memmem::find(code, STATELESS_COMMENT.as_bytes()).is_none(),
             body_start,
             sha1: Sha1::of(code),
             flags: ScriptFlags::default(),

@@ -72,11 +72,12 @@ impl Cache {
 fn no_value_is_stale_once_a_write_is_answered_through_a_join_a_drain_and_a_failover() {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let ports = cluster.ports();
-    let cases: [(u16, &[&str], &[&str]); 4] = [
+    let cases: [(u16, &[&str], &[&str]); 5] = [
         (0, &[], &["GET"]),
         (0, &["BCAST", "PREFIX", "1:"], &["GET"]),
         (0, &["NOLOOP"], &["EVAL", READ_SCRIPT, "1"]),
         (UNSHARDED, &[], &["GET"]),
+        (UNSHARDED, &["OPTOUT"], &["EVAL", READ_SCRIPT, "1"]),
     ];
     let mut clients = cases.map(|(offset, options, _)| {
         (Cache::connect(ports[0] + offset, options), Client::connect(ports[1] + offset))
@@ -190,7 +191,7 @@ fn keys_that_expire_are_evicted_or_do_not_fit_the_table_are_invalidated() {
 }
 
 #[test]
-fn the_loss_of_a_node_flushes_the_caches() {
+fn the_loss_of_a_node_invalidates_all_keys() {
     let mut cluster = Cluster::start(2);
     let (ports, keys) = (cluster.ports(), key_of_each(&cluster));
     let mut cache = Cache::connect(ports[0], &[]);
@@ -200,7 +201,7 @@ fn the_loss_of_a_node_flushes_the_caches() {
 }
 
 #[test]
-fn a_silent_node_flushes_the_caches_even_ahead_of_a_reply_that_waits_for_it() {
+fn a_silent_node_invalidates_all_keys_even_ahead_of_a_reply_that_waits_for_it() {
     let mut cluster = Cluster::start_patient(2);
     let (ports, keys) = (cluster.ports(), key_of_each(&cluster));
     let mut cache = Cache::connect(ports[0], &[]);
@@ -243,4 +244,20 @@ fn a_redirect_never_names_the_wrong_client_and_reports_that_its_target_is_gone()
     }
     wait::until("trackers are forgotten", TIMEOUT, || info(ports[0], "tracking_clients") == 0);
     assert_eq!(info(ports[0], "annulet_tracking_bytes"), 0);
+}
+
+#[test]
+fn a_redirected_read_behind_an_own_write_stays_tracked() {
+    let cluster = Cluster::start(2);
+    let port = cluster.ports()[0];
+    let (mut target, mut tracker) = (Cache::connect(port, &[]), Client::connect(port));
+    let id = target.call(&["CLIENT", "ID"]).integer().to_string();
+    assert_eq!(tracker.call(&["CLIENT", "TRACKING", "ON", "REDIRECT", &id]), Value::ok());
+    for key in key_of_each(&cluster).values() {
+        let value = tracker.pipeline(&[vec!["INCR", key], vec!["GET", key]]).remove(1);
+        target.call(&["PING"]);
+        target.values.insert(key.clone(), value);
+        tracker.call(&["INCR", key]);
+        target.wait_until_at_most(0);
+    }
 }

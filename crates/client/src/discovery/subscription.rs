@@ -22,7 +22,7 @@ const QUIET: Duration = Duration::from_secs(5);
 /// Follows the topology until the client is closed. While no NameNode can be reached the last topology stays valid.
 pub(crate) async fn listen(shared: Arc<ClientState>, sources: SeedAddresses) {
     let mut backoff = Backoff::new(RECONNECT_FIRST_MS, RECONNECT_MS_MAX);
-    let mut reports_refusal = false;
+    let mut should_log_refusal = false;
     loop {
         for namenode in &sources.namenodes {
             let mut heard = false;
@@ -32,8 +32,9 @@ pub(crate) async fn listen(shared: Arc<ClientState>, sources: SeedAddresses) {
             if heard {
                 tracing::warn!("lost the NameNode at {address}: {error}; connecting again");
                 backoff.reset();
-                reports_refusal = true;
-            } else if matches!(error, CallError::Server(_)) && std::mem::take(&mut reports_refusal)
+                should_log_refusal = true;
+            } else if matches!(error, CallError::Server(_))
+                && std::mem::take(&mut should_log_refusal)
             {
                 tracing::warn!("{address} refuses to report the topology: {error}; trying again");
             } else {

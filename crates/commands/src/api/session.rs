@@ -47,7 +47,7 @@ pub struct Session {
     /// The options of `CLIENT TRACKING`, while it is on.
     pub tracking: Option<Arc<TrackingOptions>>,
     /// Whether `CLIENT CACHING` applies to the next command. The DataNode resets it.
-    pub follows_caching: bool,
+    pub has_caching_flag: bool,
     /// Whether the connection is to be closed after the replies so far.
     pub closing: bool,
     /// The client's address, `host:port`.
@@ -84,7 +84,7 @@ impl Session {
             subscriptions: [0; 3],
             is_monitor: false,
             tracking: None,
-            follows_caching: false,
+            has_caching_flag: false,
             closing: false,
             remote: remote.into(),
             local: local.into(),

@@ -42,11 +42,11 @@ impl TrackingOptions {
 
 impl TrackingMode {
     /// Returns whether a read is tracked, depending on whether `CLIENT CACHING` has preceded it.
-    pub fn tracks_read(self, follows_caching: bool) -> bool {
+    pub fn tracks_read(self, has_caching_flag: bool) -> bool {
         match self {
             Self::Default => true,
-            Self::OptIn => follows_caching,
-            Self::OptOut => !follows_caching,
+            Self::OptIn => has_caching_flag,
+            Self::OptOut => !has_caching_flag,
             Self::Broadcast => false,
         }
     }

@@ -10,7 +10,7 @@ const HEAD: &str = "\
 # Commands
 
 Every command of Redis 7.2, and whether annulet has it; also those that annulet has from later versions. A command that
-annulet does not have is marked *Not yet*, or *No* with the reason.
+annulet does not have is marked *No*, with the reason.
 
 CLUSTER and ASKING work on the cluster port only. On the other ports they are refused, as by a Redis that is not a cluster. Some
 commands with several keys depend on the port, too: see [limits.md](limits.md#commands-with-several-keys).
@@ -97,7 +97,9 @@ fn status(name: &str) -> String {
         (Some(spec), None) => described(spec),
         (Some(_), Some(_)) => panic!("{name} exists: take it out of table/unsupported.rs"),
         (None, Some(reason)) => format!("*No.* {reason}"),
-        (None, None) => "*Not yet.*".into(),
+        (None, None) => {
+            panic!("{name} is missing: build it, or give the reason in table/unsupported.rs")
+        }
     }
 }
 

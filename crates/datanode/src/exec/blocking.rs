@@ -183,7 +183,7 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome 
         }
     }
     let (head, args, dedup) = (head_of(request), request.args.clone(), request.dedup.map(Box::new));
-    let call = OwnedCall { head, args, is_blocked: true, dedup, tracker: request.tracker };
+    let call = OwnedCall { head, args, is_blocked: true, dedup, tracker_id: request.tracker_id };
     let deadline = || if request.cancellation.is_cancelled() { 0 } else { u64::MAX };
     match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
         Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(done),
@@ -361,7 +361,7 @@ fn call_of(request: &BlockedRequest) -> Call<'_> {
     Call {
         is_blocked: request.has_waited,
         dedup: request.dedup.as_ref(),
-        tracker: request.tracker,
+        tracker_id: request.tracker_id,
         ..head_of(request).call(request.args.as_args())
     }
 }

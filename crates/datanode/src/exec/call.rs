@@ -25,7 +25,7 @@ pub(crate) struct Call<'a> {
     /// Set if the request may be retried after a failover, or is such a retry.
     pub(crate) dedup: Option<&'a DedupRequest>,
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
-    pub(crate) tracker: u64,
+    pub(crate) tracker_id: u64,
 }
 
 /// What a request needs besides its arguments.
@@ -45,8 +45,8 @@ pub(crate) struct OwnedCall {
     pub(crate) is_blocked: bool,
     /// See [`Call::dedup`].
     pub(crate) dedup: Option<Box<DedupRequest>>,
-    /// See [`Call::tracker`].
-    pub(crate) tracker: u64,
+    /// See [`Call::tracker_id`].
+    pub(crate) tracker_id: u64,
 }
 
 /// Why a command has not run. It has had no effect.
@@ -72,14 +72,22 @@ impl RequestHead {
     /// Returns a call at the present time.
     pub(crate) fn call(self, args: Args<'_>) -> Call<'_> {
         let now = UnixMillis(clock::unix_millis());
-        Call { spec: self.spec, args, db: self.db, now, is_blocked: false, dedup: None, tracker: 0 }
+        Call {
+            spec: self.spec,
+            args,
+            db: self.db,
+            now,
+            is_blocked: false,
+            dedup: None,
+            tracker_id: 0,
+        }
     }
 }
 
 impl OwnedCall {
     /// Creates the call of a client that is not blocked.
     pub(crate) fn new(head: RequestHead, args: OwnedArgs) -> Self {
-        Self { head, args, is_blocked: false, dedup: None, tracker: 0 }
+        Self { head, args, is_blocked: false, dedup: None, tracker_id: 0 }
     }
 
     /// Returns a call at the present time.
@@ -87,7 +95,7 @@ impl OwnedCall {
         Call {
             is_blocked: self.is_blocked,
             dedup: self.dedup.as_deref(),
-            tracker: self.tracker,
+            tracker_id: self.tracker_id,
             ..self.head.call(self.args.as_args())
         }
     }

@@ -227,7 +227,7 @@ impl<'n> Invocation<'n> {
         // The reply waits for these, so that a client that learns of the write finds the caches invalidated.
         let last = match events.has_flushed {
             true => self.node.channels.publish_flush(call.db.kind()),
-            false => self.node.invalidate(&events.changes, call.tracker),
+            false => self.node.invalidate(&events.changes, call.tracker_id),
         };
         self.report.published = self.report.published.max(last);
         let deferred = self.deferred.get_or_insert_default();

@@ -77,7 +77,7 @@ pub(super) fn run(
         node,
         offloaded,
         is_out_of_memory,
-        reports_reads: call.tracker != 0,
+        reports_reads: call.tracker_id != 0,
         request_bytes: call.args.iter().map(|arg| arg.len() as u64).sum(),
         reported_bytes: Cell::new(0),
         began_cpu_micros: recent_cpu_micros(),

@@ -161,14 +161,14 @@ pub(super) struct FrameHeader {
     topology: u64,
     /// The sender, as [`RequestId`](crate::state::replication::dedup::RequestId) names it.
     origin: u64,
-    /// See [`Call::tracker`].
-    tracker: u64,
+    /// See [`Call::tracker_id`].
+    tracker_id: u64,
 }
 
 impl FrameHeader {
     pub(super) fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
-        let ForwardRequest { id, db, version, topology, count, tracker, .. } = *forward;
-        Self { id, count, db, version, topology, origin, tracker }
+        let ForwardRequest { id, db, version, topology, count, tracker_id, .. } = *forward;
+        Self { id, count, db, version, topology, origin, tracker_id }
     }
 
     /// Runs the requests of a new frame and appends the answer, which may [have to wait](PendingRequests::hold_answer). Returns the
@@ -225,7 +225,7 @@ impl FrameHeader {
         // Later requests of the frame may write.
         let dedup = decode_id(&pending.ids, self.origin, pending.indices[place], self.count)
             .map(|dedup| Box::new(DedupRequest { precedes_write: true, ..dedup }));
-        let call = OwnedCall { dedup, tracker: self.tracker, ..OwnedCall::new(head, args) };
+        let call = OwnedCall { dedup, tracker_id: self.tracker_id, ..OwnedCall::new(head, args) };
         let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
         pending.requests.drain(bytes);
         Some((pending.indices.remove(place), done))
@@ -281,7 +281,7 @@ impl FrameHeader {
                 now,
                 is_blocked: false,
                 dedup: dedup.as_ref(),
-                tracker: self.tracker,
+                tracker_id: self.tracker_id,
             };
             let slots = match request.first_key {
                 Some((slot, _)) if spec.keys.is_single() && spec.group != Group::Generic => {

@@ -97,7 +97,7 @@ impl BatchSender {
         let result = change(peer, sequence);
         channels.shed(peer);
         if peer.check_lag(has_caches, clock::boot_millis()) {
-            state.flush_caches();
+            state.invalidate_caches();
         }
         let is_relieved = channels.update_backpressure(&state);
         drop(state);

@@ -251,7 +251,7 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
 
 /// Runs a blocking command, which waits here until there is an element in its keys.
 fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
-    let BlockRequest { id, db, version, since, has_waited, budget_ms, request, ids, tracker } =
+    let BlockRequest { id, db, version, since, has_waited, budget_ms, request, ids, tracker_id } =
         BlockRequest::decode(args)?;
     let args = parse_request(request)?;
     let spec = annulet_commands::resolve(args.as_args()).ok()?;
@@ -274,7 +274,7 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
             has_waited,
             origin,
             dedup,
-            tracker,
+            tracker_id,
             cancellation,
         };
         let wait = async {

@@ -153,13 +153,13 @@ pub(crate) struct ForwardRequest<'a> {
     /// The [ids](super::wire_dedup) of the requests; empty unless they may be retried after a failover.
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
-    pub(crate) tracker: u64,
+    pub(crate) tracker_id: u64,
 }
 
 impl<'a> ForwardRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut numbers = [[0; DIGITS_MAX]; 6];
-        let [id, db, budget, topology, count, tracker] = &mut numbers;
+        let [id, db, budget, topology, count, tracker_id] = &mut numbers;
         let args: [&[u8]; 10] = [
             b"FWD",
             decimal(id, self.id),
@@ -170,11 +170,11 @@ impl<'a> ForwardRequest<'a> {
             decimal(count, u64::from(self.count)),
             self.requests,
             self.ids,
-            decimal(tracker, self.tracker),
+            decimal(tracker_id, self.tracker_id),
         ];
         annulet_resp::write_request(
             out,
-            args[..8 + optional_args(self.ids, self.tracker)].iter().copied(),
+            args[..8 + optional_args(self.ids, self.tracker_id)].iter().copied(),
         );
     }
 
@@ -192,14 +192,14 @@ impl<'a> ForwardRequest<'a> {
             count,
             requests,
             ids: args.get(8).unwrap_or_default(),
-            tracker: args.get(9).map_or(Some(0), number)?,
+            tracker_id: args.get(9).map_or(Some(0), number)?,
         })
     }
 }
 
 /// Returns how many of the two last arguments of FWD and BLOCK have to be sent.
-pub(super) fn optional_args(ids: &[u8], tracker: u64) -> usize {
-    if tracker == 0 { usize::from(!ids.is_empty()) } else { 2 }
+pub(super) fn optional_args(ids: &[u8], tracker_id: u64) -> usize {
+    if tracker_id == 0 { usize::from(!ids.is_empty()) } else { 2 }
 }
 
 /// The outcome of one forwarded request, as an answer states it.

@@ -25,13 +25,13 @@ pub(crate) struct BlockRequest<'a> {
     /// The [id](super::wire_dedup) of the request; empty unless it may be retried after a failover.
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
-    pub(crate) tracker: u64,
+    pub(crate) tracker_id: u64,
 }
 
 impl<'a> BlockRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut numbers = [[0; DIGITS_MAX]; 7];
-        let [id, db, version, micros, random, budget, tracker] = &mut numbers;
+        let [id, db, version, micros, random, budget, tracker_id] = &mut numbers;
         let args: [&[u8]; 11] = [
             b"BLOCK",
             decimal(id, self.id),
@@ -43,11 +43,11 @@ impl<'a> BlockRequest<'a> {
             decimal(budget, self.budget_ms),
             self.request,
             self.ids,
-            decimal(tracker, self.tracker),
+            decimal(tracker_id, self.tracker_id),
         ];
         annulet_resp::write_request(
             out,
-            args[..9 + optional_args(self.ids, self.tracker)].iter().copied(),
+            args[..9 + optional_args(self.ids, self.tracker_id)].iter().copied(),
         );
     }
 
@@ -70,7 +70,7 @@ impl<'a> BlockRequest<'a> {
             budget_ms: number(args.at(7))?,
             request: args.at(8),
             ids: args.get(9).unwrap_or_default(),
-            tracker: args.get(10).map_or(Some(0), number)?,
+            tracker_id: args.get(10).map_or(Some(0), number)?,
         })
     }
 }

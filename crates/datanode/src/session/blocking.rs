@@ -57,7 +57,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         shared.is_blocked.set(false);
         shared.blocked_call.take();
         let (spec, args) = (command.head.spec, command.args.as_args());
-        if shared.tracker.get() != 0 && !spec.is_write() && ended.is_ok() {
+        if shared.tracker_id.get() != 0 && !spec.is_write() && ended.is_ok() {
             let keys: Vec<_> = spec.keys.positions(args).map(|at| args.at(at)).collect();
             shared.node.channels.track_reported(shared.client_id, Some(&keys));
         }
@@ -188,7 +188,7 @@ async fn ask(
             since,
             has_waited,
             origin: None,
-            tracker: shared.tracker.get(),
+            tracker_id: shared.tracker_id.get(),
             dedup: shared.local_retry(command.reply_index),
             cancellation,
         };
@@ -217,7 +217,7 @@ async fn ask(
             budget_ms,
             request: &request,
             ids: &ids,
-            tracker: shared.tracker.get(),
+            tracker_id: shared.tracker_id.get(),
         }
         .encode(out);
     });

@@ -89,7 +89,7 @@ pub(super) struct ConnectionState {
     pub(super) client: Arc<Client>,
     pub(super) client_id: u64,
     /// The id of the client while it has CLIENT TRACKING on, and else 0.
-    pub(super) tracker: Cell<u64>,
+    pub(super) tracker_id: Cell<u64>,
     routes: RefCell<RouteCache>,
     pub(super) mode: Mode,
     pub(super) replies: RefCell<ReplyQueue>,
@@ -162,7 +162,7 @@ impl ConnectionState {
             worker,
             client,
             client_id,
-            tracker: Cell::new(0),
+            tracker_id: Cell::new(0),
             routes: RefCell::default(),
             mode,
             replies: RefCell::default(),

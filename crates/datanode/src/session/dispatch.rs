@@ -145,7 +145,7 @@ impl Connection {
                 now: UnixMillis(request.now_micros / 1000),
                 is_blocked: false,
                 dedup: None,
-                tracker: self.shared.tracker.get(),
+                tracker_id: self.shared.tracker_id.get(),
             };
             if !self.shared.replies.borrow().is_empty() {
                 if self.run_behind_replies(node, &call, slots) {
@@ -249,7 +249,7 @@ impl Connection {
             self.discard_transaction();
             error = exec_abort(&error);
         }
-        self.end_caching(spec);
+        self.reset_caching_flag(spec);
         let out = super::connection_state::encode(&error);
         match spec {
             Some(spec) => {

@@ -263,7 +263,7 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     let dedup = shared.local_retry(command.reply_index);
     let call = Call {
         dedup: dedup.as_ref(),
-        tracker: shared.tracker.get(),
+        tracker_id: shared.tracker_id.get(),
         ..command.head.call(parser.args(&command.request))
     };
     let report =
@@ -293,7 +293,7 @@ pub(super) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
                 topology: frame.topology,
                 count: frame.commands.len() as u32,
                 requests: &frame.requests,
-                tracker: shared.tracker.get(),
+                tracker_id: shared.tracker_id.get(),
                 ids: ids.as_deref().unwrap_or_default(),
             }
             .encode(out);

@@ -82,7 +82,8 @@ impl Connection {
             Ok(()) if spec.flags.contains(Flags::NO_AUTH) => self.update_record(),
             outcome => outcome?,
         }
-        if spec.name == "client|tracking" || spec.name == "reset" && self.shared.tracker.get() != 0
+        if spec.name == "client|tracking"
+            || spec.name == "reset" && self.shared.tracker_id.get() != 0
         {
             self.apply_tracking();
         }

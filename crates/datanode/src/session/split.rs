@@ -214,7 +214,7 @@ async fn round(
 
 /// Runs a command on this node, offloaded if necessary. `None` if it has not run.
 pub(super) async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Option<Completion> {
-    let call = OwnedCall { tracker: shared.tracker.get(), ..call };
+    let call = OwnedCall { tracker_id: shared.tracker_id.get(), ..call };
     let (node, head, mut reply) = (&shared.node, call.head, BytesMut::new());
     let slots = slots_of(head.spec, head.db, call.args.as_args());
     match run::execute_buffered(node, &call.call(), &slots, &mut reply, head.version) {
@@ -248,7 +248,7 @@ pub(super) fn send(
             count: 1,
             ids,
             requests: &request,
-            tracker: shared.tracker.get(),
+            tracker_id: shared.tracker_id.get(),
         }
         .encode(out);
     })

@@ -1,25 +1,46 @@
 //! Client-side caching: tracks what a connection reads, and sends it its invalidations.
 //!
 //! A key is tracked before it is read, so no later change is missed. An earlier change may then end the tracking, but its invalidation
-//! follows the reply, and so removes that from the cache.
+//! follows the reply, and so removes that from the cache. With REDIRECT the two are on different connections, so there a key is
+//! tracked after its reply, and checked against the changes in between.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulet_commands::{Flags, Run, Spec, Transaction};
+use annulet_commands::{Flags, Run, Spec, TrackingOptions, Transaction};
 use annulet_resp::{Args, Reply, Version};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::batch::BatchFlow;
 use super::connection_state::Request;
+use super::replies::ReplyIndex;
 use super::{Connection, blocking};
 use crate::state::node::Node;
+use crate::state::stats::ReadKeys;
 
-/// Most keys of a command that are tracked. A flush follows the reply to a larger read.
+/// Most keys of a command that are tracked. After a larger read all keys are invalidated.
 const KEYS_MAX: usize = 65_536;
 /// Invalidations that wait this long behind a missing reply are also sent ahead of it.
 const DELAY_MAX: Duration = Duration::from_millis(100);
+/// Memory of [`DeferredReads`] above which the next request waits, in bytes.
+const DEFERRED_BYTES_MAX: usize = 256 * 1024;
+
+/// The reads of a tracker with REDIRECT whose replies are not sent yet, oldest first.
+#[derive(Default)]
+pub(super) struct DeferredReads {
+    reads: VecDeque<DeferredRead>,
+    pub(super) bytes: usize,
+}
+
+struct DeferredRead {
+    keys: ReadKeys,
+    /// The position of the history of changes before the read.
+    position: u64,
+    /// The last reply up to its own that was not ready.
+    last_missing: Option<ReplyIndex>,
+}
 
 impl Connection {
     /// Applies the session's tracking options to the node.
@@ -37,7 +58,7 @@ impl Connection {
         }
         node.channels.set_tracking(id, self.session.db.kind(), options.clone());
         self.record.session().tracking.clone_from(options);
-        self.shared.tracker.set(if options.is_some() { id } else { 0 });
+        self.shared.tracker_id.set(if options.is_some() { id } else { 0 });
     }
 
     /// Dispatches a request, and tracks its reads if the client has asked for that.
@@ -47,12 +68,22 @@ impl Connection {
         request: &Request<'_>,
         first_slot: Option<Slot>,
     ) -> BatchFlow {
-        if self.track_reads(node, request) == BatchFlow::Hold
+        let mut deferred = None;
+        if self.deferred_reads.as_ref().is_some_and(|it| it.bytes > DEFERRED_BYTES_MAX)
+            || self.track_reads(node, request, &mut deferred) == BatchFlow::Hold
             || self.dispatch(node, request, first_slot) == BatchFlow::Hold
         {
             return BatchFlow::Hold;
         }
-        self.end_caching(Some(request.spec));
+        if let Some(read) = deferred {
+            let (last_missing, all) = (
+                self.shared.replies.borrow().last_missing(),
+                self.deferred_reads.get_or_insert_default(),
+            );
+            all.bytes += read.keys.bytes();
+            all.reads.push_back(DeferredRead { last_missing, ..read });
+        }
+        self.reset_caching_flag(Some(request.spec));
         // What is written for a request whose reply is not wanted is discarded.
         if self.session.wants_every_reply() && self.has_invalidations() {
             self.take_invalidations();
@@ -61,22 +92,27 @@ impl Connection {
     }
 
     /// Ends the effect of CLIENT CACHING after a request. As in Redis, it outlasts CLIENT commands and covers a whole transaction.
-    pub(super) fn end_caching(&mut self, spec: Option<&Spec>) {
-        self.session.follows_caching = self.session.follows_caching
+    pub(super) fn reset_caching_flag(&mut self, spec: Option<&Spec>) {
+        self.session.has_caching_flag = self.session.has_caching_flag
             && (self.queue.is_some() || spec.is_some_and(|it| it.name.starts_with("client|")));
     }
 
-    /// Tracks the keys of a request that is about to run. One that is held passes here again.
-    fn track_reads(&self, node: &Node, &Request { spec, args, db, .. }: &Request<'_>) -> BatchFlow {
-        let Some(mode) = self.session.tracking.as_ref().map(|it| it.mode) else {
+    /// Tracks the keys of a request that is about to run, or adds them to `deferred`. One that is held passes here again.
+    fn track_reads(
+        &self,
+        node: &Node,
+        &Request { spec, args, db, .. }: &Request<'_>,
+        deferred: &mut Option<DeferredRead>,
+    ) -> BatchFlow {
+        let Some(&TrackingOptions { mode, redirect, .. }) = self.session.tracking.as_deref() else {
             return BatchFlow::Continue;
         };
-        let (id, mut follows_caching) = (self.session.id, self.session.follows_caching);
+        let (id, mut has_caching_flag) = (self.session.id, self.session.has_caching_flag);
         let (mut reports_reads, mut is_report_tracked) = (false, false);
         let mut visit = |spec: &Spec, args: Args<'_>| {
-            follows_caching |= spec.name == "client|caching" && mode.accepts_caching(args.at(2));
+            has_caching_flag |= spec.name == "client|caching" && mode.accepts_caching(args.at(2));
             let (is_tracked, is_read) =
-                (mode.tracks_read(follows_caching), spec.flags.contains(Flags::READ));
+                (mode.tracks_read(has_caching_flag), spec.flags.contains(Flags::READ));
             let may_block =
                 self.queue.is_none() && matches!(blocking::timeout(spec, args), Ok(Some(_)));
             // The keys of a script are not known yet, and invalidations overtake the reply to a blocking command.
@@ -85,7 +121,15 @@ impl Connection {
                 is_report_tracked |= is_tracked;
             } else if is_read && is_tracked {
                 match spec.keys.positions(args) {
-                    keys if keys.len() > KEYS_MAX => node.channels.flush_tracker(id),
+                    keys if redirect.is_some() => {
+                        let read = deferred.get_or_insert_with(|| DeferredRead {
+                            keys: ReadKeys::default(),
+                            position: node.channels.history_position(),
+                            last_missing: None,
+                        });
+                        keys.for_each(|at| read.keys.add(args.at(at)));
+                    }
+                    keys if keys.len() > KEYS_MAX => node.channels.invalidate_all_for(id),
                     keys => keys.for_each(|at| node.channels.track(id, db.kind(), args.at(at))),
                 }
             }
@@ -104,6 +148,22 @@ impl Connection {
         BatchFlow::Continue
     }
 
+    /// Tracks the deferred reads whose replies have left the reply queue.
+    #[cold]
+    pub(super) fn track_deferred_reads(&mut self) {
+        let Some(all) = &mut self.deferred_reads else { return };
+        let first_missing = Some(self.shared.replies.borrow().first_missing());
+        while let Some(read) = all.reads.pop_front_if(|it| it.last_missing < first_missing) {
+            all.bytes -= read.keys.bytes();
+            self.shared.node.channels.track_since(
+                self.session.id,
+                read.position,
+                read.keys.get().as_deref(),
+            );
+        }
+        self.deferred_reads.take_if(|all| all.reads.is_empty());
+    }
+
     /// Returns whether [`take_invalidations`](Self::take_invalidations) has work.
     #[inline]
     pub(super) fn has_invalidations(&self) -> bool {
@@ -115,7 +175,7 @@ impl Connection {
     pub(super) fn take_invalidations(&mut self) {
         let inbox = self.shared.node.channels.take_invalidations(self.session.id);
         let version = self.session.version;
-        // As in Redis: this client would take them for replies.
+        // Dropped, as in Redis: RESP2 has pushes only for subscribers.
         if version == Version::Resp2 && !self.session.is_subscribed() {
             return;
         }

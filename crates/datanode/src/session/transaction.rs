@@ -313,9 +313,9 @@ impl TransactionQueue {
                 }
             }
         }
-        if shared.tracker.get() != 0 {
+        if shared.tracker_id.get() != 0 {
             // CLIENT CACHING may have been among the commands.
-            shared.on_connection(|connection| connection.end_caching(None)).await;
+            shared.on_connection(|connection| connection.reset_caching_flag(None)).await;
         }
         for text in self.new_scripts.values() {
             // A text that is no script has its error in the reply.

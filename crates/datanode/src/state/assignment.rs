@@ -134,10 +134,10 @@ impl Node {
         let mut effects = Vec::new();
         let mut dropped = Vec::new();
         // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
-        let mut flushes_caches = departed > 0;
+        let mut invalidates_caches = departed > 0;
         for change in &topology.slots {
             for slot in change.slots.iter() {
-                flushes_caches |= change.failover.max(change.began) > before.epoch(slot);
+                invalidates_caches |= change.failover.max(change.began) > before.epoch(slot);
                 self.note_owner_failure(slot, change, &before, &view, &me);
                 let mut guard = self.keyspace().lock(slot);
                 let decision = Assignment::of(change, &me);
@@ -161,9 +161,9 @@ impl Node {
         settings::apply(self, &changed);
         acl::apply(self, view.settings());
         self.view.store(Arc::new(view));
-        if flushes_caches {
+        if invalidates_caches {
             // After the view, so that no later read goes to the former owner.
-            self.channels.flush_caches();
+            self.channels.invalidate_caches();
         }
         self.changed();
         self.release_held_replies();
@@ -282,7 +282,7 @@ impl Node {
             dropped.push(self.detach(&mut guard));
         }
         self.replication.inbound.lock().clear();
-        self.channels.flush_caches();
+        self.channels.invalidate_caches();
         self.changed();
         self.release_held_replies();
         dropped

@@ -38,7 +38,7 @@ pub(crate) struct BlockedRequest {
     /// Set if the request was forwarded in sync mode.
     pub(crate) dedup: Option<DedupRequest>,
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
-    pub(crate) tracker: u64,
+    pub(crate) tracker_id: u64,
     /// Ends the wait. From then on no element is taken for the request.
     pub(crate) cancellation: Cancellation,
 }

@@ -18,7 +18,7 @@ pub(crate) mod tracking;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
@@ -52,6 +52,8 @@ pub(crate) struct PubSubBroker {
     has_monitors: AtomicBool,
     /// Whether some node is known to have a [tracker](tracking). Written while `state` is locked.
     has_trackers: AtomicBool,
+    /// Whether this node has ever owned a slot, and so may have changed keys. Written while `state` is locked.
+    has_owned_slots: AtomicBool,
     /// See [`Self::last_invalidation`].
     last_invalidation: AtomicU64,
     /// See [`Self::has_backpressure`]. In boot milliseconds.
@@ -70,8 +72,6 @@ pub(crate) struct PubSubState {
     pub(crate) me: Option<NodeRef>,
     subscribers: ChannelTable<Vec<Arc<Mailbox>>>,
     tracking: TrackingState,
-    /// Whether this node has ever owned a slot, and so may have changed keys.
-    has_owned_slots: bool,
     pub(crate) peers: BTreeMap<NodeRef, PubSubPeer>,
     /// Rises with each change of the subscriptions on this node.
     version: u64,
@@ -108,10 +108,10 @@ impl PubSubState {
     }
 
     /// Gives a message to the clients of this node. Returns the number of its subscribers.
-    fn deliver(&mut self, message: &Publication, origin: MessageOrigin) -> u64 {
+    fn deliver(&mut self, message: &Arc<Publication>, origin: MessageOrigin) -> u64 {
         match message.audience {
             DeliveryScope::KeyChange => self.apply_key_change(message),
-            DeliveryScope::Flush => self.flush_trackers(&message.channel),
+            DeliveryScope::InvalidateAll => self.invalidate_keyspace(&message.channel),
             DeliveryScope::Redirect => self.apply_redirect(message),
             _ => return self.subscribers.deliver(message, origin),
         }
@@ -185,7 +185,11 @@ impl PubSubBroker {
 
     /// Notes that this node owns a slot, before it changes a key of it.
     pub(crate) fn note_owned_slot(&self) {
-        self.state.lock().has_owned_slots = true;
+        if !self.has_owned_slots.load(Acquire) {
+            // So a new subscription either finds the flag, or has set `has_trackers` for the first write.
+            let _state = self.state.lock();
+            self.has_owned_slots.store(true, Release);
+        }
     }
 
     fn update_flags(&self, state: &PubSubState) {
@@ -230,8 +234,9 @@ impl PubSubBroker {
     }
 
     fn publish_locked(&self, state: &mut PubSubState, message: Publication) -> PublishReceipt {
+        let message = Arc::new(message);
         let local = state.deliver(&message, MessageOrigin::Local);
-        let (remote, number) = (state.queue_for_peers(&Arc::new(message)), state.sequence);
+        let (remote, number) = (state.queue_for_peers(&message), state.sequence);
         for peer in state.peers.values_mut() {
             self.shed(peer);
             if peer.is_full() {
@@ -276,8 +281,11 @@ impl PubSubBroker {
         if wanting > 0 { number } else { 0 }
     }
 
-    /// Drops the full queue of a peer that has stopped answering.
+    /// Shortens or drops the full queue of a peer that has stopped answering.
     pub(crate) fn shed(&self, peer: &mut PubSubPeer) {
+        if peer.is_full() && peer.is_stalled() {
+            peer.collapse_key_changes();
+        }
         if peer.is_full() && peer.is_unreachable() {
             stats::add(&self.lost_messages, peer.drop_messages());
         }
@@ -362,20 +370,23 @@ impl PubSubBroker {
                 clock::boot_millis(),
             );
         }
-        let unknown_at = peer.apply(batch);
-        if let Some(version) = unknown_at.filter(|_| state.has_owned_slots) {
+        let version_before_subscription = peer.apply(batch);
+        if let Some(version) =
+            version_before_subscription.filter(|_| self.has_owned_slots.load(Relaxed))
+        {
             state.sequence += 1;
-            peer.queue_speculative_flush(version, state.sequence);
+            peer.queue_speculative_invalidation(version, state.sequence);
         }
         let acknowledgement = peer.acknowledgement();
         if peer.has_lost_before(batch) {
             self.close_subscribers(state);
-            state.flush_caches();
+            state.invalidate_caches();
         } else {
             let needed: Vec<_> = batch.messages.iter().filter(|it| peer.is_needed(it)).collect();
             for envelope in needed {
                 state.deliver(&envelope.message, MessageOrigin::Remote);
             }
+            state.broadcast();
         }
         if !batch.changes.is_empty() {
             self.update_flags(state);

@@ -19,7 +19,7 @@ use annulet_cluster::message::DatabaseLoad;
 pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::errors::ErrorCounts;
 pub(crate) use self::latency_spikes::LatencySpikes;
-pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, Timing};
+pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, ReadKeys, Timing};
 pub(crate) use self::slow_log::{SlowCall, SlowLog, may_be_password};
 use crate::util::histogram::Histogram;
 

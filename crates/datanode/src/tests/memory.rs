@@ -139,7 +139,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
             .ok()
             .or_else(|| annulet_commands::find_internal(args.name()));
         let call = Call {
-            tracker: 0,
+            tracker_id: 0,
             spec: spec.expect("a command"),
             args,
             db,

@@ -1,6 +1,12 @@
 """Settings and commands on the server."""
 import re
 
+from ... import programs
+from ...processes import Processes
+from ...resp import slot_of
+from ...servers import CLUSTER_OFFSET, start_redis
+from .comparison import Client
+
 CALL = "EVAL 'return redis.call(unpack(ARGV))' 1 k"
 
 
@@ -25,7 +31,26 @@ def monitor(clients):
     return lines + clients[3].run("GET k", "RESET")
 
 
+def slot_stats(comparison):
+    """Compares the cluster port of a slot's owner with a Valkey in cluster mode, which the oracle is not."""
+    slot = slot_of(b"stats")
+    commands = ["FLUSHALL", "MSET {stats}a 1 {stats}b 2", *(f"CLUSTER SLOT-STATS {it}" for it in (
+        f"SLOTSRANGE {slot} {slot}", "ORDERBY key-count LIMIT 1", "orderby KEY-COUNT desc limit 1", "SLOTSRANGE 2 1", "SLOTSRANGE 0 16384",
+        "SLOTSRANGE 1", "ORDERBY cpu-usec", "ORDERBY key-count LIMIT 0", "ORDERBY key-count ASC DESC", "nosuch 1")), "FLUSHALL"]
+    nodes = (Client(it.connection.port + CLUSTER_OFFSET) for it in comparison.ours)
+    owner = next(it for it in nodes if it.call("EXISTS", "stats")[:1] == b":")
+    with Processes() as processes:
+        process = start_redis(processes, programs.server("valkey"), "--cluster-enabled", "yes")
+        valkey = Client(process.port)
+        valkey.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        process.wait_for("serve its slots", lambda: valkey.call("EXISTS", "stats")[:1] == b":")
+        for hello in "HELLO 2", "HELLO 3":
+            comparison.expect(f"CLUSTER SLOT-STATS after {hello}", owner.run(hello, *commands)[1:], valkey.run(hello, *commands)[1:])
+
+
 def run(comparison, random):
+    if not comparison.unsharded and b"annulet_version" in comparison.ours[0].call("INFO"):
+        slot_stats(comparison)
     comparison.case("MONITOR", monitor)
     comparison.same("CLIENT PAUSE x", "CLIENT PAUSE 100000 WRITE", "GET k", "MULTI", "GET k", "EXEC",
                     ["EVAL", "#!lua flags=no-writes\nreturn 1", 0], "CLIENT UNPAUSE", "CLIENT PAUSE 20", "DEL k")

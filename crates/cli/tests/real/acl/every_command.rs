@@ -79,6 +79,18 @@ fn every_command_is_refused_without_its_permission_and_nothing_changes() {
     // In each keyspace one node runs the command itself, and the other one would forward it.
     let mut clients =
         [first, second, first + 400, second + 400, owner + CLUSTER].map(|port| log_in(port, "u"));
+    let other_state = || {
+        let reads = [
+            "TTL {a}mine",
+            "TTL {a}secret",
+            "TTL {b}secret",
+            "CONFIG GET *",
+            "ACL USERS",
+            "FUNCTION LIST",
+        ];
+        [first, first + 400].map(|port| reads.map(|read| call(&mut Client::connect(port), read)))
+    };
+    let state_before = other_state();
     let specs = || {
         TABLE.iter().filter(|it| {
             !it.flags.contains(Flags::NO_AUTH)
@@ -129,4 +141,5 @@ fn every_command_is_refused_without_its_permission_and_nothing_changes() {
         assert_eq!(texts(call(admin, "MGET {a}mine {a}secret {b}secret")), ["5"; 3]);
         assert_eq!(call(admin, "DBSIZE").integer(), 3);
     }
+    assert_eq!(other_state(), state_before);
 }

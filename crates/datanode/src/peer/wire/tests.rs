@@ -18,7 +18,7 @@ fn every_frame_reads_as_it_was_written() {
     let mut out = BytesMut::new();
     let forward = ForwardRequest {
         ids: b"",
-        tracker: 9,
+        tracker_id: 9,
         id: u64::MAX,
         db: Db::new(15).expect("a database"),
         version: Version::Resp3,

@@ -28,7 +28,7 @@ const AUDIENCES: [DeliveryScope; 8] = [
     DeliveryScope::UnshardedEvent,
     DeliveryScope::Monitor,
     DeliveryScope::KeyChange,
-    DeliveryScope::Flush,
+    DeliveryScope::InvalidateAll,
     DeliveryScope::Redirect,
 ];
 /// Arguments of a frame before its records, and of each record.
@@ -51,8 +51,8 @@ pub(crate) enum DeliveryScope {
     /// For trackers: the channel is a byte for the keyspace and a key, the text the id of the tracker that has changed it, if any.
     KeyChange,
     /// For trackers: any key may have changed. The channel is the byte for the keyspace, or empty for both.
-    Flush,
-    /// An invalidation for the client whose id is the channel. The text is a byte for the keyspace and a key, or empty for a flush.
+    InvalidateAll,
+    /// An invalidation for the client whose id is the channel. The text is a byte for the keyspace and a key, or empty for all keys.
     Redirect,
 }
 
@@ -61,7 +61,7 @@ impl DeliveryScope {
         match self {
             Self::ShardChannel => ChannelKind::Sharded,
             Self::Monitor => ChannelKind::Monitor,
-            Self::KeyChange | Self::Flush => ChannelKind::Tracking,
+            Self::KeyChange | Self::InvalidateAll => ChannelKind::Tracking,
             Self::Redirect => ChannelKind::Redirect,
             Self::Channel | Self::ShardedEvent | Self::UnshardedEvent => ChannelKind::Named,
         }

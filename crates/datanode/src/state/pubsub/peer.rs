@@ -32,7 +32,7 @@ const BATCH_BYTES_MAX: usize = 256 * 1024;
 const STALLED_MS: u64 = 1000;
 /// While clients of this node have caches, the peer gets a batch at least this often.
 pub(crate) const HEARTBEAT_MS: u64 = 100;
-/// The caches are flushed when the peer's messages may be this late: before [`STALLED_MS`], when its writers stop waiting for them.
+/// The caches are invalidated when the peer's messages may be this late: before [`STALLED_MS`], when its writers stop waiting for them.
 const CACHE_LAG_MS_MAX: u64 = 800;
 /// After this long without an acknowledgement a full queue is dropped.
 pub(crate) const SILENCE_TIMEOUT_MS: u64 = 3000;
@@ -56,10 +56,10 @@ struct QueuedChange {
 /// How far this node has caught up with the messages of a peer.
 #[derive(Debug)]
 struct DeliveryLag {
-    /// All messages from before this time have come, or the caches were flushed then.
-    complete_ms: u64,
+    /// All messages from before this time have come, or the caches were invalidated then.
+    caught_up_ms: u64,
     /// The time at which the peer had no message after the number `awaited`.
-    asked_ms: u64,
+    heartbeat_sent_ms: u64,
     awaited: u64,
 }
 
@@ -77,6 +77,8 @@ pub(crate) struct PubSubPeer {
     /// Bytes of the queued messages for known subscribers, and of the speculative ones.
     wanted_bytes: usize,
     speculative_bytes: usize,
+    /// Whether changes of keys may be among the queued messages.
+    has_key_changes: bool,
     /// The number and the time of the last message for known subscribers.
     last_wanted: u64,
     last_wanted_ms: u64,
@@ -118,6 +120,15 @@ pub(crate) struct PubSubPeer {
     lag: Option<DeliveryLag>,
 }
 
+/// Returns the message that invalidates all keys of both keyspaces.
+fn invalidate_all_message() -> Arc<Publication> {
+    Arc::new(Publication {
+        audience: DeliveryScope::InvalidateAll,
+        channel: Vec::new(),
+        text: Vec::new(),
+    })
+}
+
 impl PubSubPeer {
     /// Returns the state for a new member. `has_lost`: messages for it were dropped with an earlier state.
     pub(crate) fn new(session: u64, has_lost: bool) -> Self {
@@ -132,7 +143,7 @@ impl PubSubPeer {
         now_ms: u64,
     ) -> u64 {
         let receivers = self.counts.receivers_of(message);
-        // Trackers that are not known yet get one flush instead of speculative changes.
+        // Trackers that are not known yet have all keys invalidated later, so changes are never speculative.
         if receivers == 0
             && (now_ms < self.lease_until_ms || message.audience.kind() == ChannelKind::Tracking)
         {
@@ -146,6 +157,7 @@ impl PubSubPeer {
             self.queue_speculative(message, self.counts_version.unwrap_or_default(), number);
             return 0;
         }
+        self.has_key_changes |= message.audience == DeliveryScope::KeyChange;
         let envelope = OutboundPublication { message, unwanted_at: None };
         self.wanted_bytes += envelope.bytes();
         (self.last_wanted, self.last_wanted_ms) = (number, now_ms);
@@ -154,11 +166,9 @@ impl PubSubPeer {
         receivers
     }
 
-    /// Queues a flush that applies only if the peer's trackers did not wait for this node to get past `version` of their subscriptions.
-    pub(crate) fn queue_speculative_flush(&mut self, version: u64, number: u64) {
-        let flush =
-            Publication { audience: DeliveryScope::Flush, channel: Vec::new(), text: Vec::new() };
-        self.queue_speculative(Arc::new(flush), version, number);
+    /// Queues the invalidation of all keys. The peer applies it if a tracker has begun while this node knew only `version` of its counts.
+    pub(crate) fn queue_speculative_invalidation(&mut self, version: u64, number: u64) {
+        self.queue_speculative(invalidate_all_message(), version, number);
     }
 
     /// Queues a message that has no subscribers in this version of the peer's counts.
@@ -269,25 +279,28 @@ impl PubSubPeer {
         !self.has_received(number) && !self.is_stalled()
     }
 
-    /// Returns whether the caches of this node's clients have to be flushed now, because the peer's invalidations may be late.
+    /// Returns whether the caches of this node's clients have to be invalidated now, because the peer's invalidations may be late.
     pub(crate) fn check_lag(&mut self, has_caches: bool, now_ms: u64) -> bool {
         if !has_caches {
             self.lag = None;
             return false;
         }
-        let lag =
-            self.lag.get_or_insert(DeliveryLag { complete_ms: now_ms, asked_ms: 0, awaited: 0 });
+        let lag = self.lag.get_or_insert(DeliveryLag {
+            caught_up_ms: now_ms,
+            heartbeat_sent_ms: 0,
+            awaited: 0,
+        });
         // Under load the latest announcement is always ahead, so an earlier one is kept until it is reached.
         while self.delivered >= lag.awaited {
-            lag.complete_ms = lag.complete_ms.max(lag.asked_ms);
-            if lag.asked_ms == self.announced_ms {
+            lag.caught_up_ms = lag.caught_up_ms.max(lag.heartbeat_sent_ms);
+            if lag.heartbeat_sent_ms == self.announced_ms {
                 break;
             }
-            (lag.asked_ms, lag.awaited) = (self.announced_ms, self.announced);
+            (lag.heartbeat_sent_ms, lag.awaited) = (self.announced_ms, self.announced);
         }
-        let is_late = now_ms >= lag.complete_ms + CACHE_LAG_MS_MAX;
+        let is_late = now_ms >= lag.caught_up_ms + CACHE_LAG_MS_MAX;
         if is_late {
-            lag.complete_ms = now_ms;
+            lag.caught_up_ms = now_ms;
         }
         is_late
     }
@@ -319,6 +332,20 @@ impl PubSubPeer {
         (self.messages, self.wanted_bytes, self.speculative_bytes) = (VecDeque::new(), 0, 0);
         self.has_lost = true;
         dropped
+    }
+
+    /// Replaces the queued changes of keys with one invalidation of all keys.
+    pub(crate) fn collapse_key_changes(&mut self) {
+        let is_change =
+            |it: &QueuedMessage| it.envelope.message.audience == DeliveryScope::KeyChange;
+        if std::mem::take(&mut self.has_key_changes)
+            && let Some(last) = self.messages.iter_mut().rfind(|it| is_change(it))
+        {
+            last.envelope.message = invalidate_all_message();
+            self.messages.retain(|it| !is_change(it));
+            let wanted = self.messages.iter().filter(|it| it.envelope.unwanted_at.is_none());
+            self.wanted_bytes = wanted.map(|it| it.envelope.bytes()).sum();
+        }
     }
 
     /// Takes the next batch out of the queues, if there is anything to send. The one before must be acknowledged, and
@@ -397,7 +424,7 @@ impl PubSubPeer {
     /// Applies a batch of the peer, except for its messages. If it subscribes to further changes of keys, returns a version of the
     /// peer's counts that lacked them.
     pub(crate) fn apply(&mut self, batch: &MessageBatch) -> Option<u64> {
-        let mut unknown_at = None;
+        let mut version_before_subscription = None;
         (self.received_session, self.received_sequence) = (batch.session, batch.sequence);
         (self.delivered, self.is_publishing) = (batch.through, batch.is_publishing);
         for change in &batch.changes {
@@ -411,7 +438,7 @@ impl PubSubPeer {
                 }
                 SubscriptionDelta::Set { kind, name, count } => {
                     if *kind == ChannelKind::Tracking {
-                        unknown_at = Some(self.counts_version.unwrap_or_default());
+                        version_before_subscription = Some(self.counts_version.unwrap_or_default());
                     }
                     self.counts.insert(*kind, Arc::clone(name), *count)
                 }
@@ -419,7 +446,7 @@ impl PubSubPeer {
             }
         }
         self.counts_version = self.counts_version.map(|version| version.max(batch.version));
-        unknown_at
+        version_before_subscription
     }
 
     /// Returns whether a subscriber of this node may be waiting for a message of the peer. Other speculative messages are

@@ -96,7 +96,9 @@ impl ChannelTable<u64> {
         let prefixes = self.of(ChannelKind::Tracking);
         match audience {
             DeliveryScope::KeyChange => prefixes_of(prefixes, channel).next().is_some().into(),
-            DeliveryScope::Flush => prefixes.keys().any(|it| it.starts_with(channel)).into(),
+            DeliveryScope::InvalidateAll => {
+                prefixes.keys().any(|it| it.starts_with(channel)).into()
+            }
             _ => self.receivers(audience.kind(), channel),
         }
     }
@@ -129,7 +131,10 @@ impl ChannelTable<Vec<Arc<Mailbox>>> {
             (DeliveryScope::ShardedEvent, _) => mode == Mode::Standalone,
             (DeliveryScope::UnshardedEvent, _) => mode == Mode::Unsharded,
             (DeliveryScope::Monitor, _) => mode != Mode::Cluster || origin == MessageOrigin::Local,
-            (DeliveryScope::KeyChange | DeliveryScope::Flush | DeliveryScope::Redirect, _) => false,
+            (
+                DeliveryScope::KeyChange | DeliveryScope::InvalidateAll | DeliveryScope::Redirect,
+                _,
+            ) => false,
         };
         let mut count = 0;
         for ChannelMatch { pattern, value } in self.matching(audience.kind(), channel) {

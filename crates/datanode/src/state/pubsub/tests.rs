@@ -1,8 +1,9 @@
 //! Two nodes whose batches the test carries by hand.
 
+use annulet_cluster::message::SlotsConfig;
 use annulet_commands::{TrackingMode, TrackingOptions};
 use annulet_resp::{Reply, RequestParser, Version};
-use annulet_ring::{Incarnation, NodeId};
+use annulet_ring::{Epoch, Incarnation, NodeId, Slot, SlotSet};
 use annulet_store::DbKind;
 use bytes::BytesMut;
 
@@ -10,13 +11,14 @@ use super::peer::{QUEUE_BYTES_MAX, SILENCE_TIMEOUT_MS};
 use super::tracking::{ChangedKey, TrackingLimits};
 use super::*;
 use crate::peer::wire::LIMITS;
+use crate::tests::member::{Member, decision};
 
 /// A time at which every lease has expired.
 const MUCH_LATER_MS: u64 = u64::MAX / 2;
 
 struct TestNode {
     me: NodeRef,
-    channels: PubSubBroker,
+    channels: Arc<PubSubBroker>,
 }
 
 /// Returns a publisher and a receiver that have not exchanged a batch yet.
@@ -24,7 +26,7 @@ fn unsynced_nodes() -> [TestNode; 2] {
     let names =
         ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).expect("an id"), inc: Incarnation(1) });
     names.clone().map(|me| {
-        let channels = PubSubBroker::default();
+        let channels = Arc::<PubSubBroker>::default();
         channels.set_members(&me, &names.each_ref());
         TestNode { me, channels }
     })
@@ -216,7 +218,7 @@ fn a_node_that_has_rejoined_delivers_nothing_to_the_subscribers_of_its_former_in
 }
 
 const TRACKER: u64 = 1;
-const FLUSH: &str = ">2 $10 invalidate _ ";
+const ALL_KEYS: &str = ">2 $10 invalidate _ ";
 
 impl TestNode {
     /// Starts tracking, in broadcast mode if there are prefixes.
@@ -256,7 +258,7 @@ fn only_the_changes_under_a_tracked_prefix_leave_their_node() {
 }
 
 #[test]
-fn an_owner_that_learns_late_of_a_tracker_flushes_its_cache() {
+fn an_owner_that_learns_late_of_a_tracker_invalidates_all_keys() {
     for (is_owner, is_late) in [(true, true), (true, false), (false, true)] {
         let [a, b] = unsynced_nodes();
         b.flush(&a);
@@ -267,12 +269,12 @@ fn an_owner_that_learns_late_of_a_tracker_flushes_its_cache() {
         b.confirm(if is_late { MUCH_LATER_MS } else { 0 });
         b.flush(&a);
         a.flush(&b);
-        assert_eq!(b.invalidations(), if is_owner && is_late { FLUSH } else { "" });
+        assert_eq!(b.invalidations(), if is_owner && is_late { ALL_KEYS } else { "" });
     }
 }
 
 #[test]
-fn caches_are_flushed_when_a_node_answers_but_its_changes_do_not_arrive() {
+fn caches_are_invalidated_when_a_node_answers_but_its_changes_do_not_arrive() {
     let [a, b] = unsynced_nodes();
     b.start_tracking(&[]);
     b.flush(&a);
@@ -297,7 +299,7 @@ fn the_memory_for_a_tracker_that_takes_no_invalidations_is_limited() {
         a.channels.track(TRACKER, DbKind::Sharded, &key.to_le_bytes());
         assert!(a.channels.tracking_stats().bytes <= 150_000);
     }
-    assert_eq!(a.invalidations(), FLUSH);
+    assert_eq!(a.invalidations(), ALL_KEYS);
 }
 
 #[test]
@@ -312,5 +314,37 @@ fn a_key_that_changes_before_its_read_is_reported_is_invalidated_at_once() {
         assert_eq!(a.invalidations(), ">2 $10 invalidate *1 $1 a ");
     }
     a.channels.track_reported(TRACKER, None);
-    assert_eq!(a.invalidations(), FLUSH);
+    assert_eq!(a.invalidations(), ALL_KEYS);
+}
+
+#[test]
+fn changes_for_a_stalled_node_hold_no_writer_back() {
+    let [a, b] = unsynced_nodes();
+    b.start_tracking(&[]);
+    b.flush(&a);
+    (0..3).for_each(|_| _ = a.change(&"k".repeat(QUEUE_BYTES_MAX / 2)));
+    assert!(a.channels.is_full());
+    a.peer(|peer, _| peer.silent_ms = SILENCE_TIMEOUT_MS / 2);
+    assert!(!a.channels.is_full());
+    a.flush(&b);
+    assert_eq!(b.invalidations(), ALL_KEYS);
+}
+
+#[tokio::test]
+async fn a_failover_a_reset_and_a_departure_invalidate_all_keys_and_a_migration_none() {
+    let [me, a, b] = [1, 2, 3].map(|it| Member::new(it, Default::default()).0);
+    let (all, slots) = ([&me, &a, &b], SlotSet::from_iter([Slot::FIRST]));
+    let owned = |epoch, owner| decision(&slots, epoch, Some(owner), &[]);
+    me.configure(&all[..2], &owned(1, &a));
+    let node = TestNode { me: me.node.me(), channels: Arc::clone(&me.node.channels) };
+    node.start_tracking(&[]);
+    for (members, change, expected) in [
+        (&all[..], owned(2, &b), ""),
+        (&all, SlotsConfig { failover: Epoch(3), ..owned(3, &a) }, ALL_KEYS),
+        (&all, SlotsConfig { began: Epoch(4), ..owned(4, &b) }, ALL_KEYS),
+        (&[&me, &b], SlotsConfig { began: Epoch(4), ..owned(5, &b) }, ALL_KEYS),
+    ] {
+        me.configure(members, &change);
+        assert_eq!(node.invalidations(), expected);
+    }
 }

@@ -2,20 +2,21 @@
 //!
 //! A *tracker* is a client that has sent `CLIENT TRACKING ON`. Its node subscribes to the changes of its keyspace, or of its
 //! prefixes, and remembers what it reads. So the owners of keys keep no state, and a migration moves none. Whenever a change may have
-//! been missed, trackers get a *flush*: the invalidation of all keys.
+//! been missed, all keys are invalidated.
 
-mod inbox;
+mod pending;
+mod publish;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_commands::{ChannelKind, TrackingMode, TrackingOptions};
 use annulet_net::task;
 use annulet_store::DbKind;
 
-use self::inbox::{Inbox, Invalidation};
+use self::pending::{Invalidation, KeyBatch, PendingInvalidations};
+pub(crate) use self::publish::ChangedKey;
 use self::table::{ChangeHistory, InvalidationTable, key_hash};
 use super::batch::{RECORD_BYTES, SubscriptionDelta};
 use super::table::prefixes_of;
@@ -25,10 +26,12 @@ use crate::util::parse::number;
 
 /// The channel on which clients get invalidations in RESP2.
 pub(super) const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
-/// Bytes of one inbox, above which a flush replaces its keys.
-const INBOX_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Bytes that an inbox may have even when all inboxes together are at their limit.
-const INBOX_BYTES_MIN: usize = 1024;
+/// Bytes of one client's pending invalidations, above which all keys are invalidated instead.
+const PENDING_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Bytes that may be pending for a client even when those of all clients are at their limit.
+const PENDING_BYTES_MIN: usize = 1024;
+/// Bytes of an invalidation for another node, above which all keys are invalidated instead.
+const REDIRECT_BYTES_MAX: usize = 512 * 1024;
 /// Keys that are handled before the broker is unlocked for other threads.
 const KEYS_PER_LOCK_MAX: usize = 256;
 /// Keys that one call evicts from a table whose limits were lowered.
@@ -54,11 +57,13 @@ pub(super) struct TrackingState {
     subscriptions: BTreeMap<Arc<[u8]>, PrefixSubscription>,
     /// The approximate size of a snapshot of the subscriptions.
     pub(super) subscription_bytes: usize,
+    /// The changes for the next [broadcast](PubSubState::broadcast), by qualified prefix.
+    broadcast_queue: BTreeMap<Arc<[u8]>, Vec<BroadcastChange>>,
     table: InvalidationTable,
     history: ChangeHistory,
     limits: TrackingLimits,
-    /// The sum over all inboxes.
-    inbox_bytes: usize,
+    /// The memory of all pending invalidations.
+    pending_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -73,7 +78,7 @@ struct Tracker {
 #[derive(Debug)]
 struct Recipient {
     client: Arc<Client>,
-    inbox: Inbox,
+    pending: PendingInvalidations,
 }
 
 #[derive(Debug, Default)]
@@ -83,18 +88,31 @@ struct PrefixSubscription {
     broadcast: BTreeSet<u64>,
 }
 
+#[derive(Debug)]
+struct BroadcastChange {
+    message: Arc<Publication>,
+    /// The tracker with NOLOOP that has made the change.
+    skipped: Option<u64>,
+}
+
+impl BroadcastChange {
+    fn key(&self) -> &[u8] {
+        &self.message.channel[1..]
+    }
+}
+
 /// The limits of the memory for tracking.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TrackingLimits {
     /// Keys of the invalidation table; 0: no limit.
     pub(crate) keys_max: usize,
-    /// Bytes of the table. The inboxes may take half as many.
+    /// Bytes of the table. Pending invalidations may take half as many.
     pub(crate) bytes_max: usize,
 }
 
 impl Default for TrackingLimits {
     fn default() -> Self {
-        Self { keys_max: 0, bytes_max: INBOX_BYTES_MAX }
+        Self { keys_max: 0, bytes_max: PENDING_BYTES_MAX }
     }
 }
 
@@ -105,14 +123,6 @@ pub(crate) struct TrackingStats {
     pub(crate) items: u64,
     pub(crate) prefixes: u64,
     pub(crate) bytes: u64,
-}
-
-/// A change of a key on this node.
-pub(crate) struct ChangedKey<'a> {
-    pub(crate) keyspace: DbKind,
-    pub(crate) key: &'a [u8],
-    /// The id of the tracker that has made the change; 0 if none has.
-    pub(crate) writer: u64,
 }
 
 impl Tracker {
@@ -135,20 +145,20 @@ impl TrackingState {
     }
 
     fn add_recipient(&mut self, id: u64, client: &Arc<Client>) {
-        let new = || Recipient { client: Arc::clone(client), inbox: Inbox::default() };
+        let new =
+            || Recipient { client: Arc::clone(client), pending: PendingInvalidations::default() };
         self.recipients.entry(id).or_insert_with(new);
     }
 
-    /// Adds to the inbox of a client. Returns false if it is no recipient on this node.
+    /// Adds a pending invalidation for a client. Returns false if it is no recipient on this node.
     fn put(&mut self, id: u64, invalidation: Invalidation<'_>) -> bool {
-        let Some(Recipient { client, inbox }) = self.recipients.get_mut(&id) else { return false };
-        self.inbox_bytes -= inbox.bytes;
-        inbox.add(invalidation);
-        let free_bytes = (self.limits.bytes_max / 2).saturating_sub(self.inbox_bytes);
-        if inbox.bytes > free_bytes.clamp(INBOX_BYTES_MIN, INBOX_BYTES_MAX) {
-            inbox.replace_with_flush();
-        }
-        self.inbox_bytes += inbox.bytes;
+        let Some(Recipient { client, pending }) = self.recipients.get_mut(&id) else {
+            return false;
+        };
+        self.pending_bytes -= pending.bytes;
+        let free_bytes = (self.limits.bytes_max / 2).saturating_sub(self.pending_bytes);
+        pending.add(invalidation, free_bytes.clamp(PENDING_BYTES_MIN, PENDING_BYTES_MAX));
+        self.pending_bytes += pending.bytes;
         client.signal_invalidations();
         true
     }
@@ -177,54 +187,76 @@ impl PubSubState {
         self.tracking.has_trackers() || !self.subscribers.of(ChannelKind::Redirect).is_empty()
     }
 
-    /// Sends a flush to all such clients, because a change may have been missed.
-    pub(crate) fn flush_caches(&mut self) {
-        self.flush_trackers(&[]);
+    /// Invalidates all keys for every tracker and redirect target, because a change may have been missed.
+    pub(crate) fn invalidate_caches(&mut self) {
+        self.invalidate_keyspace(&[]);
         for id in self.subscribers.of(ChannelKind::Redirect).keys().filter_map(|it| number(it)) {
-            self.tracking.put(id, Invalidation::Flush);
+            self.tracking.put(id, Invalidation::All);
         }
     }
 
-    /// Sends a flush to the trackers of a keyspace, which is named by its byte, or else to all.
-    pub(super) fn flush_trackers(&mut self, keyspace: &[u8]) {
+    /// Invalidates all keys for the trackers of a keyspace, which is named by its byte, or else to all.
+    pub(super) fn invalidate_keyspace(&mut self, keyspace: &[u8]) {
         let trackers = self.tracking.trackers.iter();
         let trackers = trackers.filter(|(_, it)| [it.keyspace as u8].starts_with(keyspace));
         let ids: Vec<u64> = trackers.map(|(id, _)| *id).collect();
         if ids.len() == self.tracking.trackers.len() {
             self.tracking.clear_table();
         }
-        self.tracking.history.add_flush();
-        ids.into_iter().for_each(|id| self.notify(id, Invalidation::Flush));
+        self.tracking.history.add_gap();
+        ids.into_iter().for_each(|id| self.notify(id, Invalidation::All));
     }
 
-    /// Applies a message of the scope [`DeliveryScope::KeyChange`].
-    pub(super) fn apply_key_change(&mut self, Publication { channel, text, .. }: &Publication) {
-        let Some(key) = channel.get(1..).filter(|_| self.tracking.has_trackers()) else { return };
-        let writer = number(text).unwrap_or(0);
-        let is_ignored = self.tracking.trackers.get(&writer).is_some_and(|it| it.options.no_loop);
-        let ignored = is_ignored.then_some(writer);
-        self.tracking.history.add(channel, writer);
-        self.notify_readers(channel, ignored);
-        let listeners: Vec<_> = prefixes_of(&self.tracking.subscriptions, channel)
-            .flat_map(|(prefix, it)| it.broadcast.iter().map(|id| (*id, Arc::clone(prefix))))
-            .filter(|(id, _)| Some(*id) != ignored)
-            .collect();
-        for (id, prefix) in &listeners {
-            self.notify(*id, Invalidation::Broadcast { prefix, key });
+    /// Applies a message of the scope [`DeliveryScope::KeyChange`]. [`broadcast`](Self::broadcast) must follow before the unlock.
+    pub(super) fn apply_key_change(&mut self, message: &Arc<Publication>) {
+        let (key, writer) = (&message.channel, number(&message.text).unwrap_or(0));
+        if !self.tracking.has_trackers() {
+            return;
+        }
+        let TrackingState { trackers, history, subscriptions, broadcast_queue, .. } =
+            &mut self.tracking;
+        let skipped = trackers.get(&writer).filter(|it| it.options.no_loop).map(|_| writer);
+        history.add(key, writer);
+        for (prefix, _) in
+            prefixes_of(subscriptions, key).filter(|(_, it)| !it.broadcast.is_empty())
+        {
+            let change = BroadcastChange { message: Arc::clone(message), skipped };
+            broadcast_queue.entry(Arc::clone(prefix)).or_default().push(change);
+        }
+        self.notify_readers(key, skipped);
+    }
+
+    /// Sends the changes under each prefix to its trackers, as one message.
+    pub(super) fn broadcast(&mut self) {
+        for (prefix, mut changes) in std::mem::take(&mut self.tracking.broadcast_queue) {
+            changes.sort_unstable_by(|a, b| a.key().cmp(b.key()));
+            let all = KeyBatch::new(changes.iter().map(BroadcastChange::key));
+            let writers: BTreeSet<u64> = changes.iter().filter_map(|it| it.skipped).collect();
+            let ids = self.tracking.subscriptions.get(&prefix).map(|it| it.broadcast.clone());
+            for id in ids.unwrap_or_default() {
+                let of_others = changes.iter().filter(|it| it.skipped != Some(id));
+                let own = writers
+                    .contains(&id)
+                    .then(|| KeyBatch::new(of_others.map(BroadcastChange::key)));
+                let batch = own.as_ref().unwrap_or(&all);
+                if !batch.keys.is_empty() {
+                    self.notify(id, Invalidation::Broadcast(batch));
+                }
+            }
         }
     }
 
     /// Applies a message of the scope [`DeliveryScope::Redirect`].
     pub(super) fn apply_redirect(&mut self, Publication { channel, text, .. }: &Publication) {
-        let invalidation = text.get(1..).map_or(Invalidation::Flush, Invalidation::Key);
+        let invalidation = text.get(1..).map_or(Invalidation::All, Invalidation::Key);
         self.tracking.put(number(channel).unwrap_or(0), invalidation);
     }
 
     /// Invalidates a qualified key for its readers, and stops tracking it for them.
-    fn notify_readers(&mut self, key: &[u8], ignored: Option<u64>) {
+    fn notify_readers(&mut self, key: &[u8], skipped: Option<u64>) {
         for id in self.tracking.table.remove(key) {
             let mode = self.tracking.trackers.get(&id).map(|it| it.options.mode);
-            if Some(id) == ignored {
+            if Some(id) == skipped {
                 // A read behind this write in the pipeline may rely on the entry.
                 self.tracking.table.insert(key.to_vec(), id, |_| true);
             } else if mode != Some(TrackingMode::Broadcast) {
@@ -240,17 +272,22 @@ impl PubSubState {
         if self.tracking.put(target, invalidation) {
             return;
         }
-        let text = match invalidation {
-            Invalidation::Key(key) | Invalidation::Broadcast { key, .. } => {
-                qualified(keyspace, key)
+        let texts = match invalidation {
+            _ if invalidation.bytes() > REDIRECT_BYTES_MAX => vec![Vec::new()],
+            Invalidation::Key(key) => vec![qualified(keyspace, key)],
+            Invalidation::Broadcast(batch) => {
+                batch.keys.iter().map(|key| qualified(keyspace, key)).collect()
             }
-            Invalidation::Flush => Vec::new(),
+            Invalidation::All => vec![Vec::new()],
         };
-        let (audience, channel) = (DeliveryScope::Redirect, redirect_channel(target));
-        if self.queue_for_peers(&Arc::new(Publication { audience, channel, text })) == 0 {
+        let audience = DeliveryScope::Redirect;
+        let mut messages = texts.into_iter().map(|text| {
+            Arc::new(Publication { audience, channel: redirect_channel(target), text })
+        });
+        if !messages.all(|message| self.queue_for_peers(&message) > 0) {
             self.tracking.trackers.entry(id).and_modify(|it| it.is_redirect_broken = true);
-            if let Some(Recipient { client, inbox }) = self.tracking.recipients.get_mut(&id) {
-                inbox.broken_redirect = Some(target);
+            if let Some(Recipient { client, pending }) = self.tracking.recipients.get_mut(&id) {
+                pending.broken_redirect = Some(target);
                 client.signal_invalidations();
             }
         }
@@ -264,10 +301,10 @@ impl PubSubState {
         self.evict_while(|table| table.len() > keys_before || table.bytes() > bytes_before);
     }
 
-    /// Invalidates keys while the table is full and `goes_on` returns true.
-    fn evict_while(&mut self, goes_on: impl Fn(&InvalidationTable) -> bool) {
+    /// Invalidates keys while the table is full and `should_continue` returns true.
+    fn evict_while(&mut self, should_continue: impl Fn(&InvalidationTable) -> bool) {
         while self.tracking.is_table_full()
-            && goes_on(&self.tracking.table)
+            && should_continue(&self.tracking.table)
             && let Some(key) = self.tracking.table.next_victim()
         {
             self.notify_readers(&key, None);
@@ -308,14 +345,13 @@ impl PubSubState {
     }
 }
 
-/// For the node of a tracker.
 impl PubSubBroker {
     /// Makes a client of this node a recipient of invalidations, until [`remove_client`](Self::remove_client).
     pub(crate) fn add_recipient(&self, id: u64, client: &Arc<Client>) {
         self.state.lock().tracking.add_recipient(id, client);
     }
 
-    /// Starts, changes or with `None` stops tracking for a recipient. It may be told so after [`replicated`](Self::replicated).
+    /// Starts, changes or with `None` stops tracking for a recipient. The reply has to wait for [`replicated`](Self::replicated).
     pub(crate) fn set_tracking(
         &self,
         id: u64,
@@ -337,7 +373,7 @@ impl PubSubBroker {
     pub(crate) fn remove_client(&self, id: u64) {
         let mut state = self.state.lock();
         if let Some(recipient) = state.tracking.recipients.remove(&id) {
-            state.tracking.inbox_bytes -= recipient.inbox.bytes;
+            state.tracking.pending_bytes -= recipient.pending.bytes;
             state.set_tracker(id, None);
             self.update_flags(&state);
         }
@@ -371,12 +407,12 @@ impl PubSubBroker {
         self.state.lock().add_reader(id, key);
     }
 
-    /// Sends a flush to a tracker whose read is too large to be tracked.
-    pub(crate) fn flush_tracker(&self, id: u64) {
-        self.state.lock().notify(id, Invalidation::Flush);
+    /// Invalidates all keys for a tracker whose read is too large to be tracked.
+    pub(crate) fn invalidate_all_for(&self, id: u64) {
+        self.state.lock().notify(id, Invalidation::All);
     }
 
-    /// Says whether [`track_reported`](Self::track_reported) applies to a tracker's next request. No other request that reports its
+    /// Sets whether [`track_reported`](Self::track_reported) applies to a tracker's next request. No other request that reports its
     /// reads may be under way.
     pub(crate) fn expect_reads(&self, id: u64, is_tracked: bool) {
         let TrackingState { trackers, history, .. } = &mut self.state.lock().tracking;
@@ -385,45 +421,61 @@ impl PubSubBroker {
             .and_modify(|it| it.report_since = is_tracked.then_some(history.position));
     }
 
-    /// Tracks the keys that a request has read; `None`: they are too many. Those that may have changed since it began are invalidated
-    /// at once.
+    /// Tracks the keys in the report of a request; `None`: they are too many.
     pub(crate) fn track_reported(&self, id: u64, keys: Option<&[&[u8]]>) {
-        for chunk in keys.unwrap_or(&[&[]]).chunks(KEYS_PER_LOCK_MAX) {
+        let since = self.state.lock().tracking.trackers.get(&id).and_then(|it| it.report_since);
+        if let Some(since) = since {
+            self.track_since(id, since, keys);
+        }
+    }
+
+    /// Returns the present position for [`track_since`](Self::track_since).
+    pub(crate) fn history_position(&self) -> u64 {
+        self.state.lock().tracking.history.position
+    }
+
+    /// Tracks keys that were read after a position of the history; `None`: they are too many. Those that may have changed since then
+    /// are invalidated at once.
+    pub(crate) fn track_since(&self, id: u64, position: u64, keys: Option<&[&[u8]]>) {
+        let Some(keys) = keys else { return self.invalidate_all_for(id) };
+        for chunk in keys.chunks(KEYS_PER_LOCK_MAX) {
             let mut state = self.state.lock();
-            let Some(&Tracker { keyspace, report_since: Some(since), ref options, .. }) =
-                state.tracking.trackers.get(&id)
+            let Some(&Tracker { keyspace, ref options, .. }) = state.tracking.trackers.get(&id)
             else {
                 return;
             };
-            if keys.is_none() {
-                return state.notify(id, Invalidation::Flush);
-            }
-            let changed = state.tracking.history.since(since, options.no_loop.then_some(id));
+            let changed = state.tracking.history.since(position, options.no_loop.then_some(id));
+            let is_redirected = options.redirect.is_some();
             for key in chunk {
                 let name = qualified(keyspace, key);
-                match changed.as_ref().is_none_or(|it| it.binary_search(&key_hash(&name)).is_ok()) {
-                    true => state.notify(id, Invalidation::Key(key)),
-                    false => state.add_reader(id, name),
+                let has_changed =
+                    changed.as_ref().is_none_or(|it| it.binary_search(&key_hash(&name)).is_ok());
+                if has_changed {
+                    state.notify(id, Invalidation::Key(key));
+                }
+                // A client may see a redirected invalidation before the reply, and keep the value.
+                if !has_changed || is_redirected {
+                    state.add_reader(id, name);
                 }
             }
         }
     }
 
     /// Takes the pending invalidations of a client.
-    pub(crate) fn take_invalidations(&self, id: u64) -> Inbox {
+    pub(crate) fn take_invalidations(&self, id: u64) -> PendingInvalidations {
         let tracking = &mut self.state.lock().tracking;
-        let Some(Recipient { client, inbox }) = tracking.recipients.get_mut(&id) else {
-            return Inbox::default();
+        let Some(Recipient { client, pending }) = tracking.recipients.get_mut(&id) else {
+            return PendingInvalidations::default();
         };
         // Under the lock under which it is set, so that no signal is lost.
         client.clear_invalidations();
-        tracking.inbox_bytes -= inbox.bytes;
-        std::mem::take(inbox)
+        tracking.pending_bytes -= pending.bytes;
+        std::mem::take(pending)
     }
 
-    /// Sends a flush to all clients of this node that rely on invalidations.
-    pub(crate) fn flush_caches(&self) {
-        self.state.lock().flush_caches();
+    /// Invalidates all keys for all clients of this node that rely on invalidations.
+    pub(crate) fn invalidate_caches(&self) {
+        self.state.lock().invalidate_caches();
     }
 
     /// Sets the limits, and evicts some keys from a table that exceeds them.
@@ -442,54 +494,7 @@ impl PubSubBroker {
             keys: tracking.table.len() as u64,
             items: tracking.table.items as u64,
             prefixes: prefixes.count() as u64,
-            bytes: (tracking.table.bytes() + tracking.inbox_bytes) as u64,
+            bytes: (tracking.table.bytes() + tracking.pending_bytes) as u64,
         }
-    }
-}
-
-/// For the owner of keys.
-impl PubSubBroker {
-    /// Publishes changes of keys. Returns a number for [`arrived`](Self::arrived); 0 if no other node needs them.
-    ///
-    /// They do not wait for replicas or the disk: an invalidation that comes early only makes a client read again.
-    pub(crate) fn publish_changes<'k>(&self, changes: impl Iterator<Item = ChangedKey<'k>>) -> u64 {
-        let mut last_key = None;
-        let changes =
-            changes.filter(|it| last_key.replace((it.key, it.writer)) != Some((it.key, it.writer)));
-        self.publish_invalidations(changes.map(|ChangedKey { keyspace, key, writer }| {
-            Publication {
-                audience: DeliveryScope::KeyChange,
-                channel: qualified(keyspace, key),
-                text: if writer == 0 { Vec::new() } else { writer.to_string().into_bytes() },
-            }
-        }))
-    }
-
-    /// Publishes that a database was flushed. Returns a number like [`publish_changes`](Self::publish_changes).
-    pub(crate) fn publish_flush(&self, keyspace: DbKind) -> u64 {
-        let (audience, channel) = (DeliveryScope::Flush, qualified(keyspace, b""));
-        self.publish_invalidations(std::iter::once(Publication {
-            audience,
-            channel,
-            text: Vec::new(),
-        }))
-    }
-
-    fn publish_invalidations(&self, messages: impl Iterator<Item = Publication>) -> u64 {
-        let (mut messages, mut last) = (messages.peekable(), 0);
-        while self.has_trackers() && messages.peek().is_some() {
-            // One lock for many keys, so that a tracker in broadcast mode gets those of a command together.
-            let mut state = self.state.lock();
-            for message in messages.by_ref().take(KEYS_PER_LOCK_MAX) {
-                last = last.max(self.publish_locked(&mut state, message).number);
-            }
-            self.last_invalidation.fetch_max(last, SeqCst);
-        }
-        last
-    }
-
-    /// Returns the highest number that [`publish_changes`](Self::publish_changes) has returned.
-    pub(crate) fn last_invalidation(&self) -> u64 {
-        self.last_invalidation.load(SeqCst)
     }
 }

@@ -85,6 +85,11 @@ impl ReadKeys {
         }
     }
 
+    /// Returns the approximate memory of the keys.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.min(READ_KEYS_BYTES_MAX)
+    }
+
     /// Returns the keys; `None` if they are too many.
     pub(crate) fn get(&self) -> Option<Vec<&[u8]>> {
         (self.bytes <= READ_KEYS_BYTES_MAX).then(|| self.keys.iter().map(|key| &**key).collect())

@@ -268,7 +268,7 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
     let RequestHead { spec, db, version } = head_of("BLPOP");
     let (_guard, cancellation) = Cancellation::new();
     let request = BlockedRequest {
-        tracker: 0,
+        tracker_id: 0,
         spec,
         db,
         version,

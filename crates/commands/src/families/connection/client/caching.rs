@@ -28,7 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let reason = match (&cx.session.tracking, args.at(2).to_ascii_lowercase().as_slice()) {
         (Some(options), word) if options.mode.accepts_caching(word) => {
-            cx.session.follows_caching = true;
+            cx.session.has_caching_flag = true;
             reply.ok();
             return Ok(());
         }

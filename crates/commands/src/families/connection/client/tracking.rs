@@ -27,7 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
     run: Run::Session(run),
 };
 
-/// Most prefixes of one connection, and their most bytes together. Every node stores them.
+/// Most prefixes of one connection, and their total length in bytes. Every node stores them.
 const PREFIXES_MAX: usize = 1024;
 const PREFIX_BYTES_MAX: usize = 64 * 1024;
 
@@ -58,7 +58,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         }
     }
     if !on_or_off(args.at(2))? {
-        (cx.session.tracking, cx.session.follows_caching) = (None, false);
+        (cx.session.tracking, cx.session.has_caching_flag) = (None, false);
         reply.ok();
         return Ok(());
     }

@@ -25,9 +25,9 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
         ("on", options.is_some()),
         ("bcast", is(TrackingMode::Broadcast)),
         ("optin", is(TrackingMode::OptIn)),
-        ("caching-yes", is(TrackingMode::OptIn) && cx.session.follows_caching),
+        ("caching-yes", is(TrackingMode::OptIn) && cx.session.has_caching_flag),
         ("optout", is(TrackingMode::OptOut)),
-        ("caching-no", is(TrackingMode::OptOut) && cx.session.follows_caching),
+        ("caching-no", is(TrackingMode::OptOut) && cx.session.has_caching_flag),
         ("noloop", options.is_some_and(|it| it.no_loop)),
         ("broken_redirect", cx.server.is_redirect_broken(cx.session.id)),
     ];

@@ -98,7 +98,7 @@ impl ChangeHistory {
     }
 
     /// Notes that any key may have changed.
-    pub(super) fn add_flush(&mut self) {
+    pub(super) fn add_gap(&mut self) {
         self.changes.clear();
         self.position += 1;
     }
