@@ -22,14 +22,14 @@ struct Bucket {
 /// An unused bucket; no name has length 0.
 const VACANT: Bucket = Bucket { head: 0, length: 0, is_exact: false, row: 0 };
 
-/// Returns the number of buckets for these names: at least three quarters of them stay vacant.
+/// Returns the number of buckets for these names: at least half of them stay vacant.
 pub const fn buckets(names: &[&str]) -> usize {
     let (mut listed, mut row) = (0, 0);
     while row < names.len() {
         listed += !is_subcommand(names[row]) as usize;
         row += 1;
     }
-    (4 * listed).next_power_of_two()
+    (2 * listed).next_power_of_two()
 }
 
 /// Returns whether this is the name of a subcommand: `client|list`.

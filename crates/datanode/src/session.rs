@@ -532,10 +532,14 @@ impl Connection {
         if !Arc::ptr_eq(&record.user, &session.user) {
             record.user = Arc::clone(&session.user);
         }
-        if record.name != session.name {
+        // Most names are empty, which spares the call of memcmp.
+        let differs = |a: &[u8], b: &[u8]| (!a.is_empty() || !b.is_empty()) && a != b;
+        if differs(&record.name, &session.name) {
             record.name.clone_from(&session.name);
         }
-        if record.lib_name != session.lib_name || record.lib_version != session.lib_version {
+        if differs(&record.lib_name, &session.lib_name)
+            || differs(&record.lib_version, &session.lib_version)
+        {
             record.lib_name.clone_from(&session.lib_name);
             record.lib_version.clone_from(&session.lib_version);
         }

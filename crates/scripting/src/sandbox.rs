@@ -82,7 +82,7 @@ fn caught(lua: &Lua, state: &EngineState, error: Value) -> mlua::Result<Value> {
 /// Stops a function that has changed the variables of its library, so that the host rolls it back.
 fn abort_on_mutation(args: &Arguments<'_>) -> mlua::Result<()> {
     let reason = format!(
-        "The function was rolled back: it changes a top-level variable of its library, or a table or closure in one, or can reach a gmatch iterator there. Those are reset before each call. Keep state in keys; if the reset does no harm, add the comment '{STATELESS_COMMENT}'"
+        "The function was rolled back: it changes a top-level variable of its library, or a table or closure in one, or can reach a gmatch iterator there. Those are reset before each call. Keep state in keys; if the reset does no harm, add the line '{STATELESS_COMMENT}'"
     );
     Err(interrupt::stop_at_limit(args.lua(), &reason))
 }

@@ -133,7 +133,9 @@ impl Script {
         Self {
             text: code.into(),
             function: Some("".into()),
-            checks_upvalues: memchr::memmem::find(code, STATELESS_COMMENT.as_bytes()).is_none(),
+            checks_upvalues: !code
+                .split(|byte| *byte == b'\n')
+                .any(|line| line.trim_ascii() == STATELESS_COMMENT.as_bytes()),
             body_start,
             sha1: Sha1::of(code),
             flags: ScriptFlags::default(),

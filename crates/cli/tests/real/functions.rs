@@ -104,7 +104,7 @@ fn each_call_begins_with_a_fresh_library_and_what_cannot_work_is_refused() {
     load(
         &mut client,
         "f",
-        "-- annulet: stateless\ncalls = calls + 1 redis.call('INCR', keys[1]) for i = 1, args[1] do end return calls",
+        "\n-- annulet: stateless\ncalls = calls + 1 redis.call('INCR', keys[1]) for i = 1, args[1] do end return calls",
     );
     for rounds in ["1", "1", "3e6", "1"] {
         assert_eq!(client.call(&["FCALL", "f", "1", "k", rounds]).integer(), 1);

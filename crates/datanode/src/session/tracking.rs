@@ -167,7 +167,9 @@ impl Connection {
     /// Returns whether [`take_invalidations`](Self::take_invalidations) has work.
     #[inline]
     pub(super) fn has_invalidations(&self) -> bool {
-        self.record.has_invalidations() && self.has_room_for_replies()
+        // Replies that pile up behind a missing one must not hold them back.
+        self.record.has_invalidations()
+            && (self.has_room_for_replies() || self.socket.unsent_bytes() == 0)
     }
 
     /// Appends the pending invalidations to the replies.

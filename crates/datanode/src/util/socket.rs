@@ -174,7 +174,6 @@ impl Socket {
     }
 
     /// Takes the worker's buffers where this connection has none of its own.
-    #[inline(always)]
     pub(crate) fn borrow_from(&mut self, pool: &mut BufferPool) {
         if self.input.capacity() == 0 {
             self.input = std::mem::take(&mut pool.input);
@@ -185,7 +184,6 @@ impl Socket {
     }
 
     /// Returns the buffers to the worker; unfinished data moves to buffers of the connection.
-    #[inline(always)]
     pub(crate) fn return_to(&mut self, pool: &mut BufferPool) {
         if self.input.is_empty() {
             give_back(&mut self.input, &mut pool.input);
@@ -194,7 +192,9 @@ impl Socket {
             give_back(&mut self.input, &mut pool.input);
             self.input = rest;
         }
-        self.move_to_backlog();
+        if !self.output.is_empty() || !self.attached.is_empty() {
+            self.move_to_backlog();
+        }
         give_back(&mut self.output, &mut pool.output);
     }
 
@@ -381,8 +381,8 @@ fn rest_of(buffer: &mut BytesMut) -> BytesMut {
 
 #[inline(always)]
 fn give_back(buffer: &mut BytesMut, lent: &mut BytesMut) {
-    if lent.capacity() == 0 && buffer.capacity() <= LENT_BUFFER_BYTES_MAX {
-        *lent = std::mem::take(buffer);
+    if lent.capacity() == 0 && (1..=LENT_BUFFER_BYTES_MAX).contains(&buffer.capacity()) {
+        std::mem::swap(lent, buffer);
     } else {
         *buffer = BytesMut::new();
     }

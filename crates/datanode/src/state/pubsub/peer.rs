@@ -79,9 +79,11 @@ pub(crate) struct PubSubPeer {
     speculative_bytes: usize,
     /// Whether changes of keys may be among the queued messages.
     has_key_changes: bool,
-    /// The number and the time of the last message for known subscribers.
+    /// The number of the last message for known subscribers.
     last_wanted: u64,
-    last_wanted_ms: u64,
+    /// The number and the time of the last of them that is no invalidation. Only the loss of those closes subscribers.
+    last_published: u64,
+    last_published_ms: u64,
     /// Messages for known subscribers in the batch in progress.
     wanted_in_flight: u64,
     /// The number up to which messages are acknowledged.
@@ -160,7 +162,13 @@ impl PubSubPeer {
         self.has_key_changes |= message.audience == DeliveryScope::KeyChange;
         let envelope = OutboundPublication { message, unwanted_at: None };
         self.wanted_bytes += envelope.bytes();
-        (self.last_wanted, self.last_wanted_ms) = (number, now_ms);
+        self.last_wanted = number;
+        if !matches!(
+            envelope.message.audience.kind(),
+            ChannelKind::Tracking | ChannelKind::Redirect
+        ) {
+            (self.last_published, self.last_published_ms) = (number, now_ms);
+        }
         self.messages.push_back(QueuedMessage { number, envelope });
         self.wake.notify_one();
         receivers
@@ -351,11 +359,12 @@ impl PubSubPeer {
     /// Takes the next batch out of the queues, if there is anything to send. The one before must be acknowledged, and
     /// `sequence` above the numbers of all messages so far.
     pub(crate) fn next_batch(&mut self, sequence: u64, now_ms: u64) -> Option<MessageBatch> {
-        let is_recent = self.expects_more && now_ms < self.last_wanted_ms + IDLE_MS;
+        let is_recent = self.expects_more && now_ms < self.last_published_ms + IDLE_MS;
+        let is_queued = self.messages.front().is_some_and(|it| it.number <= self.last_published);
         let mut batch = MessageBatch {
             session: self.session,
             sequence,
-            is_publishing: self.wanted_bytes > 0 || is_recent,
+            is_publishing: is_queued || is_recent,
             has_lost: std::mem::take(&mut self.has_lost),
             skipped_at: self.skipped_at.take(),
             ..MessageBatch::default()

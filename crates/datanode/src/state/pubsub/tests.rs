@@ -348,3 +348,15 @@ async fn a_failover_a_reset_and_a_departure_invalidate_all_keys_and_a_migration_
         assert_eq!(node.invalidations(), expected);
     }
 }
+
+#[test]
+fn a_node_that_dies_while_sending_invalidations_closes_no_subscriber() {
+    let [a, b] = unsynced_nodes();
+    let mailbox = b.subscribe();
+    b.start_tracking(&[]);
+    b.flush(&a);
+    assert!(a.change("key"));
+    a.send(&b, 0);
+    b.channels.set_members(&b.me, &[&b.me]);
+    assert!(mailbox.is_open());
+}

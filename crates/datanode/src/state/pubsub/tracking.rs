@@ -239,7 +239,7 @@ impl PubSubState {
                     .contains(&id)
                     .then(|| KeyBatch::new(of_others.map(BroadcastChange::key)));
                 let batch = own.as_ref().unwrap_or(&all);
-                if !batch.keys.is_empty() {
+                if !batch.keys.as_args().is_empty() {
                     self.notify(id, Invalidation::Broadcast(batch));
                 }
             }
@@ -276,7 +276,7 @@ impl PubSubState {
             _ if invalidation.bytes() > REDIRECT_BYTES_MAX => vec![Vec::new()],
             Invalidation::Key(key) => vec![qualified(keyspace, key)],
             Invalidation::Broadcast(batch) => {
-                batch.keys.iter().map(|key| qualified(keyspace, key)).collect()
+                batch.keys.as_args().iter().map(|key| qualified(keyspace, key)).collect()
             }
             Invalidation::All => vec![Vec::new()],
         };

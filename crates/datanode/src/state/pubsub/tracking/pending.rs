@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use annulet_resp::{Reply, Version};
+use annulet_resp::{OwnedArgs, Reply, Version, write_request};
+use bytes::BytesMut;
 
 use super::INVALIDATE_CHANNEL;
 
@@ -23,8 +24,9 @@ pub(super) enum Invalidation<'a> {
 /// The keys of one message in broadcast mode. All trackers of a prefix share it.
 #[derive(Debug)]
 pub(super) struct KeyBatch {
-    pub(super) keys: Vec<Box<[u8]>>,
-    bytes: usize,
+    pub(super) keys: OwnedArgs,
+    /// The array of the keys, which is the same in both protocol versions.
+    encoded: BytesMut,
 }
 
 /// The pending invalidations of one client.
@@ -42,10 +44,10 @@ pub(crate) struct PendingInvalidations {
 impl KeyBatch {
     /// Collects sorted keys, each once.
     pub(super) fn new<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Arc<Self> {
-        let mut keys: Vec<Box<[u8]>> = keys.map(Box::from).collect();
-        keys.dedup();
-        let bytes = keys.iter().map(|key| KEY_OVERHEAD_BYTES + key.len()).sum();
-        Arc::new(Self { keys, bytes })
+        let (mut last, mut encoded) = (None, BytesMut::new());
+        let keys: OwnedArgs = keys.filter(|key| last.replace(*key) != Some(key)).collect();
+        write_request(&mut encoded, keys.as_args().iter());
+        Arc::new(Self { keys, encoded })
     }
 }
 
@@ -54,7 +56,9 @@ impl Invalidation<'_> {
     pub(super) fn bytes(self) -> usize {
         match self {
             Self::Key(key) => KEY_OVERHEAD_BYTES + key.len(),
-            Self::Broadcast(batch) => batch.bytes,
+            Self::Broadcast(batch) => {
+                KEY_OVERHEAD_BYTES + batch.keys.memory_bytes() + batch.encoded.len()
+            }
             Self::All => 0,
         }
     }
@@ -96,10 +100,9 @@ impl PendingInvalidations {
             reply.array(1);
             reply.bulk(key);
         }
-        for keys in self.batches.iter().map(|batch| &batch.keys) {
+        for batch in &self.batches {
             begin(reply);
-            reply.array(keys.len());
-            keys.iter().for_each(|key| reply.bulk(key));
+            reply.raw(&batch.encoded);
         }
         if self.has_all {
             begin(reply);
