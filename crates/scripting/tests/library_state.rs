@@ -78,8 +78,8 @@ fn a_call_that_changes_its_library_is_rolled_back_unless_the_library_accepts_the
     ] {
         let (reply, has_rolled_back) = call(body);
         assert!(reply.contains("top-level variable") && has_rolled_back, "{body}: {reply}");
-assert!(call(&format!("-- not -- annulet: stateless\n{body}")).1, "{body}");
-        assert!(!call(&format!("-- annulet: stateless\n{body}")).1, "{body}");
+        assert!(call(&format!("\n-- not -- annulet: stateless\n{body}")).1, "{body}");
+        assert!(!call(&format!("\n-- annulet: stateless\n{body}")).1, "{body}");
     }
 }
 
