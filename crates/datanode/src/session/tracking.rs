@@ -75,7 +75,8 @@ impl Connection {
         {
             return BatchFlow::Hold;
         }
-        if let Some(read) = deferred {
+        // A read without keys has nothing to track, and would not count towards the limit.
+        if let Some(read) = deferred.filter(|it| it.keys.bytes() > 0) {
             let (last_missing, all) = (
                 self.shared.replies.borrow().last_missing(),
                 self.deferred_reads.get_or_insert_default(),
