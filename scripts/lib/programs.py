@@ -58,7 +58,7 @@ def server(name):
             link.symlink_to(installed("redis-check-rdb", "redis-tools"))
         return link
     if shutil.which("micromamba"):
-        return _downloaded(PACKAGES[name], _from_conda_forge) / "bin" / f"{name}-server"
+        return downloaded(PACKAGES[name], _from_conda_forge) / "bin" / f"{name}-server"
     if path := shutil.which(f"{name}-server"):
         return path
     raise Unavailable(f"{name}-server {VERSIONS[name]} is missing: put it on the PATH, or install micromamba,"
@@ -78,14 +78,24 @@ def haproxy():
     """The command that starts HAProxy: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
     if path := shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy"):
         return [path]
-    folder = _downloaded("haproxy", _from_debian)
+    folder = downloaded("haproxy", _from_debian)
     libraries = os.pathsep.join(map(str, folder.glob("**/lib/*-linux-gnu")))
     return ["env", f"LD_LIBRARY_PATH={libraries}", folder / "usr" / "sbin" / "haproxy"]
 
 
 def etcd():
     """The path of etcd: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
-    return shutil.which("etcd") or _downloaded("etcd-server", _from_debian) / "usr" / "bin" / "etcd"
+    return shutil.which("etcd") or downloaded("etcd-server", _from_debian) / "usr" / "bin" / "etcd"
+
+
+def from_conda_forge(program, package):
+    """The path of a program: the installed one, or that of a package of conda-forge. Raises `Unavailable` without one."""
+    if path := shutil.which(program):
+        return path
+    if not shutil.which("micromamba"):
+        raise Unavailable(f"{program} is missing: put it on the PATH, or install micromamba,"
+                          " which gets it from conda-forge (https://mamba.readthedocs.io)")
+    return downloaded(package, _from_conda_forge) / "bin" / program
 
 
 def commit():
@@ -95,7 +105,7 @@ def commit():
     return None
 
 
-def _downloaded(package, download):
+def downloaded(package, download):
     """The folder of a package, which `download(package, folder)` fills the first time."""
     folder, partial = DOWNLOADS / package, DOWNLOADS / f"{package}.part"
     if not folder.exists():
