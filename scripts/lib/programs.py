@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import sys
+import tempfile
 
 from . import ROOT, TARGET, Failed, Unavailable
 from .processes import run
@@ -17,6 +18,8 @@ DOWNLOADS = TARGET / "peers"
 PACKAGES = {"valkey": "valkey-server=9.1.0", "redis": "redis-server=8.8.0"}
 # The versions whose replies the checks know.
 VERSIONS = {"valkey": "9", "redis": "8", "redis7": "7.0"}
+# The commit that this one has to work beside (docs/decisions/0067). Each release moves it to its own tag.
+PREVIOUS_RELEASE = "243f5b58"
 
 
 def add_annulet_option(parser):
@@ -29,6 +32,23 @@ def annulet(path):
     if path and not os.access(path, os.X_OK):
         raise Failed(f"{path} is not a program; build annulet with: cargo build --release")
     return os.path.abspath(path) if path else build("annulet")
+
+
+def add_previous_option(parser):
+    parser.add_argument("--previous", metavar="PATH", help=f"the binary to upgrade from (default: {PREVIOUS_RELEASE} is built once)")
+
+
+def previous_release(path):
+    """The absolute path of the binary that the option --previous names; without one, of a build of `PREVIOUS_RELEASE`."""
+    binary = DOWNLOADS / f"annulet-{PREVIOUS_RELEASE}" / "bin" / "annulet"
+    if not path and not binary.exists():
+        print(f"building annulet {PREVIOUS_RELEASE} (it takes some minutes)", file=sys.stderr)
+        with tempfile.TemporaryDirectory() as sources:
+            run(["git", "archive", "--output", f"{sources}/sources.tar", PREVIOUS_RELEASE], cwd=ROOT)
+            run(["tar", "--extract", "--file", "sources.tar"], cwd=sources)
+            run(["cargo", "install", "--locked", "--path", "crates/cli", "--target-dir", "target", "--root", binary.parents[1]],
+                timeout_s=None, cwd=sources)
+    return annulet(path or binary)
 
 
 @functools.cache

@@ -15,9 +15,7 @@ use crate::timeline::TimelineHistory;
 
 pub use disk_report::{CopyVersion, DiskReport};
 pub use spill_stats::SpillStats;
-
-/// Version of these messages and of the frames between nodes; a node that speaks another one is refused.
-pub const PROTOCOL_VERSION: u32 = 18;
+pub use version::{PROTOCOL_VERSION, RELEASE, incompatibility_reason};
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;
@@ -73,7 +71,7 @@ pub struct Registration {
     pub domain: FailureDomain,
     /// Process id, for people.
     pub pid: u32,
-    /// Software version, for people.
+    /// [`RELEASE`] of the node.
     pub release: String,
     /// Seed of the key hash in that cluster, so that a NameNode that has lost its store can continue.
     #[serde(default)]
@@ -481,7 +479,8 @@ pub enum Refusal {
     DataLoss,
     /// The node has not proved to know the cluster secret.
     NoProof,
-    /// The registration is not valid, for example an empty address or a weight of 0.
+    /// The registration is not valid, for example an empty address or a weight of 0. Also stands for the codes of later releases.
+    #[serde(other)]
     Invalid,
 }
 
@@ -577,6 +576,7 @@ impl std::error::Error for MalformedMessage {}
 
 mod disk_report;
 mod spill_stats;
+mod version;
 mod wire;
 
 /// Returns the member with this id, whatever its incarnation.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_cluster::message::{Registration, ToNameNode};
+use annulet_cluster::message::{Registration, ToNameNode, incompatibility_reason};
 use annulet_resp::{Args, Error, Version, parse_integer};
 use annulet_ring::NodeId;
 
@@ -52,8 +52,8 @@ pub(crate) enum Command {
     Commands,
     /// `QUIT`.
     Quit,
-    /// `REGISTER json`: the connection becomes a control link.
-    Register(Box<Registration>),
+    /// `REGISTER json`: the connection becomes a control link. An error says why the node's release is incompatible.
+    Register(Result<Box<Registration>, String>),
 }
 
 /// The user `default` with the cluster secret, or a user of the DataNodes who may watch the topology.
@@ -288,8 +288,11 @@ fn parse_register(args: Args<'_>) -> Result<Command, Error> {
     if args.len() != 2 {
         return Err(Error::WrongArity { command: "register" });
     }
+    if let Some(reason) = incompatibility_reason(args.at(1)) {
+        return Ok(Command::Register(Err(reason)));
+    }
     match ToNameNode::decode(b"REGISTER", args.at(1)) {
-        Ok(ToNameNode::Register(registration)) => Ok(Command::Register(Box::new(registration))),
+        Ok(ToNameNode::Register(registration)) => Ok(Command::Register(Ok(Box::new(registration)))),
         Ok(_) => Err(Error::Syntax),
         Err(error) => Err(Error::Other(format!("ERR {error}"))),
     }

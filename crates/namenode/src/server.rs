@@ -284,7 +284,7 @@ async fn lead_when_elected(
         let reason = tokio::select! {
             () = election.lost(lease) => "its key in etcd is gone, or its lease was not renewed in time".to_owned(),
             result = lead => match result {
-                Err(StartError::Store(error @ (StoreError::EtcdCorrupt { .. } | StoreError::EtcdFormat { .. } | StoreError::EpochConflict(_)))) => return error,
+                Err(StartError::Store(error @ (StoreError::EtcdCorrupt { .. } | StoreError::UnknownFormat { .. } | StoreError::EpochConflict(_)))) => return error,
                 Err(error) => error.to_string(),
                 Ok(()) => "its event loop has ended".to_owned(),
             },

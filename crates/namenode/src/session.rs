@@ -371,7 +371,11 @@ impl Session {
                 self.reply().ok();
                 return SessionAction::Close;
             }
-            Command::Register(registration) => return self.register(registration),
+            Command::Register(Ok(registration)) => return self.register(registration),
+            Command::Register(Err(reason)) => {
+                self.log_refusal(&reason);
+                return self.refuse_node(Refusal::OtherProtocol, reason);
+            }
         }
         SessionAction::Continue
     }
@@ -399,12 +403,15 @@ impl Session {
             Ok(()) => SessionAction::ControlLink(registration),
             Err(reason) => {
                 self.log_refusal(&format!("{}: {reason}", registration.node));
-                let refused = ToNode::Refused { refusal: Refusal::NoProof, reason };
-                let (verb, body) = refused.encode();
-                self.writer.queue([verb.as_bytes(), body.as_bytes()]);
-                SessionAction::Close
+                self.refuse_node(Refusal::NoProof, reason)
             }
         }
+    }
+
+    fn refuse_node(&mut self, refusal: Refusal, reason: String) -> SessionAction {
+        let (verb, body) = ToNode::Refused { refusal, reason }.encode();
+        self.writer.queue([verb.as_bytes(), body.as_bytes()]);
+        SessionAction::Close
     }
 
     /// Returns whether the client has the cluster secret, needs none, or is a user who may watch.

@@ -12,6 +12,11 @@ pub(crate) use self::etcd::{EtcdStore, EtcdStoreOptions};
 pub use self::redb::RedbStore;
 use crate::etcd::EtcdError;
 
+/// Version of the stored state, in the file and in etcd.
+const FORMAT: u32 = 1;
+// The format also stands for the cluster's protocol: that keeps a NameNode from leading nodes that it would all refuse.
+const _: () = assert!(FORMAT == 1 && annulet_cluster::message::PROTOCOL_VERSION == 18);
+
 /// Why the store cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -56,15 +61,15 @@ pub enum StoreError {
         /// What is wrong with the keys.
         reason: String,
     },
-    /// Another release has written the state in etcd.
+    /// An incompatible release has written the store.
     #[error(
-        "the state in etcd has format {found} and this release reads {supported}; run the same release on all NameNodes"
+        "{location} has format {found}, and this release reads format {FORMAT}; run the release that wrote it"
     )]
-    EtcdFormat {
-        /// The format in etcd.
+    UnknownFormat {
+        /// The file, or "the state in etcd".
+        location: String,
+        /// The format of the store.
         found: u64,
-        /// The format of this release.
-        supported: u32,
     },
     /// The keys in etcd were created by a NameNode with another cluster secret.
     #[error(

@@ -127,9 +127,7 @@ async fn a_control_link_that_carries_nonsense_is_closed() {
         "PONG",
         "a bad registration leaves the connection as it is"
     );
-    let registration = r#"{"protocol":99,"cluster_id":null,"node":{"id":"a","inc":"00000000000000000000000000000001"},
-        "addresses":{"client":"h:1","cluster":"h:2","peer":"h:3","drain":"h:4"},"weight":1,"pid":1,"release":"x",
-        "epoch_max":0,"generation_max":0,"version":0}"#;
+    let registration = r#"{"protocol":99,"release":"9.0.0","node":["of another shape"]}"#;
     let refused = client.call(&["REGISTER", registration]).await;
     assert_eq!(refused.items()[0].text(), "REFUSED");
     assert_eq!(refused.items()[1].json()["refusal"], "other_protocol");

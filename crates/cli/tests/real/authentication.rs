@@ -183,7 +183,7 @@ fn a_node_of_another_protocol_version_or_cluster_is_refused_with_the_reason_on_b
         .expect("a registration")
     };
     for (registration, why) in [
-        (registration(PROTOCOL_VERSION + 1, None), "the same release on both"),
+        (registration(PROTOCOL_VERSION + 1, None), "incompatible release: the node runs test"),
         (registration(PROTOCOL_VERSION, Some("another")), "the node belongs to cluster another"),
     ] {
         let (verb, body) = ToNameNode::Register(registration).encode();

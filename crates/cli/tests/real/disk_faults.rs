@@ -84,7 +84,7 @@ fn damage_stops_the_start_and_a_torn_tail_is_cut() {
 }
 
 #[test]
-fn a_directory_in_use_of_another_cluster_or_outdated_stops_the_start() {
+fn a_directory_in_use_of_another_cluster_or_format_or_outdated_stops_the_start() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
     let (port, other_port) = (cluster.ports()[0], cluster.next_port());
     let [foreign, older, empty] =
@@ -96,6 +96,9 @@ fn a_directory_in_use_of_another_cluster_or_outdated_stops_the_start() {
         &foreign,
         &["data directory belongs to cluster", "foreign"],
     );
+    std::fs::write(foreign.join("identity"), "annulet data directory, format 99\n")
+        .expect("written");
+    assert_refused(&cluster, other_port, &foreign, &["has format 99", "the release that wrote it"]);
     assert_eq!(Client::connect(port).call(&["SET", "k", "old"]), Value::ok());
     let mut second = cluster.start_process(other_port, &["--data-dir", &format!("node-{port}")]);
     assert!(

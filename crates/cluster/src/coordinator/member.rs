@@ -16,6 +16,8 @@ pub(super) struct Member {
     /// Whether the node stays a member without slots after a drain.
     pub(super) stay: bool,
     pub(super) link: Option<LinkId>,
+    /// The release that the node runs; empty until it has registered with this NameNode.
+    pub(super) release: String,
     /// When the node last registered or sent a heartbeat; `None` if never since this NameNode started.
     pub(super) heard_ms: Option<u64>,
     /// When the node last answered a probe of a health check.
@@ -55,6 +57,7 @@ impl Member {
             info: stored.info,
             stay: stored.stay,
             link: None,
+            release: String::new(),
             heard_ms: None,
             answered_ms: None,
             // Treated as busy until its first heartbeat, so that a restart of the NameNode does not disturb its

@@ -10,7 +10,7 @@ use super::{
     Coordinator, Decision, DepartedNode, Effect, HealthCheck, LinkId, MEMBERS_MAX, Member,
     ProbeOutcome, StoredMember, WEIGHT_MAX,
 };
-use crate::message::{MemberInfo, MemberState, PROTOCOL_VERSION, Refusal, Registration, ToNode};
+use crate::message::{MemberInfo, MemberState, Refusal, Registration, ToNode};
 
 /// Higher epochs in a registration are not valid: there would be too few left above them.
 const EPOCH_REPORTED_MAX: u64 = 1 << 62;
@@ -34,15 +34,13 @@ impl IdTakeover {
 
 impl Coordinator {
     pub(super) fn register(&mut self, now_ms: u64, link: LinkId, registration: Registration) {
-        if registration.protocol == PROTOCOL_VERSION {
-            self.adopt_cluster(&registration);
-            if self.lacks_topology(&registration) {
-                self.log_info(format!(
+        self.adopt_cluster(&registration);
+        if self.lacks_topology(&registration) {
+            self.log_info(format!(
                     "{}: waits for another node of its cluster, since its data directory has no topology; if there is none, empty that directory",
                     registration.node
                 ));
-                return self.then(Effect::CloseLink(link));
-            }
+            return self.then(Effect::CloseLink(link));
         }
         if let Some((refusal, reason)) = self.rejection_reason(now_ms, &registration) {
             return self.refuse(link, &registration.node, refusal, reason);
@@ -91,14 +89,7 @@ impl Coordinator {
         now_ms: u64,
         registration: &Registration,
     ) -> Option<(Refusal, String)> {
-        let Registration { protocol, cluster_id, addresses, weight, generation_max, .. } =
-            registration;
-        if *protocol != PROTOCOL_VERSION {
-            let reason = format!(
-                "the node speaks version {protocol} of the control protocol and this NameNode version {PROTOCOL_VERSION}; run the same release on both"
-            );
-            return Some((Refusal::OtherProtocol, reason));
-        }
+        let Registration { cluster_id, addresses, weight, generation_max, .. } = registration;
         if let Some(theirs) =
             cluster_id.as_ref().filter(|&theirs| *theirs != self.identity.cluster_id)
         {
@@ -225,6 +216,7 @@ impl Coordinator {
         self.recovery.obeyed |= !self.is_store_stale();
         let Some(member) = self.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);
+        member.release.clone_from(&registration.release);
         member.acknowledged = 0;
         member.health_check = None;
         member.absence_noted = false;

@@ -110,6 +110,9 @@ pub struct NodeRow {
     pub weight: u32,
     /// The node's process id.
     pub pid: u32,
+    /// The release that the node runs, as in `0.1.0`; empty until it has registered with this NameNode.
+    #[serde(default)]
+    pub release: String,
     /// The node's addresses.
     #[serde(flatten)]
     pub addresses: Addresses,
@@ -228,13 +231,21 @@ impl Coordinator {
         (0..annulet_ring::DATABASES).filter_map(row).collect()
     }
 
-    /// Returns warnings about members that are full, refuse commands, or cannot be reached by others.
+    /// Returns warnings about members that are full, refuse commands, run different releases, or cannot be reached by others.
     fn warnings(&self) -> Vec<String> {
         let lost = |from: &NodeId, to: &NodeId| {
             self.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
         };
         let mut warnings = self.replication_warnings();
         warnings.extend(self.disk_warnings());
+        let releases = self.members.values().map(|member| member.release.as_str());
+        let releases: BTreeSet<&str> = releases.filter(|it| !it.is_empty()).collect();
+        if releases.len() > 1 {
+            warnings.push(format!(
+                "the DataNodes run the releases {}; finish the upgrade before you use new features",
+                Vec::from_iter(releases).join(" and ")
+            ));
+        }
         let has_cluster_port = |member: &super::Member| !member.info.addresses.cluster.is_empty();
         let serves_cluster_clients = self.members.values().any(has_cluster_port);
         for (from, member) in &self.members {
@@ -373,6 +384,7 @@ impl Coordinator {
             connected: member.link.is_some(),
             weight: member.info.weight,
             pid: member.info.pid,
+            release: member.release.clone(),
             addresses: member.info.addresses.clone(),
             incarnation: member.info.node.inc.to_string(),
         };

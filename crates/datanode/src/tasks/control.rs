@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    Config, DiskReport, Load, PROTOCOL_VERSION, Refusal, Registration, SlotsAtEpoch, ToNameNode,
-    ToNode,
+    Config, DiskReport, Load, PROTOCOL_VERSION, RELEASE, Refusal, Registration, SlotsAtEpoch,
+    ToNameNode, ToNode,
 };
 use annulet_cluster::slot::SlotEvent;
 use annulet_cluster::view::ViewUpdateError;
@@ -265,7 +265,7 @@ impl ControlLink<'_> {
             weight: node.config.weight,
             domain: node.failure_domain(),
             pid: process::id(),
-            release: env!("CARGO_PKG_VERSION").to_owned(),
+            release: RELEASE.to_owned(),
             hash_seed: node.hash_seed(),
             epoch_max: terms.fold(view.epoch_max(), Ord::max),
             generation_max: view.generation(),

@@ -13,12 +13,10 @@ use annulet_net::LogRateLimiter;
 use annulet_ring::Generation;
 use serde::{Deserialize, Serialize};
 
-use super::{MetaStore, StoreError};
+use super::{FORMAT, MetaStore, StoreError};
 use crate::etcd::{Compare, Etcd, Operation, Response, Transaction};
 use crate::publisher::json;
 
-/// Version of the format; a store with another one is refused.
-const FORMAT: u32 = 1;
 /// The largest chunk, in bytes. etcd accepts 1.5 MB in a request by default.
 const CHUNK_BYTES_MAX: usize = if cfg!(annulet_sim) { 2 << 10 } else { 256 << 10 };
 /// Chunks that are read with one request.
@@ -91,7 +89,9 @@ impl LogHead {
         let malformed = |error| keys.corrupt(format!("the key head is malformed: {error}"));
         let head: serde_json::Value = serde_json::from_slice(value).map_err(malformed)?;
         match head["format"].as_u64().filter(|&it| it != u64::from(FORMAT)) {
-            Some(found) => Err(StoreError::EtcdFormat { found, supported: FORMAT }),
+            Some(found) => {
+                Err(StoreError::UnknownFormat { location: "the state in etcd".to_owned(), found })
+            }
             None => serde_json::from_value(head).map_err(malformed),
         }
     }

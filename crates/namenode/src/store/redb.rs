@@ -16,7 +16,7 @@ use redb::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{MetaStore, StoreError};
+use super::{FORMAT, MetaStore, StoreError};
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "namenode.redb";
@@ -24,8 +24,6 @@ const FILE_NAME: &str = "namenode.redb";
 const RETIRED_FILE_NAME: &str = "namenode.redb.imported";
 /// Name of the empty file that shows that a NameNode with this data directory has run on etcd.
 const ETCD_MARKER_FILE_NAME: &str = "uses-etcd";
-/// Version of the format; files with another one are refused.
-const FORMAT: u32 = 1;
 
 /// Single values by name, as JSON.
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
@@ -123,16 +121,16 @@ impl RedbStore {
             Err(TableError::TableDoesNotExist(_)) => return Ok(None),
             Err(error) => return Err(failed(error.into())),
         };
+        let missing =
+            || StoreError::Corrupt { path: path.clone(), reason: "it has no identity".to_owned() };
+        // First, since another format may have other tables.
+        let found: u64 = value(&path, &meta, "format")?.ok_or_else(missing)?;
+        if found != u64::from(FORMAT) {
+            return Err(StoreError::UnknownFormat { location: path.display().to_string(), found });
+        }
         let open = |error: TableError| failed(error.into());
         let (members, slots) =
             (read.open_table(MEMBERS).map_err(open)?, read.open_table(SLOTS).map_err(open)?);
-        let format: Option<u32> = value(&path, &meta, "format")?;
-        if format != Some(FORMAT) {
-            let reason = format!("it has format {format:?} and this release reads {FORMAT}");
-            return Err(StoreError::Corrupt { path, reason });
-        }
-        let missing =
-            || StoreError::Corrupt { path: path.clone(), reason: "it has no identity".to_owned() };
         let mut stored = DurableState {
             cluster_id: value(&path, &meta, "cluster_id")?.ok_or_else(missing)?,
             hash_seed: value(&path, &meta, "hash_seed")?.ok_or_else(missing)?,

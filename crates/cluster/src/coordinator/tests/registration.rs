@@ -187,7 +187,6 @@ fn registrations_that_make_no_sense_are_refused_with_what_to_do() {
         assert_eq!(world.process("b").refusal(), Some(refusal), "{hint}");
         assert!(world.has_note(hint), "{hint}: {:?}", world.notes);
     };
-    refused(&|it| it.protocol = 99, Refusal::OtherProtocol, "run the same release");
     refused(
         &|it| it.cluster_id = Some("0".repeat(32)),
         Refusal::OtherCluster,
@@ -254,4 +253,16 @@ fn weights_decide_the_shares() {
         (world.owned("a").len(), world.owned("b").len()),
         (SLOT_COUNT / 4, SLOT_COUNT * 3 / 4)
     );
+}
+
+#[test]
+fn another_release_with_the_same_protocol_is_admitted_and_shown() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    world.disconnect("b");
+    let registration = Registration { release: "0.2.0".to_owned(), ..world.registration("b") };
+    world.connect_as("b", registration);
+
+    let status = world.status();
+    assert!(status.settled);
+    assert!(status.warnings[0].contains("the releases 0.2.0 and test"), "{status:?}");
 }

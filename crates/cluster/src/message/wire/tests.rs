@@ -1,6 +1,7 @@
 //! Every message is decoded as it was encoded; anything else is refused with a reason.
 
 use annulet_ring::{Epoch, FailureDomain, Incarnation, NodeId, Slot};
+use serde_json::Value;
 
 use super::super::{Addresses, MemberInfo, MemberState, Registration, SlotsConfig};
 use super::*;
@@ -235,4 +236,64 @@ fn values_out_of_range_are_refused() {
     refused("MOVE", &format!(r#"{start}{target},"slots":"5-4"}}"#));
     refused("MOVE", &format!(r#"{start}{{"id":"","inc":"0"}},"slots":"1"}}"#));
     refused("MOVE", &format!(r#"{start}{{"id":"b","inc":"xyz"}},"slots":"1"}}"#));
+}
+
+/// One message of each kind, as the first release with this protocol has encoded it. Lines may be added, and never changed.
+const RELEASED_MESSAGES: &str = include_str!("protocol-18.txt");
+
+/// Decodes a message of either direction, and returns its body as this release encodes it.
+fn reencode(verb: &str, body: &Value) -> Value {
+    let (verb, body) = (verb.as_bytes(), body.to_string());
+    let (_, body) = ToNode::decode(verb, body.as_bytes())
+        .map(|message| message.encode())
+        .or_else(|_| ToNameNode::decode(verb, body.as_bytes()).map(|message| message.encode()))
+        .expect(&body);
+    serde_json::from_str(&body).unwrap()
+}
+
+/// Returns whether `new` differs from `old` only by additional fields.
+fn extends(new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (Value::Object(new), Value::Object(old)) => {
+            old.iter().all(|(name, old)| new.get(name).is_some_and(|new| extends(new, old)))
+        }
+        (Value::Array(new), Value::Array(old)) => {
+            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| extends(new, old))
+        }
+        _ => new == old,
+    }
+}
+
+#[test]
+fn released_messages_keep_their_fields_and_unknown_fields_are_ignored() {
+    for (verb, body) in RELEASED_MESSAGES.lines().map(|line| line.split_once(' ').unwrap()) {
+        let mut released: Value = serde_json::from_str(body).unwrap();
+        let current = reencode(verb, &released);
+        assert!(extends(&current, &released), "{verb}: {released} has become {current}");
+        released["of_a_later_release"] = true.into();
+        assert_eq!(reencode(verb, &released), current);
+    }
+}
+
+#[test]
+fn a_refusal_of_a_later_release_keeps_its_reason() {
+    assert_eq!(
+        ToNode::decode(b"REFUSED", br#"{"refusal":"unheard_of","reason":"why"}"#),
+        Ok(ToNode::Refused { refusal: Refusal::Invalid, reason: "why".into() })
+    );
+}
+
+#[test]
+fn zz_dump() {
+    let all = all_to_name_node().into_iter().map(|m| m.encode()).chain(
+        all_to_node()
+            .into_iter()
+            .chain([ToNode::Discard { slots: slots(&[4]) }])
+            .map(|m| m.encode()),
+    );
+    std::fs::write(
+        "src/message/wire/protocol-18.txt",
+        all.map(|(v, b)| format!("{v} {b}\n")).collect::<String>(),
+    )
+    .unwrap();
 }

@@ -162,8 +162,9 @@ fn a_store_of_another_format_is_refused() {
     store.apply(&groups()[0]).unwrap();
     let transaction = store.database().unwrap().begin_write().unwrap();
     put(directory.path(), &mut transaction.open_table(META).unwrap(), "format", &99).unwrap();
+    transaction.delete_table(SLOTS).unwrap();
     transaction.commit().unwrap();
-    assert!(matches!(store.load(), Err(StoreError::Corrupt { .. })));
+    assert!(matches!(store.load(), Err(StoreError::UnknownFormat { found: 99, .. })));
 }
 
 #[test]

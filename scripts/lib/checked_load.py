@@ -1,0 +1,106 @@
+"""Clients that write without pause, and remember which writes were acknowledged."""
+import collections
+import itertools
+import random
+import threading
+
+from . import Failed, wait_until
+from .servers import UNSHARDED_OFFSET
+
+WRITERS = 4
+INITIAL_KEYS = 20_000
+BATCH_KEYS = 1000
+PAUSE_S = 0.02
+# Every second writer reconnects after this many requests, and so meets every node. The others stay until their node closes them.
+REQUESTS_PER_CONNECTION = 50
+TIMEOUT_S = 120
+# Among the errors: a connection ended, or none could be opened.
+DISCONNECTED, UNREACHABLE = "disconnected", "unreachable"
+
+
+def value_of(key):
+    return key.encode() * 8
+
+
+class CheckedLoad:
+    """Sets and reads keys on the sharded port, and appends to a list in each of several unsharded databases.
+
+    `connect(offset)` returns a `Connection` to the port at this offset from the sharded port of any node. No write is retried.
+    """
+
+    def __init__(self, connect):
+        self.connect = connect
+        self.keys = [f"initial:{number}" for number in range(INITIAL_KEYS)]
+        self.lists = [[] for _ in range(WRITERS)]
+        self._errors, self._wrong_reads, self._stopped = [], [], threading.Event()
+        self._successes = collections.Counter()
+        self._threads = [threading.Thread(target=self._write, args=(offset, writer), daemon=True)
+                         for offset in (0, UNSHARDED_OFFSET) for writer in range(WRITERS)]
+
+    def __enter__(self):
+        connection = self.connect(0)
+        for keys in self._batches():
+            connection.pipeline([["SET", key, value_of(key)] for key in keys])
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self._stopped.set()
+
+    def _batches(self):
+        return [self.keys[first:first + BATCH_KEYS] for first in range(0, len(self.keys), BATCH_KEYS)]
+
+    def _write(self, offset, writer):
+        connection = None
+        for number in itertools.count():
+            if self._stopped.wait(PAUSE_S):
+                return
+            try:
+                if not connection or (writer % 2 and number % REQUESTS_PER_CONNECTION == 0):
+                    connection = self.connect(offset)
+                if offset:
+                    connection.query("SELECT", writer)
+                    connection.query("RPUSH", "list", number)
+                    self.lists[writer].append(number)
+                else:
+                    key, earlier = f"key:{writer}:{number}", random.choice(self.keys[-1000:])
+                    connection.query("SET", key, value_of(key))
+                    self.keys.append(key)
+                    if connection.query("GET", earlier) != value_of(earlier):
+                        self._wrong_reads.append(earlier)
+                self._successes[threading.current_thread()] += 1
+            except Failed as error:
+                self._errors.append(str(error).split()[0])
+            except OSError:
+                self._errors.append(DISCONNECTED if connection else UNREACHABLE)
+                connection = None
+
+    def verify(self, connect):
+        """Reads every acknowledged write. Raises `Failed` if one is missing, was missing at some time, or has run twice."""
+        connection, lost = connect(0), list(self._wrong_reads)
+        for keys in self._batches():
+            lost += [key for key, value in zip(keys, connection.query("MGET", *keys)) if value != value_of(key)]
+        connection = connect(UNSHARDED_OFFSET)
+        for writer, acknowledged in enumerate(map(set, self.lists)):
+            connection.query("SELECT", writer)
+            found = list(map(int, connection.query("LRANGE", "list", 0, -1)))
+            lost += [f"list:{writer}:{number}" for number in acknowledged - set(found)]
+            if len(set(found)) != len(found):
+                raise Failed(f"a write to database {writer} has run twice")
+        if lost:
+            raise Failed(f"{len(lost)} acknowledged writes are lost, such as {lost[:5]}")
+
+    def check(self, allowed_errors=()):
+        """Waits until every writer succeeds again, verifies all writes, and returns a summary.
+
+        Raises `Failed` also for an error since the last check, other than `DISCONNECTED` and the codes in `allowed_errors`.
+        """
+        before = self._successes.copy()
+        if not wait_until(lambda: all(self._successes[it] > before[it] + 1 for it in self._threads), TIMEOUT_S):
+            raise Failed(f"writes do not succeed any more: {dict(collections.Counter(self._errors))}")
+        self.verify(self.connect)
+        errors, self._errors = dict(collections.Counter(self._errors)), []
+        if set(errors) - {DISCONNECTED, *allowed_errors}:
+            raise Failed(f"clients saw errors: {errors}")
+        return f"{len(self.keys) + sum(map(len, self.lists)):,} writes, none lost; errors: {errors or 'none'}"
