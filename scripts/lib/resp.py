@@ -17,6 +17,11 @@ class Connection:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.file = self.socket.makefile("rb")
 
+    def start_tls(self, context, server_name):
+        """Makes the TLS handshake with an `ssl.SSLContext`; before the first command."""
+        self.socket = context.wrap_socket(self.socket, server_hostname=server_name)
+        self.file = self.socket.makefile("rb")
+
     def send(self, commands):
         self.socket.sendall(b"".join(map(encode, commands)))
 

@@ -8,6 +8,7 @@ use annulet_net::leader::parse_addresses;
 use annulet_net::settings::SettingsTable;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 
+use crate::kubernetes::StatefulSetPod;
 use crate::tls::TlsArgs;
 use crate::transfer::args::{BackupArgs, ImportArgs, RestoreArgs};
 
@@ -165,6 +166,9 @@ pub(crate) struct DatanodeArgs {
     /// Disk space that this node may take there, as in 20gb
     #[arg(long, value_name = "SIZE")]
     pub(crate) spill_max: Option<String>,
+    /// This node's pod in Kubernetes: SIGTERM then drains a node with a data directory if its StatefulSet was scaled down
+    #[arg(long, value_name = "NAME", env = "ANNULET_STATEFULSET_POD", value_parser = StatefulSetPod::parse)]
+    pub(crate) statefulset_pod: Option<StatefulSetPod>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     #[command(flatten)]

@@ -9,6 +9,7 @@ use annulet_net::tls::ClientAuth;
 use crate::args::DatanodeArgs;
 use crate::config;
 use crate::error::{CliError, CliResult};
+use crate::kubernetes::StatefulSetPod;
 use crate::output::announce;
 use crate::secret;
 use crate::signals::{HangupAction, StopSignals};
@@ -24,40 +25,78 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
     let workers = Workers::start(config.threads).map_err(cannot_start)?;
     let node = DataNode::start(config.clone(), workers).map_err(start_error)?;
     tracing::info!("registering with the NameNode at {}", config.namenode);
-    tokio::select! {
-        opened = node.opened() => opened.map_err(start_error)?,
-        signal = stop_request(&mut signals, &node) => {
+    let mut is_open = false;
+    let serve = async {
+        node.opened().await.map_err(start_error)?;
+        is_open = true;
+        announce(&banner(&node, &config));
+        announce(&node.finished().await);
+        Ok(())
+    };
+    let signal = tokio::select! {
+        outcome = serve => return outcome,
+        signal = stop_request(&mut signals, &node) => signal,
+    };
+    let seconds = drain_timeout.as_secs();
+    let stop = async {
+        if node.is_persistent() && is_scaled_down(args.statefulset_pod.as_ref()).await {
+            tracing::info!(
+                "{signal}: the StatefulSet was scaled down; draining for at most {seconds} s"
+            );
+            leave_or_keep_volume(&node, drain_timeout).await
+        } else if !is_open {
             tracing::info!("{signal}: stopped during startup");
-            return node.close().await.map_err(unsynced_error);
+            node.close().await.map_err(unsynced_error)
+        } else if node.is_persistent() {
+            tracing::info!(
+                "{signal}: syncing the log and stopping; the node stays a member, \"annulet drain\" removes one"
+            );
+            node.close().await.map_err(unsynced_error)
+        } else {
+            tracing::info!(
+                "{signal}: draining for at most {seconds} s; a second signal stops immediately"
+            );
+            let outcome = leave(&node, drain_timeout).await;
+            node.close_clients().await;
+            outcome.map_err(lost_keys_error)
         }
-    }
-    announce(&banner(&node, &config));
+    };
     tokio::select! {
-        summary = node.finished() => {
-            announce(&summary);
-            Ok(())
-        }
-        signal = stop_request(&mut signals, &node) => {
-            if node.is_persistent() {
-                tracing::info!("{signal}: syncing the log and stopping; the node stays a member, \"annulet drain\" removes one");
-                return tokio::select! {
-                    outcome = node.close() => outcome.map_err(unsynced_error),
-                    signal = signals.next() => Err(CliError::Failed(format!("{signal} again: stopped before the log was synced"))),
-                };
-            }
-            let seconds = drain_timeout.as_secs();
-            tracing::info!("{signal}: draining for at most {seconds} s; a second signal stops immediately");
-            tokio::select! {
-                outcome = leave(&node, drain_timeout) => {
-                    node.close_clients().await;
-                    outcome
-                }
-                signal = signals.next() => {
-                    Err(CliError::Failed(format!("{signal} again: stopped immediately; remaining keys without a replica are lost")))
-                }
-            }
-        }
+        outcome = stop => outcome,
+        signal = signals.next() => Err(CliError::Failed(match node.is_persistent() {
+            true => format!("{signal} again: stopped before the log was synced"),
+            false => format!("{signal} again: stopped immediately; remaining keys without a replica are lost"),
+        })),
     }
+}
+
+/// Returns whether the node's pod is known not to return. In doubt its keys stay on its volume: a drain may evict keys.
+async fn is_scaled_down(pod: Option<&StatefulSetPod>) -> bool {
+    let Some(pod) = pod else { return false };
+    pod.is_scaled_down().await.unwrap_or_else(|error| {
+        tracing::warn!(
+            "cannot read the size of the StatefulSet, so the node does not drain: {error}"
+        );
+        false
+    })
+}
+
+/// Drains a node with a data directory, after it has loaded that. If the drain fails, syncs the log.
+async fn leave_or_keep_volume(node: &DataNode, timeout: Duration) -> CliResult {
+    let began = tokio::time::Instant::now();
+    let outcome = match tokio::time::timeout(timeout, node.opened()).await {
+        Ok(Ok(())) => {
+            leave(node, timeout.saturating_sub(began.elapsed())).await.map_err(|it| it.to_string())
+        }
+        Ok(Err(error)) => return Err(start_error(error)),
+        Err(_) => Err("the node has not finished its startup".to_owned()),
+    };
+    node.close().await.map_err(unsynced_error)?;
+    outcome.map_err(|reason| {
+        CliError::Failed(format!(
+            "stopped before the drain finished: {reason}; the remaining keys are on this pod's volume: scale up again"
+        ))
+    })
 }
 
 /// Waits for a signal or for the command SHUTDOWN, and returns its name.
@@ -103,25 +142,24 @@ fn start_error(error: StartError) -> CliError {
     }
 }
 
-/// Drains the node and prints the last line, or reports what was left.
-async fn leave(node: &DataNode, timeout: Duration) -> CliResult {
-    match node.drain(timeout).await {
-        Ok(()) => {
-            // A node that was drained before and stayed up has no links to wait for.
-            if let Ok(summary) = tokio::time::timeout(PEER_CLOSE_TIMEOUT, node.finished()).await {
-                announce(&summary);
-            }
-            Ok(())
-        }
-        Err(error @ DrainError::Timeout { .. }) => {
-            Err(CliError::Failed(format!("stopped before the drain finished: {error}")))
-        }
-        Err(error @ (DrainError::Refused(_) | DrainError::NameNodeUnreachable { .. })) => {
-            Err(CliError::Failed(format!(
-                "stopped without a drain; this node's keys without a replica are lost: {error}"
-            )))
-        }
+/// Drains the node and prints the last line.
+async fn leave(node: &DataNode, timeout: Duration) -> Result<(), DrainError> {
+    node.drain(timeout).await?;
+    // A node that was drained before and stayed up has no links to wait for.
+    if let Ok(summary) = tokio::time::timeout(PEER_CLOSE_TIMEOUT, node.finished()).await {
+        announce(&summary);
     }
+    Ok(())
+}
+
+/// Returns the error of a node without a data directory whose drain has failed.
+fn lost_keys_error(error: DrainError) -> CliError {
+    CliError::Failed(match error {
+        DrainError::Timeout { .. } => format!("stopped before the drain finished: {error}"),
+        DrainError::Refused(_) | DrainError::NameNodeUnreachable { .. } => {
+            format!("stopped without a drain; this node's keys without a replica are lost: {error}")
+        }
+    })
 }
 
 fn banner(node: &DataNode, config: &Config) -> String {
