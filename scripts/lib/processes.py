@@ -22,10 +22,10 @@ class Process(subprocess.Popen):
     """A program in a process group of its own, whose output goes to the file `log`. `env` adds to the environment."""
 
     def __init__(self, argv, log, cores=None, env=None, cwd=None):
-        self.log = log
+        self.log, self.cores, self.env, self.cwd = log, cores, env, cwd or log.parent
         environment = {**os.environ, **{name: str(value) for name, value in (env or {}).items()}}
-        with open(log, "wb") as output:
-            super().__init__(list(map(str, argv)), cwd=cwd or log.parent, env=environment, stdin=subprocess.DEVNULL,
+        with open(log, "ab") as output:
+            super().__init__(list(map(str, argv)), cwd=self.cwd, env=environment, stdin=subprocess.DEVNULL,
                              stdout=output, stderr=output, start_new_session=True, preexec_fn=_pin(cores))
 
     def output(self):
@@ -89,6 +89,13 @@ class Processes:
         self._running.append(process)
         if port:
             process.wait_for_port(port)
+        return process
+
+    def restart(self, stopped):
+        """Starts a stopped process again, in the same folder and with the same log; returns the new `Process`."""
+        process = Process(stopped.args, stopped.log, stopped.cores, stopped.env, stopped.cwd)
+        process.port = stopped.port
+        self._running.append(process)
         return process
 
     def stop_all(self):

@@ -1,4 +1,5 @@
-"""Servers on free ports of the loopback interface: a cluster of annulet, Valkey and Redis."""
+"""Servers on free ports of the loopback interface: a cluster of annulet, etcd, Valkey and Redis."""
+from . import ROOT, programs
 from .processes import START_TIMEOUT_S, free_port, run
 
 # The other ports of a DataNode, as offsets from its sharded port.
@@ -68,6 +69,21 @@ class Cluster:
     def panics(self):
         """The lines of all logs that report a panic."""
         return "\n".join(line for process in self.processes for line in process.output().splitlines() if "panicked" in line)
+
+
+def create_certificates(folder):
+    """Creates ca.crt, node.crt and node.key in a folder, with the commands of docs/tls.md."""
+    run(["bash", "-ec", (ROOT / "docs/tls.md").read_text().split("```")[1]], cwd=folder)
+
+
+def start_etcd(processes, *arguments):
+    """Starts three members of etcd; returns the processes by client address."""
+    members = {f"127.0.0.1:{port}": f"http://127.0.0.1:{port + 1}" for port in (free_port((0, 1)) for _ in range(3))}
+    peers = ",".join(f"{client}={peer}" for client, peer in members.items())
+    return {client: processes.start([programs.etcd(), "--name", client, "--initial-cluster", peers, "--listen-client-urls", f"http://{client}",
+                                     "--advertise-client-urls", f"http://{client}", "--listen-peer-urls", peer,
+                                     "--initial-advertise-peer-urls", peer, *arguments])
+            for client, peer in members.items()}
 
 
 def start_redis(processes, program, *arguments, cores=None):

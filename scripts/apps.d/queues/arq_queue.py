@@ -25,6 +25,6 @@ async def produce():
 
 if sys.argv[1] == "work":
     # The job of a worker that has exited runs again ten seconds after its timeout.
-    arq.Worker([work], redis_settings=SETTINGS, keep_result=0, poll_delay=0.05, job_timeout=20).run()
+    arq.Worker([work], redis_settings=SETTINGS, keep_result=0, poll_delay=max(0.05, 2 * ledger.JOB_SECONDS), job_timeout=20).run()
 else:
     asyncio.run(produce())

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, Worker } from "bullmq";
 import { changing, host, unsharded } from "./harness.mjs";
 
-const connection = { host, port: unsharded };
+const connection = process.env.QUEUE_URL ? { url: process.env.QUEUE_URL } : { host, port: unsharded };
 const LINE_BYTES = 9;
 const file = (name) => `${process.env.APP_FOLDER}/${name}`;
 const note = (name, number) => fs.appendFileSync(file(name), `${String(number).padStart(8, "0")}\n`);
@@ -15,6 +15,7 @@ async function work(job) {
   while (fs.existsSync(file("hold"))) await sleep(20);
   // A retry moves the job between keys with a script, and frees no memory.
   if (job.attemptsMade === 0) throw new Error("the first attempt fails");
+  if (process.env.JOB_SECONDS) await sleep(1000 * process.env.JOB_SECONDS);
   note("done", job.data.number);
 }
 

@@ -9,9 +9,10 @@ import time
 import redis
 from harness import HOST, UNSHARDED, changing
 
-URL = f"redis://{HOST}:{UNSHARDED}/0"
+URL = os.environ.get("QUEUE_URL", f"redis://{HOST}:{UNSHARDED}/0")
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
 _JOB_BYTES = int(os.environ["JOB_BYTES"])
+JOB_SECONDS = float(os.environ.get("JOB_SECONDS", 0))
 # A producer waits while so many more jobs are accepted than done.
 _BACKLOG_MAX = int(os.environ["BACKLOG_MAX"])
 _LINE_BYTES = 9
@@ -24,7 +25,7 @@ def jobs():
     numbers = itertools.count(int(os.environ["FIRST_JOB"]))
     while changing():
         if (_FOLDER / "accepted").stat().st_size - (_FOLDER / "done").stat().st_size >= _BACKLOG_MAX * _LINE_BYTES:
-            time.sleep(0.01)
+            time.sleep(max(0.01, JOB_SECONDS / 5))
         else:
             yield next(numbers), base64.b64encode(os.urandom(_JOB_BYTES * 3 // 4)).decode()
 
@@ -38,7 +39,7 @@ def submitting(number, *connection_errors):
         if "maxmemory" in str(error):
             raise SystemExit(0) from None
         # A failover closes no connection to a surviving node, but it aborts a transaction that watches a key.
-        is_failover = os.environ["SCENARIO"] == "failover"
+        is_failover = os.environ["SCENARIO"] in ("failover", "chaos")
         if not isinstance(error, redis.WatchError if is_failover else (redis.ConnectionError, *connection_errors)):
             raise
     else:
@@ -50,6 +51,7 @@ def work(number, _payload):
     _note("workers", _WORKER)
     while (_FOLDER / "hold").exists():
         time.sleep(0.02)
+    time.sleep(JOB_SECONDS)
     _note("done", number)
 
 

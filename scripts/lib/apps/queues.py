@@ -1,4 +1,5 @@
 """Job queues whose connections are closed or whose server is full or fails: every accepted job is done, and no worker exits."""
+import contextlib
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,7 @@ from .deployments import NODES
 WORKERS = 2
 # Time for a worker to record its last job and block again.
 IDLE_AFTER_S = 2
+SLOW_JOB_S = 0.5
 MAXMEMORY = b"32mb"
 # Errors that a healthy cluster never sends, even if the library survives them.
 CLUSTER_ERRORS = re.compile("INDETERMINATE|TRYAGAIN|CLUSTERDOWN")
@@ -22,7 +24,7 @@ LOSSES_ON_VALKEY = {("haproxy", "celery"): WORKERS * NODES}
 
 
 class Queue:
-    """A program in scripts/apps.d/queues, in a scenario: `haproxy`, `idle` (behind HAProxy, no jobs meanwhile), `full` or `failover`."""
+    """A program in scripts/apps.d/queues, in a scenario: `haproxy`, `idle` (behind HAProxy, no jobs), `full`, `failover` or `chaos`."""
 
     def __init__(self, path, scenario):
         self.path, self.scenario = path, scenario
@@ -32,12 +34,8 @@ class Queue:
     def run(self, processes, cluster, timeout_s):
         """Runs the scenario, each of whose steps may take `timeout_s` seconds. Returns a summary, or raises `Failed`."""
         run = QueueRun(self, processes, cluster, timeout_s)
-        try:
+        with run.checked():
             run.run()
-            if errors := {error for process in run.started for error in CLUSTER_ERRORS.findall(process.output())}:
-                raise Failed(" ".join(errors))
-        except Failed as error:
-            raise Failed("\n".join([f"{error}; {run}", *(process.tail() for process in run.started)])) from None
         return str(run)
 
 
@@ -55,6 +53,16 @@ class QueueRun:
         restarts = f"{self._restarts} workers restarted (they exit on Valkey too)" if self._restarts else "no worker restarted"
         return f"{len(self._noted('accepted'))} jobs accepted, {len(self._undone())} not done, {restarts}"
 
+    @contextlib.contextmanager
+    def checked(self):
+        """Raises `Failed`, with the output of all processes, if the block fails or a process has seen an error of the cluster."""
+        try:
+            yield
+            if errors := {error for process in self.started for error in CLUSTER_ERRORS.findall(process.output())}:
+                raise Failed(" ".join(errors))
+        except Failed as error:
+            raise Failed("\n".join([f"{error}; {self}", *(process.tail() for process in self.started)])) from None
+
     def run(self):
         """Raises `Failed` unless every accepted job is done and each worker still takes jobs afterwards."""
         self._workers = [self._start("work") for _ in range(WORKERS)]
@@ -68,10 +76,13 @@ class QueueRun:
             self._produce_during(self._every_worker_works, self._change)
         self._wait_for_jobs()
         self._produce_during(self._every_worker_works)
-        # No connection closes in a failover, so no library has a reason to repeat a job.
         if self._queue.scenario == "failover":
-            if extra := len((self._folder / "done").read_text().split()) - len(self._noted("accepted")):
-                raise Failed(f"{extra} jobs were done twice, or done though they were refused")
+            self._check_done_once()
+
+    def _check_done_once(self):
+        # No connection closes in a failover, so no library has a reason to repeat a job.
+        if extra := len((self._folder / "done").read_text().split()) - len(self._noted("accepted")):
+            raise Failed(f"{extra} jobs were done twice, or done though they were refused")
 
     def _every_worker_works(self):
         (self._folder / "workers").write_text("")
@@ -110,7 +121,7 @@ class QueueRun:
         if producer.returncode != 0:
             raise Failed(f"the producer ended with {producer.returncode}")
 
-    def _wait(self, what, holds):
+    def _wait(self, what, holds, poll_s=0.1):
         """Waits for a state and watches the workers meanwhile."""
         deadline = time.monotonic() + self._timeout_s
         while not holds():
@@ -123,7 +134,7 @@ class QueueRun:
                 self._restarts += 1
             if time.monotonic() > deadline:
                 raise Failed(f"not within {self._timeout_s:.0f} s: {what}")
-            time.sleep(0.1)
+            time.sleep(poll_s)
 
     def _start(self, role, job_bytes=100, backlog_max=30):
         env = {**self._ports, "JOB_BYTES": job_bytes, "BACKLOG_MAX": backlog_max, "FIRST_JOB": len(self.started) * 1_000_000,
@@ -136,6 +147,42 @@ class QueueRun:
 
     def _undone(self):
         return self._noted("accepted") - self._noted("done")
+
+
+class ContinuousRun(QueueRun):
+    """A queue whose producer and workers run until `finish`. Jobs are slow, so the load is light and the server always has a backlog."""
+
+    def __init__(self, queue, processes, cluster, timeout_s):
+        super().__init__(queue, processes, cluster, timeout_s)
+        self._ports["JOB_SECONDS"] = SLOW_JOB_S
+        self._workers = [self._start("work") for _ in range(WORKERS)]
+        self._producer = self._start("produce", job_bytes=2000)
+        with self.checked():
+            self._every_worker_works()
+
+    def __str__(self):
+        return f"{self._queue.name}: {super().__str__()}"
+
+    def check(self):
+        """Raises `Failed` unless the jobs accepted so far get done, and the producer goes on."""
+        with self.checked():
+            accepted = self._noted("accepted")
+            try:
+                self._wait("every accepted job is done", lambda: accepted <= self._noted("done"), poll_s=1)
+            except Failed as error:
+                raise Failed(f"{error}; missing are {sorted(accepted - self._noted('done'))}") from None
+            if self._producer.has_exited():
+                raise Failed(f"the producer ended with {self._producer.returncode}")
+            self._wait("new jobs are accepted", lambda: self._noted("accepted") > accepted)
+
+    def finish(self):
+        """Stops the producer. Raises `Failed` unless each worker still takes jobs, and every accepted job was done once."""
+        with self.checked():
+            self._every_worker_works()
+            (self._folder / "changed").touch()
+            self._wait_for_producer(self._producer)
+            self._wait_for_jobs()
+            self._check_done_once()
 
 
 def found(scenario):
