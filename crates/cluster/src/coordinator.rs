@@ -252,6 +252,7 @@ impl Coordinator {
     /// Handles one event: changes the state and appends the effects. `now_ms` must never go back.
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
         self.detect_stall(now_ms);
+        let is_tick = matches!(event, Event::Tick);
         match event {
             Event::Tick => self.tick(now_ms),
             Event::Registered { link, registration } => self.register(now_ms, link, registration),
@@ -275,7 +276,7 @@ impl Coordinator {
             self.settle_restored_copies(now_ms);
         }
         if !self.are_decisions_paused() {
-            self.finish_bootstrap(now_ms);
+            self.finish_bootstrap(now_ms, is_tick);
             self.activate_joined_members();
             self.finish_drains();
             self.start_migrations(now_ms);

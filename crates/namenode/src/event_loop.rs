@@ -30,6 +30,9 @@ use crate::{MetaStore, StoreError};
 pub(crate) const INBOX_INPUTS_MAX: usize = 4096;
 /// Inputs that share one fsync.
 const GROUP_INPUTS_MAX: usize = 256;
+/// Duration of a write to the store from which [`group_commit_delay`] applies.
+const SLOW_WRITE_MS: u64 = 100;
+const GROUP_COMMIT_DELAY_MAX_MS: u64 = 250;
 /// First pause between attempts to write when the store fails.
 const STORE_RETRY_FIRST_MS: u64 = 50;
 const STORE_RETRY_MAX_MS: u64 = 1000;
@@ -234,10 +237,15 @@ impl EventLoop {
                 self.persist(&decisions).await?;
                 continue;
             }
+            let began_ms = clock::boot_millis();
             if !self.persist(&decisions).await? {
                 break;
             }
+            let write_ms = clock::boot_millis().saturating_sub(began_ms);
             self.perform(decided);
+            if write_ms >= SLOW_WRITE_MS {
+                tokio::time::sleep(group_commit_delay(write_ms)).await;
+            }
         }
         Ok(())
     }
@@ -259,6 +267,8 @@ impl EventLoop {
             );
             self.coordinator.step(now_ms, Event::LinkLost { link }, &mut effects);
         }
+        // Ticks last: a timeout must not pass over inputs that have only waited for the store.
+        group.sort_by_key(|input| matches!(input, LoopInput::Event(Event::Tick)));
         for input in group.drain(..) {
             let event = match input {
                 LoopInput::Open { link, registration, outgoing } => {
@@ -385,6 +395,12 @@ impl EventLoop {
             Effect::LogDebug(text) => tracing::debug!("{text}"),
         }
     }
+}
+
+/// Returns how long inputs are collected after a slow write. A source commits its next batch right after the reply to the last
+/// one. Without the delay that would just miss the next group, and its slots would stay closed for two writes instead of one.
+fn group_commit_delay(write_ms: u64) -> Duration {
+    Duration::from_millis((write_ms / 16).min(GROUP_COMMIT_DELAY_MAX_MS))
 }
 
 /// Encodes a message for a control link.

@@ -300,11 +300,13 @@ impl MigrationPlan {
 
 impl Coordinator {
     /// Ends the bootstrap of a new cluster when its time has come.
-    pub(super) fn finish_bootstrap(&mut self, now_ms: u64) {
+    pub(super) fn finish_bootstrap(&mut self, now_ms: u64, is_tick: bool) {
         let BootstrapState::WaitingUntil(until_ms) = self.bootstrap else { return };
         let nodes = self.members.values().filter(|member| member.has_share()).count();
         let enough = self.options.bootstrap_nodes > 0 && nodes >= self.options.bootstrap_nodes;
-        if now_ms < until_ms && !enough {
+        // Only a tick ends the wait: other events may have registrations queued behind them.
+        let is_over = now_ms >= until_ms && (is_tick || self.options.bootstrap_ms == 0);
+        if !is_over && !enough {
             return;
         }
         if nodes == 0 {
