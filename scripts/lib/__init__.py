@@ -4,6 +4,7 @@ resp        the Redis protocol
 processes   starting programs, measuring them, and stopping them whatever happens
 programs    where annulet, Valkey, Redis and HAProxy come from
 servers     a cluster of annulet, and single servers
+browser     headless Chromium
 
 Each subpackage belongs to the script of its name.
 """

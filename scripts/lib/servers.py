@@ -19,12 +19,12 @@ class Cluster:
     DataNodes get the variables of `env`, and run under the command `wrapper`.
     """
 
-    def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=(), threads=1):
+    def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=(), threads=1, namenode_flags=()):
         self._processes, self._annulet, self._cores, self._env = processes, annulet, cores, env or {}
         port = free_port()
         self.address = f"127.0.0.1:{port}"
         self._datanode = [*wrapper, annulet, "datanode", "--namenode", self.address, "--threads", threads]
-        self.namenode = processes.start([annulet, "namenode", "--listen", self.address], port, cores=cores)
+        self.namenode = processes.start([annulet, "namenode", "--listen", self.address, *namenode_flags], port, cores=cores)
         self.processes, self.nodes = [self.namenode], {}
         for port in free_node_ports(nodes):
             self.start_node(port)

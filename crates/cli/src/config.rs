@@ -83,7 +83,13 @@ fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
         let reason = match value {
             toml::Value::String(text) => return Ok((key, text)),
             // `false` or `0x10` would become a password that was not meant.
-            _ if key.eq_ignore_ascii_case("requirepass") => "a password is a text, in quotes",
+            _ if matches!(
+                &*key.replace('-', "_").to_ascii_lowercase(),
+                "requirepass" | "dashboard_password"
+            ) =>
+            {
+                "a password is a text, in quotes"
+            }
             toml::Value::Integer(_) | toml::Value::Boolean(_) => {
                 return Ok((key, value.to_string()));
             }

@@ -16,7 +16,7 @@ const PASSWORD_VARIABLE: &str = "ANNULET_DATANODE__REQUIREPASS";
 pub(crate) const ADVICE: &str = "this cluster has a secret; give it by --secret-file or ANNULET_SECRET (if it has only a password of clients, by ANNULET_DATANODE__REQUIREPASS)";
 
 /// Returns the password of clients, if the environment has one.
-fn password() -> Option<String> {
+pub(crate) fn password() -> Option<String> {
     std::env::var(PASSWORD_VARIABLE).ok().filter(|password| !password.is_empty())
 }
 

@@ -32,6 +32,7 @@ mod member;
 mod migrations;
 mod node_losses;
 mod node_reports;
+mod overview;
 mod placement;
 mod plan;
 mod rebalance;
@@ -59,6 +60,7 @@ pub use durable_state::{
 };
 pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
 pub use node_losses::{LossTotals, NodeLoss};
+pub use overview::{Overview, PendingMigration};
 pub use rebalance::{PlannedMigration, RebalancePlan, SlotShare};
 pub use replicas::ReplicationStatus;
 pub use status::{DatabaseRow, DepartedRow, MigrationProgress, NodeRow, Status};

@@ -3,6 +3,7 @@
 //! Every machine has the same shape, `step(now, Event, &mut Vec<Effect>)`: it decides, and the process around it
 //! carries out the effects. The server, the simulator and the model check run the same code.
 
+pub mod activity;
 pub mod coordinator;
 pub mod message;
 pub mod migration;

@@ -15,6 +15,7 @@
 //! - A request that waits does not begin after its deadline.
 //! - The sender gets one final outcome: a reply, "did not run", or "may have run".
 
+pub(crate) mod activity;
 mod client;
 mod deferred_replies;
 mod exchange;

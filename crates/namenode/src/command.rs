@@ -30,6 +30,8 @@ pub(crate) enum Command {
     Nodes,
     /// `DEPARTED`.
     Departed,
+    /// `OVERVIEW`.
+    Overview,
     /// `RING`.
     Ring,
     /// `STATUS`.
@@ -91,6 +93,7 @@ impl Command {
             b"unsubscribe" => check_channels(args).map(|()| Self::Unsubscribe)?,
             b"nodes" => exactly(1, "nodes").map(|()| Self::Nodes)?,
             b"departed" => exactly(1, "departed").map(|()| Self::Departed)?,
+            b"overview" => exactly(1, "overview").map(|()| Self::Overview)?,
             b"ring" => exactly(1, "ring").map(|()| Self::Ring)?,
             b"status" => exactly(1, "status").map(|()| Self::Status)?,
             b"drain" => parse_drain(args)?,
@@ -160,6 +163,7 @@ impl Command {
             Self::Unsubscribe => "unsubscribe",
             Self::Nodes => "nodes",
             Self::Departed => "departed",
+            Self::Overview => "overview",
             Self::Ring => "ring",
             Self::Status => "status",
             Self::Drain { .. } => "drain",

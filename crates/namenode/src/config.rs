@@ -18,6 +18,10 @@ annulet_net::settings! {
         listen: String = "127.0.0.1:7000".into(), string;
         /// `host:port` for `GET /metrics`, `/healthz` and `/readyz`; none by default.
         metrics_listen: Option<String> = None, string;
+        /// `host:port` for the read-only web dashboard, or "off", which is the default.
+        dashboard_listen: Option<String> = None, string;
+        /// The password of the dashboard, with any user name. Needed when `dashboard_listen` is not on loopback.
+        dashboard_password: Option<String> = None, password;
         /// The directory of the store.
         data_dir: PathBuf = "./annulet-data".into(), path;
         /// `host:port` of etcd's members, with commas. With it the store is in etcd, and further NameNodes are stand-bys.
@@ -131,6 +135,13 @@ fn etcd_addresses(text: &str) -> Result<String, String> {
     let expected =
         "expected HOST:PORT without http://, as in 127.0.0.1:2379, or several with commas";
     parse_addresses(text).map_err(|_| expected.to_owned())
+}
+
+fn password(text: &str) -> Result<String, String> {
+    match text.is_empty() {
+        true => Err("the password is empty; remove the setting if none is needed".to_owned()),
+        false => Ok(text.to_owned()),
+    }
 }
 
 fn single_address(text: &str) -> Result<String, String> {

@@ -71,6 +71,8 @@ pub(crate) enum StateQuery {
     Departed,
     /// The ring.
     Ring,
+    /// What the dashboard shows.
+    Overview,
 }
 
 /// The channel for the reply to an administrator's request.
@@ -335,6 +337,7 @@ impl EventLoop {
             let document = match what {
                 StateQuery::Nodes => json(&self.coordinator.nodes(now_ms)),
                 StateQuery::Departed => json(&self.coordinator.departed()),
+                StateQuery::Overview => json(&self.coordinator.overview(now_ms)),
                 StateQuery::Ring => ring_json(&self.coordinator),
             };
             let _ = answer.send(document);

@@ -22,6 +22,7 @@ pub mod etcd;
 mod event_loop;
 mod info;
 mod leader;
+mod observer;
 mod publisher;
 mod server;
 mod session;
@@ -29,5 +30,6 @@ mod store;
 mod watcher;
 
 pub use config::Config;
+pub use observer::Observer;
 pub use server::{NameNode, StartError};
 pub use store::{EtcdKeys, LogHead, MemoryStore, MetaStore, RedbStore, StoreError};

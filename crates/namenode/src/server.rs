@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::election::{Election, ElectionState};
 use crate::etcd::Etcd;
 use crate::leader::{Leader, LeaderHandle};
-use crate::{Config, MetaStore, StoreError, info, session};
+use crate::{Config, MetaStore, Observer, StoreError, info, session};
 
 /// How long a refused client may take to read the error.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(50);
@@ -125,6 +125,7 @@ impl ServerState {
 /// A running NameNode. It stops when this is dropped.
 #[derive(Debug)]
 pub struct NameNode {
+    observer: Observer,
     local_address: SocketAddr,
     stop: watch::Sender<bool>,
     server: JoinHandle<Result<(), StoreError>>,
@@ -210,8 +211,14 @@ impl NameNode {
         if let Some(port) = metrics {
             http::serve(port, &shared.tls, stop.subscribe(), info::pages(&shared))?;
         }
+        let observer = Observer(Arc::downgrade(&shared));
         let server = task::spawn(accept_during(role, shared, listener));
-        Ok(Self { local_address, stop, server })
+        Ok(Self { observer, local_address, stop, server })
+    }
+
+    /// Returns read-only access for other threads of this process.
+    pub fn observer(&self) -> Observer {
+        self.observer.clone()
     }
 
     /// Returns the address on which the NameNode listens.

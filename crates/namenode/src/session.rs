@@ -326,11 +326,16 @@ impl Session {
             Command::Unsubscribe => self.unsubscribe(),
             Command::Nodes => self.read(StateQuery::Nodes).await,
             Command::Departed => self.read(StateQuery::Departed).await,
+            Command::Overview => self.read(StateQuery::Overview).await,
             Command::Ring => self.read(StateQuery::Ring).await,
             Command::Status => self.status().await,
             Command::Rebalance { weights, dry_run } => {
                 let (answer, rebalance) = oneshot::channel();
-                match self.ask(LoopInput::Rebalance { weights, dry_run, answer }, rebalance).await {
+                match self
+                    .shared
+                    .ask(LoopInput::Rebalance { weights, dry_run, answer }, rebalance)
+                    .await
+                {
                     Ok(Ok(rebalance)) => self.reply().bulk(&crate::publisher::json(&rebalance)),
                     Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
                     Err(error) => self.reply().error(&error),
@@ -338,7 +343,7 @@ impl Session {
             }
             Command::Drain { id, stay } => {
                 let (answer, drained) = oneshot::channel();
-                match self.ask(LoopInput::Drain { id, stay, answer }, drained).await {
+                match self.shared.ask(LoopInput::Drain { id, stay, answer }, drained).await {
                     Ok(Ok(())) => self.reply().ok(),
                     Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
                     Err(error) => self.reply().error(&error),
@@ -346,7 +351,7 @@ impl Session {
             }
             Command::Forget { id } => {
                 let (answer, forgotten) = oneshot::channel();
-                match self.ask(LoopInput::Forget { id, answer }, forgotten).await {
+                match self.shared.ask(LoopInput::Forget { id, answer }, forgotten).await {
                     Ok(Ok(lost_slots)) => self.reply().integer(lost_slots as i64),
                     Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
                     Err(error) => self.reply().error(&error),
@@ -354,7 +359,7 @@ impl Session {
             }
             Command::ResetUsers => {
                 let (answer, reset) = oneshot::channel();
-                match self.ask(LoopInput::ResetUsers { answer }, reset).await {
+                match self.shared.ask(LoopInput::ResetUsers { answer }, reset).await {
                     Ok(Ok(())) => self.reply().ok(),
                     Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
                     Err(error) => self.reply().error(&error),
@@ -522,7 +527,7 @@ impl Session {
 
     async fn read(&mut self, what: StateQuery) {
         let (answer, document) = oneshot::channel();
-        match self.ask(LoopInput::StateQuery { what, answer }, document).await {
+        match self.shared.ask(LoopInput::StateQuery { what, answer }, document).await {
             Ok(document) => self.reply().bulk(&document),
             Err(error) => self.reply().error(&error),
         }
@@ -530,7 +535,7 @@ impl Session {
 
     async fn status(&mut self) {
         let (answer, status) = oneshot::channel();
-        match self.ask(LoopInput::Status { answer }, status).await {
+        match self.shared.ask(LoopInput::Status { answer }, status).await {
             Ok(mut status) => {
                 status.namenodes = self.shared.election().unwrap_or_default().namenodes;
                 let document = crate::publisher::json(&status);
@@ -539,11 +544,17 @@ impl Session {
             Err(error) => self.reply().error(&error),
         }
     }
+}
 
+impl ServerState {
     /// Sends a question to the machine and waits for its answer, within [`ANSWER_TIMEOUT`].
-    async fn ask<T>(&self, input: LoopInput, answer: oneshot::Receiver<T>) -> Result<T, Error> {
+    pub(crate) async fn ask<T>(
+        &self,
+        input: LoopInput,
+        answer: oneshot::Receiver<T>,
+    ) -> Result<T, Error> {
         let exchange = async {
-            self.shared.leader()?.inbox.send(input).await.ok()?;
+            self.leader()?.inbox.send(input).await.ok()?;
             answer.await.ok()
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, exchange).await {

@@ -1,4 +1,4 @@
-//! An HTTP server that answers `GET` requests with short texts: metrics, and the health of a process.
+//! An HTTP server that answers `GET` requests for metrics, the health of a process, and the dashboard.
 //!
 //! Each connection gets one response. Clients need not be authenticated, so that the size of requests, the number of
 //! connections and their duration are limited. Everything runs on a thread of its own: a slow page delays only others
@@ -8,15 +8,16 @@
 mod tests;
 
 use std::convert::Infallible;
-use std::future::ready;
+use std::error::Error;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use hyper::body::{Body, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
@@ -60,6 +61,13 @@ impl Response {
     fn error(status: StatusCode) -> Self {
         Self { status, text: format!("{status}\n") }
     }
+
+    fn into_http<B: From<String>>(self) -> hyper::Response<B> {
+        let mut response = hyper::Response::new(self.text.into());
+        *response.status_mut() = self.status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT_PLAIN));
+        response
+    }
 }
 
 /// Serves `page(path)` on a thread of its own, until `stop` is true. `None`: there is no such page.
@@ -75,36 +83,55 @@ pub fn serve<P>(
 where
     P: Fn(&str) -> Option<Response> + Send + 'static,
 {
-    let acceptor = TlsAcceptor::for_http(tls);
+    let tls = tls.clone();
     task::thread("annulet-http", async move || {
         let listener = match port.listen() {
             Ok(listener) => listener,
             Err(error) => return tracing::error!(%error, "cannot open the metrics port"),
         };
         tokio::select! {
-            () = accept(&listener, &acceptor, Rc::new(page)) => {}
+            () = serve_pages(&listener, &tls, page) => {}
             // Fails only when the process ends.
             _ = stop.wait_for(|stop| *stop) => {}
         }
     })
 }
 
-async fn accept<P>(listener: &TcpListener, acceptor: &TlsAcceptor, page: Rc<P>)
-where
-    P: Fn(&str) -> Option<Response> + 'static,
+async fn serve_pages(
+    listener: &TcpListener,
+    tls: &TlsContext,
+    page: impl Fn(&str) -> Option<Response> + 'static,
+) {
+    let handler = async move |request: Request<Incoming>| {
+        page(request.uri().path())
+            .unwrap_or_else(|| Response::error(StatusCode::NOT_FOUND))
+            .into_http::<String>()
+    };
+    serve_requests(listener, tls, handler).await;
+}
+
+/// Passes the `GET` and `HEAD` requests of a port to `handler`, within the limits of this module, and never returns. Must be
+/// called on a [`task::thread`].
+pub async fn serve_requests<B>(
+    listener: &TcpListener,
+    tls: &TlsContext,
+    handler: impl AsyncFn(Request<Incoming>) -> hyper::Response<B> + 'static,
+) where
+    B: Body<Error: Error + Send + Sync> + From<String> + 'static,
 {
+    let (acceptor, handler) = (TlsAcceptor::for_http(tls), Rc::new(handler));
     let limiter = ConnectionLimiter::new(CONNECTIONS_MAX);
     loop {
         let Ok((stream, address)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (permit, page) = (limiter.acquire(address.ip()), Rc::clone(&page));
+        let (permit, handler) = (limiter.acquire(address.ip()), Rc::clone(&handler));
         let acceptor = acceptor.clone();
         tokio::task::spawn_local(async move {
             // Clients that send no request in time, or close the connection, get no response.
             tokio::select! {
-                _ = tokio::time::timeout(EXCHANGE_TIMEOUT, respond(stream, &acceptor, &*page)) => {}
+                _ = tokio::time::timeout(EXCHANGE_TIMEOUT, respond(stream, &acceptor, &*handler)) => {}
                 () = permit.revoked() => {}
             }
         });
@@ -112,28 +139,22 @@ where
 }
 
 /// Serves one request, and waits until the client closes the connection.
-async fn respond(
+async fn respond<B: Body<Error: Error + Send + Sync> + From<String> + 'static>(
     stream: TcpStream,
     acceptor: &TlsAcceptor,
-    page: &impl Fn(&str) -> Option<Response>,
+    handler: &impl AsyncFn(Request<Incoming>) -> hyper::Response<B>,
 ) -> io::Result<u64> {
     let mut stream = acceptor.accept(stream).await.ok_or(io::ErrorKind::PermissionDenied)?;
     let lacks_certificate = acceptor.lacks_certificate(&stream);
-    let service = service_fn(|request| {
-        let Response { status, text } = match *request.method() {
-            _ if lacks_certificate && !HEALTH_PATHS.contains(&request.uri().path()) => Response {
-                status: StatusCode::FORBIDDEN,
-                text: "this page requires a client certificate\n".to_owned(),
-            },
-            Method::GET | Method::HEAD => {
-                page(request.uri().path()).unwrap_or_else(|| Response::error(StatusCode::NOT_FOUND))
+    let service = service_fn(|request: Request<Incoming>| async move {
+        Ok::<_, Infallible>(match *request.method() {
+            _ if lacks_certificate && !HEALTH_PATHS.contains(&request.uri().path()) => {
+                let text = "this page requires a client certificate\n".to_owned();
+                Response { status: StatusCode::FORBIDDEN, text }.into_http()
             }
-            _ => Response::error(StatusCode::METHOD_NOT_ALLOWED),
-        };
-        let mut response = hyper::Response::new(text);
-        *response.status_mut() = status;
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT_PLAIN));
-        ready(Ok::<_, Infallible>(response))
+            Method::GET | Method::HEAD => handler(request).await,
+            _ => Response::error(StatusCode::METHOD_NOT_ALLOWED).into_http(),
+        })
     });
     // After an error hyper has answered the malformed request itself, or the connection is broken. There is no Date
     // header, since the simulator could not replace its clock.

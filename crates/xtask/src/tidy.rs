@@ -105,6 +105,10 @@ fn load(root: &Path) -> io::Result<Vec<File>> {
         }
     }
     while let Some(path) = pending.pop() {
+        // Files of other projects stay as they were published.
+        if path.ends_with("vendor") {
+            continue;
+        }
         if path.is_dir() {
             for entry in fs::read_dir(&path)? {
                 pending.push(entry?.path());

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use annulet_cluster::message::Addresses;
+use annulet_dashboard::Dashboard;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::{MemoryStore, MetaStore, NameNode, RedbStore};
+use annulet_net::tcp;
 
 use super::datanode::{client_ports, unsynced_error};
+use super::namenode::start_error;
 use super::program;
 use crate::args::{DevArgs, NODES_MAX};
 use crate::config;
@@ -19,6 +22,8 @@ use crate::signals::{HangupAction, StopSignals};
 
 /// Distance of the highest port of a DataNode (unsharded) from its sharded port.
 const PORT_OFFSET_MAX: u16 = 400;
+/// Distance of the dashboard's port from that of the NameNode.
+const DASHBOARD_PORT_OFFSET: u16 = 100;
 
 /// Variables for settings that follow from the flags of `annulet dev`, or mean nothing to it.
 const IGNORED_VARIABLES: &[&str] = &[
@@ -55,12 +60,12 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
     ];
     let common: Config =
         config::load("DATANODE", None, &[&flags[..], &args.tls.settings()].concat())?;
-    let (mut namenode, nodes) = start(args, &common).await?;
+    let (mut namenode, nodes, dashboard_url) = start(args, &common).await?;
     let reason = tokio::select! {
         signal = signals.next() => signal.to_string(),
         () = shutdown_requested(&nodes) => "SHUTDOWN".to_owned(),
         ended = namenode.ended() => return ended.map_err(|error| CliError::Failed(format!("the NameNode stopped: {error}"))),
-        error = announce_when_open(args, &common, &nodes) => return Err(error),
+        error = announce_when_open(args, &common, &nodes, dashboard_url) => return Err(error),
     };
     let persistent = nodes.iter().filter(|node| node.is_persistent());
     // All clients first: one node may still need another for its last replies.
@@ -89,7 +94,12 @@ async fn shutdown_requested(nodes: &[DataNode]) {
 }
 
 /// Prints the addresses when all nodes are open. Returns only if one cannot start.
-async fn announce_when_open(args: &DevArgs, common: &Config, nodes: &[DataNode]) -> CliError {
+async fn announce_when_open(
+    args: &DevArgs,
+    common: &Config,
+    nodes: &[DataNode],
+    dashboard_url: Option<String>,
+) -> CliError {
     // At once, since a node that cannot start may keep the others from opening.
     let mut openings: Vec<_> = nodes.iter().map(|node| Box::pin(node.opened())).collect();
     let failure = std::future::poll_fn(|context| {
@@ -106,13 +116,22 @@ async fn announce_when_open(args: &DevArgs, common: &Config, nodes: &[DataNode])
         return cannot_start(&error);
     }
     if let Some(first) = nodes.first() {
-        announce(&banner(args, common, first.addresses(), &namenode_address(args), &program()));
+        let mut text = banner(args, common, first.addresses(), &namenode_address(args), &program());
+        text.extend(dashboard_url.map(|url| format!("  dashboard   {url}\n")));
+        announce(&text);
     }
     std::future::pending().await
 }
 
 fn namenode_address(args: &DevArgs) -> String {
     format!("127.0.0.1:{}", args.port - 1)
+}
+
+/// Returns the default address of the dashboard, with any free port if the usual one is taken.
+fn dashboard_address(args: &DevArgs) -> Option<String> {
+    let ports = [args.port - 1 + DASHBOARD_PORT_OFFSET, 0];
+    let listener = ports.iter().find_map(|port| tcp::listen(&format!("127.0.0.1:{port}")).ok())?;
+    Some(listener.local_addr().ok()?.to_string())
 }
 
 /// Opens the NameNode's store: in memory, or in the folder `namenode` of the data directory.
@@ -136,8 +155,11 @@ fn node_directory(directory: &Path, number: u16) -> PathBuf {
     directory.join(format!("node-{number}"))
 }
 
-/// Starts the NameNode and the DataNodes, which have the settings `common`.
-async fn start(args: &DevArgs, common: &Config) -> CliResult<(NameNode, Vec<DataNode>)> {
+/// Starts the NameNode and the DataNodes, which have the settings `common`. Also returns the URL of the dashboard, unless it is off.
+async fn start(
+    args: &DevArgs,
+    common: &Config,
+) -> CliResult<(NameNode, Vec<DataNode>, Option<String>)> {
     let namenode = namenode_address(args);
     let secret = secret::load(None)?;
     let defaults: annulet_namenode::Config = config::load("NAMENODE", None, &[])?;
@@ -145,6 +167,9 @@ async fn start(args: &DevArgs, common: &Config) -> CliResult<(NameNode, Vec<Data
         replicas: args.replicas.map_or(defaults.replicas, usize::from),
         replication: args.replication.map_or(defaults.replication.clone(), |mode| mode.to_string()),
         listen: namenode.clone(),
+        dashboard_listen: defaults.dashboard_listen.clone().or_else(|| dashboard_address(args)),
+        // The dashboard shows key names, which the password of clients protects.
+        dashboard_password: defaults.dashboard_password.clone().or_else(secret::password),
         bootstrap_nodes: usize::from(args.nodes),
         secret: secret.clone(),
         password_secret: secret::from_password(),
@@ -159,8 +184,10 @@ async fn start(args: &DevArgs, common: &Config) -> CliResult<(NameNode, Vec<Data
     for name in IGNORED_VARIABLES.iter().filter(|name| std::env::var_os(name).is_some()) {
         tracing::warn!("{name} is ignored: \"annulet dev\" chooses this setting itself");
     }
+    let dashboard = Dashboard::reserve(&settings).map_err(start_error)?;
     let running =
         NameNode::start(settings, open_store(args)?).await.map_err(|error| cannot_start(&error))?;
+    let dashboard_url = dashboard.map(|it| it.serve(&running)).transpose().map_err(start_error)?;
     let workers = Workers::start(args.threads).map_err(|error| cannot_start(&error))?;
     let mut nodes = Vec::new();
     for port in args.port..args.port + args.nodes {
@@ -194,7 +221,7 @@ async fn start(args: &DevArgs, common: &Config) -> CliResult<(NameNode, Vec<Data
                 .map_err(|error| cannot_start(&error))?,
         );
     }
-    Ok((running, nodes))
+    Ok((running, nodes, dashboard_url))
 }
 
 fn cannot_start(error: &dyn std::fmt::Display) -> CliError {

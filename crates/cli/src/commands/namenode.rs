@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulet_dashboard::Dashboard;
 use annulet_namenode::etcd::Gateway;
 use annulet_namenode::{Config, NameNode, RedbStore, StartError};
 use annulet_net::tcp;
@@ -28,7 +29,8 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     config.cluster_secret().map_err(CliError::Usage)?;
     config.load_tls().map_err(|error| CliError::Usage(error.to_string()))?;
     drop(tcp::reserve(&config.listen).map_err(|error| cannot_start(&error))?);
-    let banner = banner(&config, &program());
+    let dashboard = Dashboard::reserve(&config).map_err(start_error)?;
+    let mut banner = banner(&config, &program());
     let (started, location) = match config.etcd {
         Some(_) => {
             let etcd = Gateway::new(&config).map_err(CliError::Usage)?;
@@ -45,13 +47,10 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
             (NameNode::start(config, Box::new(store)).await, "on disk")
         }
     };
-    let mut namenode = match started {
-        Ok(namenode) => namenode,
-        Err(StartError::Config(reason)) => return Err(CliError::Usage(reason)),
-        Err(error @ (StartError::Listen(_) | StartError::Store(_))) => {
-            return Err(cannot_start(&error));
-        }
-    };
+    let mut namenode = started.map_err(start_error)?;
+    if let Some(dashboard) = dashboard {
+        banner += &format!("\ndashboard: {}", dashboard.serve(&namenode).map_err(start_error)?);
+    }
     announce(&banner);
     tokio::select! {
         ended = namenode.ended() => ended.map_err(|error| CliError::Failed(format!("stopped: {error}"))),
@@ -60,6 +59,16 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
             let _ = tokio::time::timeout(STOP_TIMEOUT, namenode.stop()).await;
             tracing::info!("{signal}: stopped; the cluster metadata is {location}");
             Ok(())
+        }
+    }
+}
+
+/// Returns the error for a NameNode or a dashboard that cannot start.
+pub(super) fn start_error(error: StartError) -> CliError {
+    match error {
+        StartError::Config(reason) => CliError::Usage(reason),
+        StartError::Listen(_) | StartError::Store(_) => {
+            CliError::Failed(format!("cannot start: {error}"))
         }
     }
 }

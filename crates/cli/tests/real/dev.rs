@@ -1,5 +1,7 @@
 //! `annulet dev`: one command, a whole cluster.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -39,6 +41,17 @@ fn start_with(nodes: u16, variables: &[(&str, &str)]) -> DevCluster {
     DevCluster { process, first, directory, _block: block }
 }
 
+/// Returns the HTTP status of the dashboard at the address that was printed.
+fn dashboard_status(dev: &DevCluster) -> String {
+    let mut stream = wait::until_some("the dashboard is open", Duration::from_secs(20), || {
+        TcpStream::connect(dev.process.output().split_once("http://")?.1.split_once('/')?.0).ok()
+    });
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("written");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    response.split(' ').nth(1).expect("a status").to_owned()
+}
+
 #[test]
 fn dev_says_where_to_connect_serves_every_key_on_every_port_and_stops_at_once() {
     let mut dev = start(3);
@@ -51,6 +64,7 @@ fn dev_says_where_to_connect_serves_every_key_on_every_port_and_stops_at_once() 
         }
     }
     assert_eq!(redis_cli(first + 1, &["DBSIZE"]), "9");
+    assert_eq!(dashboard_status(&dev), "200");
     let status = annulet()
         .args(["status", "--wait", "--timeout", "20", "--namenode", &address(first - 1)])
         .output()
@@ -86,6 +100,9 @@ fn a_password_holds_for_the_ports_of_nodes_and_administrators_too() {
     let greeting = ["PEER", &version, id, "stranger", &"0".repeat(32), "link"];
     let answer = Client::connect(dev.first + PEER).call(&greeting).items();
     assert_eq!(answer[1], Value::bulk("refused"), "{answer:?}");
+    let answer = Client::connect(dev.first + PEER).call(&["ACTIVITY"]).items();
+    assert_eq!(answer[1], Value::bulk("refused"), "{answer:?}");
+    assert_eq!(dashboard_status(&dev), "401");
 
     let status = |variables: &[(&str, &str)]| {
         let mut status = annulet();

@@ -195,7 +195,13 @@ impl Coordinator {
             ));
         }
         reasons.extend(unprobed);
-        let status = Status {
+        let status = self.status_with(reasons);
+        self.then(Effect::AdminReply { request, answer: AdminReply::Status(status) });
+    }
+
+    /// Returns the status of a cluster that is unsettled for these reasons, if any.
+    pub(super) fn status_with(&self, reasons: Vec<String>) -> Status {
+        Status {
             namenodes: Vec::new(),
             settled: reasons.is_empty(),
             reasons,
@@ -210,8 +216,7 @@ impl Coordinator {
             databases: self.databases(),
             losses: self.recent_losses(),
             settings: self.settings.overrides(),
-        };
-        self.then(Effect::AdminReply { request, answer: AdminReply::Status(status) });
+        }
     }
 
     /// Returns the unsharded databases with their owners. The size is from the owner's last heartbeat, or just after a

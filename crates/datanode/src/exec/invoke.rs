@@ -149,6 +149,9 @@ impl<'n> Invocation<'n> {
             self.run(call, context, reply)
         };
         self.report.timing = node.stats.calls.stop_timer(spec, call.args, began);
+        if began != 0 && node.stats.hot_slots.is_sampling(began) {
+            self.sample_slot(call, began);
+        }
         if reply.is_too_long() {
             outcome = Err(reply_too_large());
         }
@@ -213,6 +216,14 @@ impl<'n> Invocation<'n> {
             spill.flush();
         }
         outcome
+    }
+
+    /// Counts a timed call towards the hot slots, under its first key.
+    #[cold]
+    fn sample_slot(&self, call: &Call<'_>, began_nanos: u64) {
+        if let Some(key) = call.keys().next() {
+            self.node.stats.hot_slots.add(call.db, key, self.report.timing.weight, began_nanos);
+        }
     }
 
     #[cold]

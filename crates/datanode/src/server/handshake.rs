@@ -17,6 +17,7 @@ use annulet_store::UnixMillis;
 use bytes::{Buf, BytesMut};
 
 use super::start::next_connection;
+use crate::peer::activity::answer_activity;
 use crate::peer::probe::answer_probe;
 use crate::peer::server::serve_link;
 use crate::peer::wire::{LinkPurpose, PeerGreeting};
@@ -234,7 +235,7 @@ async fn joined(node: &Node) {
     let _ = tokio::time::timeout(JOIN_TIMEOUT, welcomed).await;
 }
 
-/// Answers one frame of the greeting. Returns the greeting after PEER, and `None` after a probe and between the parts of
+/// Answers one frame of the greeting. Returns the greeting after PEER, and `None` after a query and between the parts of
 /// the handshake.
 fn answer(
     node: &Node,
@@ -247,6 +248,10 @@ fn answer(
     }
     if args.name() == b"PROBE" {
         answer_probe(node, out);
+        return Ok(None);
+    }
+    if args.name() == b"ACTIVITY" && handshake.is_authenticated() {
+        answer_activity(node, out);
         return Ok(None);
     }
     let greeting = PeerGreeting::decode(args);

@@ -4,6 +4,7 @@
 
 mod calls;
 mod errors;
+mod hot_slots;
 mod latency_spikes;
 mod report;
 mod slow_log;
@@ -18,6 +19,7 @@ use annulet_cluster::message::DatabaseLoad;
 
 pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::errors::ErrorCounts;
+pub(crate) use self::hot_slots::HotSlots;
 pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, ReadKeys, Timing};
 pub(crate) use self::slow_log::{SlowCall, SlowLog, may_be_password};
@@ -36,6 +38,7 @@ pub(crate) struct Stats {
     pub(crate) calls: CommandCounters,
     /// Error replies.
     pub(crate) errors: ErrorCounts,
+    pub(crate) hot_slots: HotSlots,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: LatencySpikes,
     /// The values of the counters at the last CONFIG RESETSTAT. The counters themselves only rise.

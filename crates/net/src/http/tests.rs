@@ -17,8 +17,7 @@ async fn with_server(client: impl AsyncFnOnce(std::net::SocketAddr)) {
     let listener = crate::tcp::listen("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let tasks = tokio::task::LocalSet::new();
-    let acceptor = TlsAcceptor::for_http(&TlsContext::default());
-    tasks.spawn_local(async move { accept(&listener, &acceptor, Rc::new(pages)).await });
+    tasks.spawn_local(async move { serve_pages(&listener, &TlsContext::default(), pages).await });
     tasks.run_until(client(address)).await;
 }
 

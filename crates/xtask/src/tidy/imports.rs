@@ -14,7 +14,7 @@ struct CrateRules {
     dependencies: &'static [&'static str],
 }
 
-const CRATES: [CrateRules; 15] = [
+const CRATES: [CrateRules; 16] = [
     CrateRules { name: "ring", pure: true, dependencies: &[] },
     CrateRules { name: "resp", pure: true, dependencies: &[] },
     CrateRules { name: "catalogue", pure: true, dependencies: &["resp"] },
@@ -36,11 +36,24 @@ const CRATES: [CrateRules; 15] = [
     },
     CrateRules { name: "client", pure: false, dependencies: &["catalogue", "net", "resp", "ring"] },
     CrateRules {
+        name: "dashboard",
+        pure: false,
+        dependencies: &["client", "cluster", "namenode", "net"],
+    },
+    CrateRules {
         name: "cli",
         pure: false,
         // `store` for the allocator of the process: the binary selects it, and implementing one is unsafe.
         dependencies: &[
-            "client", "cluster", "commands", "datanode", "namenode", "net", "ring", "store",
+            "client",
+            "cluster",
+            "commands",
+            "dashboard",
+            "datanode",
+            "namenode",
+            "net",
+            "ring",
+            "store",
         ],
     },
     CrateRules {

@@ -1,0 +1,54 @@
+//! The answer of a DataNode to `ACTIVITY`: what the dashboard needs and heartbeats do not carry.
+
+use annulet_ring::Slot;
+use serde::{Deserialize, Serialize};
+
+/// The recent requests of one DataNode.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Activity {
+    /// Commands from clients and from other nodes since the node started.
+    pub commands: u64,
+    /// Commands from the node's own clients since it started.
+    pub client_commands: u64,
+    /// Lookups of reading commands that found their key, since the node started.
+    pub hits: u64,
+    /// Lookups of reading commands that did not find their key, since the node started.
+    pub misses: u64,
+    /// The slots with the most commands in the last few seconds, the hottest first.
+    pub hot_slots: Vec<HotSlot>,
+    /// The latest entries of the slow log, the newest first.
+    pub slow_commands: Vec<SlowCommand>,
+}
+
+impl Activity {
+    /// Returns the JSON document that is sent.
+    pub fn to_json(&self) -> Vec<u8> {
+        // Numbers, strings and lists always serialize.
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+}
+
+/// A slot with many commands.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HotSlot {
+    /// The slot.
+    pub slot: Slot,
+    /// An estimate from sampled commands.
+    pub commands_per_second: u64,
+    /// The beginning of a sampled key: of the one with the majority of the samples, if there is one.
+    pub key: String,
+}
+
+/// An entry of the slow log, without the values in it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowCommand {
+    /// When the command ended, in Unix seconds.
+    pub at_seconds: u64,
+    /// The duration in microseconds.
+    pub micros: u64,
+    /// The name of the command.
+    pub name: String,
+    /// The beginning of the first key; empty if there is none.
+    pub key: String,
+}

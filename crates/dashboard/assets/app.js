@@ -1,0 +1,153 @@
+// Polls the NameNode and fills the panels.
+
+import { focusCharts, hitRatio, showCharts } from "./charts.js";
+import { badge, byName, bytes, colour, count, duration, element, exact, nodeLabel, note, percent, plural, show, table, timeOfDay, titled } from "./format.js";
+import { showRing } from "./ring.js";
+
+const POLL_MS = 1000;
+const TIMEOUT_MS = 5000;
+const HISTORY_MS = 15 * 60 * 1000;
+/** A node is shown as silent after this time without a heartbeat. */
+const SILENCE_MS = 1000;
+/** The colours of events and of the states of nodes; all others are "info". */
+const TONES = { join: "good", recovery: "good", active: "good", failover: "warn", restart: "warn", loss: "bad", outage: "bad", silent: "bad" };
+
+let overview = null;
+let samples = [];
+/** The ids of the node under the pointer, and of the one that was clicked. */
+let hovered, pinned;
+
+const label = (word) => badge(TONES[word] ?? "info", word);
+const keyName = (key) => titled(key, element("code", "", key));
+const isSilent = (node) => !node.connected || node.heartbeat_age_ms > SILENCE_MS;
+
+function health({ status, nodes, migrations }) {
+  if (!nodes.length) return badge("warn", "No nodes");
+  if (status.replication.unavailable_slots) return badge("bad", "Slots unavailable");
+  if (nodes.some(isSilent)) return badge("warn", "Node silent");
+  if (status.replication.under_replicated_slots) return badge("warn", "Under-replicated");
+  if (migrations.length) return badge("info", "Migrating");
+  return status.settled ? badge("good", "Settled") : badge("warn", "Not settled");
+}
+
+function showHeader({ status: { replication, reasons, cluster_id, warnings = [], namenodes = [] } }) {
+  const summary = [replication.replicas ? plural(replication.replicas, `${replication.mode} replica`) : "no replicas"];
+  if (namenodes.length) summary.push(`leader ${namenodes[0]}`, plural(namenodes.length - 1, "stand-by"));
+  show("health", health(overview));
+  show("reasons", titled(reasons.join("\n"), element("span", "", reasons.join(" · "))));
+  show("summary", [...summary, `cluster ${cluster_id.slice(0, 8)}`].join(" · "));
+  show("warnings", ...warnings.map((text) => element("p", "warn", text)));
+}
+
+function memory({ memory_bytes: used, memory_bytes_max: limit }) {
+  if (!limit) return bytes(used);
+  const level = element("i");
+  level.style.width = `${Math.min(100, Math.ceil((100 * used) / limit))}%`;
+  return [bytes(used), element("small", "", ` of ${bytes(limit)}`), element("span", "meter", level)];
+}
+
+/** Shows everything that depends on the node in focus. */
+function showNodes() {
+  const focus = [hovered, pinned].find((id) => overview.nodes.some((node) => node.id === id));
+  const sample = (node) => samples.at(-1)?.nodes[node.id];
+  const columns = [
+    ["Node", "", (it) => nodeLabel(it.id, it.id)],
+    ["State", "", (it) => label(isSilent(it) ? "silent" : it.is_loading ? "loading" : it.state)],
+    ["Slots", "number", (it) => exact(it.slots)],
+    ["As replica", "number", (it) => exact(it.replica_slots)],
+    ["Keys", "number", (it) => count(it.keys)],
+    ["Memory", "number memory", memory],
+    ["Clients", "number", (it) => exact(it.connections)],
+    ["Requests/s", "number", (it) => count(sample(it)?.requests)],
+    ["Hit ratio", "number", (it) => percent(hitRatio([sample(it)]))],
+    ["Lag", "number", (it) => bytes(sample(it)?.lag)],
+  ];
+  show("nodes", table(overview.nodes, columns, (row, { id }) => {
+    row.dataset.node = id;
+    row.classList.toggle("focused", id === focus);
+  }));
+  showRing(overview, focus);
+  focusCharts(focus);
+}
+
+function showDatabases({ status, nodes }) {
+  const used = status.databases.filter((it) => it.keys);
+  const unused = nodes.map(({ id, databases }) => [id, databases.filter((it) => !it.keys).map((it) => it.db).join(", ")]).filter(([, list]) => list);
+  const usedColumns = [
+    ["Node", "", (it) => nodeLabel(it.node)],
+    ["DB", "number", (it) => it.db],
+    ["Keys", "number", (it) => count(it.keys)],
+    ["Memory", "number", (it) => bytes(it.bytes)],
+  ];
+  const unusedColumns = [["Node", "", ([id]) => nodeLabel(id)], ["Empty databases", "number fill", ([, list]) => list]];
+  show("databases", used.length ? table(used, usedColumns) : "", unused.length ? table(unused, unusedColumns) : "");
+}
+
+function showActivity({ events, hot_slots, slow_commands }) {
+  const time = (ms) => {
+    const date = new Date(ms);
+    const isRecent = Date.now() - ms < 12 * 60 * 60 * 1000;
+    return titled(date.toString(), element("time", "", isRecent ? timeOfDay(ms) : date.toLocaleDateString("en", { month: "short", day: "numeric" })));
+  };
+  const lines = events.map((it) => element("p", "", label(it.kind), element("span", "", it.text), time(it.at_ms)));
+  show("events", ...(lines.length ? lines : [note("Joins, failovers and losses will appear here.")]));
+  show("hot-slots", !hot_slots.length ? note("No slot is busy.") : table(hot_slots, [
+    ["Slot", "", ([, it]) => it.slot],
+    ["Typical key", "fill", ([, it]) => keyName(it.key)],
+    ["Node", "", ([id]) => nodeLabel(id)],
+    ["Requests/s", "number", ([, it]) => count(it.commands_per_second)],
+  ]));
+  show("slow-commands", !slow_commands.length ? note("The slow logs are empty.") : table(slow_commands, [
+    ["Time", "", ([, it]) => time(it.at_seconds * 1000)],
+    ["Command", "fill", ([, it]) => keyName(`${it.name.toUpperCase().replace("|", " ")} ${it.key}`)],
+    ["Received by", "", ([id]) => nodeLabel(id)],
+    ["Took", "number", ([, it]) => duration(it.micros)],
+  ]));
+}
+
+async function load(path) {
+  // Not relative to the page's URL: fetch refuses one with a password in it.
+  const response = await fetch(new URL(path, location.origin + location.pathname), { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (!response.ok) throw new Error(`HTTP status ${response.status}`);
+  return response.json();
+}
+
+/** Updates the page. Returns why it is out of date, if it is. */
+async function refresh() {
+  const [cluster, added] = await Promise.all([load("api/cluster"), load(`api/history/${samples.at(-1)?.at_ms ?? 0}`)]);
+  if (cluster.overview) {
+    overview = cluster.overview;
+    overview.nodes.sort((a, b) => byName(a.id, b.id)).forEach((node) => colour(node.id));
+    if (added.length) {
+      samples = [...samples, ...added].filter((it) => it.at_ms > added.at(-1).at_ms - HISTORY_MS);
+      showCharts(samples);
+    }
+    showHeader(overview);
+    showNodes();
+    showDatabases(overview);
+    showActivity(cluster);
+  }
+  return cluster.error && `The leading NameNode does not answer (${cluster.error}).`;
+}
+
+async function poll() {
+  const problem = await refresh().catch((error) => `This NameNode does not answer (${error.message}).`);
+  document.querySelector("main").classList.toggle("stale", Boolean(problem));
+  if (problem) {
+    show("health", badge("bad", "Out of date"));
+    show("warnings", element("p", "bad", `${problem} This is the last known state; DataNodes keep serving without a NameNode.`));
+  }
+  setTimeout(poll, POLL_MS);
+}
+
+const nodeAt = (event) => event.target.closest?.("[data-node]")?.dataset.node;
+addEventListener("pointermove", (event) => {
+  if (hovered === nodeAt(event)) return;
+  hovered = nodeAt(event);
+  showNodes();
+});
+addEventListener("pointerdown", (event) => {
+  pinned = pinned === nodeAt(event) ? undefined : nodeAt(event);
+  if (overview) showNodes();
+});
+poll();

@@ -1,0 +1,70 @@
+// Numbers as text, and the elements that several panels use. Strings only ever become text nodes.
+
+const MISSING = "–";
+const COLOURS = ["#3d7be0", "#17a589", "#e8a02e", "#9163d9", "#e0609a", "#3bb4d8", "#86ad35", "#d9703c"];
+const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+/** The index of the colour of each node id. */
+const colourIndices = new Map();
+
+export const count = (value) => (value == null ? MISSING : compact.format(value));
+export const exact = (value) => value.toLocaleString("en");
+export const plural = (value, noun) => `${exact(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const percent = (value) => (value == null ? MISSING : `${+value.toFixed(1)}%`);
+export const timeOfDay = (ms) => new Date(ms).toLocaleTimeString("en-GB");
+export const duration = (micros) => (micros < 1e6 ? `${+(micros / 1e3).toPrecision(3)} ms` : `${(micros / 1e6).toFixed(1)} s`);
+export const sum = (items, value) => items.reduce((total, item) => total + (value(item) ?? 0), 0);
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+export function bytes(value) {
+  if (value == null) return MISSING;
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(value, 1)) / 10));
+  const scaled = value / 1024 ** power;
+  return `${+scaled.toFixed(scaled < 100 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** Returns the colour of a node, which it keeps while the page is open. */
+export function colour(id) {
+  if (!colourIndices.has(id)) colourIndices.set(id, colourIndices.size);
+  const index = colourIndices.get(id);
+  // The golden angle keeps consecutive hues apart.
+  return COLOURS[index] ?? `oklch(${[0.6, 0.76, 0.68][index % 3]} 0.12 ${(index * 137.5) % 360})`;
+}
+
+export function element(tag, className, ...children) {
+  const made = document.createElement(tag);
+  if (className) made.className = className;
+  made.append(...children);
+  return made;
+}
+
+export const titled = (title, made) => Object.assign(made, { title });
+export const badge = (tone, text) => element("span", `badge ${tone}`, text);
+export const note = (text) => element("p", "empty", text);
+
+/** Shortens a long id. The ids of pods and hosts differ at the end of their first DNS label. */
+export const shortId = (id) => (id.length <= 16 ? id : id.replace(/^([a-z][^.]*)\.[^:]*/i, "$1").replace(/^(.{7}).{2,}(.{8})$/, "$1…$2"));
+
+export function nodeLabel(id, text = shortId(id)) {
+  const swatch = element("i");
+  swatch.style.background = colour(id);
+  return titled(id, element("span", "node", swatch, text));
+}
+
+/** Returns a table. A column is a heading, a class, and a function from an item to the contents of its cell. */
+export function table(items, columns, decorateRow = () => {}) {
+  const rows = items.map((item) => {
+    const row = element("tr", "", ...columns.map(([, style, cell]) => element("td", style, ...[cell(item)].flat())));
+    decorateRow(row, item);
+    return row;
+  });
+  return element("table", "", element("tr", "", ...columns.map(([heading, style]) => element("th", style, heading))), ...rows);
+}
+
+/** Replaces the contents of the element with this id, unless they are the same or text is selected inside it. */
+export function show(id, ...children) {
+  const [panel, selection] = [document.getElementById(id), getSelection()];
+  const next = panel.cloneNode();
+  next.append(...children);
+  const hasSelection = !selection.isCollapsed && panel.contains(selection.anchorNode) && panel.contains(selection.focusNode);
+  if (!hasSelection && !panel.isEqualNode(next)) panel.replaceChildren(...next.childNodes);
+}

@@ -1,0 +1,95 @@
+//! Derives joins, failovers and losses from two overviews.
+
+use annulet_cluster::coordinator::{NodeLoss, NodeRow, Overview, ReplicationStatus};
+use annulet_cluster::message::MemberState;
+use annulet_cluster::replication::ReplicationMode;
+use serde::Serialize;
+
+/// The label of an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum EventKind {
+    Join,
+    Restart,
+    Drain,
+    Failover,
+    Loss,
+    Outage,
+    Recovery,
+    Leader,
+}
+
+/// One line in the list of events.
+#[derive(Debug, Serialize)]
+pub(crate) struct ClusterEvent {
+    /// Unix time in milliseconds.
+    at_ms: u64,
+    pub(crate) kind: EventKind,
+    text: String,
+}
+
+/// Returns what has happened since `before`, the oldest first. Without `before`, only the deaths that the leader remembers.
+pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) -> Vec<ClusterEvent> {
+    let of_same_leader = before.filter(|it| it.status.generation == now.status.generation);
+    let deaths = now.dead_nodes.saturating_sub(of_same_leader.map_or(0, |it| it.dead_nodes));
+    let losses = now.status.losses.iter().take(deaths as usize);
+    let mut events: Vec<_> =
+        losses.clone().rev().map(|it| death(it, &now.status.replication, now_ms)).collect();
+    let Some(before) = before else { return events };
+    let mut add = |kind, text| events.push(ClusterEvent { at_ms: now_ms, kind, text });
+    if of_same_leader.is_none() {
+        let leader = now.status.namenodes.first().map_or("the NameNode", String::as_str);
+        add(EventKind::Leader, format!("{leader} leads, generation {}", now.status.generation));
+    }
+    for NodeRow { id, .. } in &before.nodes {
+        if !now.nodes.iter().any(|it| it.id == *id) && !losses.clone().any(|it| it.node == *id) {
+            add(EventKind::Drain, format!("{id} left the cluster"));
+        }
+    }
+    for node in &now.nodes {
+        let (kind, text) = match (before.nodes.iter().find(|it| it.id == node.id), node.state) {
+            (None, _) => (EventKind::Join, "joined"),
+            (Some(old), _) if old.incarnation != node.incarnation => {
+                (EventKind::Restart, "restarted")
+            }
+            (Some(old), state) if old.state == state => continue,
+            (_, MemberState::Joining | MemberState::Active) => continue,
+            (_, MemberState::Draining) => (EventKind::Drain, "began to drain"),
+            (_, MemberState::Drained) => (EventKind::Drain, "is drained, and stays without slots"),
+        };
+        add(kind, format!("{} {text}", node.id));
+    }
+    match [before, now].map(|it| it.status.replication.unavailable_slots) {
+        [0, slots @ (1..)] => {
+            add(EventKind::Outage, format!("{slots} slots wait for a failed node"))
+        }
+        [(1..), 0] => {
+            add(EventKind::Recovery, "no slot waits for a failed node any more".to_owned())
+        }
+        _ => {}
+    }
+    events
+}
+
+fn death(loss: &NodeLoss, replication: &ReplicationStatus, now_ms: u64) -> ClusterEvent {
+    let kind = if loss.slots == 0 && replication.replicas > 0 {
+        EventKind::Failover
+    } else {
+        EventKind::Loss
+    };
+    let mut text = match (loss.slots, loss.keys) {
+        (0, _) => format!("{} died; no slot was lost", loss.node),
+        (slots, Some(keys)) => {
+            format!("{} died with about {keys} keys in {slots} slots", loss.node)
+        }
+        (slots, None) => format!("{} died with all keys in {slots} slots", loss.node),
+    };
+    if kind == EventKind::Failover && replication.mode == ReplicationMode::Async {
+        text += ", but its latest async writes may be";
+    }
+    if !loss.databases.is_empty() {
+        let numbers: Vec<_> = loss.databases.iter().map(u8::to_string).collect();
+        text += &format!("; unsharded databases: {}", numbers.join(", "));
+    }
+    ClusterEvent { at_ms: now_ms.saturating_sub(loss.seconds_ago.saturating_mul(1000)), kind, text }
+}

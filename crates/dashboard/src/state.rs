@@ -1,0 +1,158 @@
+//! What the dashboard has collected: the latest overview, events, and samples for the charts.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use annulet_cluster::activity::Activity;
+use annulet_cluster::coordinator::{NodeRow, Overview};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::events::{self, ClusterEvent};
+
+/// The largest number of events that are kept.
+const EVENTS_MAX: usize = 100;
+/// The largest number of hot slots, and of slow commands, that are shown.
+const ROWS_MAX: usize = 8;
+/// How long samples are kept.
+const HISTORY_MS_MAX: u64 = 15 * 60 * 1000;
+/// The largest size of all samples. It shortens the history from about 100 nodes on.
+pub(crate) const HISTORY_BYTES_MAX: usize = 8 << 20;
+/// The size at which a page of the history ends, so that a slow browser reads it before its connection is closed.
+pub(crate) const PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// The state, which the collector writes and the routes read.
+#[derive(Clone, Default)]
+pub(crate) struct SharedState(Arc<Mutex<DashboardState>>);
+
+impl SharedState {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, DashboardState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One answer of a DataNode.
+pub(crate) struct NodeReport {
+    pub(crate) incarnation: String,
+    pub(crate) at_boot_ms: u64,
+    pub(crate) activity: Activity,
+}
+
+/// The values of one node in the charts. Rates are per second, and missing for the first answer of a process.
+#[derive(Serialize)]
+struct NodeSample {
+    memory: u64,
+    lag: u64,
+    requests: Option<u64>,
+    client_requests: Option<u64>,
+    hits: Option<u64>,
+    misses: Option<u64>,
+}
+
+#[derive(Default)]
+pub(crate) struct DashboardState {
+    overview: Option<Overview>,
+    /// Why `overview` is out of date.
+    pub(crate) error: Option<String>,
+    /// The newest first.
+    events: VecDeque<ClusterEvent>,
+    /// The answers for the latest sample, by node id.
+    reports: BTreeMap<String, NodeReport>,
+    pub(crate) history: SampleHistory,
+}
+
+impl DashboardState {
+    pub(crate) fn nodes(&self) -> &[NodeRow] {
+        self.overview.as_ref().map_or(&[], |it| &it.nodes)
+    }
+
+    pub(crate) fn set_overview(&mut self, mut overview: Overview, now_ms: u64) {
+        // Not shown, so not sent to browsers.
+        overview.status.settings.clear();
+        for event in events::between(self.overview.as_ref(), &overview, now_ms) {
+            self.events.push_front(event);
+        }
+        self.events.truncate(EVENTS_MAX);
+        (self.overview, self.error) = (Some(overview), None);
+    }
+
+    /// Adds a sample of the nodes that have answered. Without a current overview the charts get a gap.
+    pub(crate) fn add_sample(&mut self, reports: BTreeMap<String, NodeReport>, now_ms: u64) {
+        let sample = |node: &NodeRow| {
+            let now = reports.get(&node.id).filter(|_| self.error.is_none())?;
+            let before = self.reports.get(&node.id).filter(|it| it.incarnation == now.incarnation);
+            let rate = |counter: fn(&Activity) -> u64| {
+                let count = counter(&now.activity).checked_sub(counter(&before?.activity))?;
+                Some(
+                    count
+                        .saturating_mul(1000)
+                        .div_ceil((now.at_boot_ms - before?.at_boot_ms).max(1)),
+                )
+            };
+            let sample = NodeSample {
+                memory: node.load.memory_bytes,
+                lag: node.load.replication_lag_bytes,
+                requests: rate(|it| it.commands),
+                client_requests: rate(|it| it.client_commands),
+                hits: rate(|it| it.hits),
+                misses: rate(|it| it.misses),
+            };
+            Some((node.id.clone(), sample))
+        };
+        let nodes: BTreeMap<_, _> = self.nodes().iter().filter_map(sample).collect();
+        self.history.push(now_ms, json!({ "at_ms": now_ms, "nodes": nodes }).to_string());
+        self.reports = reports;
+    }
+
+    /// Returns everything but the history.
+    pub(crate) fn cluster_json(&self) -> String {
+        let document = json!({
+            "overview": self.overview,
+            "error": self.error,
+            "events": self.events,
+            "hot_slots": self.top(|it| &it.hot_slots, |it| it.commands_per_second),
+            "slow_commands": self.top(|it| &it.slow_commands, |it| it.at_seconds),
+        });
+        document.to_string()
+    }
+
+    /// Returns the rows of all nodes with the highest rank, each with the id of its node.
+    fn top<T>(&self, rows: fn(&Activity) -> &Vec<T>, rank: fn(&T) -> u64) -> Vec<(&String, &T)> {
+        let mut all = Vec::new();
+        for (id, report) in &self.reports {
+            all.extend(rows(&report.activity).iter().map(|row| (id, row)));
+        }
+        all.sort_by_key(|(_, row)| Reverse(rank(row)));
+        all.truncate(ROWS_MAX);
+        all
+    }
+}
+
+/// Samples as JSON, with their Unix time in milliseconds; the oldest first.
+#[derive(Default)]
+pub(crate) struct SampleHistory(VecDeque<(u64, String)>);
+
+impl SampleHistory {
+    pub(crate) fn push(&mut self, now_ms: u64, json: String) {
+        // Samples are in the future after the clock was set back.
+        self.0.retain(|(at_ms, _)| (now_ms.saturating_sub(HISTORY_MS_MAX)..now_ms).contains(at_ms));
+        self.0.push_back((now_ms, json));
+        while self.0.iter().map(|(_, json)| json.len()).sum::<usize>() > HISTORY_BYTES_MAX {
+            self.0.pop_front();
+        }
+    }
+
+    /// Returns an array of the first samples after `after_ms`.
+    pub(crate) fn page_json(&self, after_ms: u64) -> String {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for (_, json) in self.0.iter().filter(|(at_ms, _)| *at_ms > after_ms) {
+            page.push(json.as_str());
+            bytes += json.len();
+            if bytes >= PAGE_BYTES_MAX {
+                break;
+            }
+        }
+        format!("[{}]", page.join(","))
+    }
+}

@@ -1,0 +1,101 @@
+//! Tests of access control, events and the limits of the history. `scripts/dashboard` tests the page.
+
+use annulet_cluster::coordinator::Overview;
+use axum::http::Request;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::json;
+
+use super::*;
+use crate::events::EventKind;
+use crate::state::{HISTORY_BYTES_MAX, PAGE_BYTES_MAX, SampleHistory};
+
+/// Asserts the status of several paths for a request with one header.
+async fn assert_status(password: Option<&str>, (name, value): (&str, &str), status: u16) {
+    let router = routes::router(AccessPolicy::new(password), SharedState::default());
+    for path in ["/", "/app.js", "/api/cluster", "/api/history/0"] {
+        let request = Request::get(path).header(name, value).body(String::new()).expect("valid");
+        let response = routes::respond(&router, request).await;
+        assert_eq!(response.status(), status, "{path} with {name}: {value}");
+        assert!(response.headers().contains_key("content-security-policy"));
+        assert_eq!(response.headers().contains_key("www-authenticate"), status == 401);
+    }
+}
+
+#[tokio::test]
+async fn a_password_is_needed_for_every_path_with_any_user_name() {
+    for (credentials, status) in
+        [("me:a:b", 200), (":a:b", 200), ("a:b", 401), ("me:a:bc", 401), ("me:", 401), ("", 401)]
+    {
+        let header = format!("Basic {}", BASE64_STANDARD.encode(credentials));
+        assert_status(Some("a:b"), ("authorization", &header), status).await;
+    }
+    assert_status(Some("a:b"), ("authorization", "Basic ???"), 401).await;
+    assert_status(Some("a:b"), ("host", "localhost"), 401).await;
+}
+
+#[tokio::test]
+async fn without_a_password_only_loopback_names_are_served() {
+    for host in ["localhost", "localhost:8080", "127.0.0.1:7100", "[::1]", "[::1]:7100"] {
+        assert_status(None, ("host", host), 200).await;
+    }
+    for host in ["example.com:7100", "localhost.example.com", "127.0.0.1.example.com:80", ""] {
+        assert_status(None, ("host", host), 403).await;
+    }
+    assert_status(None, ("x-forwarded-host", "localhost"), 403).await;
+}
+
+#[test]
+fn a_port_that_other_machines_can_reach_needs_a_password() {
+    let is_on = |listen: Option<&str>, password: Option<&str>| {
+        let [dashboard_listen, dashboard_password] =
+            [listen, password].map(|it| it.map(String::from));
+        let config = Config { dashboard_listen, dashboard_password, ..Config::default() };
+        Dashboard::reserve(&config).map(|it| it.is_some()).map_err(|error| error.to_string())
+    };
+    assert_eq!(is_on(None, None), Ok(false));
+    assert_eq!(is_on(Some("off"), None), Ok(false));
+    assert_eq!(is_on(Some("127.0.0.1:0"), None), Ok(true));
+    assert_eq!(is_on(Some("0.0.0.0:0"), Some("sesame")), Ok(true));
+    assert!(
+        is_on(Some("0.0.0.0:0"), None).expect_err("refused").contains("set dashboard_password")
+    );
+}
+
+#[test]
+fn the_history_is_limited_by_age_and_size_and_comes_in_pages() {
+    let mut history = SampleHistory::default();
+    for minute in [1, 10, 20] {
+        history.push(minute * 60_000, minute.to_string());
+    }
+    assert_eq!([0, 600_000].map(|after_ms| history.page_json(after_ms)), ["[10,20]", "[20]"]);
+    let sample = |number: usize| format!("{number:04}").repeat(PAGE_BYTES_MAX / 4);
+    (1..=100).for_each(|number| history.push(number as u64, sample(number)));
+    assert!(
+        history.page_json(0) == format!("[{}]", sample(101 - HISTORY_BYTES_MAX / PAGE_BYTES_MAX))
+    );
+}
+
+/// Returns an overview with one death for each number of lost slots, the newest first.
+fn overview(generation: u64, lost_slots: &[usize]) -> Overview {
+    let loss = |slots| json!({ "node": "a", "seconds_ago": 0, "slots": slots, "databases": [] });
+    let status = json!({
+        "settled": true, "reasons": [], "cluster_id": "", "version": 1, "generation": generation, "members": 0, "slots_assigned": 0,
+        "moves": { "planned": 0, "under_way": 0, "done": 0, "total": 0 }, "losses": Vec::from_iter(lost_slots.iter().map(loss)),
+    });
+    let document = json!({ "status": status, "nodes": [], "owners": {}, "migrations": [], "dead_nodes": lost_slots.len() });
+    let mut overview: Overview = serde_json::from_value(document).expect("valid");
+    overview.status.replication.replicas = 1;
+    overview
+}
+
+#[test]
+fn each_death_is_reported_once_also_across_a_change_of_leader() {
+    use EventKind::{Failover, Leader, Loss};
+    let kinds =
+        |before, now| Vec::from_iter(events::between(before, now, 0).iter().map(|it| it.kind));
+    let (one, two, next_leader) = (overview(1, &[0]), overview(1, &[7, 0]), overview(2, &[0]));
+    assert_eq!(kinds(None, &two), [Failover, Loss]);
+    assert_eq!(kinds(Some(&one), &two), [Loss]);
+    assert_eq!(kinds(Some(&two), &two), []);
+    assert_eq!(kinds(Some(&two), &next_leader), [Failover, Leader]);
+}

@@ -1,0 +1,135 @@
+//! Estimates which slots get the most commands, from the calls that are timed anyway.
+//!
+//! Nothing is sampled unless a dashboard has asked recently. No thread waits for another: a sample that meets a held lock is dropped.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_cluster::activity::HotSlot;
+use annulet_ring::Slot;
+use annulet_store::Db;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+const SECOND_NANOS: u64 = 1_000_000_000;
+/// How long sampling goes on after a query.
+const SAMPLING_NANOS: u64 = 30 * SECOND_NANOS;
+/// The shortest time over which a rate is computed.
+const WINDOW_NANOS_MIN: u64 = 3 * SECOND_NANOS;
+/// The fewest calls that a sample stands for. Some commands are always timed, and their calls are thinned out to this.
+const WEIGHT_MIN: u64 = 32;
+/// The fewest samples of a slot that is reported; fewer may be chance.
+const SAMPLES_MIN: u64 = 4;
+/// The largest number of slots that are reported.
+const HOT_SLOTS_MAX: usize = 8;
+/// The bytes of a key that are kept.
+const KEY_BYTES_MAX: usize = 64;
+
+/// The sampled commands of a node, by slot.
+#[derive(Debug, Default)]
+pub(crate) struct HotSlots {
+    sampling_until_nanos: AtomicU64,
+    window: Mutex<SampleWindow>,
+    /// The result of the last complete window. Only the control thread locks it.
+    hottest: Mutex<Vec<HotSlot>>,
+}
+
+#[derive(Debug, Default)]
+struct SampleWindow {
+    began_nanos: u64,
+    slots: HashMap<Slot, SlotSamples>,
+}
+
+#[derive(Debug, Default)]
+struct SlotSamples {
+    count: u64,
+    /// The number of calls that the samples stand for.
+    calls: u64,
+    /// The candidate of a Boyer-Moore majority vote, and its lead.
+    key: SmallVec<[u8; KEY_BYTES_MAX]>,
+    key_votes: u64,
+}
+
+impl HotSlots {
+    /// Returns whether timed calls are to be added.
+    #[inline(always)]
+    pub(crate) fn is_sampling(&self, now_nanos: u64) -> bool {
+        now_nanos < self.sampling_until_nanos.load(Relaxed)
+    }
+
+    /// Adds a timed call that stands for `weight` calls.
+    pub(crate) fn add(&self, db: Db, key: &[u8], weight: u64, now_nanos: u64) {
+        // The Fibonacci hash of the clock serves as a random number.
+        if (now_nanos.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % WEIGHT_MIN >= weight {
+            return;
+        }
+        let (slot, key) = (db.slot_of(key), &key[..key.len().min(KEY_BYTES_MAX)]);
+        let Some(mut window) = self.window.try_lock() else { return };
+        let samples = window.slots.entry(slot).or_default();
+        samples.count += 1;
+        samples.calls += weight.max(WEIGHT_MIN);
+        if samples.key_votes == 0 {
+            samples.key = SmallVec::from_slice(key);
+        }
+        match *samples.key == *key {
+            true => samples.key_votes += 1,
+            false => samples.key_votes -= 1,
+        }
+    }
+
+    /// Returns the hottest slots of the last complete window, and keeps the sampling going.
+    pub(crate) fn hottest(&self, now_nanos: u64) -> Vec<HotSlot> {
+        let mut hottest = self.hottest.lock();
+        if let Some(mut window) = self.window.try_lock() {
+            let nanos = now_nanos.saturating_sub(window.began_nanos);
+            let was_sampling = self.is_sampling(now_nanos);
+            if nanos >= WINDOW_NANOS_MIN || !was_sampling {
+                *hottest = if was_sampling { window.hottest(nanos) } else { Vec::new() };
+                window.began_nanos = now_nanos;
+                window.slots.clear();
+            }
+            self.sampling_until_nanos.store(now_nanos + SAMPLING_NANOS, Relaxed);
+        }
+        hottest.clone()
+    }
+}
+
+impl SampleWindow {
+    fn hottest(&self, nanos: u64) -> Vec<HotSlot> {
+        let mut slots: Vec<_> =
+            self.slots.iter().filter(|(_, it)| it.count >= SAMPLES_MIN).collect();
+        slots.sort_unstable_by_key(|(_, samples)| Reverse(samples.calls));
+        let hot_slot = |(&slot, samples): (&Slot, &SlotSamples)| HotSlot {
+            slot,
+            commands_per_second: samples.calls.saturating_mul(SECOND_NANOS) / nanos,
+            key: String::from_utf8_lossy(&samples.key).into(),
+        };
+        slots.into_iter().take(HOT_SLOTS_MAX).map(hot_slot).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_and_majority_keys_are_estimated_only_after_a_query() {
+        let (hot, db) = (HotSlots::default(), Db::new(0).expect("a database"));
+        assert!(!hot.is_sampling(1));
+        assert_eq!(hot.hottest(0), []);
+        assert!(hot.is_sampling(1) && !hot.is_sampling(SAMPLING_NANOS));
+        for call in 0..30_000 {
+            hot.add(db, if call % 3 == 2 { b"{a}rare" } else { b"{a}usual" }, 64, call);
+            hot.add(db, b"always timed", 1, call * 1000);
+        }
+        hot.add(db, b"once", 64, 0);
+        let slots = hot.hottest(WINDOW_NANOS_MIN);
+        let [first, second] = &slots[..] else { panic!("{slots:?}") };
+        assert_eq!((first.key.as_str(), first.commands_per_second), ("{a}usual", 640_000));
+        assert!((9_000..11_000).contains(&second.commands_per_second), "{second:?}");
+        assert_eq!(hot.hottest(WINDOW_NANOS_MIN + 1), slots, "for a second NameNode");
+        assert_eq!(hot.hottest(2 * WINDOW_NANOS_MIN), []);
+    }
+}

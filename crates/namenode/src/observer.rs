@@ -1,0 +1,35 @@
+//! Read-only access to a NameNode from its own process, for the dashboard.
+
+use std::sync::Weak;
+
+use annulet_net::secret::Secret;
+use annulet_net::tls::TlsContext;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use crate::event_loop::{LoopInput, StateQuery};
+use crate::server::ServerState;
+
+/// A handle that reads the state of a NameNode, and does not keep it running.
+#[derive(Debug, Clone)]
+pub struct Observer(pub(crate) Weak<ServerState>);
+
+impl Observer {
+    /// Returns the certificates and the cluster secret of the NameNode; `None` when it has stopped.
+    pub fn credentials(&self) -> Option<(TlsContext, Option<Secret>)> {
+        self.0.upgrade().map(|shared| (shared.tls.clone(), shared.secret.clone()))
+    }
+
+    /// Returns the addresses of all NameNodes, the leader first; none without etcd.
+    pub fn namenodes(&self) -> Vec<String> {
+        self.0.upgrade().and_then(|shared| shared.election()).unwrap_or_default().namenodes
+    }
+
+    /// Returns the JSON document of `OVERVIEW`, or the text of its error reply; `None` if this NameNode does not lead.
+    pub async fn overview(&self) -> Option<Result<Bytes, String>> {
+        let shared = self.0.upgrade().filter(|shared| shared.leader().is_some())?;
+        let (answer, document) = oneshot::channel();
+        let query = LoopInput::StateQuery { what: StateQuery::Overview, answer };
+        Some(shared.ask(query, document).await.map_err(|error| error.to_string()))
+    }
+}
