@@ -118,6 +118,22 @@ def from_conda_forge(program, package):
     return downloaded(package, _from_conda_forge) / "bin" / program
 
 
+def from_debian(program, package):
+    """The command that starts a program: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
+    if path := shutil.which(program):
+        return [path]
+    folder = downloaded(package, _from_debian)
+    libraries = [*folder.glob("**/lib/*-linux-gnu"), *folder.glob("usr/lib/*-linux-gnu/systemd")]
+    return ["env", f"LD_LIBRARY_PATH={os.pathsep.join(map(str, libraries))}", folder / "usr" / "bin" / program]
+
+
+def from_crates_io(program, version):
+    """The path of a program: the installed one, or that of the crate of its name, built once."""
+    def install(crate, folder):
+        run(["cargo", "install", "--debug", "--locked", "--root", folder, crate], timeout_s=None)
+    return shutil.which(program) or downloaded(f"{program}@{version}", install) / "bin" / program
+
+
 def commit():
     """The abbreviated hash of the commit that is checked out; None outside a repository."""
     with contextlib.suppress(Failed):
