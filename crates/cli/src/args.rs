@@ -63,6 +63,9 @@ pub(crate) enum Command {
                             fish: annulet completions fish > ~/.config/fish/completions/annulet.fish"
     )]
     Completions(CompletionsArgs),
+    /// Write a man page for each command
+    #[command(hide = true)]
+    ManPages(ManPagesArgs),
 }
 
 #[derive(Debug, Args)]
@@ -311,6 +314,12 @@ pub(crate) struct RebalanceArgs {
 pub(crate) struct CompletionsArgs {
     /// Your shell
     pub(crate) shell: Shell,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ManPagesArgs {
+    /// Directory for the pages
+    pub(crate) directory: PathBuf,
 }
 
 /// A shell with completion.

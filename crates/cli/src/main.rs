@@ -59,6 +59,7 @@ fn run(command: Command) -> CliResult {
         Command::Restore(args) => on_runtime(commands::restore::run(&args)),
         Command::Import(args) => on_runtime(commands::import::run(&args)),
         Command::Completions(args) => commands::completions::run(&args),
+        Command::ManPages(args) => commands::man_pages::run(&args),
     }
 }
 
