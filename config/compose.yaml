@@ -40,9 +40,9 @@ services:
     environment:
       ANNULET_SECRET: *secret
       ANNULET_NAMENODE__METRICS_LISTEN: 0.0.0.0:7500
-      ANNULET_NAMENODE__DASHBOARD_LISTEN: 0.0.0.0:7600
+      ANNULET_NAMENODE__DASHBOARD_LISTEN: 0.0.0.0:7100
       ANNULET_NAMENODE__DASHBOARD_PASSWORD: ${ANNULET_DASHBOARD_PASSWORD:?set it in config/.env, see docs/install.md}
-    ports: ["127.0.0.1:7600:7600"]
+    ports: ["127.0.0.1:7100:7100"]
     volumes: ["namenode:/var/lib/annulet"]
 
   datanode-1:

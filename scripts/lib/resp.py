@@ -11,17 +11,12 @@ SLOTS = 16384
 class Connection:
     """A client connection. A command is a sequence of bytes, strings and numbers. `tls` is an `ssl.SSLContext`."""
 
-    def __init__(self, port, timeout_s=60, host="127.0.0.1", tls=None):
+    def __init__(self, port, timeout_s=60, host="127.0.0.1", tls=None, server_name=None):
         self.port = port
         self.socket = socket.create_connection((host, port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls:
-            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
-        self.file = self.socket.makefile("rb")
-
-    def start_tls(self, context, server_name):
-        """Makes the TLS handshake with an `ssl.SSLContext`; before the first command."""
-        self.socket = context.wrap_socket(self.socket, server_hostname=server_name)
+            self.socket = tls.wrap_socket(self.socket, server_hostname=server_name or host)
         self.file = self.socket.makefile("rb")
 
     def send(self, commands):

@@ -87,7 +87,7 @@ namenode:
   podLabels: {}
   podAnnotations: {}
 
-# The web dashboard, on port 7600 of the NameNode's Service.
+# The web dashboard, on port 7100 of the NameNode's Service.
 dashboard:
   enabled: true
 

@@ -155,9 +155,7 @@ class Release:
         context = ca and ssl.create_default_context(cadata=ca)
 
         def connect(port):
-            connection = Connection(port, timeout_s=20, host=host)
-            if context:
-                connection.start_tls(context, f"{NAME}.{self.namespace}.svc")
+            connection = Connection(port, timeout_s=20, host=host, tls=context, server_name=f"{NAME}.{self.namespace}.svc")
             connection.query("AUTH", password)
             return connection
 

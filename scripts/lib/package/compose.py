@@ -42,7 +42,7 @@ def check(annulet):
         for port in (7001, 7003, 7403):
             machine.check_keys(f"{client} {port}")
 
-        dashboard = "curl --silent --output /dev/null --write-out '%{http_code}' http://127.0.0.1:7600/"
+        dashboard = "curl --silent --output /dev/null --write-out '%{http_code}' http://127.0.0.1:7100/"
         machine.expect(dashboard, "401")
         machine.expect(f"{dashboard} --user admin:{passwords['ANNULET_DASHBOARD_PASSWORD']}", "200")
         machine.shell(f"{COMPOSE} down --volumes")

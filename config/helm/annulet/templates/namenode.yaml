@@ -6,7 +6,7 @@
 {{- $_ := set $settings "etcd_prefix" (printf "/annulet/%s/%s" $.Release.Namespace $.Release.Name) }}
 {{- end }}
 {{- if .Values.dashboard.enabled }}
-{{- $_ := set $settings "dashboard_listen" "0.0.0.0:7600" }}
+{{- $_ := set $settings "dashboard_listen" "0.0.0.0:7100" }}
 {{- end }}
 {{- $context := merge (dict "component" "namenode" "settings" $settings) . }}
 apiVersion: apps/v1
@@ -34,7 +34,7 @@ spec:
           ports:
             - {name: control, containerPort: 7000}
             - {name: metrics, containerPort: 7500}
-            - {name: dashboard, containerPort: 7600}
+            - {name: dashboard, containerPort: 7100}
           env:
             {{- include "annulet.env" $context | nindent 12 }}
             {{- if .Values.dashboard.enabled }}

@@ -42,7 +42,7 @@ spec:
   ports:
     - {name: control, port: 7000}
     {{- if .Values.dashboard.enabled }}
-    - {name: dashboard, port: 7600}
+    - {name: dashboard, port: 7100}
     {{- end }}
 ---
 apiVersion: v1
