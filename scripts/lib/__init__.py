@@ -27,13 +27,19 @@ class Unavailable(Exception):
     """This machine lacks a program or a resource; the text says how to get it."""
 
 
-def wait_until(condition, timeout_s):
+def require(condition, problem):
+    """Raises `Failed` with the text `problem` unless `condition` is true."""
+    if not condition:
+        raise Failed(problem)
+
+
+def wait_until(condition, timeout_s, interval_s=0.02):
     """Calls `condition` until it returns something true; returns whether it did in time."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:
             return False
-        time.sleep(0.02)
+        time.sleep(interval_s)
     return True
 
 

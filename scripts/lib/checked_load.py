@@ -14,8 +14,8 @@ PAUSE_S = 0.02
 # Every second writer reconnects after this many requests, and so meets every node. The others stay until their node closes them.
 REQUESTS_PER_CONNECTION = 50
 TIMEOUT_S = 120
-# Among the errors: a connection ended, or none could be opened.
-DISCONNECTED, UNREACHABLE = "disconnected", "unreachable"
+# Among the errors: a connection ended, none could be opened, or a reply did not come in time.
+DISCONNECTED, UNREACHABLE, TIMEOUT = "disconnected", "unreachable", "timeout"
 
 
 def value_of(key):
@@ -58,6 +58,8 @@ class CheckedLoad:
                 return
             try:
                 if not connection or (writer % 2 and number % REQUESTS_PER_CONNECTION == 0):
+                    # Forgotten first, so that a failure counts as `UNREACHABLE`.
+                    connection = None
                     connection = self.connect(offset)
                 if offset:
                     connection.query("SELECT", writer)
@@ -72,8 +74,8 @@ class CheckedLoad:
                 self._successes[threading.current_thread()] += 1
             except Failed as error:
                 self._errors.append(str(error).split()[0])
-            except OSError:
-                self._errors.append(DISCONNECTED if connection else UNREACHABLE)
+            except OSError as error:
+                self._errors.append(UNREACHABLE if not connection else TIMEOUT if isinstance(error, TimeoutError) else DISCONNECTED)
                 connection = None
 
     def verify(self, connect):

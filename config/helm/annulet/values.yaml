@@ -35,18 +35,18 @@ service:
   annotations: {}
 
 datanode:
-  # The number of pods. Default: at the installation 3, or one for each volume of an earlier one; then whatever `kubectl scale` has set.
+  # The number of pods. Default: at the installation 3, or one for each volume of a previous installation; then whatever `kubectl scale` has set.
   count: null
   # A node uses 70 % of its memory limit for keys, unless `maxmemory` is among the settings.
   resources:
     requests: {cpu: 250m, memory: 1Gi}
     limits: {memory: 1Gi}
-  # Cannot be changed after the installation. Plan for three times the data of a node.
+  # Cannot be changed after the installation. Plan for three times the data of a node, and for `spill_max`.
   persistence:
     enabled: true
     size: 8Gi
     storageClass: ""
-  # Any keys of config/datanode.toml. With `spill_max`, cold values spill to an emptyDir volume.
+  # Keys of config/datanode.toml, except the id, ports, paths and password. With `spill_max`, cold values spill to the volume.
   settings:
     threads: 2
     # How long a pod that is removed may take to migrate its keys.
@@ -77,7 +77,7 @@ namenode:
     enabled: true
     size: 1Gi
     storageClass: ""
-  # Any keys of config/namenode.toml.
+  # Keys of config/namenode.toml, except ports, paths and the password.
   settings: {}
   topologySpreadConstraints: []
   affinity: {}

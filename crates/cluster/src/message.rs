@@ -292,7 +292,7 @@ pub struct Load {
     /// Whether the node has a log in which the topology of this heartbeat is not durable yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_unsynced_topology: bool,
-    /// Whether clients get `-LOADING`.
+    /// Whether clients get `-LOADING`, or find the ports not open yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_loading: bool,
     /// The node's spill file, if it has one.

@@ -72,11 +72,7 @@ pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) ->
 }
 
 fn death(loss: &NodeLoss, replication: &ReplicationStatus, now_ms: u64) -> ClusterEvent {
-    let kind = if loss.slots == 0 && replication.replicas > 0 {
-        EventKind::Failover
-    } else {
-        EventKind::Loss
-    };
+    let kind = if loss.slots == 0 { EventKind::Failover } else { EventKind::Loss };
     let mut text = match (loss.slots, loss.keys) {
         (0, _) => format!("{} died; no slot was lost", loss.node),
         (slots, Some(keys)) => {
@@ -84,8 +80,8 @@ fn death(loss: &NodeLoss, replication: &ReplicationStatus, now_ms: u64) -> Clust
         }
         (slots, None) => format!("{} died with all keys in {slots} slots", loss.node),
     };
-    if kind == EventKind::Failover && replication.mode == ReplicationMode::Async {
-        text += ", but its latest async writes may be";
+    if loss.slots == 0 && replication.replicas > 0 && replication.mode == ReplicationMode::Async {
+        text += ", but its latest async writes may be lost";
     }
     if !loss.databases.is_empty() {
         let numbers: Vec<_> = loss.databases.iter().map(u8::to_string).collect();

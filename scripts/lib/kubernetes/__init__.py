@@ -8,9 +8,8 @@ import shutil
 import ssl
 import subprocess
 import tempfile
-import time
 
-from .. import ROOT, TARGET, Failed, containers, programs
+from .. import ROOT, TARGET, containers, programs, require, wait_until
 from ..processes import run
 from ..resp import Connection
 
@@ -56,11 +55,7 @@ def run_in_cluster(argv, paths, binaries):
 
 def poll(what, condition):
     """Waits until `condition()` is true, asking once a second. Raises `Failed` after `TIMEOUT_S`."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise Failed(f"timed out waiting until {what}")
-        time.sleep(1)
+    require(wait_until(condition, TIMEOUT_S, interval_s=1), f"timed out waiting until {what}")
 
 
 def find_processes(*fields):

@@ -39,7 +39,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{/* The fields that both StatefulSets have. */}}
 {{- define "annulet.statefulSetSpec" -}}
 serviceName: {{ include "annulet.name" . }}-{{ .component }}-headless
-# After a restart of all pods, a DataNode is ready only when the other copies of its slots are back. Updates still go pod by pod.
+# After a restart of all pods, slots wait for all their copies, so no pod may hold up the start of another. Updates still go pod by pod.
 podManagementPolicy: Parallel
 selector:
   matchLabels: {{- include "annulet.selectorLabels" . | nindent 4 }}
@@ -93,6 +93,12 @@ affinity:
           topologyKey: kubernetes.io/hostname
           labelSelector:
             matchLabels: {{- include "annulet.selectorLabels" . | nindent 14 }}
+      # A DataNode that fails together with the only NameNode cannot fail over.
+      - weight: 30
+        podAffinityTerm:
+          topologyKey: kubernetes.io/hostname
+          labelSelector:
+            matchLabels: {{- include "annulet.selectorLabels" (omit . "component") | nindent 14 }}
 {{- end }}
 volumes:
   - {name: tmp, emptyDir: {}}
@@ -143,7 +149,7 @@ volumeMounts:
 {{- $name := include "annulet.name" . -}}
 - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
 - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-# All addresses are asked at once. The first outlasts cached DNS answers, and the second a dead pod that is still an endpoint.
+# Both are asked at once: the ClusterIP may lead to a dead pod, and DNS may have cached old addresses of the headless Service.
 - {name: ANNULET_NAMENODE, value: "{{ $name }}-namenode:7000,{{ $name }}-namenode-headless:7000"}
 - {name: ANNULET_SECRET_FILE, value: /etc/annulet/auth/cluster-secret}
 {{- if .Values.tls.enabled }}

@@ -6,7 +6,7 @@
 {{- $_ := set $settings "data_dir" "/var/lib/annulet/data" }}
 {{- end }}
 {{- if $values.settings.spill_max }}
-{{- $_ := set $settings "spill_dir" "/tmp/spill" }}
+{{- $_ := set $settings "spill_dir" "/var/lib/annulet/spill" }}
 {{- end }}
 {{- if .Values.tls.enabled }}
 {{- /* Cluster clients check the certificate against the address that they are told. */}}
@@ -17,7 +17,9 @@
 {{- /* After `helm uninstall`, each volume that was kept may have keys, and needs its pod. */}}
 {{- $initialCount := 3 }}
 {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
-{{- $initialCount = max $initialCount (trimPrefix (printf "data-%s-datanode-" $name) .metadata.name | atoi | add1) }}
+{{- if regexMatch (printf "^data-%s-datanode-[0-9]+$" $name) .metadata.name }}
+{{- $initialCount = max $initialCount (splitList "-" .metadata.name | last | atoi | add1) }}
+{{- end }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet

@@ -1,6 +1,8 @@
 //! Data directories that are damaged, wrong, or cannot be written.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -127,6 +129,35 @@ fn a_directory_in_use_of_another_cluster_or_format_or_outdated_stops_the_start()
     cluster.put_node(port, process);
     cluster.wait_until_loaded();
     assert_eq!(Client::connect(port).call(&["GET", "k"]), Value::bulk("old"));
+}
+
+#[test]
+fn a_node_that_is_refused_for_its_protocol_leaves_its_files_unchanged() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
+    let port = cluster.ports()[0];
+    fill(port, "k", KEYS);
+    cluster.kill_all();
+    let directory = cluster.data_dir(port);
+    // A node that is accepted would cut this torn tail.
+    let (path, bytes) = file_with(&directory, "log");
+    std::fs::write(&path, [&bytes[..], &bytes[..50]].concat()).expect("written");
+
+    let namenode = TcpListener::bind(cluster.namenode_address()).expect("the NameNode's port");
+    std::thread::spawn(move || {
+        let body = r#"{"refusal":"other_protocol","reason":"incompatible release"}"#;
+        let refusal = format!("*2\r\n$7\r\nREFUSED\r\n${}\r\n{body}\r\n", body.len());
+        for stream in namenode.incoming().flatten() {
+            for line in BufReader::new(&stream).lines().map_while(Result::ok) {
+                let answer = match line.as_str() {
+                    "PING" => "+PONG\r\n",
+                    "REGISTER" => &refusal,
+                    _ => continue,
+                };
+                (&stream).write_all(answer.as_bytes()).expect("sent");
+            }
+        }
+    });
+    assert_refused(&cluster, port, &directory, &["incompatible release"]);
 }
 
 /// Lets all writes to the files of a node fail, or succeed again.

@@ -22,7 +22,7 @@ pub fn incompatibility_reason(registration: &[u8]) -> Option<String> {
     let advice = match protocol.cmp(&PROTOCOL_VERSION) {
         std::cmp::Ordering::Equal => return None,
         std::cmp::Ordering::Less => "upgrade the node",
-        std::cmp::Ordering::Greater => "upgrade the cluster one minor release at a time",
+        std::cmp::Ordering::Greater => "upgrade the NameNodes first, and skip no minor release",
     };
     // The caller may not have authenticated, and this text is logged.
     let release: String = release.chars().filter(char::is_ascii_graphic).take(32).collect();

@@ -386,10 +386,8 @@ async fn open(
         let syncing = Arc::clone(&node);
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
         node.channels.snapshots_received().await;
-        if node.is_loading.swap(false, Ordering::Relaxed) {
-            node.heartbeat_requested.notify_one();
-        }
-        accept_clients(&node, clients)
+        node.is_loading.store(false, Ordering::Relaxed);
+        accept_clients(&node, clients).inspect(|()| node.heartbeat_requested.notify_one())
     };
     let outcome = early.await.map_err(|error| error.to_string());
     if outcome.is_ok() {

@@ -408,7 +408,7 @@ impl ControlLink<'_> {
                 .persistence
                 .as_ref()
                 .is_some_and(|it| it.has_unsynced_topology()),
-            is_loading: node.is_loading(),
+            is_loading: node.is_loading() || !node.has_opened_ports.load(Relaxed),
             spill: memory::spill::heartbeat_stats(node),
             unreachable: node.unreachable.ids(),
             is_full: unsharded_db_sizes::is_full(node, &databases),
