@@ -19,7 +19,7 @@ PACKAGES = {"valkey": "valkey-server=9.1.0", "redis": "redis-server=8.8.0"}
 # The versions whose replies the checks know.
 VERSIONS = {"valkey": "9", "redis": "8", "redis7": "7.0"}
 # The commit that this one has to work beside (docs/decisions/0067). Each release moves it to its own tag.
-PREVIOUS_RELEASE = "243f5b58"
+PREVIOUS_RELEASE = "30555094"
 
 
 def add_annulet_option(parser):

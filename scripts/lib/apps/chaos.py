@@ -92,7 +92,7 @@ class ResourceUse(threading.Thread):
             self._samples.append({
                 "memory of the oldest DataNode": _memory(nodes[:1]), "memory of another DataNode": _memory(nodes[1:]),
                 "data directory": _disk(nodes, "data/*"), "spill directory": _disk(nodes, "spill/*/*"),
-                "memory of a NameNode": _memory(namenodes), "directory of a NameNode": _disk(namenodes, "annulet-data/*"),
+                "memory of a NameNode": _memory(namenodes),
                 # Without etcd's write-ahead log, which it limits to five files of 64 MB by itself.
                 "memory of etcd": _memory(etcd), "database of etcd": _disk(etcd, "data/member/snap/*")})
             time.sleep(1)
@@ -106,6 +106,8 @@ class ResourceUse(threading.Thread):
         for name in self._samples[0]:
             first, middle, last = (max(sample[name] for sample in self._samples[part * third:][:third]) / 1e6 for part in range(3))
             print(f"  {name:30} {first:6.1f} {middle:6.1f} {last:6.1f}")
+            if not last:
+                raise Failed(f"the {name} was not measured")
             if last > middle * GROWTH_MAX + GROWTH_SLACK_MB:
                 growing.append(name)
         return growing

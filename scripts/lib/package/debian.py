@@ -56,7 +56,7 @@ def check(annulet):
         before = machine.shell(state)
         machine.shell("apt-get install ./next/annulet_*.deb")
         machine.expect(state, before)
-        machine.shell(restart.replace("10.0.0.1", "127.0.0.1"))
+        machine.shell("NODES=1\n" + restart.replace("10.0.0.1", "127.0.0.1"))
         machine.check_keys(client)
 
         # Removal stops the processes, and not even a purge deletes keys.

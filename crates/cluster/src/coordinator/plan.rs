@@ -419,7 +419,6 @@ impl Coordinator {
         if self.bootstrap != BootstrapState::Done {
             return;
         }
-        let mut activated = Vec::new();
         let on_the_way: BTreeSet<&NodeId> = self
             .plan
             .waiting
@@ -428,20 +427,20 @@ impl Coordinator {
             .chain(self.plan.under_way.values().map(|batch| &batch.target.id))
             .chain(self.plan.under_way.values().filter_map(|batch| batch.fallback_for.as_ref()))
             .collect();
-        for (id, member) in &mut self.members {
-            if member.info.state == MemberState::Joining && !on_the_way.contains(id) {
-                member.info.state = MemberState::Active;
-                activated.push(member.info.clone());
-            }
-        }
-        for info in activated {
-            self.put_member(&info, false);
-            self.log_info(format!(
-                "{}: active with {} slots",
-                info.node,
-                self.slots.owned(&info.node.id)
-            ));
-        }
+        let joining = self.members.iter().filter(|(_, it)| it.info.state == MemberState::Joining);
+        let arrived: Vec<NodeId> =
+            joining.map(|(id, _)| id).filter(|id| !on_the_way.contains(id)).cloned().collect();
+        arrived.iter().for_each(|id| self.activate(id));
+    }
+
+    /// Makes a member active, if it is joining.
+    pub(super) fn activate(&mut self, id: &NodeId) {
+        let joining = self.members.get_mut(id).filter(|it| it.info.state == MemberState::Joining);
+        let Some(member) = joining else { return };
+        member.info.state = MemberState::Active;
+        let info = member.info.clone();
+        self.put_member(&info, false);
+        self.log_info(format!("{}: active with {} slots", info.node, self.slots.owned(id)));
     }
 
     /// Cancels a drain if no other node is left that could own slots, because the others have died.

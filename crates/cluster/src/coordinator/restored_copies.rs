@@ -8,7 +8,7 @@
 //!   the copies that they have reported are unchanged, before any versions are compared. The changed ones are copies in memory.
 //! - A copy that is not in sync is *stale*. It is kept while the slot waits, and only `annulet forget` or `--accept-data-loss` promotes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
@@ -251,12 +251,14 @@ impl Coordinator {
         let slots: SlotSet =
             self.members.values().flat_map(|it| it.restored.keys().copied()).collect();
         let (mut changed, mut promoted) = (SlotSet::new(), 0);
+        let mut restored_owners = BTreeSet::new();
         let mut discarded: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
         for slot in slots.iter() {
             if let Some(copies) = self.newest_copies(slot) {
                 self.promote_restored(slot, copies);
                 changed.insert(slot);
                 promoted += 1;
+                restored_owners.extend(self.slots.get(slot).owner.clone().map(|it| it.id));
             }
             let owner = self.slots.get(slot).owner.as_ref().and_then(|it| self.members.get(&it.id));
             let Some(heard_ms) = owner.filter(|it| it.can_migrate()).and_then(|it| it.heard_ms)
@@ -293,6 +295,8 @@ impl Coordinator {
         if promoted > 0 {
             self.log_info(format!("{promoted} slots are restored from disk"));
         }
+        // A joining node is not ready. After a restart of all, no node would get clients while a migration is stuck.
+        restored_owners.iter().for_each(|id| self.activate(id));
         if !changed.is_empty() {
             self.abort_where(|batch| batch.slots.intersects(&changed));
             self.replan();

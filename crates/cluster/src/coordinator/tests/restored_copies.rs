@@ -105,6 +105,17 @@ fn equal_copies_keep_their_roles_and_else_the_highest_version_wins() {
 }
 
 #[test]
+fn nodes_that_serve_slots_from_their_disks_are_active_while_another_is_missing() {
+    let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+    let [a, b, _] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
+    world.run(LONG_WAIT_MS);
+    start(&mut world, "a", a);
+    start(&mut world, "b", b);
+    world.run(LONG_WAIT_MS);
+    assert_eq!([world.state("a"), world.state("b")], [Some(MemberState::Active); 2]);
+}
+
+#[test]
 fn a_restored_replica_that_is_removed_is_discarded() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
     let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
@@ -126,6 +137,7 @@ fn a_copy_in_memory_wins_over_one_from_disk() {
     start(&mut world, "a", disk);
     world.run(500);
     assert_eq!((world.owned("b").len(), discarded(&world, "a")), (SLOT_COUNT, SLOT_COUNT));
+    assert_eq!(world.state("a"), Some(MemberState::Joining), "not ready before its sync");
     assert!(world.stored.slots.iter().all(|record| record.replicas.is_empty()));
 }
 

@@ -282,18 +282,3 @@ fn a_refusal_of_a_later_release_keeps_its_reason() {
         Ok(ToNode::Refused { refusal: Refusal::Invalid, reason: "why".into() })
     );
 }
-
-#[test]
-fn zz_dump() {
-    let all = all_to_name_node().into_iter().map(|m| m.encode()).chain(
-        all_to_node()
-            .into_iter()
-            .chain([ToNode::Discard { slots: slots(&[4]) }])
-            .map(|m| m.encode()),
-    );
-    std::fs::write(
-        "src/message/wire/protocol-18.txt",
-        all.map(|(v, b)| format!("{v} {b}\n")).collect::<String>(),
-    )
-    .unwrap();
-}
