@@ -106,9 +106,9 @@ class Release:
         settings = [f"--set-json={path}={json.dumps(value)}" for path, value in {**self.values, **values}.items()]
         return run(["helm", command, NAME, CHART, "--namespace", self.namespace, *settings, *flags])
 
-    def upgrade(self, values):
+    def upgrade(self, values, *flags):
         """Installs or upgrades the release, and waits until it is settled."""
-        self.helm("upgrade", values, "--install")
+        self.helm("upgrade", values, "--install", *flags)
         self.values.update(values)
         self.settle()
 
@@ -128,7 +128,8 @@ class Release:
             self.admin("status", "--wait", "--members", members, "--timeout", TIMEOUT_S)
 
     def pods(self):
-        return {pod["metadata"]["name"].removeprefix(f"{NAME}-"): pod for pod in self.get("pods")["items"]}
+        pods = self.get("pods", "--selector", "app.kubernetes.io/name=annulet")["items"]
+        return {pod["metadata"]["name"].removeprefix(f"{NAME}-"): pod for pod in pods}
 
     def pid(self, pod):
         """The id of the server process in a pod."""

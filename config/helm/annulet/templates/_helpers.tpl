@@ -19,6 +19,11 @@
 {{ if not .Values.tls.enabled }}disabled{{ else if .Values.tls.allowPlaintext }}optional{{ else }}required{{ end }}
 {{- end }}
 
+{{/* Helm reads numbers as floats, and would print 1e+06. */}}
+{{- define "annulet.settingValue" -}}
+{{ kindIs "float64" . | ternary (int64 .) . | quote }}
+{{- end }}
+
 {{/* The templates below also read `.component`: "datanode" or "namenode". The labels may do without it. */}}
 
 {{- define "annulet.selectorLabels" -}}
@@ -114,18 +119,22 @@ volumes:
   {{- end }}
 {{- end }}
 
-{{/* The fields that both containers have. It ends within `volumeMounts`, so that more can follow. */}}
-{{- define "annulet.container" -}}
-{{- $scheme := .Values.tls.enabled | ternary "HTTPS" "HTTP" -}}
+{{- define "annulet.containerBase" -}}
 image: "{{ required "set image.repository to where you have pushed the image; see docs/kubernetes.md" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-args: [{{ .component }}]
 resources: {{ toJson (get .Values .component).resources }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The fields that the containers of both StatefulSets have. It ends within `volumeMounts`, so that more can follow. */}}
+{{- define "annulet.container" -}}
+{{- $scheme := .Values.tls.enabled | ternary "HTTPS" "HTTP" -}}
+{{ include "annulet.containerBase" . }}
+args: [{{ .component }}]
 # /healthz also answers while a node loads its volume or syncs, so no startup probe is needed.
 livenessProbe:
   httpGet: {path: /healthz, port: metrics, scheme: {{ $scheme }}}
@@ -160,7 +169,6 @@ volumeMounts:
 - {name: ANNULET_TLS_SERVER_NAME, value: {{ include "annulet.serverName" . | quote }}}
 {{- end }}
 {{- range $key, $value := mergeOverwrite .settings (get .Values .component).settings }}
-{{- /* Helm reads numbers as floats, and would print 1e+06. */}}
-- {name: ANNULET_{{ upper $.component }}__{{ upper $key }}, value: {{ kindIs "float64" $value | ternary (int64 $value) $value | quote }}}
+- {name: ANNULET_{{ upper $.component }}__{{ upper $key }}, value: {{ include "annulet.settingValue" $value }}}
 {{- end }}
 {{- end }}

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::Addresses;
 use annulet_datanode::{Config, DataNode, DrainError, StartError, Workers};
+use annulet_net::clock;
 use annulet_net::tls::ClientAuth;
 
 use crate::args::DatanodeArgs;
@@ -83,11 +84,14 @@ async fn is_scaled_down(pod: Option<&StatefulSetPod>) -> bool {
 
 /// Drains a node with a data directory, after it has loaded that. If the drain fails, syncs the log.
 async fn leave_or_keep_volume(node: &DataNode, timeout: Duration) -> CliResult {
-    let began = tokio::time::Instant::now();
+    let began_ms = clock::boot_millis();
     let outcome = match tokio::time::timeout(timeout, node.opened()).await {
-        Ok(Ok(())) => {
-            leave(node, timeout.saturating_sub(began.elapsed())).await.map_err(|it| it.to_string())
-        }
+        Ok(Ok(())) => leave(
+            node,
+            timeout.saturating_sub(Duration::from_millis(clock::boot_millis() - began_ms)),
+        )
+        .await
+        .map_err(|it| it.to_string()),
         Ok(Err(error)) => return Err(start_error(error)),
         Err(_) => Err("the node has not finished its startup".to_owned()),
     };
