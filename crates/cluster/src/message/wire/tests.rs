@@ -229,7 +229,7 @@ fn values_out_of_range_are_refused() {
     refused("LEAVE", "\u{0}");
     refused("GRANT", r#"{"sequence":-1}"#);
     refused("GRANT", r#"{"sequence":18446744073709551616}"#);
-    refused("REFUSED", r#"{"refusal":"because","reason":""}"#);
+    refused("REFUSED", r#"{"refusal":7,"reason":""}"#);
     let target = format!(r#"{{"id":"b","inc":"{}"}}"#, "0".repeat(32));
     let start = r#"{"attempt":{"generation":1,"number":1},"target":"#;
     refused("MOVE", &format!(r#"{start}{target},"slots":"16384"}}"#));
