@@ -86,6 +86,11 @@ fn a_monitor_is_closed_when_its_user_is_deleted_or_it_falls_behind() {
     for _ in 0..100 {
         assert_eq!(admin.call(&["GET", &key]), Value::Null);
     }
-    assert!(next(&mut monitor).ends_with(" (truncated)"));
+    let mut line = next(&mut monitor);
+    // The other node may have published this for the first monitor, just before the second one started.
+    if line.contains("secret") {
+        line = next(&mut monitor);
+    }
+    assert!(line.ends_with(" (truncated)"), "{line:.200}");
     assert!(std::iter::from_fn(|| monitor.read().ok()).count() < 90);
 }
