@@ -78,9 +78,7 @@ fn all_types_survive_in_the_snapshot_and_in_the_log_also_on_the_disk_of_a_replic
     cluster.restart_namenode();
     cluster.start_node(b);
     wait::until("the node is forgotten", WITHIN, || {
-        // A request that has timed out at a slow NameNode still runs.
-        let output = cluster.annulet(&["forget", &address(a)]);
-        output.status.success() || text(&output).contains("there is no node")
+        cluster.annulet(&["forget", &address(a)]).status.success()
     });
     wait::until("the node has loaded", WITHIN, || info(b, "loading") == 0);
     let after = read_all_types(b);

@@ -70,7 +70,7 @@ fn lines_reach_only_the_monitors_of_their_keyspace_and_cannot_be_forged() {
 }
 
 #[test]
-fn a_monitor_is_closed_when_its_user_is_deleted_or_it_falls_behind() {
+fn a_monitor_is_closed_when_its_user_is_deleted() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
     let (admin, monitor) = (&mut Client::connect(ports[1]), &mut Client::connect(ports[0]));
@@ -80,17 +80,18 @@ fn a_monitor_is_closed_when_its_user_is_deleted_or_it_falls_behind() {
     call(admin, "ACL DELUSER u");
     call(admin, "GET secret");
     assert!(monitor.read().is_err());
+}
 
+#[test]
+fn a_monitor_is_closed_when_it_falls_behind() {
+    let cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let mut admin = Client::connect(ports[1]);
     let mut monitor = start(ports[0]);
     let key = "\0".repeat(300_000);
     for _ in 0..100 {
         assert_eq!(admin.call(&["GET", &key]), Value::Null);
     }
-    let mut line = next(&mut monitor);
-    // The other node may have published this for the first monitor, just before the second one started.
-    if line.contains("secret") {
-        line = next(&mut monitor);
-    }
-    assert!(line.ends_with(" (truncated)"), "{line:.200}");
+    assert!(next(&mut monitor).ends_with(" (truncated)"));
     assert!(std::iter::from_fn(|| monitor.read().ok()).count() < 90);
 }
