@@ -42,11 +42,13 @@ pub enum Mutant {
     M18,
     /// A NameNode writes to etcd without the fence, so also after another one has taken over.
     M19,
+    /// A receiver has no fence against forwarded requests that arrive late.
+    M30,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -61,6 +63,7 @@ impl Mutant {
         Self::M17,
         Self::M18,
         Self::M19,
+        Self::M30,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

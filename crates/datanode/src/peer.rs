@@ -13,6 +13,7 @@
 //! - The requests of a frame run in order on each slot.
 //! - The receiver never forwards a request again: it answers `NotOwner`, and the sender routes anew.
 //! - A request that waits does not begin after its deadline.
+//! - A request that arrives long after it was sent, or for an earlier ownership of its slot, does not run.
 //! - The sender gets one final outcome: a reply, "did not run", or "may have run".
 
 pub(crate) mod activity;
@@ -22,6 +23,7 @@ mod exchange;
 mod forwarded;
 mod fragments;
 mod in_flight;
+mod link_clock;
 pub(crate) mod probe;
 pub(crate) mod pubsub_sender;
 mod reachability;

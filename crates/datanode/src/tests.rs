@@ -4,6 +4,7 @@
 mod fragments;
 mod handshake;
 mod large_requests;
+mod late_requests;
 pub(crate) mod member;
 mod memory;
 mod offload;

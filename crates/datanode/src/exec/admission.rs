@@ -107,6 +107,9 @@ pub(super) fn admit<'n, T>(
 #[inline(always)]
 fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), Refusal> {
     let (slot, is_write) = (guard.slot(), call.spec.is_write());
+    if node.fence.rejects(slot, call.routed_by) {
+        return Err(Refusal::NotRun(NotRun::NotOwner));
+    }
     match guard.companion().access(is_write) {
         Access::NotOwner => Err(Refusal::NotRun(NotRun::NotOwner)),
         Access::Wait => Err(UNAVAILABLE),

@@ -144,6 +144,7 @@ async fn wait_for_element(
     let (mut is_due, mut is_woken) = (false, false);
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
         && node.holds(slot)
+        && !node.fence.rejects(slot, request.routed_by)
         && !is_orphaned(node, request)
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
@@ -183,7 +184,14 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome 
         }
     }
     let (head, args, dedup) = (head_of(request), request.args.clone(), request.dedup.map(Box::new));
-    let call = OwnedCall { head, args, is_blocked: true, dedup, tracker_id: request.tracker_id };
+    let call = OwnedCall {
+        head,
+        args,
+        is_blocked: true,
+        dedup,
+        tracker_id: request.tracker_id,
+        routed_by: request.routed_by,
+    };
     let deadline = || if request.cancellation.is_cancelled() { 0 } else { u64::MAX };
     match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
         Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(done),
@@ -362,6 +370,7 @@ fn call_of(request: &BlockedRequest) -> Call<'_> {
         is_blocked: request.has_waited,
         dedup: request.dedup.as_ref(),
         tracker_id: request.tracker_id,
+        routed_by: request.routed_by,
         ..head_of(request).call(request.args.as_args())
     }
 }

@@ -7,6 +7,7 @@ use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
 
+use crate::state::fence::NOT_FORWARDED;
 use crate::state::replication::dedup::DedupRequest;
 
 /// Slots of a command, in ascending order without duplicates.
@@ -26,6 +27,8 @@ pub(crate) struct Call<'a> {
     pub(crate) dedup: Option<&'a DedupRequest>,
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
     pub(crate) tracker_id: u64,
+    /// The topology version by which another node has chosen this one as the owner, or [`NOT_FORWARDED`].
+    pub(crate) routed_by: u64,
 }
 
 /// What a request needs besides its arguments.
@@ -47,6 +50,8 @@ pub(crate) struct OwnedCall {
     pub(crate) dedup: Option<Box<DedupRequest>>,
     /// See [`Call::tracker_id`].
     pub(crate) tracker_id: u64,
+    /// See [`Call::routed_by`].
+    pub(crate) routed_by: u64,
 }
 
 /// Why a command has not run. It has had no effect.
@@ -80,6 +85,7 @@ impl RequestHead {
             is_blocked: false,
             dedup: None,
             tracker_id: 0,
+            routed_by: NOT_FORWARDED,
         }
     }
 }
@@ -87,7 +93,7 @@ impl RequestHead {
 impl OwnedCall {
     /// Creates the call of a client that is not blocked.
     pub(crate) fn new(head: RequestHead, args: OwnedArgs) -> Self {
-        Self { head, args, is_blocked: false, dedup: None, tracker_id: 0 }
+        Self { head, args, is_blocked: false, dedup: None, tracker_id: 0, routed_by: NOT_FORWARDED }
     }
 
     /// Returns a call at the present time.
@@ -96,6 +102,7 @@ impl OwnedCall {
             is_blocked: self.is_blocked,
             dedup: self.dedup.as_deref(),
             tracker_id: self.tracker_id,
+            routed_by: self.routed_by,
             ..self.head.call(self.args.as_args())
         }
     }

@@ -15,6 +15,7 @@ use bytes::{Buf, BytesMut};
 
 use super::fragments::{FrameAssembler, FrameWriter};
 use super::in_flight::InFlightRequests;
+use super::link_clock::SenderClock;
 use super::wire::{ForwardResponse, GatherResponse, LIMITS, LinkPurpose, PeerGreeting};
 use super::{reachability, wire};
 use crate::state::node::Node;
@@ -90,6 +91,7 @@ pub(crate) struct PeerLink {
 #[derive(Default)]
 struct LinkState {
     output: FrameWriter,
+    clock: SenderClock,
     pending: InFlightRequests<InFlightRequest>,
     /// The number of requests at the last time that bytes were moved to the socket.
     given: u64,
@@ -106,6 +108,11 @@ impl LinkState {
     fn heard(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
         self.probed = false;
+    }
+
+    /// Tells the receiver when the next frames were sent.
+    fn stamp(&mut self, now_ms: u64) {
+        self.clock.stamp(now_ms, &mut self.output);
     }
 }
 
@@ -131,7 +138,10 @@ impl PeerLinks {
             from: me,
             to: member.node.clone(),
             timeout_ms: node.config.peer_timeout_ms,
-            state: RefCell::default(),
+            state: RefCell::new(LinkState {
+                clock: SenderClock::new(0, clock::boot_millis()),
+                ..LinkState::default()
+            }),
             wake: Signal::default(),
             retiring: Cell::new(false),
         });
@@ -204,6 +214,7 @@ impl PeerLink {
         let timeout_ms = deadline.saturating_sub(now_ms) + ANSWER_GRACE_MS;
         let deadline = deadline + ANSWER_GRACE_MS;
         let id = state.pending.add(InFlightRequest { handler, token, deadline, timeout_ms });
+        state.stamp(now_ms);
         state.output.add(id, |out| encode(id, out));
         drop(state);
         self.wake.raise();
@@ -263,6 +274,10 @@ impl PeerLink {
     /// Writes queued requests, many at a time. True: more can be written at once.
     fn give(&self, socket: &mut Socket) -> Result<bool, String> {
         let mut state = self.state.borrow_mut();
+        if state.output.has_long() {
+            // A long frame may take any time: its age is that of its last fragment.
+            state.stamp(clock::boot_millis());
+        }
         let written = state.output.write(socket);
         if state.output.has_given_short() {
             state.given = state.pending.issued();
@@ -340,6 +355,11 @@ impl PeerLink {
                     &format!("a replica or the disk of {} has not acknowledged it", self.to.id);
                 let (id, may_fail_over) = (number(args.get(1)?)?, args.get(2)? == b"1");
                 self.answer(id, LinkResponse::Unknown { reason, may_fail_over });
+                Some(ParseProgress::Whole { behind: 0 })
+            }
+            b"TIME" => {
+                let link_ms = number(args.get(1)?)?;
+                self.state.borrow_mut().clock = SenderClock::new(link_ms, clock::boot_millis());
                 Some(ParseProgress::Whole { behind: 0 })
             }
             b"ALIVE" => Some(ParseProgress::Whole { behind: 0 }),

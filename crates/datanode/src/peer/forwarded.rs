@@ -225,7 +225,12 @@ impl FrameHeader {
         // Later requests of the frame may write.
         let dedup = decode_id(&pending.ids, self.origin, pending.indices[place], self.count)
             .map(|dedup| Box::new(DedupRequest { precedes_write: true, ..dedup }));
-        let call = OwnedCall { dedup, tracker_id: self.tracker_id, ..OwnedCall::new(head, args) };
+        let call = OwnedCall {
+            dedup,
+            tracker_id: self.tracker_id,
+            routed_by: self.topology,
+            ..OwnedCall::new(head, args)
+        };
         let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
         pending.requests.drain(bytes);
         Some((pending.indices.remove(place), done))
@@ -282,6 +287,7 @@ impl FrameHeader {
                 is_blocked: false,
                 dedup: dedup.as_ref(),
                 tracker_id: self.tracker_id,
+                routed_by: self.topology,
             };
             let slots = match request.first_key {
                 Some((slot, _)) if spec.keys.is_single() && spec.group != Group::Generic => {

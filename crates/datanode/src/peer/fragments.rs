@@ -70,6 +70,16 @@ impl FrameWriter {
         written
     }
 
+    /// Adds a short frame that belongs to no request.
+    pub(super) fn add_control(&mut self, write: impl FnOnce(&mut BytesMut)) {
+        write(&mut self.short);
+    }
+
+    /// Returns whether a long frame has not been sent completely.
+    pub(super) fn has_long(&self) -> bool {
+        !self.long.is_empty()
+    }
+
     /// Adds one frame that consists of these buffers. A long one is not copied.
     pub(super) fn add_vectored<const N: usize>(&mut self, id: u64, buffers: [BytesMut; N]) {
         if buffers.iter().any(|buffer| buffer.len() > FRAGMENT_BYTES) {

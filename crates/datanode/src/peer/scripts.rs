@@ -18,6 +18,7 @@ use annulet_resp::{Args, write_request};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+use super::wire::OVERLOADED;
 use super::{PeerLinks, PeerResponse, PendingResponse, exchange};
 use crate::exec::call::{NotRun, OwnedCall, Slots};
 use crate::exec::offload;
@@ -46,6 +47,11 @@ pub(crate) fn store(node: &Node, encoded: &[u8]) -> Option<CachedScript> {
     let script =
         node.scripts.insert(text, *kind == b'L').or_else(|_| node.scripts.insert(text, false));
     node.scripts.find(script.ok()?.sha1())
+}
+
+/// Returns whether the frame `SCRIPTS id verb argument...` changes the cache or ends a script.
+pub(super) fn is_change(frame: Args<'_>) -> bool {
+    matches!(frame.get(2), Some(b"STORE" | b"FLUSH" | b"KILL"))
 }
 
 /// Answers the frame `SCRIPTS id verb argument...` of another node; `None` if it is malformed.
@@ -90,10 +96,17 @@ pub(crate) async fn broadcast(
     worker: &Rc<Worker>,
     words: &[&[u8]],
 ) -> Vec<PartialResult> {
-    let requests: Vec<_> = peers(node).iter().map(|peer| send(node, worker, peer, words)).collect();
-    let mut answers = Vec::new();
-    for request in requests {
-        answers.extend(receive(request).await);
+    let (mut remaining, mut answers) = (peers(node), Vec::new());
+    while !remaining.is_empty() {
+        let ask = |peer| (send(node, worker, &peer, words), peer);
+        let requests: Vec<_> = remaining.drain(..).map(ask).collect();
+        for (request, peer) in requests {
+            match request.response().await {
+                // The request has expired on its way.
+                PeerResponse::Unsent(reason) if reason == OVERLOADED => remaining.push(peer),
+                response => answers.extend(decode(response)),
+            }
+        }
     }
     answers
 }
@@ -210,6 +223,10 @@ fn send(
 }
 
 async fn receive(request: PendingResponse) -> Option<PartialResult> {
-    let PeerResponse::Gathered(parts) = request.response().await else { return None };
+    decode(request.response().await)
+}
+
+fn decode(response: PeerResponse) -> Option<PartialResult> {
+    let PeerResponse::Gathered(parts) = response else { return None };
     PartialResult::decode(&parts.first()?.1)
 }

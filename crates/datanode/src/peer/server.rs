@@ -5,27 +5,27 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage, Spec};
+use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage};
 use annulet_net::clock;
-use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, Version};
+use annulet_resp::{Args, Error, Progress, Reply, RequestParser, Version};
 use annulet_ring::{NodeRef, SlotSet};
-use annulet_store::Db;
 use bytes::Buf;
 use tracing::Instrument;
 
 use super::deferred_replies::{DeferredReplies, fills_link, run_pending, spawn};
 use super::forwarded::FrameHeader;
 use super::fragments::FrameAssembler;
+use super::link_clock::ReceiverClock;
 use super::probe::answer_probe;
 use super::scripts;
 use super::wire::{
-    ForwardRequest, GatherRequest, GatherResponse, LIMITS, ResultWriter, ScanRequest,
-    parse_request, text,
+    ForwardRequest, ForwardStatus, GatherRequest, GatherResponse, LIMITS, ResultWriter,
+    ScanRequest, parse_request, text,
 };
 use super::wire_blocking::{BlockRequest, encode_outcome};
 use super::wire_dedup::decode_id;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS};
-use crate::exec::call::{RequestHead, slots_of};
+use crate::exec::call::{OwnedCall, RequestHead, slots_of};
 use crate::exec::gather::gather_local;
 use crate::exec::scan::scan_local;
 use crate::exec::wait::count_acknowledgements;
@@ -50,11 +50,17 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Frames of one link that may be in progress or waiting; above it the link is not read.
 const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
 
-/// Serves the link of another node until it ends.
-pub(crate) async fn serve_link(node: &Arc<Node>, socket: Socket, caller: NodeRef) {
+/// Serves the link of another node until it ends. `accepted_ms` is the boot time of the handshake.
+pub(crate) async fn serve_link(
+    node: &Arc<Node>,
+    socket: Socket,
+    caller: NodeRef,
+    accepted_ms: u64,
+) {
     let span = tracing::debug_span!("peer_link", peer = %caller.id);
     let deferred = Rc::new(DeferredReplies::new(caller, node.me()));
-    let ended = answer_link(node, socket, &deferred).instrument(span.clone()).await;
+    let link_clock = ReceiverClock::new(accepted_ms, node.config.peer_timeout_ms);
+    let ended = answer_link(node, socket, link_clock, &deferred).instrument(span.clone()).await;
     deferred.close();
     if let Err(reason) = ended {
         tracing::debug!(parent: &span, %reason, "a link from another node ended");
@@ -64,6 +70,7 @@ pub(crate) async fn serve_link(node: &Arc<Node>, socket: Socket, caller: NodeRef
 async fn answer_link(
     node: &Arc<Node>,
     mut socket: Socket,
+    mut link_clock: ReceiverClock,
     deferred: &Rc<DeferredReplies>,
 ) -> Result<(), String> {
     let mut parser = RequestParser::new(LIMITS);
@@ -73,7 +80,13 @@ async fn answer_link(
     loop {
         let full = is_full(node, &socket, deferred);
         if !full {
-            missing = take_requests(node, &mut socket, (&mut parser, &mut fragments), deferred)?;
+            missing = take_requests(
+                node,
+                &mut socket,
+                (&mut parser, &mut fragments),
+                &mut link_clock,
+                deferred,
+            )?;
         }
         time_slice::turn().await;
         let has_more =
@@ -111,6 +124,7 @@ fn take_requests(
     node: &Arc<Node>,
     socket: &mut Socket,
     (parser, fragments): (&mut RequestParser, &mut FrameAssembler),
+    link_clock: &mut ReceiverClock,
     deferred: &Rc<DeferredReplies>,
 ) -> Result<Option<usize>, String> {
     let began_micros = clock::unix_micros();
@@ -122,7 +136,12 @@ fn take_requests(
             Progress::Incomplete { missing_bytes_min } => return Ok(Some(missing_bytes_min)),
             Progress::Request { length, .. } => {
                 let args = parser.args(input);
+                let now_ms = clock::boot_millis();
+                let has_expired = link_clock.has_expired(now_ms);
                 let taken = match args.name() {
+                    b"TIME" => args.get(1).and_then(number).map(|sent_ms| {
+                        link_clock.take_time(sent_ms, now_ms, &mut deferred.ready.borrow_mut());
+                    }),
                     b"DROP" => {
                         if let Some(id) = number(args.get(1).unwrap_or_default()) {
                             deferred.drop_request(id);
@@ -130,10 +149,10 @@ fn take_requests(
                         fragments.take(args).map(drop)
                     }
                     b"PART" => fragments.take(args).and_then(|whole| match whole {
-                        Some(whole) => take_whole(node, &whole, deferred),
+                        Some(whole) => take_whole(node, &whole, has_expired, deferred),
                         None => Some(()),
                     }),
-                    _ => take_request(node, args, deferred),
+                    _ => take_request(node, args, has_expired, deferred),
                 };
                 taken.ok_or("it sent an unexpected frame")?;
                 input.advance(length);
@@ -144,18 +163,37 @@ fn take_requests(
 }
 
 /// Decodes and runs a request that has come in fragments.
-fn take_whole(node: &Arc<Node>, whole: &[u8], deferred: &Rc<DeferredReplies>) -> Option<()> {
+fn take_whole(
+    node: &Arc<Node>,
+    whole: &[u8],
+    has_expired: bool,
+    deferred: &Rc<DeferredReplies>,
+) -> Option<()> {
     let mut parser = RequestParser::new(LIMITS);
     match parser.parse(whole) {
         Ok(Progress::Request { length, .. }) if length == whole.len() => {
-            take_request(node, parser.args(whole), deferred)
+            take_request(node, parser.args(whole), has_expired, deferred)
         }
         Ok(_) | Err(_) => None,
     }
 }
 
-fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
+/// Runs a request. One that may change something is declined if it [has expired](super::link_clock) on its way.
+fn take_request(
+    node: &Arc<Node>,
+    args: Args<'_>,
+    has_expired: bool,
+    deferred: &Rc<DeferredReplies>,
+) -> Option<()> {
     match args.name() {
+        b"FWD" if has_expired => {
+            let ForwardRequest { id, count, .. } = ForwardRequest::decode(args)?;
+            decline_expired(id, count, deferred);
+        }
+        b"BLOCK" if has_expired => decline_expired(number(args.get(1)?)?, 1, deferred),
+        b"SCRIPTS" if has_expired && scripts::is_change(args) => {
+            decline_expired(number(args.get(1)?)?, 1, deferred)
+        }
         b"FWD" => {
             let forward = ForwardRequest::decode(args)?;
             stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
@@ -184,15 +222,21 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
             }
         }
         b"GATHER" => {
-            let GatherRequest { id, db, slots, request } = GatherRequest::decode(args)?;
+            let GatherRequest { id, db, topology, slots, request } = GatherRequest::decode(args)?;
             let request = parse_request(request)?;
             let spec = annulet_commands::resolve(request.as_args()).ok()?;
             if spec.name == "info" {
                 return count_databases(node, id, deferred);
             }
+            if has_expired && spec.is_write() {
+                decline_expired(id, 1, deferred);
+                return Some(());
+            }
             let Run::Slots { check, .. } = spec.run else { return None };
             check(request.as_args()).ok()?;
-            gather(Arc::clone(node), id, spec, db, slots, request, deferred);
+            let head = RequestHead { spec, db, version: Version::Resp2 };
+            let call = OwnedCall { routed_by: topology, ..OwnedCall::new(head, request) };
+            gather(Arc::clone(node), id, call, slots, deferred);
         }
         b"SCAN" => {
             let ScanRequest { id, db, last, request } = ScanRequest::decode(args)?;
@@ -249,10 +293,28 @@ fn take_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>
     Some(())
 }
 
+/// Answers that the `count` requests of a frame did not run. A sender that still waits repeats them, as after backpressure.
+fn decline_expired(id: u64, count: u32, deferred: &DeferredReplies) {
+    deferred.ready.borrow_mut().add(id, |out| {
+        let results = ResultWriter::begin(out, id, count);
+        (0..count).for_each(|index| results.set(out, index, ForwardStatus::Overloaded));
+    });
+}
+
 /// Runs a blocking command, which waits here until there is an element in its keys.
 fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
-    let BlockRequest { id, db, version, since, has_waited, budget_ms, request, ids, tracker_id } =
-        BlockRequest::decode(args)?;
+    let BlockRequest {
+        id,
+        db,
+        version,
+        since,
+        has_waited,
+        budget_ms,
+        topology,
+        request,
+        ids,
+        tracker_id,
+    } = BlockRequest::decode(args)?;
     let args = parse_request(request)?;
     let spec = annulet_commands::resolve(args.as_args()).ok()?;
     let slots = slots_of(spec, db, args.as_args());
@@ -275,6 +337,7 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
             origin,
             dedup,
             tracker_id,
+            routed_by: topology,
             cancellation,
         };
         let wait = async {
@@ -319,10 +382,8 @@ fn answer_gather(id: u64, gather: &PartialResult, deferred: &DeferredReplies) ->
 fn gather(
     node: Arc<Node>,
     id: u64,
-    spec: &'static Spec,
-    db: Db,
+    call: OwnedCall,
     slots: SlotSet,
-    request: OwnedArgs,
     deferred: &Rc<DeferredReplies>,
 ) {
     spawn(deferred, async move |deferred| {
@@ -333,7 +394,7 @@ fn gather(
             deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
             deferred.wake.raise();
         };
-        let call = RequestHead { spec, db, version: Version::Resp2 }.call(request.as_args());
+        let call = call.call();
         let progress = |part| answer(part, false);
         // A flush whose answer is not needed any more stops.
         let work = gather_local(&node, &call, &slots, progress);

@@ -9,10 +9,11 @@
 //! | `FWD id db resp budget-ms version count requests [ids]` | caller | run those of these requests whose slots the callee owns |
 //! | `RES id table`, then replies | callee | the outcome of each request |
 //! | `UNACKED id may-fail-over` | callee | the requests may have run, and a replica has not acknowledged them |
+//! | `TIME ms` | both | when the next requests were sent; a correction of the caller's [clock](super::link_clock) |
 //! | `PART id left bytes`, `DROP id` | both | a fragment of a long frame; the answer is not needed any more |
-//! | `GATHER id db slots request` | caller | run this on those of the slots that the callee owns |
+//! | `GATHER id db version slots request` | caller | run this on those of the slots that the callee owns |
 //! | `GATHERED id more\|last slots result` | callee | the slots on which it ran, and the result |
-//! | `BLOCK id db resp since random budget-ms request [ids]` | caller | run this blocking command, and wait; the answer is GATHERED |
+//! | `BLOCK id db resp since random waited budget-ms version request [ids]` | caller | run this blocking command, and wait; the answer is GATHERED |
 //! | `MESSAGES id header records` | caller | messages and subscription counts; the answer is GATHERED |
 //! | `WAIT id budget-ms slots` | caller | count the replicas that have all changes of these slots; the answer is GATHERED |
 //! | `SCAN id db request` | caller | continue this scan on the callee's slots; the answer is GATHERED |
@@ -213,7 +214,7 @@ pub(crate) enum ForwardResult<'a> {
     NotOwner,
     /// The command did not run: the replies before it fill the answer. It can be sent again at once.
     Again,
-    /// The command did not run: it would have to wait, and there is no room for it.
+    /// The command did not run: it would have to wait and there is no room for it, or it has expired on its way.
     Overloaded,
     /// The command did not run: it cannot be parsed.
     Malformed,
@@ -345,19 +346,22 @@ impl<'a> ForwardResponse<'a> {
 pub(crate) struct GatherRequest<'a> {
     pub(crate) id: u64,
     pub(crate) db: Db,
+    /// The topology version by which the sender has chosen the receiver.
+    pub(crate) topology: u64,
     pub(crate) slots: SlotSet,
     pub(crate) request: &'a [u8],
 }
 
 impl<'a> GatherRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut numbers = [[0; DIGITS_MAX]; 2];
-        let [id, db] = &mut numbers;
+        let mut numbers = [[0; DIGITS_MAX]; 3];
+        let [id, db, topology] = &mut numbers;
         let slots = self.slots.to_string();
-        let args: [&[u8]; 5] = [
+        let args: [&[u8]; 6] = [
             b"GATHER",
             decimal(id, self.id),
             decimal(db, u64::from(self.db.code())),
+            decimal(topology, self.topology),
             slots.as_bytes(),
             self.request,
         ];
@@ -365,12 +369,13 @@ impl<'a> GatherRequest<'a> {
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (args.len() == 5).then_some(())?;
+        (args.len() == 6).then_some(())?;
         Some(Self {
             id: number(args.at(1))?,
             db: Db::of_code(number(args.at(2))?)?,
-            slots: text(args.at(3))?.parse().ok()?,
-            request: args.at(4),
+            topology: number(args.at(3))?,
+            slots: text(args.at(4))?.parse().ok()?,
+            request: args.at(5),
         })
     }
 }

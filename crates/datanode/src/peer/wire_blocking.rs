@@ -21,6 +21,8 @@ pub(crate) struct BlockRequest<'a> {
     pub(crate) has_waited: bool,
     /// How long the command may wait, in milliseconds.
     pub(crate) budget_ms: u64,
+    /// The topology version by which the sender has chosen the receiver.
+    pub(crate) topology: u64,
     pub(crate) request: &'a [u8],
     /// The [id](super::wire_dedup) of the request; empty unless it may be retried after a failover.
     pub(crate) ids: &'a [u8],
@@ -30,9 +32,9 @@ pub(crate) struct BlockRequest<'a> {
 
 impl<'a> BlockRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut numbers = [[0; DIGITS_MAX]; 7];
-        let [id, db, version, micros, random, budget, tracker_id] = &mut numbers;
-        let args: [&[u8]; 11] = [
+        let mut numbers = [[0; DIGITS_MAX]; 8];
+        let [id, db, version, micros, random, budget, topology, tracker_id] = &mut numbers;
+        let args: [&[u8]; 12] = [
             b"BLOCK",
             decimal(id, self.id),
             decimal(db, u64::from(self.db.code())),
@@ -41,18 +43,19 @@ impl<'a> BlockRequest<'a> {
             decimal(random, self.since.1),
             if self.has_waited { b"1" } else { b"0" },
             decimal(budget, self.budget_ms),
+            decimal(topology, self.topology),
             self.request,
             self.ids,
             decimal(tracker_id, self.tracker_id),
         ];
         annulet_resp::write_request(
             out,
-            args[..9 + optional_args(self.ids, self.tracker_id)].iter().copied(),
+            args[..10 + optional_args(self.ids, self.tracker_id)].iter().copied(),
         );
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (9..=11).contains(&args.len()).then_some(())?;
+        (10..=12).contains(&args.len()).then_some(())?;
         Some(Self {
             id: number(args.at(1))?,
             db: Db::of_code(number(args.at(2))?)?,
@@ -68,9 +71,10 @@ impl<'a> BlockRequest<'a> {
                 _ => return None,
             },
             budget_ms: number(args.at(7))?,
-            request: args.at(8),
-            ids: args.get(9).unwrap_or_default(),
-            tracker_id: args.get(10).map_or(Some(0), number)?,
+            topology: number(args.at(8))?,
+            request: args.at(9),
+            ids: args.get(10).unwrap_or_default(),
+            tracker_id: args.get(11).map_or(Some(0), number)?,
         })
     }
 }

@@ -110,6 +110,7 @@ async fn pass_on(
     handshake_at: UnixMillis,
 ) -> Result<(), String> {
     let inbound = InboundGuard::new(node);
+    let accepted_ms = clock::boot_millis();
     match greeting.purpose {
         LinkPurpose::Migration => {
             // Cluster clients are redirected here as soon as the first slot has migrated.
@@ -139,7 +140,7 @@ async fn pass_on(
                             )
                             .await
                         }
-                        _ => serve_link(&inbound.0, socket, greeting.node).await,
+                        _ => serve_link(&inbound.0, socket, greeting.node, accepted_ms).await,
                     }
                 }
             };

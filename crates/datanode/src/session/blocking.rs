@@ -22,6 +22,7 @@ use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::wire_blocking::{BlockRequest, decode_outcome};
 use crate::peer::{PeerLink, PeerResponse, exchange};
 use crate::state::blocked_clients::{ArrivalOrder, BlockedRequest};
+use crate::state::fence::NOT_FORWARDED;
 use crate::state::replication::dedup::LONG_POLL_MS_MAX;
 use crate::util::notify::Cancellation;
 
@@ -188,6 +189,7 @@ async fn ask(
             since,
             has_waited,
             origin: None,
+            routed_by: NOT_FORWARDED,
             tracker_id: shared.tracker_id.get(),
             dedup: shared.local_retry(command.reply_index),
             cancellation,
@@ -215,6 +217,7 @@ async fn ask(
             since,
             has_waited,
             budget_ms,
+            topology: route.topology,
             request: &request,
             ids: &ids,
             tracker_id: shared.tracker_id.get(),

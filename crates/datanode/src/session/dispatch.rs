@@ -15,6 +15,7 @@ use super::{
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::{Call, slots_of};
 use crate::exec::run;
+use crate::state::fence::NOT_FORWARDED;
 use crate::state::node::Node;
 use crate::state::stats::CallReport;
 
@@ -146,6 +147,7 @@ impl Connection {
                 is_blocked: false,
                 dedup: None,
                 tracker_id: self.shared.tracker_id.get(),
+                routed_by: NOT_FORWARDED,
             };
             if !self.shared.replies.borrow().is_empty() {
                 if self.run_behind_replies(node, &call, slots) {

@@ -63,7 +63,8 @@ async fn count(shared: &ConnectionState) -> UnshardedDbSizes {
         let mut answers = Vec::new();
         for (route, slots) in owners.remote {
             answers.push(exchange(&route.owner, link_deadline, |id, out| {
-                GatherRequest { id, db, slots, request: REQUEST }.encode(out);
+                GatherRequest { id, db, topology: route.topology, slots, request: REQUEST }
+                    .encode(out);
             }));
         }
         for answer in answers {

@@ -114,8 +114,14 @@ async fn round(
     let mut asked = Vec::new();
     for (route, slots) in remote {
         let answer = exchange(&route.owner, deadline, |id, out| {
-            GatherRequest { id, db: command.head.db, slots: slots.clone(), request: &request }
-                .encode(out);
+            GatherRequest {
+                id,
+                db: command.head.db,
+                topology: route.topology,
+                slots: slots.clone(),
+                request: &request,
+            }
+            .encode(out);
         });
         asked.push((answer, slots));
     }

@@ -93,6 +93,10 @@ impl Node {
         }
         if decision.role == Role::Owner {
             self.channels.note_owned_slot();
+            // A node that has missed decisions may have lost the slot and got it back within this one.
+            if !was_owner || dropped.is_some() || effects.contains(&SlotEffect::Fence) {
+                self.fence.raise(slot, version);
+            }
         }
         let is_replica = decision.role == Role::Replica;
         if !had_copy || dropped.is_some() || was_owner && is_replica {

@@ -39,6 +39,8 @@ pub(crate) struct BlockedRequest {
     pub(crate) dedup: Option<DedupRequest>,
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
     pub(crate) tracker_id: u64,
+    /// The topology version by which another node has chosen this one as the owner, or [`super::fence::NOT_FORWARDED`].
+    pub(crate) routed_by: u64,
     /// Ends the wait. From then on no element is taken for the request.
     pub(crate) cancellation: Cancellation,
 }

@@ -25,6 +25,7 @@ use super::blocked_clients::BlockedClients;
 use super::busy_slots::{BusySlots, busy_error};
 use super::client_pause::PauseState;
 use super::clients::Clients;
+use super::fence::OwnershipFence;
 use super::key_events::KeyEvents;
 use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use super::memory::MemoryLimit;
@@ -95,6 +96,7 @@ pub(crate) struct Node {
     pub(crate) stats: Stats,
     pub(crate) busy: BusySlots,
     pub(crate) paused_slots: PausedSlots,
+    pub(crate) fence: OwnershipFence,
     /// The memory limit and the eviction policy.
     pub(crate) memory: MemoryLimit,
     /// The values on disk, if there is a `spill_dir`.
@@ -206,6 +208,7 @@ impl Node {
             stats: Stats::new(workers.count()),
             busy: BusySlots::default(),
             paused_slots: PausedSlots::default(),
+            fence: OwnershipFence::default(),
             remote_slots: std::array::from_fn(|_| AtomicU64::new(0)),
             workers,
             run_id: format!("{:032x}{:08x}", random::u128(), random::u64() as u32),

@@ -140,6 +140,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
             .or_else(|| annulet_commands::find_internal(args.name()));
         let call = Call {
             tracker_id: 0,
+            routed_by: crate::state::fence::NOT_FORWARDED,
             spec: spec.expect("a command"),
             args,
             db,

@@ -32,7 +32,7 @@ fn every_frame_reads_as_it_was_written() {
 
     let mut out = BytesMut::new();
     let slots = "0-99,16383".parse().expect("slots");
-    let gather = GatherRequest { id: 1, db: Db::default(), slots, request: b"x" };
+    let gather = GatherRequest { id: 1, db: Db::default(), topology: 7, slots, request: b"x" };
     gather.encode(&mut out);
     assert_eq!(GatherRequest::decode(reparsed(&out).as_args()), Some(gather));
 

@@ -269,6 +269,7 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
     let (_guard, cancellation) = Cancellation::new();
     let request = BlockedRequest {
         tracker_id: 0,
+        routed_by: crate::state::fence::NOT_FORWARDED,
         spec,
         db,
         version,

@@ -1,0 +1,84 @@
+//! Tells the receiver of a link how old a request is, so that one which was held up in the network does not run (R24).
+//!
+//! The [fence](crate::state::fence) stops a late request whose slot has had another owner. This module stops the others: for example a
+//! FLUSHALL that has got `-INDETERMINATE` during a partition, and arrives after the client has written new keys.
+//!
+//! The *link time* is the time since the receiver has accepted the link, in milliseconds by the receiver's clock. The sender puts a frame
+//! `TIME ms` with its estimate of the link time before its requests. If the estimate is far off when it arrives, the receiver answers with
+//! a `TIME` frame that corrects it. A request that is too old is answered with "did not run". So a wrong estimate costs one round trip.
+
+use annulet_cluster::mutant::{self, Mutant};
+use annulet_resp::write_request;
+
+use super::fragments::FrameWriter;
+use super::wire::{DIGITS_MAX, decimal};
+
+/// Requests share a `TIME` frame for this long, in milliseconds.
+const TIMESTAMP_INTERVAL_MS: u64 = 100;
+/// The receiver corrects an estimate that is off by more than this, in milliseconds.
+const ERROR_MS_MAX: u64 = 250;
+
+/// The sender's estimate of the link time.
+#[derive(Debug, Default)]
+pub(super) struct SenderClock {
+    /// A link time, and the boot time in milliseconds at which it held.
+    link_ms: u64,
+    boot_ms: u64,
+    /// The boot time from which the next request needs a new `TIME` frame.
+    due_ms: u64,
+}
+
+impl SenderClock {
+    /// Creates an estimate from the knowledge that the link time is `link_ms` at boot time `now_ms`.
+    pub(super) fn new(link_ms: u64, now_ms: u64) -> Self {
+        Self { link_ms, boot_ms: now_ms, due_ms: 0 }
+    }
+
+    /// Adds a `TIME` frame to the output, unless the last one is recent.
+    #[inline]
+    pub(super) fn stamp(&mut self, now_ms: u64, output: &mut FrameWriter) {
+        if now_ms >= self.due_ms {
+            self.due_ms = now_ms + TIMESTAMP_INTERVAL_MS;
+            write_time(self.link_ms.saturating_add(now_ms.saturating_sub(self.boot_ms)), output);
+        }
+    }
+}
+
+/// The link time at the receiver, and the time at which the present requests were sent.
+#[derive(Debug)]
+pub(super) struct ReceiverClock {
+    /// The boot time at which the link was accepted, in milliseconds.
+    accepted_ms: u64,
+    /// The link time in the last `TIME` frame.
+    sent_ms: Option<u64>,
+    /// The greatest age at which a request still runs, in milliseconds.
+    age_ms_max: u64,
+}
+
+impl ReceiverClock {
+    /// Creates the clock of a link whose sender gives it up after `peer_timeout_ms` of silence.
+    pub(super) fn new(accepted_ms: u64, peer_timeout_ms: u64) -> Self {
+        Self { accepted_ms, sent_ms: None, age_ms_max: peer_timeout_ms / 2 }
+    }
+
+    /// Takes a `TIME` frame of the sender, and adds a correction to the output if one is needed.
+    pub(super) fn take_time(&mut self, sent_ms: u64, now_ms: u64, output: &mut FrameWriter) {
+        self.sent_ms = Some(sent_ms);
+        let link_ms = now_ms.saturating_sub(self.accepted_ms);
+        if link_ms.abs_diff(sent_ms) > ERROR_MS_MAX {
+            write_time(link_ms, output);
+        }
+    }
+
+    /// Returns whether a request that arrives now is too old to run.
+    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
+        let link_ms = now_ms.saturating_sub(self.accepted_ms);
+        self.sent_ms.is_some_and(|sent_ms| link_ms.saturating_sub(sent_ms) > self.age_ms_max)
+            && !mutant::is(Mutant::M30)
+    }
+}
+
+fn write_time(link_ms: u64, output: &mut FrameWriter) {
+    let mut digits = [0; DIGITS_MAX];
+    output.add_control(|out| write_request(out, [b"TIME", decimal(&mut digits, link_ms)]));
+}

@@ -1,0 +1,103 @@
+//! Tests of forwarded requests that arrive long after they were sent (R23, R24).
+
+use annulet_net::clock;
+
+use super::*;
+use crate::peer::server::serve_link;
+use crate::util::socket::Socket;
+
+const INCR: &str = "*2\r\n$4\r\nINCR\r\n$1\r\nb\r\n";
+const BLPOP: &str = "*3\r\n$5\r\nBLPOP\r\n$4\r\njobs\r\n$1\r\n0\r\n";
+const FLUSHALL: &str = "*1\r\n$8\r\nFLUSHALL\r\n";
+/// The codes in the table of an answer.
+const NOT_OWNER: i32 = -1;
+const TRY_AGAIN: i32 = -4;
+
+fn incr(topology: &str) -> Vec<u8> {
+    request(&["FWD", "1", "0", "2", "20000", topology, "1", INCR])
+}
+
+fn blpop(topology: &str) -> Vec<u8> {
+    request(&["BLOCK", "1", "0", "2", "1", "1", "0", "20000", topology, BLPOP])
+}
+
+fn flushall(topology: &str) -> Vec<u8> {
+    request(&["GATHER", "1", "0", topology, "0-16383", FLUSHALL])
+}
+
+/// Returns a client that has pushed one job.
+async fn producer(member: &Member) -> Wire {
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["RPUSH", "jobs", "first"])).await;
+    client.receives(b":1\r\n").await;
+    client
+}
+
+async fn assert_nothing_ran(client: &mut Wire) {
+    client.send(&[OPEN, &request(&["LLEN", "jobs"])].concat()).await;
+    client.receives(b"$-1\r\n:1\r\n").await;
+}
+
+#[tokio::test]
+async fn a_request_for_an_earlier_ownership_does_not_run_although_the_incarnation_is_the_same() {
+    let member = Member::new();
+    let addresses = member.node.resolved.announce.clone();
+    member.configure(addresses.clone(), another(), (2, Epoch(2)));
+    member.configure(addresses, member.node.me(), (3, Epoch(3)));
+    let mut client = producer(&member).await;
+    let mut link = Wire::link(&member).await;
+
+    link.send(&incr("1")).await;
+    link.receives(&answer(1, &[NOT_OWNER], b"")).await;
+    link.send(&blpop("1")).await;
+    link.receives(&request(&["GATHERED", "1", "last", "", "-"])).await;
+    link.send(&flushall("1")).await;
+    link.receives(&request(&["GATHERED", "1", "last", "", "\0\0\0\0\0\0\0\0"])).await;
+    assert_nothing_ran(&mut client).await;
+
+    link.send(&incr("3")).await;
+    link.receives(&answer(1, &[4], b":1\r\n")).await;
+}
+
+#[tokio::test]
+async fn a_sender_with_an_old_topology_is_served_while_the_ownership_lasts() {
+    let member = Member::new();
+    member.configure(member.node.resolved.announce.clone(), member.node.me(), (2, Epoch(2)));
+    let mut link = Wire::link(&member).await;
+    link.send(&incr("1")).await;
+    link.receives(&answer(1, &[4], b":1\r\n")).await;
+}
+
+/// Opens a link that the member has accepted `age_ms` ago.
+async fn old_link(member: &Member, age_ms: u64) -> Wire {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let link = Wire::to(&listener.local_addr().expect("an address").to_string()).await;
+    let (stream, _) = listener.accept().await.expect("a call");
+    let socket = Socket::new(annulet_net::Stream::plaintext(stream)).detach().expect("a socket");
+    let (node, accepted_ms) = (Arc::clone(&member.node), clock::boot_millis() - age_ms);
+    let serve = async move |_| {
+        serve_link(&node, socket.attach().expect("a socket"), another(), accepted_ms).await;
+    };
+    member.node.workers.spawn(serve).await;
+    link
+}
+
+#[tokio::test]
+async fn a_request_that_has_expired_on_its_way_does_not_run_until_it_is_sent_again() {
+    let member = Member::with(Config { peer_timeout_ms: 20_000, ..Config::default() });
+    let mut client = producer(&member).await;
+    let mut link = old_link(&member, 11_000).await;
+
+    link.send(&request(&["TIME", "0"])).await;
+    link.receives(b"*2\r\n$4\r\nTIME\r\n$5\r\n").await;
+    let link_time = link.line().await;
+    for late in [incr("1"), blpop("1"), flushall("1"), request(&["SCRIPTS", "1", "FLUSH"])] {
+        link.send(&late).await;
+        link.receives(&answer(1, &[TRY_AGAIN], b"")).await;
+    }
+    assert_nothing_ran(&mut client).await;
+
+    link.send(&[request(&["TIME", link_time.trim()]), incr("1")].concat()).await;
+    // Another correction may come first.
+    while link.line().await != ":1\r\n" {}
+}
