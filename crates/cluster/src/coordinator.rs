@@ -109,7 +109,7 @@ pub const MIGRATION_BACKOFF_FIRST_MS: u64 = 1000;
 pub const MIGRATION_BACKOFF_MAX_MS: u64 = 60_000;
 /// Longest backoff of migrations during a drain, which may have little time.
 pub const DRAIN_BACKOFF_MAX_MS: u64 = 4 * MIGRATION_BACKOFF_FIRST_MS;
-/// A linked member without a heartbeat for this long is suspected: that is five heartbeats.
+/// A linked member without a heartbeat for this long is suspected, or earlier with a short node timeout.
 pub const SILENCE_MS: u64 = 1000;
 /// Pause between two health checks of a member that answers probes but has no link.
 pub const RECHECK_MS: u64 = 1000;

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use annulet_ring::{Epoch, NodeRef};
@@ -24,6 +25,8 @@ pub const LEASE_MS: u64 = 400;
 pub const LEASE_GRACE_PERIOD_MS: u64 = 500;
 /// How often an owner renews its leases while it has no changes to send, in milliseconds.
 pub const LEASE_RENEWAL_MS: u64 = 100;
+/// The values of `cluster-node-timeout`, in milliseconds.
+pub const NODE_TIMEOUTS_MS: RangeInclusive<u64> = 1000..=3_600_000;
 /// The number of former members that a replica remembers, in order to fence them.
 const DEPARTED_MAX: usize = 256;
 
@@ -58,18 +61,27 @@ impl fmt::Display for ReplicationMode {
     }
 }
 
-/// The cluster's settings `replicas` and `replication`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+/// The cluster's settings `replicas`, `replication` and `cluster-node-timeout`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ReplicationPolicy {
     /// The number of replicas that each slot should have besides its owner.
     pub replicas: usize,
     /// When writes are acknowledged.
     pub mode: ReplicationMode,
+    /// How long a node may be silent before it is declared dead, in milliseconds.
+    pub node_timeout_ms: u64,
+}
+
+impl Default for ReplicationPolicy {
+    fn default() -> Self {
+        Self { replicas: 0, mode: ReplicationMode::default(), node_timeout_ms: 1500 }
+    }
 }
 
 impl ReplicationPolicy {
     /// The names of the settings. They hold for the whole cluster, never for one node.
-    pub const SETTINGS: [&str; 2] = ["replicas", "replication"];
+    pub const SETTINGS: [&str; 3] = ["replicas", "replication", "cluster-node-timeout"];
 
     /// Returns the policy with a new value of a setting. Other names than [`Self::SETTINGS`], and [`DEFAULT`], change nothing.
     ///
@@ -84,13 +96,21 @@ impl ReplicationPolicy {
                 Self { replicas: replicas.ok_or_else(range)?, ..self }
             }
             "replication" => Self { mode: value.parse()?, ..self },
+            "cluster-node-timeout" => {
+                let timeout_ms = value.parse().ok().filter(|ms| NODE_TIMEOUTS_MS.contains(ms));
+                let (min, max) = NODE_TIMEOUTS_MS.into_inner();
+                let range = || format!("argument must be between {min} and {max} inclusive");
+                Self { node_timeout_ms: timeout_ms.ok_or_else(range)?, ..self }
+            }
             _ => self,
         })
     }
 
     /// Returns names and values of the settings.
     pub fn values(self) -> impl Iterator<Item = (&'static str, String)> {
-        Self::SETTINGS.into_iter().zip([self.replicas.to_string(), self.mode.to_string()])
+        let values =
+            [self.replicas.to_string(), self.mode.to_string(), self.node_timeout_ms.to_string()];
+        Self::SETTINGS.into_iter().zip(values)
     }
 
     /// Returns whether slots should have replicas, and replies wait for them.
@@ -246,7 +266,12 @@ mod tests {
         let policy = ReplicationPolicy::default().with("replicas", "2").unwrap();
         assert!(policy.is_sync() && !policy.with("replication", "ASYNC").unwrap().is_sync());
         assert_eq!(policy.with("replicas", "default"), Ok(policy));
-        for (name, value) in [("replicas", "9"), ("replicas", "-1"), ("replication", "semi")] {
+        for (name, value) in [
+            ("replicas", "9"),
+            ("replicas", "-1"),
+            ("replication", "semi"),
+            ("cluster-node-timeout", "999"),
+        ] {
             assert!(policy.with(name, value).is_err(), "{name} {value}");
         }
     }

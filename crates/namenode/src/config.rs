@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use annulet_cluster::coordinator::Options;
-use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode, ReplicationPolicy};
+use annulet_cluster::replication::{
+    NODE_TIMEOUTS_MS, REPLICAS_MAX, ReplicationMode, ReplicationPolicy,
+};
 use annulet_net::leader::parse_addresses;
 use annulet_net::secret::Secret;
 use annulet_net::settings::{boolean, duration, integer, path, string};
@@ -49,8 +51,10 @@ annulet_net::settings! {
         bootstrap_ms | formation_ms: u64 = Options::default().bootstrap_ms, duration(0);
         /// A new cluster waits no longer when this many nodes have registered; 0: it waits the whole time.
         bootstrap_nodes | formation_nodes: usize = 0, integer::<usize>(0..=u32::MAX.into());
-        /// How often members send heartbeats, in milliseconds. A member is suspected after 1000 of silence.
+        /// How often members send heartbeats, in milliseconds.
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);
+        /// How long a DataNode may be silent before it is declared dead, in milliseconds. CONFIG SET on a DataNode overrides it.
+        cluster_node_timeout: u64 = ReplicationPolicy::default().node_timeout_ms, node_timeout;
         /// The number of replicas of each slot, besides its owner. CONFIG SET on a DataNode overrides it.
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
         /// "sync": a reply waits for the replicas; "async": it does not. CONFIG SET on a DataNode overrides it.
@@ -126,6 +130,7 @@ impl Config {
             replication: ReplicationPolicy {
                 replicas: self.replicas,
                 mode: self.replication.parse().unwrap_or_default(),
+                node_timeout_ms: self.cluster_node_timeout,
             },
         }
     }
@@ -147,6 +152,11 @@ fn password(text: &str) -> Result<String, String> {
 fn single_address(text: &str) -> Result<String, String> {
     let address = parse_addresses(text).ok().filter(|it| !it.contains(','));
     address.ok_or_else(|| "expected HOST:PORT".to_owned())
+}
+
+fn node_timeout(text: &str) -> Result<u64, String> {
+    let (min, max) = NODE_TIMEOUTS_MS.into_inner();
+    integer::<u64>(min.cast_signed()..=max.cast_signed())(text)
 }
 
 fn replication_mode(text: &str) -> Result<String, String> {

@@ -165,7 +165,7 @@ impl RunPlan {
             true => ReplicationMode::Async,
             false => ReplicationMode::Sync,
         });
-        plan.replication = ReplicationPolicy { replicas, mode };
+        plan.replication = ReplicationPolicy { replicas, mode, ..ReplicationPolicy::default() };
         let may_crash = options.faults.contains(&FaultKind::Crash);
         if random.percent(SINGLE_CRASH_PERCENT) && plan.replication.is_sync() && may_crash {
             return plan.with_single_crash(&mut random);

@@ -382,7 +382,7 @@ impl Simulation<'_> {
 
     /// Describes the replicas and the data directories of the plan.
     fn replication_summary(&self) -> String {
-        let ReplicationPolicy { replicas, mode } = self.plan.replication;
+        let ReplicationPolicy { replicas, mode, .. } = self.plan.replication;
         let change = self.plan.changes.iter().find_map(|(_, change)| match change {
             ClusterChange::SetReplicas(other) => Some(format!(" then {other}")),
             ClusterChange::Join(_) | ClusterChange::Drain(_) | ClusterChange::ForgetFailedNodes => {

@@ -6,9 +6,12 @@ use annulet_ring::{NodeId, NodeRef};
 
 use super::{
     Coordinator, Effect, GRACE_MS, HealthCheck, LinkId, PROCESS_STALL_MS, ProbeId, ProbeOutcome,
-    RECHECK_MS,
+    RECHECK_MS, SILENCE_MS,
 };
 use crate::message::{Load, ToNode};
+
+/// The part of the node timeout that is left for probes at least, in milliseconds.
+const PROBING_MS_MIN: u64 = 500;
 
 /// Probes that are in progress.
 #[derive(Debug, Clone, Default, Hash)]
@@ -68,13 +71,21 @@ impl Coordinator {
         self.suspect(now_ms);
     }
 
+    /// Returns the time without a heartbeat after which a member is probed, in milliseconds. The probes take the rest of the node timeout.
+    pub(super) fn silence_ms(&self) -> u64 {
+        let before_probes = self.replication().node_timeout_ms.saturating_sub(PROBING_MS_MIN);
+        before_probes.max(2 * self.options.heartbeat_ms).min(SILENCE_MS)
+    }
+
     /// Starts health checks of silent members, and sends the probes that are due.
     pub(super) fn suspect(&mut self, now_ms: u64) {
         self.last_tick_ms = now_ms;
+        let silence_ms = self.silence_ms();
+        let probing_ms = self.replication().node_timeout_ms.saturating_sub(silence_ms);
         let mut suspects = Vec::new();
         let mut due = Vec::new();
         for (id, member) in &mut self.members {
-            if member.is_connected(now_ms) {
+            if member.is_connected(now_ms, silence_ms) {
                 member.health_check = None;
                 continue;
             }
@@ -83,7 +94,7 @@ impl Coordinator {
                 continue;
             }
             if member.health_check.is_none() {
-                member.health_check = Some(HealthCheck::new(now_ms));
+                member.health_check = Some(HealthCheck::lasting(now_ms, probing_ms));
                 if !member.absence_noted {
                     suspects.push(member.node().clone());
                 }

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use annulet_ring::{NodeRef, Slot, SlotSet};
 
-use super::{
-    LinkId, PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, SILENCE_MS, StoredMember,
-};
+use super::{LinkId, PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, StoredMember};
 use crate::message::{CopyVersion, Load, MemberInfo, MemberState};
 
 /// A member of the cluster, as the NameNode sees it.
@@ -96,9 +94,9 @@ impl Member {
         }
     }
 
-    /// Whether the node has a link and a recent heartbeat.
-    pub(super) fn is_connected(&self, now_ms: u64) -> bool {
-        self.link.is_some() && self.heard_ms.is_some_and(|heard_ms| now_ms < heard_ms + SILENCE_MS)
+    /// Whether the node has a link and a heartbeat within the last `silence_ms`.
+    pub(super) fn is_connected(&self, now_ms: u64, silence_ms: u64) -> bool {
+        self.link.is_some() && self.heard_ms.is_some_and(|heard_ms| now_ms < heard_ms + silence_ms)
     }
 
     /// Whether the node has been heard since then, or a probe has reached its machine.
@@ -119,12 +117,14 @@ impl Member {
     }
 }
 
-/// Consecutive probes that decide whether a process is running; it fails after [`PROBE_FAILURES_MAX`]. Until the member
-/// is declared dead, probes continue, and a late answer still counts.
+/// Consecutive probes that decide whether a process is running; it fails after [`PROBE_FAILURES_MAX`] or more. Until the
+/// member is declared dead, probes continue, and a late answer still counts.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct HealthCheck {
     pub(super) began_ms: u64,
     failures: u32,
+    /// The number of failed probes that are needed if the latest one has found only silence.
+    silent_failures_max: u32,
     /// The outcome of the latest probe.
     latest: ProbeOutcome,
     waiting: bool,
@@ -135,7 +135,20 @@ impl HealthCheck {
     /// Creates a health check whose first probe is due now.
     pub(super) fn new(now_ms: u64) -> Self {
         let latest = ProbeOutcome::Silent;
-        Self { began_ms: now_ms, failures: 0, latest, waiting: false, next_ms: now_ms }
+        Self {
+            began_ms: now_ms,
+            failures: 0,
+            silent_failures_max: PROBE_FAILURES_MAX,
+            latest,
+            waiting: false,
+            next_ms: now_ms,
+        }
+    }
+
+    /// Creates a health check that probes a silent process for about `duration_ms`.
+    pub(super) fn lasting(now_ms: u64, duration_ms: u64) -> Self {
+        let probes = u32::try_from(duration_ms / PROBE_INTERVAL_MS).unwrap_or(u32::MAX);
+        Self { silent_failures_max: probes.max(PROBE_FAILURES_MAX), ..Self::new(now_ms) }
     }
 
     /// Returns whether to send a probe now, and counts it as sent.
@@ -151,13 +164,14 @@ impl HealthCheck {
     /// Notes that the process did not answer a probe.
     pub(super) fn fail(&mut self, found: ProbeOutcome) {
         self.waiting = false;
-        self.failures = PROBE_FAILURES_MAX.min(self.failures + 1);
+        self.failures = self.silent_failures_max.min(self.failures + 1);
         self.latest = found;
     }
 
     /// Whether enough probes have failed.
     pub(super) fn is_over(&self) -> bool {
-        self.failures >= PROBE_FAILURES_MAX
+        self.failures
+            >= if self.has_proof() { PROBE_FAILURES_MAX } else { self.silent_failures_max }
     }
 
     /// Whether another process has the address.
@@ -177,7 +191,7 @@ impl HealthCheck {
             ProbeOutcome::Refused => {
                 format!("{PROBE_FAILURES_MAX} probes failed, connection refused")
             }
-            ProbeOutcome::Silent => format!("{PROBE_FAILURES_MAX} probes failed"),
+            ProbeOutcome::Silent => format!("{} probes failed", self.failures),
         }
     }
 }

@@ -181,7 +181,7 @@ impl Coordinator {
 
     /// Returns the numbers of copies, and their lag.
     pub fn replication_status(&self) -> ReplicationStatus {
-        let ReplicationPolicy { replicas, mode } = self.replication();
+        let ReplicationPolicy { replicas, mode, .. } = self.replication();
         let failed = self.members.values().filter(|it| it.failure_checked_ms.is_some());
         let failed: Vec<&NodeRef> = failed.map(Member::node).collect();
         let (mut in_sync_min, mut under_replicated_slots, mut unavailable_slots) = (0, 0, 0);

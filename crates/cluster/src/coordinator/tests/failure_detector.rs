@@ -225,3 +225,21 @@ fn new_nodes_count_against_silent_ones() {
     world.settle();
     world.assert_balanced(&["c", "d"]);
 }
+
+#[test]
+fn the_node_timeout_says_how_long_silence_lasts_and_a_closed_port_counts_at_once() {
+    for node_timeout_ms in [1000, 1500, 10_000] {
+        let replication = ReplicationPolicy { node_timeout_ms, ..ReplicationPolicy::default() };
+        let mut world = TestCluster::with(Options { replication, ..Options::default() });
+        ["a", "b", "c", "d"].into_iter().for_each(|name| world.start(name));
+        world.settle();
+        silence(&mut world, &["a"], true);
+        world.run(node_timeout_ms - 400);
+        assert!(world.state("a").is_some(), "{node_timeout_ms}");
+        world.run(400);
+        assert_eq!(world.state("a"), None, "{node_timeout_ms}");
+        world.kill("b");
+        world.run(500);
+        assert_eq!(world.state("b"), None, "{node_timeout_ms}");
+    }
+}

@@ -21,7 +21,7 @@ struct DataDirectory {
 
 fn persistent(names: &[&'static str], replicas: usize, mode: ReplicationMode) -> TestCluster {
     let mut world = TestCluster::with(Options {
-        replication: ReplicationPolicy { replicas, mode },
+        replication: ReplicationPolicy { replicas, mode, ..ReplicationPolicy::default() },
         ..Options::default()
     });
     names.iter().for_each(|name| start(&mut world, name, empty()));

@@ -67,7 +67,11 @@ fn config() -> Config {
             pid: 4711,
         }],
         settings: settings(),
-        replication: ReplicationPolicy { replicas: 2, mode: ReplicationMode::Async },
+        replication: ReplicationPolicy {
+            replicas: 2,
+            mode: ReplicationMode::Async,
+            node_timeout_ms: 5000,
+        },
     }
 }
 

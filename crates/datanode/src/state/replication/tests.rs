@@ -158,7 +158,11 @@ fn a_message_does_not_overtake_an_earlier_one_whose_barrier_is_pending_again() {
 fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
     let replication = Replication::default();
     let may_lose_in = |mode| {
-        replication.set_policy(ReplicationPolicy { replicas: 1, mode });
+        replication.set_policy(ReplicationPolicy {
+            replicas: 1,
+            mode,
+            ..ReplicationPolicy::default()
+        });
         replication.may_lose_writes_in_failover()
     };
     let modes = [ReplicationMode::Sync, ReplicationMode::Async, ReplicationMode::Sync];
