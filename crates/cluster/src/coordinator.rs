@@ -13,13 +13,14 @@
 //! Invariants
 //! - only [`Coordinator::step`] assigns epochs, each slot's rise strictly, and none is published before it is durable
 //!   (R1, I3);
-//! - a slot changes its owner only by a commit of the old one, or when the old one is dead, or when there was none;
+//! - a slot changes its owner only by a commit of the old one, or when the old one is dead or cannot serve, or when there was none;
 //! - a commit names the attempt, the target with its incarnation, and the epoch of every slot, or it is void (R1);
 //! - an incarnation that was declared dead, or that has left, never returns (R9);
 //! - no member is declared dead because of silence alone: three probes have to fail;
 //! - only an in-sync replica is promoted, and the last copy of a replicated slot is given up only when it is known to be gone (R8);
 //! - a slot whose last copy is in a data directory waits for it (R19).
 
+mod demotion;
 mod divergence;
 mod drain;
 mod durable_state;
@@ -28,6 +29,7 @@ mod event;
 mod failover;
 mod failure_detector;
 mod fallback_replicas;
+mod health;
 mod member;
 mod migrations;
 mod node_losses;
@@ -54,6 +56,7 @@ use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
+pub use demotion::HealthTotals;
 pub use durable_state::{
     DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, ReportedDeparture,
     SlotRecord, StoredMember, TopologyRank, record_departure,
@@ -65,6 +68,7 @@ pub use rebalance::{PlannedMigration, RebalancePlan, SlotShare};
 pub use replicas::ReplicationStatus;
 pub use status::{DatabaseRow, DepartedRow, MigrationProgress, NodeRow, Status};
 
+use demotion::RelapseHistory;
 use failure_detector::PendingProbes;
 use member::{HealthCheck, Member};
 use node_losses::LossHistory;
@@ -189,6 +193,7 @@ pub struct Coordinator {
     plan: MigrationPlan,
     probes: PendingProbes,
     losses: LossHistory,
+    relapses: RelapseHistory,
     status_requests: Vec<PendingStatusRequest>,
     recovery: StoreRecovery,
     /// The settings of the whole cluster.
@@ -236,6 +241,7 @@ impl Coordinator {
             plan: MigrationPlan::default(),
             probes: PendingProbes::default(),
             losses: LossHistory::default(),
+            relapses: RelapseHistory::default(),
             status_requests: Vec::new(),
             recovery,
             settings: stored.settings,
@@ -253,6 +259,7 @@ impl Coordinator {
 
     /// Handles one event: changes the state and appends the effects. `now_ms` must never go back.
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
+        self.excuse_late_heartbeats(now_ms);
         self.detect_stall(now_ms);
         let is_tick = matches!(event, Event::Tick);
         match event {
@@ -291,6 +298,10 @@ impl Coordinator {
     fn tick(&mut self, now_ms: u64) {
         self.suspect(now_ms);
         self.probe_takeovers(now_ms);
+        self.check_health(now_ms);
+        if !self.are_decisions_paused() {
+            self.update_demotions(now_ms);
+        }
         self.promote_returned_replicas();
         self.resume_trimming();
         self.store_synced_positions(now_ms);
@@ -310,6 +321,7 @@ impl Coordinator {
         match message {
             ToNameNode::Register(_) => {}
             ToNameNode::Heartbeat { sequence, version, load } => {
+                self.record_stall(now_ms, &node.id, load.health);
                 self.heartbeat(link, &node, sequence, version, load)
             }
             // Their senders repeat these requests.

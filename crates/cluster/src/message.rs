@@ -14,6 +14,7 @@ use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
 pub use disk_report::{CopyVersion, DiskReport};
+pub use health_report::{HealthProblem, HealthReport};
 pub use spill_stats::SpillStats;
 pub use version::{PROTOCOL_VERSION, RELEASE, incompatibility_reason};
 
@@ -260,6 +261,8 @@ pub struct Load {
     /// Members that the node cannot reach, or some of them if there are many.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<NodeId>,
+    /// The stalls of the node's disk, workers and process.
+    pub health: HealthReport,
     /// The unsharded databases that the node serves, empty ones too.
     pub databases: Vec<DatabaseLoad>,
     /// Whether keys that the eviction policies may keep take nearly all of the memory limit.
@@ -528,6 +531,10 @@ pub enum ToNode {
     Grant {
         /// The number of the heartbeat; 0 in a keepalive of a NameNode that waits for its disk.
         sequence: u64,
+        /// Why clients should use another node: this one cannot serve, or is demoted.
+        problem: Option<HealthProblem>,
+        /// The members to which the node should try to connect, because some node has a broken connection with them.
+        suspects: Vec<NodeId>,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.
     Leaving {
@@ -575,6 +582,7 @@ impl fmt::Display for MalformedMessage {
 impl std::error::Error for MalformedMessage {}
 
 mod disk_report;
+mod health_report;
 mod spill_stats;
 mod version;
 mod wire;

@@ -10,7 +10,7 @@ const HISTORY_MS = 15 * 60 * 1000;
 /** A node is shown as silent after this time without a heartbeat. */
 const SILENCE_MS = 1000;
 /** The colours of events and of the states of nodes; all others are "info". */
-const TONES = { join: "good", recovery: "good", active: "good", failover: "warn", restart: "warn", loss: "bad", outage: "bad", silent: "bad" };
+const TONES = { join: "good", recovery: "good", active: "good", failover: "warn", restart: "warn", loss: "bad", outage: "bad", silent: "bad", unhealthy: "bad", demoted: "warn" };
 
 let overview = null;
 let samples = [];
@@ -21,10 +21,18 @@ const label = (word) => badge(TONES[word] ?? "info", word);
 const keyName = (key) => titled(key, element("code", "", key));
 const isSilent = (node) => !node.connected || node.heartbeat_age_ms > SILENCE_MS;
 
+function stateOf(node) {
+  if (isSilent(node)) return "silent";
+  if (node.is_demoted) return "demoted";
+  if (node.problem) return "unhealthy";
+  return node.is_loading ? "loading" : node.state;
+}
+
 function health({ status, nodes, migrations }) {
   if (!nodes.length) return badge("warn", "No nodes");
   if (status.replication.unavailable_slots) return badge("bad", "Slots unavailable");
   if (nodes.some(isSilent)) return badge("warn", "Node silent");
+  if (nodes.some((node) => node.problem || node.is_demoted)) return badge("warn", "Node unhealthy");
   if (status.replication.under_replicated_slots) return badge("warn", "Under-replicated");
   if (migrations.length) return badge("info", "Migrating");
   return status.settled ? badge("good", "Settled") : badge("warn", "Not settled");
@@ -52,7 +60,7 @@ function showNodes() {
   const sample = (node) => samples.at(-1)?.nodes[node.id];
   const columns = [
     ["Node", "", (it) => nodeLabel(it.id, it.id)],
-    ["State", "", (it) => label(isSilent(it) ? "silent" : it.is_loading ? "loading" : it.state)],
+    ["State", "", (it) => label(stateOf(it))],
     ["Slots", "number", (it) => exact(it.slots)],
     ["As replica", "number", (it) => exact(it.replica_slots)],
     ["Keys", "number", (it) => count(it.keys)],

@@ -52,6 +52,12 @@ pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) ->
             (Some(old), _) if old.incarnation != node.incarnation => {
                 (EventKind::Restart, "restarted")
             }
+            (Some(old), _) if node.is_demoted && !old.is_demoted => {
+                (EventKind::Failover, "was demoted")
+            }
+            (Some(old), _) if old.is_demoted && !node.is_demoted => {
+                (EventKind::Recovery, "gets its slots back")
+            }
             (Some(old), state) if old.state == state => continue,
             (_, MemberState::Joining | MemberState::Active) => continue,
             (_, MemberState::Draining) => (EventKind::Drain, "began to drain"),

@@ -26,7 +26,7 @@ mod in_flight;
 mod link_clock;
 pub(crate) mod probe;
 pub(crate) mod pubsub_sender;
-mod reachability;
+pub(crate) mod reachability;
 pub(crate) mod scripts;
 pub(crate) mod server;
 pub(crate) mod wire;

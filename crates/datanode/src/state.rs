@@ -13,6 +13,7 @@ pub(crate) mod busy_slots;
 pub(crate) mod client_pause;
 pub(crate) mod clients;
 pub(crate) mod fence;
+pub(crate) mod health;
 pub(crate) mod key_events;
 pub(crate) mod lifecycle;
 pub(crate) mod lock_time;

@@ -7,6 +7,7 @@
 //! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
 //! | [`persistence`] | two of its own | loads the data directory; writes the log and the snapshots |
 //! | [`drain`] | control | asks for all slots to be migrated away, closes the clients, leaves the cluster |
+//! | [`watchdog`] | control | measures stalls of the disk, the workers and the process |
 //! | [`housekeeping`] | its own | active expiry, defragmentation, measurements |
 //!
 //! Tasks use the entries of a slot through `Node::lock`, for a short step at a time. They skip a busy slot and return later.
@@ -17,3 +18,4 @@ pub(crate) mod housekeeping;
 pub(crate) mod migration;
 pub(crate) mod persistence;
 pub(crate) mod replication;
+pub(crate) mod watchdog;

@@ -329,6 +329,7 @@ impl EventLoop {
         self.publisher.set_progress(ClusterStats {
             replication,
             moves: self.coordinator.migration_progress(),
+            health: self.coordinator.health_totals(),
             losses: self.coordinator.loss_totals(),
             slots_assigned: self.coordinator.slots_assigned(),
             looks_settled: self.coordinator.unsettled_reasons().is_empty(),

@@ -101,6 +101,16 @@ const CLUSTER: &[ClusterRow] = &[
         .exported("annulet_cluster_migrations_done", "Slots migrated under the current plan"),
     ClusterRow::gauge("migrations_total", |it| it.summary.progress.moves.total as u64)
         .alias("moves_total"),
+    ClusterRow::gauge("unhealthy_nodes", |it| it.summary.progress.health.unhealthy_nodes as u64)
+        .exported(
+            "annulet_cluster_unhealthy_nodes",
+            "Members that cannot serve, or stall again and again",
+        ),
+    ClusterRow::gauge("demoted_nodes", |it| it.summary.progress.health.demoted_nodes as u64)
+        .exported(
+            "annulet_cluster_demoted_nodes",
+            "Members that have lost their slots for being unhealthy",
+        ),
     ClusterRow::counter("dead_nodes", |it| it.summary.progress.losses.dead_nodes)
         .exported("annulet_cluster_dead_nodes_total", "Members that were declared dead"),
     ClusterRow::counter("lost_keys", |it| it.summary.progress.losses.lost_keys)
@@ -116,7 +126,7 @@ const CLUSTER: &[ClusterRow] = &[
     ClusterRow::gauge("unavailable_slots", |it| {
         it.summary.progress.replication.unavailable_slots as u64
     })
-    .exported("annulet_cluster_unavailable_slots", "Slots that wait for a failed node"),
+    .exported("annulet_cluster_unavailable_slots", "Slots whose owner has failed or cannot serve"),
     ClusterRow::gauge("watchers", |it| it.publisher.watchers() as u64)
         .exported("annulet_cluster_watchers", "Subscribers of the topology"),
     ClusterRow::gauge("looks_settled", |it| u64::from(it.summary.progress.looks_settled)).exported(

@@ -6,7 +6,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use annulet_cluster::coordinator::{LossTotals, MigrationProgress, ReplicationStatus};
+use annulet_cluster::coordinator::{
+    HealthTotals, LossTotals, MigrationProgress, ReplicationStatus,
+};
 use annulet_cluster::message::{ClusterId, Config, MemberInfo, MemberState, SlotsConfig};
 use annulet_cluster::view::View;
 use annulet_ring::{Generation, Slot};
@@ -29,6 +31,7 @@ pub(crate) struct EncodedChange {
 pub(crate) struct ClusterStats {
     pub(crate) moves: MigrationProgress,
     pub(crate) losses: LossTotals,
+    pub(crate) health: HealthTotals,
     pub(crate) replication: ReplicationStatus,
     pub(crate) slots_assigned: usize,
     /// Whether the cluster is settled as far as the NameNode knows, without asking the nodes.

@@ -35,6 +35,7 @@ mod forwarding;
 mod functions;
 mod half_open_connections;
 mod hash_migration;
+mod health;
 mod join;
 mod large_migrations;
 mod malicious_commands;

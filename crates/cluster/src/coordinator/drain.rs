@@ -72,11 +72,11 @@ impl Coordinator {
         Ok(true)
     }
 
-    /// Returns the members that should get the slots of draining ones: if possible, none whose spill file is unwritable.
+    /// Returns the members that should get the slots of draining ones: if possible, none that cannot store them.
     pub(super) fn drain_targets(&self) -> impl Iterator<Item = (&NodeId, &Member)> + Clone {
         let sharing = self.members.iter().filter(|(_, member)| member.has_share());
-        let are_all_unwritable = sharing.clone().all(|(_, member)| member.is_spill_unwritable());
-        sharing.filter(move |(_, member)| are_all_unwritable || !member.is_spill_unwritable())
+        let are_all_impaired = sharing.clone().all(|(_, member)| member.is_impaired());
+        sharing.filter(move |(_, member)| are_all_impaired || !member.is_impaired())
     }
 
     /// Returns approximately how many bytes of keys will be evicted when the slots of a member move to the others in
@@ -105,7 +105,7 @@ impl Coordinator {
         }
         for (id, version) in emptied {
             let others = || self.members.values().filter(|it| it.node().id != id);
-            let connected = || others().filter(|it| it.link.is_some());
+            let connected = || others().filter(|it| it.link.is_some() && !it.health.has_outage());
             // Else a NameNode that loses its store would wait for the data directory of a node that has left (R10).
             let is_durable = !self.members[&id].info.is_persistent
                 || others().all(|it| !it.info.is_persistent)
@@ -120,8 +120,8 @@ impl Coordinator {
         let Some(member) = self.members.get_mut(id) else { return };
         // Without a link it gets no message; it returns, or is declared dead.
         let Some(link) = member.link else { return };
-        if !member.stay && member.load.serves_clients {
-            // It needs the topology to answer their last commands.
+        if !member.stay && member.load.serves_clients && !member.health.has_outage() {
+            // It needs the topology to answer their last commands, unless it cannot answer them anyway.
             return;
         }
         let node = member.node().clone();

@@ -22,12 +22,16 @@ impl Coordinator {
         }
         let node = member.node().clone();
         let suspected_ms = member.health_check.as_ref().map_or(now_ms, |check| check.began_ms);
+        let is_silent = member.health_check.as_ref().is_some_and(|check| !check.has_proof());
         let may_return = member.info.is_persistent || self.replication().replicas > 0;
-        let has_changed = self.fail_over(&node, suspected_ms);
+        let has_changed = self.fail_over(&node, suspected_ms, |_| true);
         let awaited = self.slots.slots_where(|record| {
             (may_return || !record.replicas.is_empty()) && record.holders().any(|it| *it == node)
         });
         if awaited.is_empty() {
+            if is_silent {
+                self.relapses.add(now_ms, &node);
+            }
             self.declare_dead(id, reason, false);
             return;
         }
@@ -48,17 +52,23 @@ impl Coordinator {
     }
 
     /// Takes a failed node out of the slots that have a copy on a node which was heard after the suspicion began: a node that failed at
-    /// the same moment must not count. Returns whether there were any.
-    fn fail_over(&mut self, failed: &NodeRef, suspected_ms: u64) -> bool {
+    /// the same moment must not count. Neither does one that `may_take_over` refuses. Returns whether there were any such slots.
+    pub(super) fn fail_over(
+        &mut self,
+        failed: &NodeRef,
+        suspected_ms: u64,
+        may_take_over: impl Fn(&NodeRef) -> bool,
+    ) -> bool {
         let mut changed = SlotSet::new();
         let mut promoted = 0;
         for slot in self.slots.slots_where(|record| record.holders().any(|it| it == failed)).iter()
         {
             let is_up = |node: &&NodeRef| {
-                self.members.get(&node.id).is_some_and(|member| {
-                    member.is_live_holder(slot)
-                        && member.heard_ms.is_some_and(|ms| ms >= suspected_ms)
-                })
+                may_take_over(node)
+                    && self.members.get(&node.id).is_some_and(|member| {
+                        member.is_live_holder(slot)
+                            && member.heard_ms.is_some_and(|ms| ms >= suspected_ms)
+                    })
             };
             let record = self.slots.get(slot);
             let outsiders = self
@@ -147,7 +157,10 @@ impl Coordinator {
             let starting =
                 || "the NameNode has just started and waits for its members; try again".to_owned();
             Err(self.stale_store_reason().unwrap_or_else(starting))
-        } else if !self.is_lost(id) && self.members[id].failure_checked_ms.is_none() {
+        } else if !self.is_lost(id)
+            && self.members[id].failure_checked_ms.is_none()
+            && !self.members[id].health.has_outage()
+        {
             Err(format!("{id} has not failed; \"annulet drain {id}\" removes it without a loss"))
         } else {
             Ok(self.forget(id))

@@ -8,7 +8,7 @@ use super::{
     Coordinator, Effect, GRACE_MS, HealthCheck, LinkId, PROCESS_STALL_MS, ProbeId, ProbeOutcome,
     RECHECK_MS, SILENCE_MS,
 };
-use crate::message::{Load, ToNode};
+use crate::message::Load;
 
 /// The part of the node timeout that is left for probes at least, in milliseconds.
 const PROBING_MS_MIN: u64 = 500;
@@ -57,7 +57,7 @@ impl Coordinator {
                 self.replan();
             }
         }
-        self.send(link, ToNode::Grant { sequence });
+        self.send(link, self.grant(&node.id, sequence));
     }
 
     pub(super) fn lose_link(&mut self, now_ms: u64, link: LinkId) {

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use annulet_ring::{NodeRef, Slot, SlotSet};
 
+use super::demotion::Demotion;
+use super::health::MemberHealth;
 use super::{LinkId, PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, StoredMember};
-use crate::message::{CopyVersion, Load, MemberInfo, MemberState};
+use crate::message::{CopyVersion, HealthProblem, Load, MemberInfo, MemberState};
 
 /// A member of the cluster, as the NameNode sees it.
 #[derive(Debug, Clone, Hash)]
@@ -27,6 +29,10 @@ pub(super) struct Member {
     pub(super) trusted_until_ms: u64,
     /// The probes that decide whether the node is running, while there is doubt.
     pub(super) health_check: Option<HealthCheck>,
+    /// Whether the node can serve, while it sends heartbeats.
+    pub(super) health: MemberHealth,
+    /// Set while the node has no share of the slots because it is or was unhealthy.
+    pub(super) demotion: Option<Demotion>,
     /// Whether the log already says that the node is running but not connected.
     pub(super) absence_noted: bool,
     /// Set while the node has failed its health check and stays a member because it has the last copy of some slots: when that was
@@ -64,6 +70,8 @@ impl Member {
             acknowledged: 0,
             trusted_until_ms,
             health_check: None,
+            health: MemberHealth::default(),
+            demotion: None,
             absence_noted: false,
             failure_checked_ms: None,
             slots_at_last_heartbeat: 0,
@@ -86,10 +94,18 @@ impl Member {
         self.load.spill.as_ref().is_some_and(|spill| spill.is_unwritable)
     }
 
+    /// Returns whether the node is a poor target for the slots of a drain: its disk does not work, or it cannot serve.
+    pub(super) fn is_impaired(&self) -> bool {
+        self.is_spill_unwritable()
+            || self.health.problem().is_some_and(|it| it != HealthProblem::Stalling)
+    }
+
     /// Whether the node should have a share of the slots.
     pub(super) fn has_share(&self) -> bool {
         match self.info.state {
-            MemberState::Joining | MemberState::Active => self.failure_checked_ms.is_none(),
+            MemberState::Joining | MemberState::Active => {
+                self.failure_checked_ms.is_none() && self.demotion.is_none()
+            }
             MemberState::Draining | MemberState::Drained => false,
         }
     }

@@ -175,6 +175,7 @@ impl Coordinator {
         let member = Member::new(StoredMember { info, stay: false, synced_position: 0 }, now_ms);
         self.members.insert(registration.node.id.clone(), member);
         self.attach(now_ms, link, registration);
+        self.demote_if_flapping(now_ms, &registration.node);
         self.replan();
     }
 

@@ -28,7 +28,7 @@ pub struct ReplicationStatus {
     pub in_sync_min: usize,
     /// Number of slots with fewer in-sync replicas than `replicas`.
     pub under_replicated_slots: usize,
-    /// Number of slots that are not served until a failed node with a copy returns.
+    /// Number of slots that are not served: their owner has failed or cannot serve, and no replica has taken over.
     pub unavailable_slots: usize,
     /// The most bytes of changes that a replica has not acknowledged, by the last heartbeats.
     pub lag_bytes: u64,
@@ -141,6 +141,9 @@ impl Coordinator {
         slots: &SlotSet,
         reason: &str,
     ) {
+        if sender != replica && self.is_replica_protected(now_ms, &sender.id, &replica.id) {
+            return;
+        }
         let reason = reason.escape_debug().to_string();
         let mut removed = SlotSet::new();
         for slot in slots.iter() {
@@ -182,7 +185,11 @@ impl Coordinator {
     /// Returns the numbers of copies, and their lag.
     pub fn replication_status(&self) -> ReplicationStatus {
         let ReplicationPolicy { replicas, mode, .. } = self.replication();
-        let failed = self.members.values().filter(|it| it.failure_checked_ms.is_some());
+        let failed = self.members.values().filter(|it| {
+            it.failure_checked_ms.is_some()
+                || it.health.has_outage()
+                || self.is_lost_without_successor(&it.node().id)
+        });
         let failed: Vec<&NodeRef> = failed.map(Member::node).collect();
         let (mut in_sync_min, mut under_replicated_slots, mut unavailable_slots) = (0, 0, 0);
         // This runs for each topology version, so a cluster without replicas must not pay for it.

@@ -11,7 +11,9 @@ use super::{
     AdminReply, Coordinator, DepartedNode, Effect, NodeLoss, ProbeId, ReplicationStatus, RequestId,
     STATUS_REQUESTS_MAX,
 };
-use crate::message::{Addresses, ClusterId, DatabaseLoad, Load, MemberState, RecentErrors};
+use crate::message::{
+    Addresses, ClusterId, DatabaseLoad, HealthProblem, Load, MemberState, RecentErrors,
+};
 
 /// Whether the cluster is settled, and why not.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -93,6 +95,12 @@ pub struct NodeRow {
     pub id: String,
     /// The node's state.
     pub state: MemberState,
+    /// What is wrong with the node although it sends heartbeats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<HealthProblem>,
+    /// Whether the node has lost its share of the slots because it is or was unhealthy.
+    #[serde(default)]
+    pub is_demoted: bool,
     /// Number of slots that the node owns.
     pub slots: usize,
     /// Number of slots of which the node is an in-sync replica.
@@ -243,6 +251,7 @@ impl Coordinator {
         };
         let mut warnings = self.replication_warnings();
         warnings.extend(self.disk_warnings());
+        warnings.extend(self.health_warnings());
         let releases = self.members.values().map(|member| member.release.as_str());
         let releases: BTreeSet<&str> = releases.filter(|it| !it.is_empty()).collect();
         if releases.len() > 1 {
@@ -263,10 +272,10 @@ impl Coordinator {
             for to in member.load.unreachable.iter().filter(|to| self.members.contains_key(*to)) {
                 match lost(to, from) {
                     true if from < to => {
-                        warnings.push(format!("{from} and {to} cannot reach each other"));
+                        warnings.push(format!("{from} and {to} cannot reach each other, so their clients get errors for the slots of the other; check the network between them"));
                     }
                     true => {}
-                    false => warnings.push(format!("{from} cannot reach {to}")),
+                    false => warnings.push(format!("{from} cannot reach {to}, so its clients get errors for the slots of {to}; check the network between them")),
                 }
             }
         }
@@ -326,6 +335,7 @@ impl Coordinator {
                 MemberState::Active | MemberState::Drained => {}
             }
         }
+        reasons.extend(self.health_unsettled_reasons());
         reasons.extend(self.replication_unsettled_reasons());
         if self.is_awaiting_restart(self.last_tick_ms) {
             reasons.push("new replicas wait for a stopped node to restart".to_owned());
@@ -382,6 +392,8 @@ impl Coordinator {
         let row = |member: &super::Member| NodeRow {
             id: member.info.node.id.to_string(),
             state: member.info.state,
+            problem: member.health.problem(),
+            is_demoted: member.demotion.is_some(),
             slots: self.slots.owned(&member.info.node.id),
             replica_slots: self.slots.replicated(&member.info.node.id),
             load: Load { databases: databases_of(&member.info.node.id), ..member.load.clone() },

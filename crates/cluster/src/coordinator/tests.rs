@@ -8,6 +8,7 @@ mod concurrent_resizes;
 mod drain;
 mod failover;
 mod failure_detector;
+mod health;
 mod migrations;
 mod placement;
 mod random_events;

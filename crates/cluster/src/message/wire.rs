@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AbortCause, AttemptId, Config, Load, MalformedMessage, MigrationKind, Refusal, SlotsAtEpoch,
-    ToNameNode, ToNode,
+    AbortCause, AttemptId, Config, HealthProblem, Load, MalformedMessage, MigrationKind, Refusal,
+    SlotsAtEpoch, ToNameNode, ToNode,
 };
-use annulet_ring::{Generation, NodeRef, SlotSet};
+use annulet_ring::{Generation, NodeId, NodeRef, SlotSet};
 
 /// The longest part of an unknown verb that is shown.
 const VERB_SHOWN_CHARS_MAX: usize = 32;
@@ -96,6 +96,10 @@ struct MigrateBody {
 #[derive(Serialize, Deserialize)]
 struct GrantBody {
     sequence: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    problem: Option<HealthProblem>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    suspects: Vec<NodeId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -211,7 +215,9 @@ impl ToNode {
                 "MOVE",
                 json(&MigrateBody { attempt, kind, target, slots, overcommit_bytes, is_urgent }),
             ),
-            Self::Grant { sequence } => ("GRANT", json(&GrantBody { sequence })),
+            Self::Grant { sequence, problem, suspects } => {
+                ("GRANT", json(&GrantBody { sequence, problem, suspects }))
+            }
             Self::Leaving { refused, stay, evicts_bytes } => {
                 ("LEAVING", json(&LeavingBody { refused, stay, evicts_bytes }))
             }
@@ -245,7 +251,10 @@ impl ToNode {
                     parse(verb, body)?;
                 Self::Migrate { attempt, kind, target, slots, overcommit_bytes, is_urgent }
             }
-            b"GRANT" => Self::Grant { sequence: parse::<GrantBody>(verb, body)?.sequence },
+            b"GRANT" => {
+                let GrantBody { sequence, problem, suspects } = parse(verb, body)?;
+                Self::Grant { sequence, problem, suspects }
+            }
             b"LEAVING" => {
                 let LeavingBody { refused, stay, evicts_bytes } = parse(verb, body)?;
                 Self::Leaving { refused, stay, evicts_bytes }

@@ -12,11 +12,12 @@ use annulet_net::clock;
 use annulet_resp::write_request;
 use annulet_ring::NodeRef;
 use bytes::BytesMut;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::forwarded::{FrameHeader, HeldAnswer, PendingRequests};
 use super::fragments::FrameWriter;
 use crate::state::node::Node;
+use crate::state::replication::NotAcknowledged;
 use crate::state::stats;
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};
@@ -57,16 +58,16 @@ pub(super) struct DeferredReplies {
     cancel_guards: RefCell<BTreeMap<u64, CancelGuard>>,
     /// The node that has opened the link.
     caller: Option<NodeRef>,
-    /// The incarnation of this node that has accepted it.
-    callee: Option<NodeRef>,
+    /// Has changed if this node was [deposed](Node::deposed) since the link began.
+    deposed: Option<watch::Receiver<()>>,
     /// The connection has ended: waiting requests do not run any more.
     closed: Cell<bool>,
 }
 
 impl DeferredReplies {
-    /// Returns the state of a new link from `caller` to `callee`.
-    pub(super) fn new(caller: NodeRef, callee: NodeRef) -> Self {
-        Self { caller: Some(caller), callee: Some(callee), ..Self::default() }
+    /// Returns the state of a new link from `caller` to `node`.
+    pub(super) fn new(caller: NodeRef, node: &Node) -> Self {
+        Self { caller: Some(caller), deposed: Some(node.deposed.subscribe()), ..Self::default() }
     }
 
     /// Returns the node that has opened the link.
@@ -129,9 +130,13 @@ impl DeferredReplies {
         self.held_bytes.set(self.held_bytes.get() - bytes.len());
         self.ready.borrow_mut().add(frame.id, |out| match outcome {
             Ok(()) => out.extend_from_slice(&bytes),
-            Err(_) => {
+            Err(failure) => {
+                let is_deposed =
+                    self.deposed.as_ref().is_some_and(|it| it.has_changed().unwrap_or(true));
+                let has_failed_disk =
+                    failure == NotAcknowledged::Disk && node.replication.is_gating();
                 // Otherwise the replica has failed, and this node stays the owner.
-                let may_fail_over = !node.has_namenode() || Some(node.me()) != self.callee;
+                let may_fail_over = !node.has_namenode() || is_deposed || has_failed_disk;
                 let may_fail_over = if may_fail_over { b"1" } else { b"0" };
                 write_request(out, [b"UNACKED", frame.id.to_string().as_bytes(), may_fail_over]);
             }

@@ -1,23 +1,26 @@
 //! Connects to other nodes, and keeps track of those that cannot be reached.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_ring::NodeRef;
+use tokio::task::JoinSet;
 
 use super::client;
 use super::wire::LinkPurpose;
 use crate::state::node::Node;
 
 /// Time between two attempts to connect to an unreachable node.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Time between two attempts to connect to a suspect that can be reached.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Connects to another node as [`client::open`] does, and notes whether that was possible.
 ///
 /// # Errors
 /// Names both nodes and what went wrong.
-pub(super) async fn open(
+pub(crate) async fn open(
     node: &Node,
     member: &MemberInfo,
     purpose: LinkPurpose,
@@ -38,27 +41,29 @@ pub(super) async fn open(
     }
 }
 
-/// Tries to connect to unreachable nodes, until the node stops.
+/// Tries to connect to the members that are unreachable or that the NameNode suspects, until the node stops.
 pub(crate) async fn retry(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
-    let retry = async {
-        loop {
-            let nodes: Vec<NodeRef> = node.unreachable.nodes.lock().keys().cloned().collect();
-            if nodes.is_empty() {
-                node.unreachable.some.notified().await;
+    // The attempts run side by side, so that a silent member delays none of the others. Dropping the set ends them.
+    let (mut attempts, mut under_way) = (JoinSet::new(), BTreeSet::new());
+    loop {
+        for member in node.unreachable.members_to_try(&node.view()) {
+            if under_way.insert(member.node.clone()) {
+                let node = Arc::clone(&node);
+                attempts.spawn(async move {
+                    // A lease connection is accepted without a worker, and ends unused.
+                    let is_open = open(&node, &member, LinkPurpose::Lease).await.is_ok();
+                    tokio::time::sleep(if is_open { RECHECK_INTERVAL } else { RETRY_INTERVAL })
+                        .await;
+                    member.node
+                });
             }
-            for lost in nodes {
-                let view = node.view();
-                match view.members().iter().find(|member| member.node == lost) {
-                    Some(member) => drop(open(&node, member, LinkPurpose::Link).await),
-                    None => drop(node.unreachable.nodes.lock().remove(&lost)),
-                }
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-    };
-    tokio::select! {
-        () = retry => {}
-        _ = stop.wait_for(|stop| *stop) => {}
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => return,
+            Some(Ok(tried)) = attempts.join_next() => drop(under_way.take(&tried)),
+            () = node.unreachable.some.notified() => {}
+        }
     }
 }

@@ -58,7 +58,7 @@ pub(crate) async fn serve_link(
     accepted_ms: u64,
 ) {
     let span = tracing::debug_span!("peer_link", peer = %caller.id);
-    let deferred = Rc::new(DeferredReplies::new(caller, node.me()));
+    let deferred = Rc::new(DeferredReplies::new(caller, node));
     let link_clock = ReceiverClock::new(accepted_ms, node.config.peer_timeout_ms);
     let ended = answer_link(node, socket, link_clock, &deferred).instrument(span.clone()).await;
     deferred.close();
@@ -75,7 +75,15 @@ async fn answer_link(
 ) -> Result<(), String> {
     let mut parser = RequestParser::new(LIMITS);
     let mut stop = node.stop.subscribe();
-    let mut stopped = pin!(stop.wait_for(|stop| *stop));
+    let mut deposed = node.deposed.subscribe();
+    // After a failover some answers would wait for a disk that hangs. The end of the link makes the sender retry all its requests.
+    let mut stopped = pin!(async {
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => {}
+            _ = deposed.changed() => {}
+        }
+    });
     let (mut missing, mut fragments) = (None, FrameAssembler::default());
     loop {
         let full = is_full(node, &socket, deferred);
@@ -102,7 +110,7 @@ async fn answer_link(
                 }
             }
             () = deferred.wake.raised(), if !more => {}
-            _ = &mut stopped => return Ok(()),
+            () = &mut stopped => return Ok(()),
             () = tokio::task::yield_now(), if more => {}
             () = tokio::time::sleep(UNREAD_TIMEOUT), if !socket.output.is_empty() => {
                 return Err(format!("it has taken no answers for {UNREAD_TIMEOUT:?}"));

@@ -27,7 +27,7 @@ use crate::state::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
 use crate::state::persistence::Persistence;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
-use crate::tasks::{control, drain, housekeeping, replication};
+use crate::tasks::{control, drain, housekeeping, replication, watchdog};
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
 
@@ -177,6 +177,7 @@ impl DataNode {
             let spilling = Arc::clone(&node);
             task::thread("annulet-spiller", move || spill::run(spilling))?;
         }
+        tokio::spawn(watchdog::run(Arc::clone(&node)));
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));
         tokio::spawn(open(Arc::clone(&node), clients, drain, control_link, opened));
         let (ended, ended_seen) = watch::channel(false);

@@ -1,7 +1,8 @@
 //! Retries forwarded commands whose owner has failed before it answered, so that they run exactly once (R18).
 //!
-//! A command is retried only when its owner has left the topology: until then the first attempt may still take effect. The new owner
-//! [deduplicates](crate::state::replication::dedup) it. A command that cannot be retried in time gets `-INDETERMINATE`.
+//! A command is retried only when its slot has another owner: until then the first attempt may still take effect, and from then on it
+//! is [fenced](crate::state::fence). The new owner [deduplicates](crate::state::replication::dedup) the retry. A command that cannot be retried
+//! in time gets `-INDETERMINATE`.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +80,9 @@ impl ConnectionState {
     pub(super) fn pending_failover_reason(&self, slot: Slot) -> Option<String> {
         let in_doubt = self.in_doubt.borrow();
         let (mut attempts, view) = (in_doubt.as_ref()?.values(), self.node.view());
-        attempts.find(|it| it.slot == slot && view.knows(&it.owner)).map(|it| it.reason.clone())
+        attempts
+            .find(|it| it.slot == slot && view.owner(slot) == Some(&it.owner))
+            .map(|it| it.reason.clone())
     }
 
     /// Returns the id of a retry that runs on this node; `None` if the command is no retry.

@@ -75,6 +75,11 @@ impl Node {
         let (slot, was_owner) = (guard.slot(), is_owner(guard.companion()));
         #[cfg(annulet_sim)]
         super::sim_hooks::assigning(guard, decision);
+        if was_owner && decision.role == Role::None && decision.failover > guard.companion().epoch()
+        {
+            // Before the slot's held replies fail, so that their senders are told to wait for the failover.
+            self.deposed.send_replace(());
+        }
         let dropped = self.step_slot(guard, SlotEvent::Config(decision), effects);
         if effects.is_empty() {
             return None;
@@ -271,6 +276,8 @@ impl Node {
         let inc = Incarnation(u128::from(random::u64()) << 64 | u128::from(self.me().inc.0 as u64));
         let reborn = NodeRef { id: self.resolved.id.clone(), inc };
         self.identity.store(Arc::new(reborn));
+        self.deposed.send_replace(());
+        self.unreachable.clear();
         let mut dropped = Vec::new();
         // The node may have been declared dead before it received the answer to its registration.
         if self.cluster_id().is_none() {

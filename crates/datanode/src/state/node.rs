@@ -26,6 +26,7 @@ use super::busy_slots::{BusySlots, busy_error};
 use super::client_pause::PauseState;
 use super::clients::Clients;
 use super::fence::OwnershipFence;
+use super::health::Health;
 use super::key_events::KeyEvents;
 use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
 use super::memory::MemoryLimit;
@@ -114,12 +115,15 @@ pub(crate) struct Node {
     pub(crate) has_opened_ports: AtomicBool,
     /// Set once, when the node stops: all tasks end.
     pub(crate) stop: watch::Sender<bool>,
+    /// Notified when this node loses slots without its consent. Other nodes then retry what they have forwarded to it.
+    pub(crate) deposed: watch::Sender<()>,
     /// The state of the link to the NameNode.
     pub(crate) control_link: watch::Sender<ControlLinkState>,
     /// The number of connections that other nodes have opened to this one.
     pub(crate) peers_inbound: AtomicUsize,
     /// Other nodes that this one cannot reach.
     pub(crate) unreachable: UnreachablePeers,
+    pub(crate) health: Health,
     /// Drain connections that wait for their last line.
     pub(crate) drain_sessions: AtomicUsize,
     pub(crate) migration: SharedMigrationState,
@@ -218,9 +222,11 @@ impl Node {
             client_ports: watch::Sender::default(),
             has_opened_ports: AtomicBool::new(false),
             stop: watch::Sender::new(false),
+            deposed: watch::Sender::new(()),
             control_link: watch::Sender::new(ControlLinkState::New),
             peers_inbound: AtomicUsize::new(0),
             unreachable: UnreachablePeers::default(),
+            health: Health::default(),
             drain_sessions: AtomicUsize::new(0),
             identity: ArcSwap::from_pointee(identity),
             cluster: OnceLock::new(),

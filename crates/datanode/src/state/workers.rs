@@ -96,6 +96,21 @@ impl Workers {
         self.serving.len()
     }
 
+    /// Gives an empty task to each worker that has taken all its tasks. Returns since when the slowest of the other workers has taken
+    /// none, in boot milliseconds.
+    pub(crate) fn ping(&self) -> Option<u64> {
+        let ping = |queue: &TaskQueue| {
+            if queue.tasks.capacity() < TASKS_QUEUED_MAX {
+                return Some(queue.taken_ms.load(Ordering::Relaxed));
+            }
+            queue.taken_ms.store(clock::boot_millis(), Ordering::Relaxed);
+            // Fails only if the queue has filled meanwhile, or the process ends.
+            let _ = queue.tasks.try_send(Box::new(|_| Box::pin(async {})));
+            None
+        };
+        self.serving.iter().filter_map(ping).min()
+    }
+
     /// Runs a connection on the worker with the fewest.
     pub(crate) async fn spawn<F, T>(&self, serve: F)
     where

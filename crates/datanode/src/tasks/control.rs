@@ -94,6 +94,8 @@ pub(crate) async fn run(
             _ = stop.wait_for(|stop| *stop) => return,
         };
         node.config_changes.link_lost();
+        *node.health.verdict.lock() = None;
+        node.unreachable.set_suspects(Vec::new());
         let joined = *control_link.borrow() != ControlLinkState::New;
         let reason = match ended {
             DisconnectReason::Left => return,
@@ -410,7 +412,8 @@ impl ControlLink<'_> {
                 .is_some_and(|it| it.has_unsynced_topology()),
             is_loading: node.is_loading() || !node.has_opened_ports.load(Relaxed),
             spill: memory::spill::heartbeat_stats(node),
-            unreachable: node.unreachable.ids(),
+            unreachable: node.unreachable.ids(&node.view()),
+            health: *node.health.report.lock(),
             is_full: unsharded_db_sizes::is_full(node, &databases),
             databases,
             crossslot_errors: node.stats.errors.recent("CROSSSLOT", clock::boot_millis()),
@@ -473,6 +476,10 @@ impl ControlLink<'_> {
                 }));
             }
             ToNode::Changed { number, refused } => self.node.config_changes.answer(number, refused),
+            ToNode::Grant { sequence: 1.., problem, suspects } => {
+                *self.node.health.verdict.lock() = problem;
+                self.node.unreachable.set_suspects(suspects);
+            }
             ToNode::Config(_)
             | ToNode::ListRestored
             | ToNode::Grant { .. }

@@ -29,7 +29,7 @@ use annulet_ring::NodeRef;
 use annulet_store::UnixMillis;
 
 use self::frames::TailFrame;
-use crate::peer::open;
+use crate::peer::reachability;
 use crate::peer::wire::LinkPurpose;
 use crate::state::node::Node;
 use crate::state::replication::TailRecipient;
@@ -38,8 +38,6 @@ use crate::util::socket::Socket;
 
 /// How often old deduplication records are dropped, in milliseconds.
 const EXPIRY_INTERVAL_MS: u64 = 10_000;
-/// How long connecting may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long sending a tail to another replica may take.
 const TAIL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a promotion checks whether the other owners have heard of it, in milliseconds.
@@ -86,7 +84,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 async fn connect(node: &Node, replica: &NodeRef, purpose: LinkPurpose) -> Option<Socket> {
     let view = node.view();
     let member = view.members().iter().find(|member| member.node == *replica)?;
-    tokio::time::timeout(CONNECT_TIMEOUT, open(node, member, purpose)).await.ok()?.ok()
+    reachability::open(node, member, purpose).await.ok()
 }
 
 /// Sends the last records of a failed owner to another replica of its slots.

@@ -52,7 +52,7 @@ async fn a_node_that_cannot_reach_an_owner_names_it_until_it_can() {
     let mut client = Wire::to(&member.client).await;
     client.send(&OPEN.repeat(3)).await;
     let lost = async {
-        while member.node.unreachable.ids() != [owner.node.me().id] {
+        while member.node.unreachable.ids(&member.node.view()) != [owner.node.me().id] {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
@@ -62,6 +62,6 @@ async fn a_node_that_cannot_reach_an_owner_names_it_until_it_can() {
 
     crate::server::handshake::listen(&owner.node, tcp::listen(&peer).expect("the same port"));
     client.receives(&b"$-1\r\n".repeat(3)).await;
-    assert!(member.node.unreachable.ids().is_empty());
+    assert!(member.node.unreachable.ids(&member.node.view()).is_empty());
     assert!(stats::get(&owner.node.stats.peer_commands_received) >= 3);
 }

@@ -225,11 +225,17 @@ fn table(nodes: &[NodeRow], style: Style) -> String {
     table.render(style)
 }
 
-/// Returns the state of a node, highlighted if the NameNode has no link to it.
+/// Returns the state of a node, highlighted if the NameNode has no link to it or it is unhealthy.
 fn state(node: &NodeRow) -> Cell {
     let state = node.state.as_str();
     if !node.connected {
         return Cell::coloured(format!("{state}, no link"), Colour::Red);
+    }
+    if node.is_demoted {
+        return Cell::coloured("demoted", Colour::Red);
+    }
+    if node.problem.is_some() {
+        return Cell::coloured("unhealthy", Colour::Red);
     }
     let colour = match node.state {
         MemberState::Active => Colour::Green,

@@ -79,9 +79,24 @@ fn members_that_cannot_reach_each_other_are_named_while_the_cluster_is_settled()
         assert!(status.settled);
         status.warnings
     };
-    assert_eq!(cut("b", &["a", "gone"]), ["b cannot reach a"]);
-    assert_eq!(cut("a", &["b"]), ["a and b cannot reach each other"]);
-    assert_eq!(cut("b", &[]), ["a cannot reach b"]);
+    assert_eq!(
+        cut("b", &["a", "gone"]),
+        [
+            "b cannot reach a, so its clients get errors for the slots of a; check the network between them"
+        ]
+    );
+    assert_eq!(
+        cut("a", &["b"]),
+        [
+            "a and b cannot reach each other, so their clients get errors for the slots of the other; check the network between them"
+        ]
+    );
+    assert_eq!(
+        cut("b", &[]),
+        [
+            "a cannot reach b, so its clients get errors for the slots of b; check the network between them"
+        ]
+    );
     assert_eq!(cut("a", &[]), Vec::<String>::new());
 }
 
@@ -128,7 +143,10 @@ fn the_list_of_nodes_shows_load_and_age() {
     let mut world = TestCluster::of(&["a"]);
     let load = Load { keys: 5, used_bytes: 600, connections: 7, ..Load::default() };
     world.send("a", ToNameNode::Heartbeat { sequence: 99, version: 1, load });
-    assert_eq!(world.process("a").inbox.last(), Some(&ToNode::Grant { sequence: 99 }));
+    assert_eq!(
+        world.process("a").inbox.last(),
+        Some(&ToNode::Grant { sequence: 99, problem: None, suspects: Vec::new() })
+    );
     let rows = world.coordinator.nodes(world.now_ms + 30);
     assert_eq!((rows[0].load.keys, rows[0].load.used_bytes, rows[0].load.connections), (5, 600, 7));
     assert_eq!((rows[0].slots, rows[0].heartbeat_age_ms), (SLOT_COUNT, Some(30)));

@@ -151,7 +151,11 @@ fn all_to_node() -> Vec<ToNode> {
             overcommit_bytes: 9,
             is_urgent: true,
         },
-        ToNode::Grant { sequence: 12 },
+        ToNode::Grant {
+            sequence: 12,
+            problem: Some(crate::message::HealthProblem::DiskHung),
+            suspects: vec![NodeId::new("b").unwrap()],
+        },
         ToNode::Leaving { refused: Some("the last one".into()), stay: false, evicts_bytes: 0 },
         ToNode::Leaving { refused: None, stay: true, evicts_bytes: 7 },
         ToNode::Changed { number: 3, refused: Some("too many".into()) },

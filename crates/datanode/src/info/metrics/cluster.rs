@@ -24,6 +24,24 @@ pub(super) const ANNULET: &[MetricRow] = &[
     }),
     MetricRow::unlisted(|it| f64::from(u8::from(is_linked(it))))
         .exported("annulet_namenode_link_up", "Whether the link to the NameNode is up"),
+    MetricRow::gauge("annulet_healthy", |it| {
+        it.node.health.problem(it.node.view().replication()).is_none().into()
+    })
+    .exported("annulet_healthy", "Whether the node can serve and is not demoted"),
+    MetricRow::gauge("annulet_disk_stall_usec", |it| {
+        it.node.health.report.lock().disk_stall_ms * 1000
+    })
+    .exported_in_seconds(
+        "annulet_disk_stall_seconds",
+        "How long the present disk operation is overdue",
+    ),
+    MetricRow::gauge("annulet_worker_stall_usec", |it| {
+        it.node.health.report.lock().worker_stall_ms * 1000
+    })
+    .exported_in_seconds(
+        "annulet_worker_stall_seconds",
+        "How long the slowest worker has been stuck",
+    ),
     MetricRow::gauge("annulet_topology_version", |it| it.node.view().version())
         .exported("annulet_topology_version", "Version of the topology that the node knows"),
     MetricRow::gauge("annulet_members", |it| it.node.view().members().len() as u64)

@@ -59,6 +59,9 @@ fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
         Some(Ok(())) => {}
     }
     let view = node.view();
+    if let Some(problem) = node.health.problem(view.replication()) {
+        return Some(format!("this node is unhealthy or demoted: {problem}"));
+    }
     let is_joining = view.member(&node.me().id).is_some_and(|it| it.state == MemberState::Joining);
     if is_joining && view.replication().replicas > 0 {
         return Some("waiting for the initial sync of this node's slots and replicas".to_owned());

@@ -80,6 +80,8 @@ pub(crate) struct LogQueue {
     is_closing: AtomicBool,
     /// How often the log writer has marked the end of the log as durable since then.
     pub(crate) final_sync_count: AtomicU64,
+    /// See [`Self::busy_since_ms`]; `u64::MAX` until the log writer runs.
+    busy_since_ms: AtomicU64,
     /// The number of syncs so far.
     pub(crate) syncs: AtomicU64,
     /// Wakes the log writer.
@@ -126,6 +128,7 @@ impl Default for LogQueue {
             pause_position: AtomicU64::new(u64::MAX),
             is_closing: AtomicBool::new(false),
             final_sync_count: AtomicU64::new(0),
+            busy_since_ms: AtomicU64::new(u64::MAX),
             syncs: AtomicU64::new(0),
             wake: Notify::new(),
             progress: Notify::new(),
@@ -255,6 +258,12 @@ impl LogQueue {
     /// Returns the position up to which the log is durable.
     pub(crate) fn synced(&self) -> u64 {
         self.synced.load(SeqCst)
+    }
+
+    /// Returns the boot time in milliseconds at which the present sync began, or else at which the log writer ended its last step. The
+    /// log writer makes a step at each of its ticks, so this time stands still only while the disk does.
+    pub(crate) fn busy_since_ms(&self) -> Option<u64> {
+        Some(self.busy_since_ms.load(Relaxed)).filter(|&ms| ms != u64::MAX)
     }
 
     /// Returns the bytes that are not durable.
@@ -392,6 +401,11 @@ impl LogQueue {
         [&self.appended, &self.acknowledged, &self.synced]
             .iter()
             .for_each(|it| it.store(position, SeqCst));
+    }
+
+    /// Sets the time that [`Self::busy_since_ms`] returns.
+    pub(crate) fn set_busy_since(&self, boot_ms: u64) {
+        self.busy_since_ms.store(boot_ms, Relaxed);
     }
 
     /// Lets other threads write inline.

@@ -1,7 +1,7 @@
 //! Deduplication records, with which a forwarded request runs exactly once although its owner fails (R18).
 //!
 //! The owner puts the request's id and reply into the same change record as its effects, so a replica has both or neither. When the
-//! answer is lost and the owner has been declared dead, the client's node retries at the new owner. That repeats the reply if it has the
+//! answer is lost and the slot has another owner, the client's node retries at the new owner. That repeats the reply if it has the
 //! record, runs the request if it would have had one, and otherwise says that the outcome is unknown.
 
 use std::collections::{BTreeMap, HashMap};

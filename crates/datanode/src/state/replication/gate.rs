@@ -203,6 +203,10 @@ impl Replication {
     /// Returns whether a reply may be sent, or never may.
     pub(crate) fn check(&self, barrier: ReplyBarrier) -> Poll<Result<(), NotAcknowledged>> {
         let log_outcome = self.check_log(barrier.log);
+        if log_outcome.is_pending() && self.has_failed(barrier) {
+            // The slot may have been taken from this node because its disk hangs.
+            return Poll::Ready(Err(NotAcknowledged::Replica));
+        }
         if barrier.streams == 0 || log_outcome != Poll::Ready(Ok(())) {
             return log_outcome;
         }

@@ -235,6 +235,8 @@ impl Writer<'_> {
     }
 
     fn report(&self, acknowledged: u64, fault: Option<(DiskFault, DiskError)>) {
+        let sync_started_ms = self.syncs.background.as_ref().map(|it| it.started_ms);
+        self.queue.set_busy_since(sync_started_ms.unwrap_or_else(clock::boot_millis));
         match (self.queue.fault(), &fault) {
             (before, Some((fault, error))) if before != Some(*fault) => {
                 tracing::error!(

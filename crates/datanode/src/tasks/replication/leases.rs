@@ -21,6 +21,8 @@ use crate::util::socket::{IoOutcome, Socket};
 
 /// A connection is closed when its next frame takes longer.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(1);
+/// A replica that has not answered for this many milliseconds is unreachable. One that refuses a lease closes the connection at once.
+const SILENCE_MS: u64 = 900;
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Renews the leases of all streams until the node stops. Must be called inside the control runtime.
@@ -49,11 +51,21 @@ async fn renew(node: Arc<Node>, stream: Arc<ReplicationStream>) {
             connection = connect(&node, &stream.replica, LinkPurpose::Lease).await;
         }
         if let Some(socket) = &mut connection {
-            LeaseFrame { topology: node.view().version(), sent_ms: clock::boot_millis() }
-                .encode(&mut socket.output);
+            let sent_ms = clock::boot_millis();
+            LeaseFrame { topology: node.view().version(), sent_ms }.encode(&mut socket.output);
             match next_frame(socket).await {
                 Some(granted) => stream.extend_lease(granted.sent_ms.saturating_add(LEASE_MS)),
-                None => connection = None,
+                None => {
+                    connection = None;
+                    // The NameNode has to hear of a partition before the stream's sender asks it to remove the replica.
+                    let is_silent = clock::boot_millis() >= sent_ms + SILENCE_MS;
+                    let view = node.view();
+                    let member =
+                        view.member(&stream.replica.id).filter(|it| it.node == stream.replica);
+                    if let Some(member) = member.filter(|_| is_silent) {
+                        node.unreachable.add(&node, member, "it does not renew the lease");
+                    }
+                }
             }
         }
         tokio::time::sleep(RENEWAL_INTERVAL).await;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_net::{LogRateLimiter, clock};
 use annulet_store::{StoredValue, ValueStore};
@@ -13,6 +14,39 @@ use crate::util::histogram::Histogram;
 pub(crate) struct MeasuredStore {
     store: Box<dyn ValueStore>,
     pub(crate) counters: SpillCounters,
+    /// Reads are counted apart from writes, since the page cache answers them while the disk hangs.
+    pub(crate) pending_reads: PendingCalls,
+    pub(crate) pending_writes: PendingCalls,
+}
+
+/// The calls of a value store that have not returned, for the watchdog.
+#[derive(Default)]
+pub(crate) struct PendingCalls {
+    begun: AtomicU64,
+    ended: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl PendingCalls {
+    /// Makes a call that writes `bytes`.
+    fn track<T>(&self, bytes: u64, call: impl FnOnce() -> T) -> T {
+        self.begun.fetch_add(1, Relaxed);
+        self.bytes.fetch_add(bytes, Relaxed);
+        let outcome = call();
+        self.bytes.fetch_sub(bytes, Relaxed);
+        self.ended.fetch_add(1, Relaxed);
+        outcome
+    }
+
+    /// Returns the number of calls that have ended; `None` if no call is pending.
+    pub(crate) fn progress(&self) -> Option<u64> {
+        Some(self.ended.load(Relaxed)).filter(|&ended| ended < self.begun.load(Relaxed))
+    }
+
+    /// Returns the bytes that the pending calls write.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
 }
 
 /// Statistics of a value store since the node started.
@@ -34,7 +68,12 @@ pub(crate) struct SpillCounters {
 
 impl MeasuredStore {
     pub(super) fn new(store: Box<dyn ValueStore>) -> Self {
-        Self { store, counters: SpillCounters::default() }
+        Self {
+            store,
+            counters: SpillCounters::default(),
+            pending_reads: PendingCalls::default(),
+            pending_writes: PendingCalls::default(),
+        }
     }
 }
 
@@ -42,7 +81,8 @@ impl ValueStore for MeasuredStore {
     fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
         let (count, bytes) =
             (values.len() as u64, values.iter().map(|it| it.bytes.len() as u64).sum());
-        self.store.write(values).inspect_err(|_| stats::add(&self.counters.write_errors, 1))?;
+        let outcome = self.pending_writes.track(bytes, || self.store.write(values));
+        outcome.inspect_err(|_| stats::add(&self.counters.write_errors, 1))?;
         stats::add(&self.counters.writes, count);
         stats::add(&self.counters.written_bytes, bytes);
         Ok(())
@@ -51,7 +91,7 @@ impl ValueStore for MeasuredStore {
     fn read(&self, id: u64) -> io::Result<Vec<u8>> {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         let (counters, began_nanos) = (&self.counters, clock::monotonic_nanos());
-        let outcome = self.store.read(id);
+        let outcome = self.pending_reads.track(0, || self.store.read(id));
         let micros = clock::monotonic_nanos().saturating_sub(began_nanos) / 1000;
         stats::add(&counters.reads, 1);
         stats::add(&counters.read_micros, micros);
@@ -68,7 +108,7 @@ impl ValueStore for MeasuredStore {
 
     fn remove(&self, ids: &[u64]) -> io::Result<()> {
         static LOG: LogRateLimiter = LogRateLimiter::new();
-        self.store.remove(ids).inspect_err(|error| {
+        self.pending_writes.track(0, || self.store.remove(ids)).inspect_err(|error| {
             stats::add(&self.counters.write_errors, 1);
             LOG.log(
                 |others| tracing::warn!(%error, others, "space in the spill file cannot be freed"),

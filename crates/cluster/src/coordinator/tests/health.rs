@@ -1,0 +1,293 @@
+//! Tests of members that send heartbeats and cannot serve, or stall again and again (R25).
+
+use super::failover::forget;
+use super::failure_detector::silence;
+use super::*;
+use crate::message::{HealthProblem, HealthReport};
+
+const THREE: [&str; 3] = ["a", "b", "c"];
+const FIVE: [&str; 5] = ["a", "b", "c", "d", "e"];
+const HEALTHY: HealthReport =
+    HealthReport { disk_stall_ms: 0, disk_failure_ms: 0, worker_stall_ms: 0, paused_ms: 0 };
+const HUNG_DISK: HealthReport = HealthReport { disk_stall_ms: 3000, ..HEALTHY };
+
+impl TestCluster {
+    fn report(&mut self, name: &str, health: HealthReport) {
+        self.process(name).load.health = health;
+    }
+
+    fn cannot_reach(&mut self, name: &str, others: &[&str]) {
+        self.process(name).load.unreachable =
+            others.iter().map(|it| NodeId::new(*it).unwrap()).collect();
+    }
+
+    /// Stops the processes of these nodes for half of each second.
+    fn stutter(&mut self, names: &[&str], seconds: u64) {
+        for _ in 0..seconds {
+            names.iter().for_each(|name| self.process(name).load.health.paused_ms += 500);
+            self.run(1000);
+        }
+    }
+
+    fn demoted(&self) -> Vec<String> {
+        let nodes = self.coordinator.nodes(self.now_ms).into_iter();
+        nodes.filter(|row| row.is_demoted).map(|row| row.id).collect()
+    }
+
+    /// Returns the number of slots that a node owns or replicates.
+    fn copies(&self, name: &str) -> usize {
+        let node = self.node(name);
+        self.stored.slots.iter().filter(|record| record.holders().any(|it| *it == node)).count()
+    }
+
+    /// Returns the problem and the suspects in the latest answer to a node's heartbeat.
+    fn last_grant(&mut self, name: &str) -> (Option<HealthProblem>, Vec<String>) {
+        let grants = self.process(name).inbox.iter().rev().find_map(|message| match message {
+            ToNode::Grant { problem, suspects, .. } => {
+                Some((*problem, suspects.iter().map(NodeId::to_string).collect()))
+            }
+            _ => None,
+        });
+        grants.unwrap()
+    }
+
+    /// Returns the time until no node is demoted, in whole seconds.
+    fn seconds_until_restored(&mut self) -> u64 {
+        let began_ms = self.now_ms;
+        while !self.demoted().is_empty() {
+            assert!(self.now_ms < began_ms + 100_000, "the demotion does not end");
+            self.run(200);
+        }
+        (self.now_ms - began_ms) / 1000
+    }
+
+    fn assert_reason(&mut self, parts: &[&str]) {
+        let reasons = self.status().reasons;
+        let is_meant = |reason: &String| parts.iter().all(|part| reason.contains(part));
+        assert!(reasons.iter().any(is_meant), "{reasons:?}");
+    }
+}
+
+#[test]
+fn replicas_take_over_from_a_node_that_cannot_serve_until_it_has_recovered() {
+    for (report, problem) in [
+        (HUNG_DISK, HealthProblem::DiskHung),
+        (HealthReport { worker_stall_ms: 3000, ..HEALTHY }, HealthProblem::WorkerStuck),
+        (HealthReport { disk_failure_ms: 3000, ..HEALTHY }, HealthProblem::DiskFailed),
+    ] {
+        let mut world = TestCluster::replicated(&THREE, 1);
+        world.hold_after(0);
+        world.report("a", report);
+        world.run(600);
+        assert_eq!((world.copies("a"), world.unowned()), (0, 0), "without any migration");
+        assert_eq!(world.last_grant("a").0, Some(problem));
+        world.assert_reason(&["a is demoted", &problem.to_string(), problem.advice()]);
+        world.let_go();
+        world.run(60_000);
+        world.assert_replicated(&["b", "c"], 1);
+
+        world.report("a", HEALTHY);
+        world.settle();
+        world.assert_replicated(&THREE, 1);
+        assert!(world.emptied().is_empty());
+        assert_eq!(world.last_grant("a").0, None);
+    }
+}
+
+#[test]
+fn the_delay_doubles_with_each_relapse_up_to_a_minute_and_is_forgotten() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    let relapse = |world: &mut TestCluster| {
+        world.report("a", HealthReport { worker_stall_ms: 3000, ..HEALTHY });
+        world.run(1000);
+        world.report("a", HEALTHY);
+        world.seconds_until_restored()
+    };
+    assert_eq!([(); 6].map(|()| relapse(&mut world)), [5, 10, 20, 40, 60, 60]);
+    world.run(300_000);
+    assert_eq!(relapse(&mut world), 5);
+}
+
+#[test]
+fn without_replicas_a_node_keeps_its_slots_and_the_status_names_them() {
+    let mut world = TestCluster::of(&THREE);
+    let owned = world.owned("a");
+    world.report("a", HUNG_DISK);
+    world.run(10_000);
+    assert_eq!(world.owned("a"), owned);
+    world.assert_reason(&[
+        &format!("({owned}) are not served by a"),
+        "disk hangs",
+        "annulet drain a",
+    ]);
+    assert_eq!(world.status().replication.unavailable_slots, owned.len());
+
+    world.drain("b", false).unwrap();
+    world.run(1000);
+    assert_eq!(world.owned("a"), owned, "it gets no slots of a drain");
+}
+
+#[test]
+fn a_node_whose_disk_hangs_can_be_drained_or_forgotten() {
+    for replicas in [0, 1] {
+        let mut world = TestCluster::replicated(&FIVE, replicas);
+        world.report("a", HUNG_DISK);
+        // Its workers cannot close its clients.
+        world.process("a").load.serves_clients = true;
+        world.run(600);
+        world.drain("a", false).unwrap();
+        world.settle();
+        assert!(world.process("a").has_drained() && world.emptied().is_empty());
+
+        assert!(forget(&mut world, "b").is_err());
+        world.report("b", HUNG_DISK);
+        world.run(600);
+        let owned = world.owned("b").len();
+        assert_eq!(forget(&mut world, "b"), Ok(owned));
+        assert_eq!(owned == 0, replicas > 0);
+    }
+}
+
+#[test]
+fn a_partitioned_owner_cannot_remove_its_replicas_and_is_replaced_by_them() {
+    let mut world = TestCluster::replicated(&FIVE, 1);
+    let (before, slots) = (world.stored.clone(), world.shared("a", "b"));
+    assert!(!slots.is_empty());
+    world.hold_after(0);
+    world.cannot_reach("a", &["b"]);
+    world.run(1000);
+    world.remove_replica("a", "b", &slots);
+    assert_eq!(world.last_grant("e").1, ["a", "b"]);
+    assert_eq!(world.last_grant("a").1, ["b", "c", "d", "e"]);
+
+    ["c", "d"].into_iter().for_each(|name| world.cannot_reach(name, &["a"]));
+    world.run(1000);
+    world.remove_replica("a", "b", &slots);
+    assert_eq!(world.shared("a", "b"), slots);
+    world.run(1000);
+    assert_eq!((world.demoted(), world.copies("a")), (vec!["a".to_owned()], 0));
+    for slot in slots.iter() {
+        assert_eq!(world.stored.slots[slot].owner.as_ref(), before.slots[slot].replicas.first());
+    }
+}
+
+#[test]
+fn a_cut_between_two_nodes_demotes_neither_and_their_replicas_are_removed() {
+    for names in [&THREE[..2], &THREE, &FIVE] {
+        let mut world = TestCluster::replicated(names, 1);
+        let (owned, slots) = (world.owned("a"), world.shared("a", "b"));
+        world.hold_after(0);
+        world.cannot_reach("a", &["b"]);
+        world.cannot_reach("b", &["a"]);
+        world.run(1800);
+        world.remove_replica("a", "b", &slots);
+        world.run(10_000);
+        assert!(world.shared("a", "b").is_empty() && world.demoted().is_empty());
+        assert_eq!(world.owned("a"), owned);
+    }
+}
+
+#[test]
+fn a_node_is_not_blamed_for_peers_that_are_down() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    silence(&mut world, &["b", "c"], true);
+    world.cannot_reach("a", &["b", "c"]);
+    world.run(10_000);
+    assert_eq!(world.coordinator.health_totals(), HealthTotals::default());
+}
+
+#[test]
+fn only_one_node_is_demoted_at_a_time_and_one_that_has_recovered_gives_way() {
+    let mut world = TestCluster::replicated(&FIVE, 1);
+    world.hold_after(0);
+    let shared = world.shared("b", "a");
+    world.report("a", HUNG_DISK);
+    world.report("b", HUNG_DISK);
+    world.run(2000);
+    assert_eq!(world.demoted(), ["b"]);
+    assert_eq!(world.owned("b"), shared, "a replica whose disk hangs is not promoted");
+    world.assert_reason(&["not served by a", "b is demoted already"]);
+
+    world.let_go();
+    world.report("b", HEALTHY);
+    world.run(1000);
+    assert_eq!((world.demoted(), world.copies("a")), (vec!["a".to_owned()], 0));
+    assert!(world.emptied().is_empty());
+}
+
+#[test]
+fn a_stalling_node_hands_its_slots_over_without_a_failover() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.copies_min = usize::MAX;
+    world.stutter(&["a"], 4);
+    assert!(world.demoted().is_empty());
+    world.stutter(&["a"], 30);
+    world.assert_replicated(&["b", "c"], 1);
+    assert!(world.stored.slots.iter().all(|record| record.failover == Epoch(0)));
+    assert_eq!(world.copies_min, 2);
+    world.settle();
+    world.assert_replicated(&THREE, 1);
+}
+
+#[test]
+fn late_heartbeats_count_as_stalls_and_a_single_long_stall_does_not() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.process("a").load.health.paused_ms += 10_000;
+    world.run(1000);
+    assert!(world.demoted().is_empty());
+    for _ in 0..8 {
+        world.process("b").mute = true;
+        world.run(600);
+        world.process("b").mute = false;
+        world.run(400);
+    }
+    assert!(world.has_note("unhealthy: it stalls again and again"));
+    assert_eq!(world.demoted(), ["b"]);
+}
+
+#[test]
+fn an_overload_of_all_nodes_or_a_stalling_name_node_demotes_none() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    for _ in 0..20 {
+        world.now_ms += 600;
+        world.heartbeats();
+        world.run(400);
+    }
+    assert_eq!(world.coordinator.health_totals(), HealthTotals::default());
+
+    let version = world.stored.version;
+    world.stutter(&["a"], 2);
+    world.stutter(&THREE, 30);
+    let warnings = world.status().warnings;
+    assert!(warnings.iter().any(|it| it.contains("a stalls again and again")), "{warnings:?}");
+    world.report("a", HUNG_DISK);
+    ["b", "c"]
+        .into_iter()
+        .for_each(|name| world.report(name, HealthReport { disk_stall_ms: 2000, ..HEALTHY }));
+    world.run(2000);
+    assert_eq!(world.stored.version, version);
+}
+
+#[test]
+fn a_process_that_is_declared_dead_twice_waits_for_its_slots_and_a_new_process_does_not() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    let come_back = |world: &mut TestCluster, process: u128| {
+        silence(world, &["a"], true);
+        world.run(2000);
+        world.add_process("a");
+        world.process("a").node.inc.0 |= process;
+        world.connect("a");
+        world.seconds_until_restored()
+    };
+    assert_eq!([0, 0, 0, 1].map(|process| come_back(&mut world, process)), [0, 10, 20, 0]);
+}
+
+#[test]
+fn a_demoted_node_gets_its_slots_back_when_no_other_node_is_left() {
+    let mut world = TestCluster::replicated(&THREE[..2], 1);
+    world.stutter(&["a"], 10);
+    assert_eq!(world.demoted(), ["a"]);
+    world.kill("b");
+    world.stutter(&["a"], 1);
+    assert!(world.demoted().is_empty());
+}
