@@ -16,6 +16,19 @@ tests:
             exp_annotations: {summary: "No node serves some of the keys.", runbook: "docs/runbook.md#annuletslotsunavailable"}
       - {eval_time: 28m, alertname: AnnuletSlotsUnavailable, exp_alerts: []}
 
+  - name: "AnnuletNodeUnhealthy: a short demotion, then a node that stays unhealthy"
+    interval: 1m
+    input_series:
+      - {series: 'annulet_cluster_unhealthy_nodes{job="annulet",instance="a"}', values: 1x1 0x7 1x9}
+      - {series: 'annulet_cluster_demoted_nodes{job="annulet",instance="a"}', values: 1x2 0x16}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: AnnuletNodeUnhealthy, exp_alerts: []}
+      - eval_time: 16m
+        alertname: AnnuletNodeUnhealthy
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet}
+            exp_annotations: {summary: "A DataNode cannot serve, or stalls again and again.", runbook: "docs/runbook.md#annuletnodeunhealthy"}
+
   - name: "AnnuletSlotsUnavailable: slots without an owner"
     interval: 1m
     input_series:

@@ -54,6 +54,14 @@ groups:
           summary: "Lost replicas are not rebuilt."
           runbook: docs/runbook.md#annuletunderreplicated
 
+      - alert: AnnuletNodeUnhealthy
+        expr: max by (job, namespace) (annulet_cluster_unhealthy_nodes{job="annulet"} + annulet_cluster_demoted_nodes{job="annulet"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A DataNode cannot serve, or stalls again and again."
+          runbook: docs/runbook.md#annuletnodeunhealthy
+
       - alert: AnnuletNotSettled
         expr: max by (job, namespace) (annulet_cluster_settled{job="annulet"}) == 0
         for: 30m
