@@ -1,0 +1,293 @@
+"""The processes of a cluster, each on a host of its own."""
+import contextlib
+import dataclasses
+import itertools
+import json
+import os
+import re
+import secrets
+import shutil
+import signal
+import ssl
+import threading
+
+from .. import ROOT, Failed, programs
+from ..processes import run
+from ..resp import Connection, slot_of
+from ..servers import CLUSTER_OFFSET, METRICS_OFFSET, UNSHARDED_OFFSET, create_certificates
+from .disk import Disk
+from .history import Key
+from .network import Network
+
+NAMENODE_PORT = 7000
+SHARDED_PORT = 7001
+CLUSTER_PORT = SHARDED_PORT + CLUSTER_OFFSET
+UNSHARDED_PORT = SHARDED_PORT + UNSHARDED_OFFSET
+METRICS_PORT = SHARDED_PORT + METRICS_OFFSET
+ETCD_PORT = 2379
+ADMIN_TIMEOUT_S = 10
+# The name in the certificate of docs/tls.md.
+TLS_SERVER_NAME = "localhost"
+# The smallest value that is allowed, so that snapshots happen within a run.
+COMPACTION_MIN_BYTES = 1 << 20
+
+
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    """The shape of a cluster. `scripts/nemesis --help` explains the fields that are options."""
+
+    nodes: int = 3
+    replicas: int = 1
+    replication: str = "sync"
+    threads: int = 1
+    storage: str = "directory"
+    fsync: str = "everysec"
+    delay_ms: int = 0
+    tls: bool = False
+    etcd: bool = False
+    # The number of further DataNodes, which are not started.
+    spares: int = 0
+    # The zones of the first DataNodes.
+    zones: tuple = ()
+
+
+class Service:
+    """A program on a host, with a folder for its data. `process` is None while the program is stopped on purpose."""
+
+    def __init__(self, processes, host, folder):
+        self.name = host.name
+        self.host = host
+        self.folder = folder
+        self.data_dir = folder / "data"
+        self.disk = None
+        self.argv = []
+        self.env = {}
+        self.process = None
+        self.last_process = None
+        self._processes = processes
+        folder.mkdir()
+
+    def __str__(self):
+        return self.name
+
+    def start(self):
+        """Starts the program. All starts append to the same log."""
+        if self.last_process:
+            self.process = self._processes.restart(self.last_process)
+        else:
+            self.process = self._processes.start([*self.host.wrapper, *self.argv], env=self.env, cwd=self.folder)
+        self.last_process = self.process
+
+    def is_running(self):
+        process = self.process
+        return process is not None and not process.has_exited()
+
+    def signal(self, number):
+        if self.process:
+            self.process.send_signal(number)
+
+    def kill(self):
+        """Kills the program, if it was started, and waits for its end."""
+        if self.process:
+            self._processes.stop(self.process)
+            self.process = None
+
+    def erase_data(self):
+        shutil.rmtree(self.data_dir, ignore_errors=True)
+
+    def stutter(self, interval_s):
+        """Stops and continues the program in turn, for `interval_s` each. Returns the function that ends that."""
+        ended = threading.Event()
+
+        def alternate():
+            while not ended.wait(interval_s):
+                self.signal(signal.SIGSTOP)
+                ended.wait(interval_s)
+                self.signal(signal.SIGCONT)
+
+        def end():
+            ended.set()
+            thread.join()
+
+        thread = threading.Thread(target=alternate, daemon=True)
+        thread.start()
+        return end
+
+    def log(self):
+        return self.last_process.output() if self.last_process else ""
+
+
+class Cluster:
+    """The DataNodes node-a, node-b and so on, and a NameNode. With etcd it has two NameNodes and one member of etcd."""
+
+    def __init__(self, processes, annulet, settings):
+        self.settings = settings
+        self.network = Network(processes)
+        self.services = []
+        self.namenodes = []
+        self.nodes = []
+        self._processes = processes
+        self._annulet = annulet
+        self._tls = None
+        # The data is in memory, so that other work on the machine's disk does not look like a fault.
+        self._folder = processes.folder()
+        run(["mount", "--types", "tmpfs", "tmpfs", self._folder])
+
+    def close(self):
+        """Thaws the disks, kills all processes and unmounts the data."""
+        for service in self.services:
+            if service.disk:
+                service.disk.thaw()
+        self._processes.stop_all()
+        run(["umount", "--lazy", self._folder])
+
+    def create_services(self):
+        """Creates the hosts and the commands of all services, and starts none."""
+        os.environ["ANNULET_SECRET"] = secrets.token_hex()
+        os.environ["ANNULET_DATANODE__PROTECTED_MODE"] = "false"
+        os.environ["ANNULET_NAMENODE__REPLICATION"] = self.settings.replication
+        if self.settings.tls:
+            self._enable_tls()
+        self._create_namenodes_and_datanodes()
+        os.environ["ANNULET_NAMENODE"] = ",".join(f"{namenode.host.ip}:{NAMENODE_PORT}" for namenode in self.namenodes)
+
+    def start(self):
+        """Starts all services but the spare DataNodes."""
+        spares = self.nodes[self.settings.nodes:]
+        for service in self.services:
+            if service not in spares:
+                service.start()
+
+    def started_nodes(self):
+        """Returns the DataNodes that are not stopped on purpose."""
+        return [node for node in self.nodes if node.process]
+
+    def connect(self, node, database=None, port=SHARDED_PORT, timeout_s=ADMIN_TIMEOUT_S):
+        """Returns a connection to a port of a DataNode. With a database, it returns one to the unsharded port."""
+        port = port if database is None else UNSHARDED_PORT
+        connection = Connection(port, timeout_s, node.host.ip, self._tls, TLS_SERVER_NAME)
+        if database:
+            connection.query("SELECT", database)
+        return connection
+
+    def admin(self, *words, timeout_s=ADMIN_TIMEOUT_S):
+        """Returns the output of a subcommand of annulet. Raises `Failed` if the subcommand fails."""
+        return run([self._annulet, *words], timeout_s=timeout_s)
+
+    def start_admin(self, *words):
+        """Starts a subcommand of annulet and returns its process."""
+        return self._processes.start([self._annulet, *words])
+
+    def status(self):
+        """Returns the output of `annulet status --json`, or None if no NameNode answers."""
+        try:
+            return json.loads(self.admin("status", "--json"))
+        except Failed:
+            return None
+
+    def status_text(self):
+        """Returns the output of `annulet status`, or its error."""
+        try:
+            return self.admin("status")
+        except Failed as error:
+            return str(error)
+
+    def slot_counts(self):
+        """Returns the number of slots that each member owns, by its id."""
+        return {row["id"]: row["slots"] for row in json.loads(self.admin("nodes", "--json"))}
+
+    def has_all_replicas(self):
+        """Returns whether every started DataNode is a member, every slot has all its replicas, and no slot migrates.
+
+        A node that was demoted may still wait for its slots.
+        """
+        status = self.status()
+        if not status or status["members"] != len(self.started_nodes()):
+            return False
+        replication = status["replication"]
+        moves = status["moves"]
+        return not any((replication["under_replicated_slots"], replication["unavailable_slots"], moves["planned"], moves["under_way"]))
+
+    def is_whole(self):
+        """Returns whether the cluster is settled, every started DataNode owns slots, and every slot has all its replicas."""
+        status = self.status()
+        if not status or not status["settled"] or status["replication"]["under_replicated_slots"]:
+            return False
+        try:
+            counts = self.slot_counts()
+        except Failed:
+            return False
+        return len(counts) == len(self.started_nodes()) and all(counts.values())
+
+    def keys_of(self, node, count, prefix):
+        """Returns `count` keys in slots that a DataNode owns now. Their names begin with `prefix`."""
+        with contextlib.closing(self.connect(node, port=CLUSTER_PORT)) as connection:
+            ranges = connection.query("CLUSTER", "SLOTS")
+        slots = {slot for first, last, owner, *_ in ranges if owner[0].decode() == node.host.ip for slot in range(first, last + 1)}
+        if not slots:
+            return []
+        names = (f"{prefix}:{number}" for number in itertools.count())
+        return [Key(None, name) for name in itertools.islice((name for name in names if slot_of(name.encode()) in slots), count)]
+
+    def databases_of(self, node):
+        """Returns the numbers of the unsharded databases that a DataNode owns now."""
+        ids = (node.name, f"{node.host.ip}:{SHARDED_PORT}")
+        return [row["db"] for row in json.loads(self.admin("status", "--json"))["databases"] if row["node"] in ids]
+
+    def _add_service(self, name):
+        service = Service(self._processes, self.network.add_host(name), self._folder / name)
+        self.services.append(service)
+        return service
+
+    def _enable_tls(self):
+        programs.installed("openssl", "openssl")
+        create_certificates(self._folder)
+        os.environ["ANNULET_TLS_CERT_FILE"] = str(self._folder / "node.crt")
+        os.environ["ANNULET_TLS_KEY_FILE"] = str(self._folder / "node.key")
+        os.environ["ANNULET_TLS_CA_CERT_FILE"] = str(self._folder / "ca.crt")
+        os.environ["ANNULET_TLS_SERVER_NAME"] = TLS_SERVER_NAME
+        self._tls = ssl.create_default_context(cafile=self._folder / "ca.crt")
+
+    def _create_namenodes_and_datanodes(self):
+        store_flags = []
+        if self.settings.etcd:
+            etcd = self._add_service("etcd")
+            address = f"{etcd.host.ip}:{ETCD_PORT}"
+            etcd.argv = [programs.etcd(), "--data-dir", etcd.data_dir,
+                         "--listen-client-urls", f"http://{address}", "--advertise-client-urls", f"http://{address}"]
+            store_flags = ["--etcd", address]
+        for name in ("namenode-1", "namenode-2") if self.settings.etcd else ("namenode",):
+            namenode = self._add_service(name)
+            namenode.argv = [self._annulet, "namenode", "--listen", f"{namenode.host.ip}:{NAMENODE_PORT}",
+                             "--data-dir", namenode.data_dir, "--replicas", self.settings.replicas, *store_flags]
+            self.namenodes.append(namenode)
+        for index in range(self.settings.nodes + self.settings.spares):
+            self.nodes.append(self._create_datanode(index))
+
+    def _create_datanode(self, index):
+        node = self._add_service(f"node-{chr(ord('a') + index)}")
+        node.argv = [self._annulet, "datanode", "--id", node.name, "--listen", f"{node.host.ip}:{SHARDED_PORT}",
+                     "--metrics-listen", f"{node.host.ip}:{METRICS_PORT}", "--threads", self.settings.threads,
+                     "--maxmemory", "1gb", "--maxmemory-policy", "noeviction"]
+        if self.settings.storage != "memory":
+            node.argv += ["--data-dir", node.data_dir, "--fsync", self.settings.fsync, "--compaction-min-size", COMPACTION_MIN_BYTES]
+        if self.settings.storage == "disk":
+            node.disk = Disk(node.folder)
+        if index < len(self.settings.zones):
+            node.argv += ["--zone", self.settings.zones[index]]
+        return node
+
+
+class DocumentedEtcdCluster(Cluster):
+    """Three machines with a member of etcd, a NameNode and a DataNode each, started by the commands in docs/deployment.md."""
+
+    def _create_namenodes_and_datanodes(self):
+        commands = re.search(r"^IP=\S+ .*?\n(.*?)^```", (ROOT / "docs/deployment.md").read_text(), re.MULTILINE | re.DOTALL)[1]
+        (self._folder / "annulet").symlink_to(self._annulet)
+        (self._folder / "etcd").symlink_to(programs.etcd())
+        for number in (1, 2, 3):
+            machine = self._add_service(f"machine-{number}")
+            machine.argv = ["sh", "-c", f'echo "$ANNULET_SECRET" >annulet.secret; unset ANNULET_SECRET\n{commands}wait']
+            machine.env = {"PATH": f"{self._folder}:{os.environ['PATH']}", "IP": machine.host.ip}
+            self.namenodes.append(machine)
+            self.nodes.append(machine)
